@@ -27,6 +27,8 @@ use crate::progress::{Event, Line, now_ms};
 /// The stride is odd, and so coprime to the number of blocks, a power of two: every position is written in turn. It is
 /// large, so that consecutive writes are far apart on the volume.
 const STRIDE: u64 = 1_049;
+/// Blocks in one read of a verification.
+const READ_BLOCKS: usize = 256;
 /// Period that one line of the log covers.
 const WINDOW: Duration = Duration::from_millis(250);
 
@@ -215,16 +217,22 @@ fn check(block: &Block, number: u64, position: u64) -> Result<()> {
 /// Reads every block, finds the last write, and checks that each block has the content that follows from it. Returns
 /// the number of the last write.
 fn verify(file: &File, order: Order) -> Result<u64> {
-    let mut block = Block::zero();
+    // In large requests: the time of this counts towards that of a failover.
+    let mut blocks = vec![*Block::zero(); usize::try_from(order.blocks)?];
+    for (first, part) in (0_u64..).step_by(READ_BLOCKS).zip(blocks.chunks_mut(READ_BLOCKS)) {
+        let mut slices: Vec<_> = part.iter_mut().map(|block| std::io::IoSliceMut::new(&mut block.0)).collect();
+        let bytes = rustix::io::preadv(file, &mut slices, first * BLOCK_BYTES as u64);
+        if bytes.with_context(|| format!("read from block {first} on"))? != part.len() * BLOCK_BYTES {
+            bail!("the read from block {first} on is incomplete");
+        }
+    }
     let mut last = 0;
-    for position in 0..order.blocks {
-        read(file, position, &mut block).with_context(|| format!("read of block {position}"))?;
+    for (position, block) in blocks.iter().enumerate() {
         last = last.max(block.number().with_context(|| format!("block {position}"))?);
     }
     for number in order.visible(last) {
         let position = order.position(number);
-        read(file, position, &mut block).with_context(|| format!("read of block {position}"))?;
-        check(&block, number, position)?;
+        check(&blocks[position as usize], number, position)?;
     }
     Ok(last)
 }

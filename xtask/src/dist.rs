@@ -76,6 +76,16 @@ pub fn run(workspace: &Workspace, arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
+/// Loads the image of the last `cargo xtask dist` into docker. Returns its name, and the path of the packed chart.
+pub fn load(workspace: &Workspace) -> Result<(String, PathBuf)> {
+    let files = workspace.target.join("dist");
+    let archive = files.join(image::file_name(Architecture::of_host()?));
+    ensure!(archive.exists(), "{} does not exist: run cargo xtask dist first", archive.display());
+    let arguments = [OsStr::new("load"), "--input".as_ref(), archive.as_os_str()];
+    Step::program(workspace, "load the image of the release", "docker", &arguments).stdout_to_stderr().run()?;
+    Ok((image::tag(), files.join(packages::chart_name())))
+}
+
 impl<'a> Release<'a> {
     fn new(workspace: &'a Workspace, how: Build) -> Result<Release<'a>> {
         ensure!(

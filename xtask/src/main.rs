@@ -133,7 +133,7 @@ fn run(arguments: Arguments) -> Result<ExitCode> {
         Task::Image => tasks::image::run(&workspace).map(|image| println!("{image}")),
         Task::Dist(arguments) => dist::run(&workspace, &arguments),
         Task::Cluster { action, options } => tasks::cluster::run(&workspace, &action, &options),
-        Task::E2e { options, arguments } => tasks::e2e::run(&workspace, &options, &arguments),
+        Task::E2e { options, arguments } => tasks::e2e::run(&workspace, &options, &arguments, dist::load),
         Task::Update { from, to } => tasks::released::update(&workspace, &from, to),
         Task::Keep { program, name } => tasks::released::keep(&workspace, &program, &name),
         Task::Advisories => tasks::verify::advisories(&workspace),

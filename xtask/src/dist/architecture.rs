@@ -11,15 +11,6 @@ pub enum Architecture {
     Arm64,
 }
 
-/// The C library that a program is linked with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Library {
-    /// As a shared library. All tests and measurements use it, and therefore the image does.
-    Gnu,
-    /// As part of the program, which therefore runs on every Linux.
-    Musl,
-}
-
 impl Architecture {
     pub fn of_host() -> Result<Architecture> {
         match ARCH {
@@ -41,16 +32,11 @@ impl Architecture {
     }
 
     /// The target of rustc.
-    pub fn target(self, library: Library) -> String {
-        let library = match library {
-            Library::Gnu => "gnu",
-            Library::Musl => "musl",
-        };
-        format!("{}-unknown-linux-{library}", self.processor())
+    pub fn target(self) -> String {
+        format!("{}-unknown-linux-gnu", self.processor())
     }
 
-    /// A program of Debian's compiler for this architecture, such as `gcc`. It also links programs with musl, whose
-    /// library is part of Rust.
+    /// A program of Debian's compiler for this architecture, such as `gcc`.
     pub fn tool(self, name: &str) -> String {
         format!("{}-linux-gnu-{name}", self.processor())
     }

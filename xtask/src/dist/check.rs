@@ -85,7 +85,9 @@ fn container(release: &Release<'_>, host: Architecture) -> Result<()> {
     for (_, program) in PROGRAMS {
         enter(release, &root, user, &[program, "--help"])?;
     }
-    ["mkfs.ext4", "mkfs.xfs"].into_iter().try_for_each(|program| enter(release, &root, user, &[program, "-V"]))
+    ["mkfs.ext4", "mkfs.xfs", "smartctl"]
+        .into_iter()
+        .try_for_each(|program| enter(release, &root, user, &[program, "-V"]))
 }
 
 fn empty(release: &Release<'_>, name: &str) -> Result<PathBuf> {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::architecture::{Architecture, Library};
+use super::architecture::Architecture;
 use super::{Release, VERSION};
 use crate::run::Step;
 use crate::tasks::image::PROGRAMS;
@@ -45,7 +45,7 @@ pub fn dependencies(release: &Release<'_>) -> Result<()> {
     release.step("unpack it", "tar", &["--extract", "--file", &archive, "--directory", &directory]).run()?;
     let manifest = format!("{directory}/Cargo.toml");
     // Both architectures have the same dependencies, except for one that only arm64 has.
-    let target = Architecture::Arm64.target(Library::Gnu);
+    let target = Architecture::Arm64.target();
     let options = ["--format", "json", "--spec-version", "1.5", "--describe", "binaries", "--target", &target];
     let arguments = [&["cyclonedx", "--quiet", "--manifest-path", &manifest], &options[..]].concat();
     Step::cargo(release.workspace, "list the dependencies", &arguments)

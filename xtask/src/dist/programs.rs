@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 
 use super::Release;
-use super::architecture::{Architecture, Library};
+use super::architecture::Architecture;
 use crate::run::{Step, is_installed};
 use crate::tasks::image::{Build, PROGRAMS};
 
@@ -18,65 +18,51 @@ pub struct Programs {
 }
 
 pub fn build(release: &Release<'_>, architecture: Architecture) -> Result<Programs> {
-    let image = compile(release, architecture, Library::Gnu, &PROGRAMS)?;
-    let [command_line, ..] = PROGRAMS;
-    let mut alone = compile(release, architecture, Library::Musl, &[command_line])?;
-    Ok(Programs { image, alone: alone.remove(0) })
+    let mut arguments = vec!["build"];
+    match release.how {
+        Build::Shipped => arguments.extend(PROGRAMS.iter().flat_map(|(package, _)| ["-p", package])),
+        // As for the tests, so that what they have compiled is used.
+        Build::Tested => arguments.extend(["--workspace", "--all-targets"]),
+    }
+    let directory = compile(release, architecture, &arguments, &[])?;
+    let image = PROGRAMS.iter().map(|(_, name)| strip(release, architecture, "image", &directory.join(name)));
+    let image = image.collect::<Result<_>>()?;
+    // With glibc as part of the program: it runs on every Linux, with the allocator of all tests and measurements.
+    let [(package, name), ..] = PROGRAMS;
+    compile(release, architecture, &["rustc", "-p", package, "--bin", name], &["--", "-Ctarget-feature=+crt-static"])?;
+    Ok(Programs { image, alone: strip(release, architecture, "static", &directory.join(name))? })
 }
 
-/// Returns the paths of the programs, without what only a debugger reads.
-fn compile(
-    release: &Release<'_>,
-    architecture: Architecture,
-    library: Library,
-    programs: &[(&str, &str)],
-) -> Result<Vec<PathBuf>> {
-    let target = architecture.target(library);
-    let compiler = architecture.tool("gcc");
+/// Runs cargo with these first and last arguments. Returns the directory of the programs.
+fn compile(release: &Release<'_>, architecture: Architecture, first: &[&str], last: &[&str]) -> Result<PathBuf> {
+    let (target, compiler) = (architecture.target(), architecture.tool("gcc"));
     ensure!(is_installed(&compiler), "{compiler} is not installed: it is in Debian's package of that name or in gcc");
-    let mut arguments = vec!["build", "--quiet", "--locked"];
-    match release.how {
-        Build::Shipped => {
-            arguments.extend(["--profile", "image"]);
-            arguments.extend(programs.iter().flat_map(|(package, _)| ["-p", package]));
-        }
-        // With the features of the whole workspace, so that what the tests have compiled is used.
-        Build::Tested => {
-            arguments.push("--workspace");
-            arguments.extend(programs.iter().flat_map(|(_, program)| ["--bin", program]));
-        }
+    let mut arguments = [first, &["--quiet", "--locked"]].concat();
+    if release.how == Build::Shipped {
+        arguments.extend(["--profile", "image"]);
     }
     let mut directory = release.workspace.target.clone();
     // Without `--target`, the programs of `cargo xtask image` are used.
-    let is_default = architecture.is_host() && library == Library::Gnu;
-    if !is_default {
+    if !architecture.is_host() {
         arguments.extend(["--target", &target]);
         directory.push(&target);
     }
-    let title = format!("build {} for {target}", programs.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(", "));
-    let mut step = Step::cargo(release.workspace, &title, &arguments);
-    if !is_default {
+    arguments.extend(last);
+    let mut step = Step::cargo(release.workspace, &format!("cargo {}", arguments.join(" ")), &arguments);
+    if !architecture.is_host() {
         let variable = target.replace('-', "_");
         step = step
             .env(&format!("CC_{variable}"), &compiler)
-            .env(&format!("CARGO_TARGET_{}_LINKER", variable.to_uppercase()), &compiler)
-            // With this option, which some distributions set, glibc's headers call functions that musl does not have.
-            .env(&format!("CFLAGS_{variable}"), "-U_FORTIFY_SOURCE");
+            .env(&format!("CARGO_TARGET_{}_LINKER", variable.to_uppercase()), &compiler);
     }
     step.run()?;
-    directory.push(release.how.subdirectory());
-    programs.iter().map(|(_, name)| strip(release, architecture, &target, &directory.join(name))).collect()
+    Ok(directory.join(release.how.subdirectory()))
 }
 
 /// Copies a program without its debug information.
-fn strip(
-    release: &Release<'_>,
-    architecture: Architecture,
-    target: &str,
-    program: &std::path::Path,
-) -> Result<PathBuf> {
+fn strip(release: &Release<'_>, architecture: Architecture, kind: &str, program: &std::path::Path) -> Result<PathBuf> {
     let name = program.file_name().unwrap_or_default();
-    let directory = release.scratch.join("programs").join(target);
+    let directory = release.scratch.join("programs").join(architecture.name()).join(kind);
     std::fs::create_dir_all(&directory)?;
     let copy = directory.join(name);
     let arguments = ["--strip-all".as_ref(), "-o".as_ref(), copy.as_os_str(), program.as_os_str()];

@@ -1,6 +1,8 @@
 //! `cargo xtask e2e`: creates the cluster and the images if they do not exist, and runs end-to-end tests, which are
 //! grouped into lanes.
 
+use std::path::PathBuf;
+
 use anyhow::{Result, ensure};
 
 use crate::tasks::cluster::{Cluster, Options};
@@ -29,12 +31,21 @@ pub struct Arguments {
     /// Use the debug programs of `cargo xtask test`: they are slower, but already built
     #[arg(long)]
     tested: bool,
+    /// Install the image and the chart that `cargo xtask dist` has made
+    #[arg(long)]
+    dist: bool,
     /// Further arguments of `holdfast-e2e`
     #[arg(last = true)]
     further: Vec<String>,
 }
 
-pub fn run(workspace: &Workspace, options: &Options, arguments: &Arguments) -> Result<()> {
+/// `load_dist` returns the image and the chart of a release.
+pub fn run(
+    workspace: &Workspace,
+    options: &Options,
+    arguments: &Arguments,
+    load_dist: fn(&Workspace) -> Result<(String, PathBuf)>,
+) -> Result<()> {
     if arguments.lane.iter().any(|lane| lane == KERNELS) {
         ensure!(arguments.lane.len() == 1, "the lane `{KERNELS}` runs alone: it needs no cluster");
         return kernels::run(workspace);
@@ -44,6 +55,8 @@ pub fn run(workspace: &Workspace, options: &Options, arguments: &Arguments) -> R
     cluster.prepare()?;
     let how = if arguments.tested { Build::Tested } else { Build::Shipped };
     let [image, tests] = &image::run_with_tests(workspace, how)?;
+    let (image, chart) =
+        &if arguments.dist { load_dist(workspace)? } else { (image.clone(), workspace.root.join("charts/holdfast")) };
     cluster.up()?;
     let is_selected = |lane: &str| arguments.lane.is_empty() || arguments.lane.iter().any(|selected| selected == lane);
     let postgres = is_selected(POSTGRES).then(|| image::run_foreign(workspace, POSTGRES)).transpose()?;
@@ -54,7 +67,7 @@ pub fn run(workspace: &Workspace, options: &Options, arguments: &Arguments) -> R
     cluster.load(&images)?;
     let conformance = arguments.lane.iter().any(|lane| lane == CONFORMANCE);
     let suite = conformance.then(|| cluster.conformance_suite()).transpose()?;
-    let chart = workspace.root.join("charts/holdfast").display().to_string();
+    let chart = chart.display().to_string();
     let values = workspace.root.join("e2e/values.yaml").display().to_string();
     let artifacts = workspace.target.join("e2e").display().to_string();
     let mut command_line = vec![

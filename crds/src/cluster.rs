@@ -82,6 +82,10 @@ pub struct StorageClusterSpec {
     /// deletion waits until no volumes exist.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
+    /// Whether Kubernetes nodes on which the kernel's nbd driver is loaded use it for volumes that they attach from now
+    /// on. It needs no FUSE, but I/O pauses longer when an agent is replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prefer_nbd: bool,
     /// While this is true, the operator changes nothing in this cluster. Volumes stay available.
     #[serde(default)]
     pub paused: bool,
@@ -137,22 +141,25 @@ pub struct NodeGroup {
     pub storage: Option<Storage>,
 }
 
-/// Where the disk of a storage node comes from. Exactly one of these fields is set.
+/// Where the disks of a storage node come from. Exactly one of these fields is set.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("(has(self.volumeClaimTemplate) ? 1 : 0) + (has(self.devices) ? 1 : 0) + (has(self.hostPath) ? 1 : 0) == 1").message("give exactly one of volumeClaimTemplate, devices and hostPath"),
     validation = Rule::new("has(self.volumeClaimTemplate) == has(oldSelf.volumeClaimTemplate) && has(self.devices) == has(oldSelf.devices) && has(self.hostPath) == has(oldSelf.hostPath)").message("the kind of storage cannot be changed; add a node group with the other kind, then shrink this one"),
-    // The rule is here because the items of a list have no former value.
-    validation = Rule::new("!has(self.devices) || !has(oldSelf.devices) || self.devices[0].path == oldSelf.devices[0].path").message("the path of the device cannot be changed; add a node group with the other device, then shrink this one"),
+    // These rules are here because the items of a list have no former value. A pod with a single path gets only that
+    // device, and would lose the disks that it had before.
+    validation = Rule::new("!has(self.devices) || !has(oldSelf.devices) || size(oldSelf.devices) > 1 || !has(oldSelf.devices[0].path) || (has(self.devices[0].path) && self.devices[0].path == oldSelf.devices[0].path)").message("the path of the device cannot be changed; append the other device to the list, then take this one out with: kubectl holdfast disk remove"),
+    validation = Rule::new("!has(self.devices) || !has(oldSelf.devices) || size(self.devices) > 1 || !has(self.devices[0].path) || (size(oldSelf.devices) == 1 && has(oldSelf.devices[0].path))").message("the list cannot be reduced to a single path, because the storage nodes would lose access to their other disks; write the path as pathPattern"),
 )]
 pub struct Storage {
     /// A file on a PersistentVolume of another storage class, such as one for local disks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_claim_template: Option<VolumeClaimDisk>,
-    /// A whole block device of the Kubernetes node.
+    /// Block devices of the Kubernetes node, by path or by rule. A storage node formats every empty device that an entry
+    /// selects, and keeps its disks when entries change. Unless this is a single `path`, its pod is privileged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 1))]
+    #[schemars(length(min = 1, max = 32))]
     pub devices: Option<Vec<RawDevice>>,
     /// A file in a directory of the Kubernetes node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -175,14 +182,39 @@ pub struct VolumeClaimDisk {
     pub size: Quantity,
 }
 
-/// A block device that has the same path on each Kubernetes node of the group.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+/// Selects block devices on each Kubernetes node of the group: one by its `path`, or all that meet the other fields.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("has(self.path) != ((has(self.allEmpty) && self.allEmpty) || has(self.pathPattern) || has(self.model) || has(self.rotational) || has(self.minSize) || has(self.maxSize))").message("give either path, or at least one of allEmpty: true, pathPattern, model, rotational, minSize and maxSize"))]
+#[x_kube(validation = Rule::new("!has(self.allEmpty) || self.allEmpty").message("allEmpty can only be true; remove the entry to select nothing"))]
 pub struct RawDevice {
-    /// Path of the device; immutable. It must stay the same when the node restarts and when the disk is replaced, as
-    /// paths in /dev/disk/by-path and /dev/disk/by-partlabel do.
-    #[schemars(regex(pattern = r"^/dev/[-_.:/A-Za-z0-9]+$"))]
-    pub path: String,
+    /// Path of one device. If it is the only entry, it is immutable, and must stay the same when the node restarts and
+    /// when the disk is replaced, as paths in /dev/disk/by-path and /dev/disk/by-partlabel do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 1024), regex(pattern = r"^/dev/[-_.:/A-Za-z0-9]+$"))]
+    pub path: Option<String>,
+    /// Selects every whole local disk that is empty. Do not use it where another driver attaches disks to the same nodes,
+    /// as in clouds: a new volume of that driver is an empty disk too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub all_empty: Option<bool>,
+    /// Shell pattern for the path of a device or of a link to it, such as `/dev/disk/by-id/nvme-*`. It also selects
+    /// partitions, logical volumes and remote disks; without it, a rule selects whole local disks only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 1024), regex(pattern = r"^/dev/[!-~]+$"))]
+    pub path_pattern: Option<String>,
+    /// Shell pattern for the model as `kubectl get storagedisks --output wide` shows it, in upper or lower case.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 128))]
+    pub model: Option<String>,
+    /// True selects hard disks, false selects solid-state disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotational: Option<bool>,
+    /// Smallest size of a device, such as 500Gi.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_size: Option<Quantity>,
+    /// Largest size of a device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_size: Option<Quantity>,
 }
 
 /// A file in a directory of the Kubernetes node.

@@ -44,3 +44,7 @@ pub mod condition {
     /// Pods can use the volumes of this cluster, because the CSI driver serves it.
     pub const CSI_READY: &str = "CSIReady";
 }
+
+/// How the report of a Kubernetes node begins if it can serve devices; the kind of devices follows. Any other report is the
+/// reason why it cannot.
+pub const HOST_SERVES: &str = "this node serves volumes as ";

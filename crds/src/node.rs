@@ -58,6 +58,9 @@ pub struct StorageNodeStatus {
     /// The Kubernetes node that its pod runs on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
+    /// How that Kubernetes node serves volumes to its pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_devices: Option<String>,
     /// Its failure domain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
@@ -93,6 +96,13 @@ pub struct StorageNodeStatus {
     printcolumn(name = "Placed", type_ = "string", json_path = ".status.placed"),
     printcolumn(name = "Capacity", type_ = "string", json_path = ".status.capacity"),
     printcolumn(name = "Replicas", type_ = "integer", json_path = ".status.replicas"),
+    printcolumn(name = "Used", type_ = "string", json_path = ".status.used"),
+    printcolumn(name = "Wear%", type_ = "integer", json_path = ".status.wearPercent"),
+    printcolumn(name = "Node", type_ = "string", json_path = ".status.node"),
+    printcolumn(name = "Path", type_ = "string", json_path = ".status.path"),
+    printcolumn(name = "Reason", type_ = "string", json_path = r#".status.conditions[?(@.type=="Ready")].reason"#),
+    printcolumn(name = "Model", type_ = "string", json_path = ".status.model", priority = 1),
+    printcolumn(name = "Serial", type_ = "string", json_path = ".status.serial", priority = 1),
     printcolumn(name = "Disk ID", type_ = "string", json_path = ".spec.diskId", priority = 1),
     printcolumn(
         name = "Message",
@@ -109,7 +119,7 @@ pub struct StorageDiskSpec {
     /// Name of the StorageNode that has the disk.
     pub storage_node: String,
     /// Identifier of the disk, generated when it was formatted. A disk that is wiped and formatted again gets another
-    /// one.
+    /// one. Empty for a device that is not used.
     pub disk_id: String,
 }
 
@@ -117,10 +127,28 @@ pub struct StorageDiskSpec {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StorageDiskStatus {
-    /// Active, Failed, Removing, Removed or Lost.
+    /// Active, Failed, Removing, Removed or Lost; Unused for a device that the storage node does not use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// Space for data.
+    /// The Kubernetes node that has the disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Path of the device or file, as the storage node sees it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// Model of the device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub model: Option<String>,
+    /// Serial number of the device, if it has SMART.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
+    /// How much of the device's endurance is used, in percent, if SMART reports it. May exceed 100.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wear_percent: Option<i64>,
+    /// Space that contains data, to a sixty-fourth of the capacity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used: Option<Quantity>,
+    /// Space for data; for an unused device, its size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity: Option<Quantity>,
     /// Sum of the sizes of the volumes that have a replica on the disk.

@@ -81,7 +81,10 @@ struct NodeOptions {
 
 #[derive(Args)]
 struct CheckOptions {
-    /// Existing file to which the reason is written if it cannot
+    /// Answer for an agent that prefers the kernel's nbd driver
+    #[arg(long, env = "HOLDFAST_PREFER_NBD")]
+    prefer_nbd: bool,
+    /// Existing file for the result: the kind of devices, or why there are none
     #[arg(long, value_name = "FILE")]
     report: PathBuf,
 }
@@ -101,7 +104,7 @@ fn main() -> Result<()> {
         match arguments.mode {
             Mode::Controller(options) => serve_controller(options).await,
             Mode::Node(options) => serve_node(options).await,
-            Mode::CheckHost(options) => report_host(&options.report, holdfast_agent::check_host()),
+            Mode::CheckHost(options) => report_host(&options.report, holdfast_agent::check_host(options.prefer_nbd)),
         }
     })
 }
@@ -125,11 +128,9 @@ fn cluster_ref(text: &str) -> Result<ClusterRef, String> {
 }
 
 /// An unfit node is not an error: the plugin runs there too, and reports it to Kubernetes.
-fn report_host(report: &Path, checked: Result<(), String>) -> Result<()> {
-    match checked {
-        Ok(()) => Ok(()),
-        Err(reason) => fs::write(report, reason).with_context(|| format!("write {}", report.display())),
-    }
+fn report_host(report: &Path, checked: Result<holdfast_agent::Recovery, String>) -> Result<()> {
+    let text = checked.map_or_else(|reason| reason, |way| format!("{}{way}", holdfast_crds::names::HOST_SERVES));
+    fs::write(report, text).with_context(|| format!("write {}", report.display()))
 }
 
 async fn serve_controller(options: ControllerOptions) -> Result<()> {
@@ -182,8 +183,8 @@ mod tests {
     fn the_reason_why_a_node_is_unfit_is_reported() {
         let report = tempfile::NamedTempFile::new().unwrap();
         let text = || fs::read_to_string(report.path()).unwrap();
-        report_host(report.path(), Ok(())).unwrap();
-        assert_eq!(text(), "");
+        report_host(report.path(), Ok(holdfast_agent::Recovery::Nbd)).unwrap();
+        assert_eq!(text(), "this node serves volumes as devices of the kernel's nbd driver");
         report_host(report.path(), Err("cannot open /dev/fuse".into())).unwrap();
         assert_eq!(text(), "cannot open /dev/fuse");
     }

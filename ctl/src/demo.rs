@@ -192,7 +192,7 @@ impl DemoRun {
     fn attach(&self, volume: &str) -> Result<Place> {
         let directory = self.dir.join("mnt");
         fs::create_dir(&directory)?;
-        let mounted = holdfast_agent::check_host().map_err(Error::msg).and_then(|()| self.mount(&directory));
+        let mounted = holdfast_agent::check_host(false).map_err(Error::msg).and_then(|_| self.mount(&directory));
         let error = match mounted {
             Ok(device) => {
                 self.say(&format!("attached as {}, mounted at {}", device.display(), directory.display()));

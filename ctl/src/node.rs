@@ -25,8 +25,10 @@ pub fn serve(options: StorageNode) -> Result<()> {
     {
         return Ok(());
     }
+    let has_devices = !options.device.is_empty() || !options.device_rule.is_empty();
     holdfast_node::run(holdfast_node::Config {
-        devices: if options.device.is_empty() { vec![options.dir.join("disk")] } else { options.device },
+        devices: if has_devices { options.device } else { vec![options.dir.join("disk")] },
+        device_rules: options.device_rule,
         name: options.name,
         dir: options.dir,
         disk_bytes: options.disk_size,

@@ -323,34 +323,39 @@ pub fn changed_node(node: &v1::ClusterNode, format: Format) -> Result<()> {
     Ok(())
 }
 
-fn print_disks<'a>(disks: impl Iterator<Item = (&'a str, &'a v1::ClusterDisk)>) {
+fn print_disks<'a>(disks: impl Iterator<Item = (&'a v1::ClusterNode, &'a v1::ClusterDisk)>) {
     let rows = disks.map(|(node, disk)| {
         let figures = [disk.capacity_bytes, disk.free_bytes, disk.placed_bytes].map(bytes);
-        let mut row = vec![disk.disk_id.clone(), node.to_owned(), life(disk).into()];
+        let mut row = vec![disk.disk_id.clone(), node.name.clone(), life(disk).into()];
         row.extend(figures);
-        row.push(disk.replicas.to_string());
+        row.extend([disk.replicas.to_string(), path_of(node, disk).unwrap_or_default()]);
         row
     });
     let rows: Vec<Vec<String>> = rows.collect();
-    print_table(&["DISK", "NODE", "STATE", "CAPACITY", "FREE", "PLACED", "REPLICAS"], &rows);
+    print_table(&["DISK", "NODE", "STATE", "CAPACITY", "FREE", "PLACED", "REPLICAS", "PATH"], &rows);
+}
+
+fn path_of(node: &v1::ClusterNode, disk: &v1::ClusterDisk) -> Option<String> {
+    node.devices.iter().find(|device| device.disk_id == disk.disk_id).map(|device| device.path.clone())
 }
 
 pub fn changed_disk(disk: &v1::ClusterDisk, format: Format) -> Result<()> {
     if format.json {
         return print_json(&disk_json(disk));
     }
-    print_disks([("", disk)].into_iter());
+    print_disks([(&v1::ClusterNode::default(), disk)].into_iter());
     Ok(())
 }
 
 pub fn disks(cluster: ClusterOptions, format: Format) -> Result<()> {
     let cluster = open(cluster)?;
     let nodes = block_on(list_nodes(&cluster))?.nodes;
-    let disks = || nodes.iter().flat_map(|node| node.disks.iter().map(|disk| (node.name.as_str(), disk)));
+    let disks = || nodes.iter().flat_map(|node| node.disks.iter().map(move |disk| (node, disk)));
     if format.json {
         let with_node = disks().map(|(node, disk)| {
             let mut value = disk_json(disk);
-            value["node"] = json!(node);
+            value["node"] = json!(node.name);
+            value["path"] = json!(path_of(node, disk));
             value
         });
         return print_json(&Value::Array(with_node.collect()));
@@ -405,8 +410,12 @@ fn volume_of_claim(cluster: &Cluster, claim: &str) -> Result<String> {
 }
 
 pub fn explain(cluster: ClusterOptions, options: Explain) -> Result<()> {
+    if let Subject::Host { prefer_nbd } = options.subject {
+        return explain_host(prefer_nbd, options.json);
+    }
     let cluster = open(cluster)?;
     let (kind, name) = match options.subject {
+        Subject::Host { .. } => unreachable!("it needs no cluster, and was answered above"),
         Subject::Cluster => (v1::SubjectKind::Cluster, String::new()),
         Subject::Volume { name } => (v1::SubjectKind::Volume, name),
         Subject::Pvc { claim } => (v1::SubjectKind::Volume, volume_of_claim(&cluster, &claim)?),
@@ -436,6 +445,15 @@ pub fn explain(cluster: ClusterOptions, options: Explain) -> Result<()> {
         if let Some(action) = action(reason) {
             println!("  what to do: {action}");
         }
+    }
+    Ok(())
+}
+
+fn explain_host(prefer_nbd: bool, json: bool) -> Result<()> {
+    match holdfast_agent::check_host(prefer_nbd) {
+        checked if json => print_json(&json!({ "devices": checked.as_ref().ok(), "problem": checked.as_ref().err() }))?,
+        Ok(way) => println!("this host serves volumes as {way}"),
+        Err(why) => println!("this host cannot serve volumes as devices: {why}"),
     }
     Ok(())
 }

@@ -69,6 +69,10 @@ pub enum Lane {
     Postgres,
     /// Storage nodes, disks and replicas are added and removed; needs four workers
     Scale,
+    /// A storage node has several devices, which are added, grown, removed and replaced while pods write
+    Disks,
+    /// Measures the steps from a new claim to its running pod, ten times in a row and fifty times at once
+    Startup,
     /// Snapshots and clones of volumes in use, restored before and after their origin is deleted
     Snapshots,
     /// Objects, node disks and the installation are deleted and recovered without data loss

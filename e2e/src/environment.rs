@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use holdfast_crds::{StorageCluster, StorageNode, Volume};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, Resource, ResourceExt as _};
 
 use crate::arguments::{Lane, Run};
-use crate::command::{kubectl, run};
+use crate::command::{kubectl, on_node, run};
 use crate::leftovers;
 use crate::objects::{self, CLUSTER, SYSTEM, WORK};
 use crate::wait::{Seen, until};
@@ -146,8 +146,8 @@ impl<'a> Environment<'a> {
         .await
     }
 
-    /// Removes everything including the data, and checks that nothing is left.
-    pub async fn uninstall(&self) -> Result<()> {
+    /// Deletes the StorageCluster with its data.
+    pub async fn delete_cluster(&self) -> Result<()> {
         let clusters: Api<StorageCluster> = self.system();
         let _ = clusters.delete(CLUSTER, &DeleteParams::default()).await;
         until("the StorageCluster is deleted", LATE, async || {
@@ -162,8 +162,14 @@ impl<'a> Environment<'a> {
             let left: Vec<String> = claims.list(&ListParams::default()).await?.iter().map(|c| c.name_any()).collect();
             Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Not(format!("{left:?}")) })
         })
-        .await?;
+        .await
+    }
+
+    /// Removes everything including the data as docs/operations/uninstall.md says, and checks that nothing is left.
+    pub async fn uninstall(&self) -> Result<()> {
+        self.delete_cluster().await?;
         run("helm", &["uninstall", RELEASE, "--namespace", SYSTEM, "--wait"], LATE).await?;
+        kubectl(&["delete", "clusterrole", "holdfast-csi-controller", "holdfast-csi-controller-namespaced"]).await?;
         kubectl(&[
             "delete",
             "crd",
@@ -181,6 +187,10 @@ impl<'a> Environment<'a> {
         ])
         .await?;
         run("kubectl", &["delete", "namespace", WORK, SYSTEM, "--ignore-not-found"], LATE).await?;
+        let kinds = "clusterroles,clusterrolebindings,crds,csidrivers,storageclasses,volumeattachments";
+        let objects = kubectl(&["get", kinds, "--output=name"]).await?;
+        let left: Vec<&str> = objects.lines().filter(|object| object.contains("holdfast")).collect();
+        ensure!(left.is_empty(), "objects are left: {left:?}");
         self.no_leftovers().await
     }
 
@@ -222,6 +232,21 @@ impl<'a> Environment<'a> {
     /// Returns the Kubernetes nodes that pods can run on.
     pub async fn workers(&self) -> Result<Vec<String>> {
         self.nodes("!node-role.kubernetes.io/control-plane").await
+    }
+
+    /// Changes fields of the StorageCluster's spec.
+    pub async fn patch_cluster(&self, spec: serde_json::Value) -> Result<()> {
+        let patch = Patch::Merge(serde_json::json!({ "spec": spec }));
+        self.system::<StorageCluster>().patch(CLUSTER, &PatchParams::default(), &patch).await?;
+        Ok(())
+    }
+
+    /// Runs a shell script on every worker.
+    pub async fn on_workers(&self, script: &str) -> Result<()> {
+        for worker in self.workers().await? {
+            on_node(&worker, script).await?;
+        }
+        Ok(())
     }
 
     /// Returns the Kubernetes nodes with these labels.

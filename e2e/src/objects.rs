@@ -126,6 +126,24 @@ pub fn strangers(name: &str, image: &str, seconds: u64, addresses: &[String]) ->
     }))
 }
 
+/// A pod that only has a claim mounted, and is named like it.
+pub fn idle(claim: &str, image: &str) -> Result<Pod> {
+    object(json!({
+        "metadata": {"name": claim, "namespace": WORK},
+        "spec": {
+            "terminationGracePeriodSeconds": 1,
+            "containers": [{
+                "name": "idle",
+                "image": image,
+                "imagePullPolicy": "IfNotPresent",
+                "command": ["sleep", "infinity"],
+                "volumeMounts": [{"name": "volume", "mountPath": "/volume"}],
+            }],
+            "volumes": [{"name": "volume", "persistentVolumeClaim": {"claimName": claim}}],
+        },
+    }))
+}
+
 /// PostgreSQL on a claim. An empty volume is initialised.
 pub fn postgres(claim: &str, image: &str) -> Result<StatefulSet> {
     let labels = json!({"app": "postgres"});

@@ -5,6 +5,7 @@
 
 pub mod block;
 pub mod change;
+pub mod device_rule;
 pub mod id;
 pub mod log;
 pub mod reason;

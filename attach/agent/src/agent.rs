@@ -23,7 +23,7 @@ use crate::clock;
 use crate::config::AgentConfig;
 use crate::control::Abandoned;
 use crate::credentials::{self, Credentials, CredentialsError};
-use crate::device::Devices;
+use crate::device::{Device, Devices};
 use crate::keeper_link::KeeperLinkError;
 use crate::peers::{PeerEvent, Peers};
 use crate::record::{Record, RecordError, Recorder};
@@ -139,7 +139,7 @@ impl Agent {
             poll,
             peers: Peers::new(transport, config.sockets, wake),
             credentials,
-            devices: config.keeper.map(|keeper| Devices::new(keeper, waker)),
+            devices: config.keeper.map(|keeper| Devices::new(keeper, config.state_directory, waker)),
             keeper_due: None,
             records,
             volumes: BTreeMap::new(),
@@ -182,7 +182,7 @@ impl Agent {
             if self.shutdown_deadline.is_some_and(|shutdown_deadline| now >= shutdown_deadline || self.has_drained()) {
                 self.controls.write();
                 if let Some(devices) = &mut self.devices
-                    && self.volumes.values().all(|volume| volume.device().is_none())
+                    && self.volumes.values().all(|volume| volume.device().and_then(Device::descriptors).is_none())
                 {
                     devices.keeper.shut_down();
                 }

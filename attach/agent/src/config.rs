@@ -48,6 +48,8 @@ pub struct KeeperConfig {
     /// Keep unanswered requests of new devices in memory that is shared with the keeper, even if the kernel can send
     /// them again.
     pub keeps_requests: bool,
+    /// Create new devices with the kernel's nbd driver where it is loaded, even if the host has FUSE.
+    pub prefers_nbd: bool,
 }
 
 /// PEM files; see `holdfast_transport::pki`.

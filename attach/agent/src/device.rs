@@ -1,38 +1,48 @@
-//! One volume's FUSE descriptor: reads requests of the kernel, writes replies, and starts the threads that create and
-//! remove the loop device.
+//! [`Device`]: the block device of one volume, with the channel on which the kernel's requests arrive. It starts the
+//! threads that create, grow and remove the device.
+
+mod fuse;
+mod nbd;
+mod notes;
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use bytes::Bytes;
-use holdfast_fuse::wire::Reply;
-use holdfast_fuse::{Input, Session};
+use holdfast_fuse::Session;
 use holdfast_types::block::{Completion, Geometry, Request};
 use holdfast_types::id::VolumeId;
+use holdfast_types::time::Timestamp;
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token, Waker};
-use rustix::fs::{Mode, OFlags};
 
+use self::fuse::FuseChannel;
+use self::nbd::NbdChannel;
+use self::notes::NbdNotes;
 use crate::config::KeeperConfig;
 use crate::keeper_link::{KeeperLink, KeeperLinkError};
-use crate::loop_device::{self, DeviceError, Removal};
+use crate::loop_device::{self, DeviceError, Removal, step};
 use crate::support::{self, Recovery};
-use crate::sys;
 use crate::tokens::KEEPER;
 use crate::unanswered::{REQUEST_BYTES, Unanswered};
+use crate::{clock, nbd_device, sys};
 
 /// Interval between attempts to reach or start a keeper for devices that have none.
 pub(crate) const KEEPER_RETRY: Duration = Duration::from_secs(1);
+/// Time for the kernel to notice the end of an nbd connection, before it is offered the next one.
+const RECONNECT_AFTER: Duration = Duration::from_millis(20);
 
-/// The result of a thread that created or removed a loop device.
+/// The result of a thread that created or removed a device.
 pub(crate) enum Outcome {
-    /// `/dev/loopN` with this number was created.
+    /// The device with this number was created.
     Made(Result<u32, DeviceError>),
+    /// The kernel was offered another connection for an nbd device.
+    Offered,
     Removed(Result<(), DeviceError>),
 }
 
@@ -41,11 +51,13 @@ pub(crate) struct Done {
     pub outcome: Outcome,
 }
 
-/// What all loop devices of the agent share.
+/// What all devices of the agent share.
 pub(crate) struct Devices {
     pub keeper: KeeperLink,
     /// Keep the unanswered requests of new devices in memory, whatever the kernel offers.
     keeps_requests: bool,
+    prefers_nbd: bool,
+    pub notes: NbdNotes,
     /// The answer of [`support::check_host`] once it was favourable; it holds as long as the kernel runs.
     recovery: Option<Recovery>,
     /// The kernel copies each request here. All of it is in memory and locked before the first read: if the process
@@ -57,7 +69,7 @@ pub(crate) struct Devices {
 }
 
 impl Devices {
-    pub fn new(config: KeeperConfig, waker: Arc<Waker>) -> Devices {
+    pub fn new(config: KeeperConfig, state_directory: PathBuf, waker: Arc<Waker>) -> Devices {
         let (sender, done) = channel();
         // Any byte but zero, so that the kernel allocates the pages now.
         let buffer = vec![0xFF; REQUEST_BYTES].into_boxed_slice();
@@ -69,17 +81,28 @@ impl Devices {
                 tracing::info!(%error, "the agent cannot {what}; continuing without");
             }
         }
-        let keeps_requests = config.keeps_requests;
-        Devices { keeper: KeeperLink::new(config), keeps_requests, recovery: None, buffer, sender, done, waker }
+        let (keeps_requests, prefers_nbd, notes) =
+            (config.keeps_requests, config.prefers_nbd, NbdNotes(state_directory));
+        Devices {
+            keeper: KeeperLink::new(config),
+            keeps_requests,
+            prefers_nbd,
+            notes,
+            recovery: None,
+            buffer,
+            sender,
+            done,
+            waker,
+        }
     }
 
     /// How the unanswered requests of a new device reach the next agent. Checks the host first, until it is suitable.
     pub fn recovery(&mut self) -> Result<Recovery, DeviceError> {
         let offered = match self.recovery {
             Some(recovery) => recovery,
-            None => *self.recovery.insert(support::check_host()?),
+            None => *self.recovery.insert(support::check_host(self.prefers_nbd).map_err(DeviceError::Unsupported)?),
         };
-        Ok(if self.keeps_requests { Recovery::Memory } else { offered })
+        Ok(if self.keeps_requests && offered == Recovery::Kernel { Recovery::Memory } else { offered })
     }
 
     /// Starts a keeper if none runs, and watches the connection to it.
@@ -136,11 +159,11 @@ impl OpenError {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// A thread creates the loop device.
+    /// A thread creates the device.
     Making,
-    /// The loop device with this number exists.
+    /// The device with this number exists.
     Ready(u32),
-    /// A thread removes the loop device with this number.
+    /// A thread removes the device with this number.
     Removing(u32),
 }
 
@@ -149,34 +172,27 @@ pub(crate) enum Turn {
     /// Requests may be pending now, and more may follow.
     Progress,
     Waits,
-    /// The kernel has shut down the file system, or the agent can no longer serve it.
+    /// The kernel has ended the device, or the agent can no longer serve it.
     Ended(String),
+}
+
+enum Channel {
+    Fuse(Box<FuseChannel>),
+    Nbd(Box<NbdChannel>),
 }
 
 pub(crate) struct Device {
     volume: VolumeId,
-    /// Name of the one file in the file system; see [`loop_device::name`].
+    /// By this name the device is found in the kernel; see [`loop_device::name`].
     name: String,
-    block_bytes: u32,
-    fuse: OwnedFd,
-    session: Session,
+    geometry: Geometry,
+    channel: Channel,
     stage: Stage,
-    /// The volume has grown, and the loop device does not have the new size yet.
+    /// The volume has grown, and the device does not have the new size yet.
     outgrown: bool,
-    /// Parts of a kernel request that are not submitted to the volume yet. No request is read while there are any, so
-    /// all belong to one.
+    /// Requests of the kernel, or their parts, that are not submitted to the volume yet. Nothing is read while there are
+    /// any.
     pub pending: VecDeque<Request>,
-    /// `fuse` may have requests to read. Set by its readiness event, cleared when a read would block.
-    readable: bool,
-    /// The file system has failed or was shut down; nothing is read any more.
-    ended: bool,
-    /// `None` if the kernel sends unanswered requests again to the next agent.
-    unanswered: Option<Unanswered>,
-    /// Requests that an earlier agent has left in `unanswered`, not served by this one yet.
-    left: VecDeque<Bytes>,
-    /// Some of what was `left` may have no reply yet. Nothing new is read until all of it has: an answered request can
-    /// be among it, and must not be repeated after a later one.
-    repeating: bool,
 }
 
 impl Device {
@@ -190,27 +206,50 @@ impl Device {
         (registry, token): (&Registry, Token),
     ) -> Result<Device, OpenError> {
         let io = |step| move |source| OpenError::Io { step, source };
-        let flags = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NONBLOCK;
-        let fuse = rustix::fs::open("/dev/fuse", flags, Mode::empty());
-        let fuse = fuse.map_err(|error| io("open /dev/fuse")(error.into()))?;
-        // First of all, since the file system must outlive this process from its first request on.
-        devices.ensure_keeper(registry)?;
+        let name = loop_device::name(volume, epoch);
         let unanswered = match devices.recovery()? {
             Recovery::Kernel => None,
             Recovery::Memory => Some(Unanswered::create().map_err(io("create a memory file for unanswered requests"))?),
+            Recovery::Nbd => {
+                let started = Device::start_nbd(volume, &name, geometry, note, devices, (registry, token));
+                return started.map_err(io("prepare the nbd device"));
+            }
         };
-        let device = Device { unanswered, ..Device::new(volume, epoch, geometry, fuse, Stage::Making) };
-        devices.keeper.put(volume, note, &device.descriptors())?;
-        let mount = loop_device::mount(&device.fuse)?;
-        device.register(registry, token).map_err(io("watch /dev/fuse"))?;
-        let (name, block_bytes) = (device.name.clone(), device.block_bytes);
+        let channel =
+            FuseChannel::new(volume, Session::new(name.clone(), geometry), loop_device::open_fuse()?, unanswered);
+        // First of all, since the file system must outlive this process from its first request on.
+        devices.ensure_keeper(registry)?;
+        devices.keeper.put(volume, note, &channel.descriptors())?;
+        let mount = loop_device::mount(&channel.fuse)?;
+        channel.register(registry, token).map_err(io("watch /dev/fuse"))?;
+        let device = Device::new(volume, name.clone(), geometry, Channel::Fuse(channel.into()), Stage::Making);
         devices
-            .start(volume, move || Outcome::Made(loop_device::make(mount, &name, block_bytes)))
+            .start(volume, move || Outcome::Made(loop_device::make(mount, &name, geometry.logical_block_bytes)))
             .map_err(io("start a thread"))?;
         Ok(device)
     }
 
-    /// Adopts a device that an earlier agent served, with the requests that have no reply yet.
+    fn start_nbd(
+        volume: VolumeId,
+        name: &str,
+        geometry: Geometry,
+        note: serde_json::Value,
+        devices: &Devices,
+        watch: (&Registry, Token),
+    ) -> io::Result<Device> {
+        // A device that was removed by force keeps its name until its last user closes it.
+        let name = format!("{name}-{}", clock::now().since(Timestamp::ZERO).as_micros());
+        let (mut channel, notes) = (NbdChannel::default(), devices.notes.clone());
+        let socket = channel.connect(geometry, watch)?;
+        let device = Device::new(volume, name.clone(), geometry, Channel::Nbd(channel.into()), Stage::Making);
+        devices.start(volume, move || {
+            let noted = notes.write(&name, &note).map_err(step("recording the nbd device"));
+            Outcome::Made(noted.and_then(|()| nbd_device::make(&socket, &name, geometry)))
+        })?;
+        Ok(device)
+    }
+
+    /// Adopts a loop device that an earlier agent served, with the requests that have no reply yet.
     pub fn adopt(
         volume: VolumeId,
         epoch: u64,
@@ -218,45 +257,38 @@ impl Device {
         geometry: Geometry,
         (fuse, requests): (OwnedFd, Option<OwnedFd>),
     ) -> io::Result<Device> {
-        let mut device = Device::new(volume, epoch, geometry, fuse, Stage::Ready(number));
-        if let Some(requests) = requests {
-            let (unanswered, left) = Unanswered::open(requests)?;
-            device.repeating = !left.is_empty();
-            (device.unanswered, device.left) = (Some(unanswered), left);
-        } else {
-            rustix::io::write(&device.fuse, &Reply::resend().header)?;
-        }
+        let name = loop_device::name(volume, epoch);
+        let mut channel = FuseChannel::new(volume, Session::new(name.clone(), geometry), fuse, None);
+        channel.take_over(requests)?;
+        let mut device = Device::new(volume, name, geometry, Channel::Fuse(channel.into()), Stage::Ready(number));
         // The earlier agent may have stopped after it noted a new size and before the loop device had it.
         device.outgrown = true;
         device.grow();
         Ok(device)
     }
 
-    fn new(volume: VolumeId, epoch: u64, geometry: Geometry, fuse: OwnedFd, stage: Stage) -> Device {
-        let name = loop_device::name(volume, epoch);
+    /// Adopts an nbd device that an earlier agent served. Its first turn reconnects it.
+    pub fn adopt_nbd(volume: VolumeId, name: String, number: u32, geometry: Geometry) -> Device {
         Device {
-            volume,
-            session: Session::new(name.clone(), geometry),
-            name,
-            block_bytes: geometry.logical_block_bytes,
-            fuse,
-            stage,
-            outgrown: false,
-            pending: VecDeque::new(),
-            readable: true,
-            ended: false,
-            unanswered: None,
-            left: VecDeque::new(),
-            repeating: false,
+            outgrown: true,
+            ..Device::new(volume, name, geometry, Channel::Nbd(Box::default()), Stage::Ready(number))
         }
     }
 
-    /// The path of the loop device, once it exists.
-    pub fn path(&self) -> Option<PathBuf> {
+    fn new(volume: VolumeId, name: String, geometry: Geometry, channel: Channel, stage: Stage) -> Device {
+        Device { volume, name, geometry, channel, stage, outgrown: false, pending: VecDeque::new() }
+    }
+
+    fn number(&self) -> Option<u32> {
         match self.stage {
             Stage::Making => None,
-            Stage::Ready(number) | Stage::Removing(number) => Some(loop_device::path(number)),
+            Stage::Ready(number) | Stage::Removing(number) => Some(number),
         }
+    }
+
+    /// The path of the device, once it exists.
+    pub fn path(&self) -> Option<PathBuf> {
+        self.number().map(if self.fuse().is_some() { loop_device::path } else { nbd_device::path })
     }
 
     pub fn is_making(&self) -> bool {
@@ -267,35 +299,37 @@ impl Device {
         matches!(self.stage, Stage::Removing(_))
     }
 
-    /// What the keeper has to keep open: the FUSE descriptor and, if there is one, the memory with unanswered requests.
-    pub fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
-        std::iter::once(self.fuse.as_fd()).chain(self.unanswered.as_ref().map(Unanswered::descriptor)).collect()
-    }
-
-    pub fn recovery(&self) -> Recovery {
-        if self.unanswered.is_some() { Recovery::Memory } else { Recovery::Kernel }
-    }
-
-    pub fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
-        registry.register(&mut SourceFd(&self.fuse.as_raw_fd()), token, Interest::READABLE)
-    }
-
-    pub fn deregister(&self, registry: &Registry) {
-        if let Err(error) = registry.deregister(&mut SourceFd(&self.fuse.as_raw_fd())) {
-            tracing::warn!(
-                volume = %self.volume, %error,
-                "failed to deregister a device's FUSE descriptor from the event loop"
-            );
+    fn fuse(&self) -> Option<&FuseChannel> {
+        match &self.channel {
+            Channel::Fuse(channel) => Some(channel),
+            Channel::Nbd(_) => None,
         }
     }
 
-    pub fn on_ready(&mut self) {
-        self.readable = true;
+    /// What the keeper has to keep open; `None`: the device needs no keeper.
+    pub fn descriptors(&self) -> Option<Vec<BorrowedFd<'_>>> {
+        self.fuse().map(FuseChannel::descriptors)
+    }
+
+    pub fn recovery(&self) -> Recovery {
+        self.fuse().map_or(Recovery::Nbd, FuseChannel::recovery)
+    }
+
+    /// Watches an adopted device. Each connection of an nbd device is watched when it begins.
+    pub fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        self.fuse().map_or(Ok(()), |channel| channel.register(registry, token))
+    }
+
+    pub fn on_ready(&mut self, event: &mio::event::Event) {
+        match &mut self.channel {
+            Channel::Fuse(channel) => channel.on_ready(),
+            Channel::Nbd(channel) => channel.on_ready(event),
+        }
     }
 
     pub fn on_made(&mut self, number: u32) {
         self.stage = Stage::Ready(number);
-        self.grow();
+        self.on_offered();
     }
 
     pub fn on_kept(&mut self) {
@@ -305,114 +339,113 @@ impl Device {
     }
 
     pub fn on_resized(&mut self, geometry: Geometry) {
-        self.session.set_geometry(geometry);
-        self.outgrown = true;
+        match &mut self.channel {
+            Channel::Fuse(channel) => channel.on_resized(geometry),
+            Channel::Nbd(channel) => channel.on_resized(geometry),
+        }
+        (self.geometry, self.outgrown) = (geometry, true);
         self.grow();
     }
 
-    /// Gives the loop device the new size, from a separate thread: the kernel asks this one for the file's size
-    /// meanwhile.
-    fn grow(&mut self) {
-        let (Stage::Ready(number) | Stage::Removing(number)) = self.stage else { return };
-        if !std::mem::take(&mut self.outgrown) {
-            return;
-        }
-        self.reply(&Reply::grown(self.session.geometry().size_bytes));
-        let volume = self.volume;
-        let spawned = std::thread::Builder::new().name("device".into()).spawn(move || {
-            if let Err(error) = loop_device::grow(number) {
-                tracing::error!(%volume, error = error.text(), "failed to grow the loop device");
-            }
-        });
-        if let Err(error) = spawned {
-            tracing::error!(%volume, %error, "failed to start the thread that grows the loop device");
+    pub fn on_completion(&mut self, completion: Completion) {
+        match &mut self.channel {
+            Channel::Fuse(channel) => channel.on_completion(completion),
+            Channel::Nbd(channel) => channel.on_completion(completion),
         }
     }
 
-    /// Starts to remove the loop device; [`Outcome::Removed`] reports the result. The device is served meanwhile, since
-    /// its last writes arrive now.
+    /// Gives the device the new size, from a separate thread: the kernel waits for this one meanwhile.
+    fn grow(&mut self) {
+        let Some(number) = self.number().filter(|_| self.outgrown) else { return };
+        let (name, bytes) = (self.name.clone(), self.geometry.size_bytes);
+        match &mut self.channel {
+            Channel::Fuse(channel) => {
+                channel.notify_size();
+                spawn(self.volume, "grow the loop device", move || loop_device::grow(number));
+            }
+            // The kernel would wait for requests that cannot complete, and accept no connection meanwhile.
+            Channel::Nbd(channel) if !channel.is_connected() => return,
+            Channel::Nbd(_) => {
+                spawn(self.volume, "grow the nbd device", move || nbd_device::grow(number, &name, bytes))
+            }
+        }
+        self.outgrown = false;
+    }
+
+    /// Starts to remove the device; [`Outcome::Removed`] reports the result. The device is served meanwhile, since its
+    /// last writes arrive now.
     pub fn remove(&mut self, removal: Removal, devices: &Devices) -> io::Result<()> {
         let Stage::Ready(number) = self.stage else { return Ok(()) };
-        let name = self.name.clone();
-        devices.start(self.volume, move || Outcome::Removed(loop_device::remove(number, &name, removal)))?;
+        let (name, remove) =
+            (self.name.clone(), if self.fuse().is_some() { loop_device::remove } else { nbd_device::remove });
+        devices.start(self.volume, move || Outcome::Removed(remove(number, &name, removal)))?;
         self.stage = Stage::Removing(number);
         Ok(())
     }
 
-    /// Reads one request and answers it, or leaves its parts in `pending`.
-    pub fn turn(&mut self, devices: &mut Devices) -> Turn {
-        if self.ended {
-            return Turn::Waits;
+    /// Stops serving. The requests of a loop device fail once the keeper has closed its descriptor too; those of an nbd
+    /// device would wait for the next connection, so it is disconnected.
+    pub fn close(self, registry: &Registry, devices: &Devices) {
+        if let Some(channel) = self.fuse() {
+            return channel.deregister(registry);
         }
-        assert!(self.pending.is_empty(), "the previous request was submitted completely");
-        if let Some(request) = self.left.pop_front() {
-            return self.serve(&request);
-        }
-        self.repeating &= self.session.outstanding() > 0;
-        let has_space = self.unanswered.as_ref().is_none_or(Unanswered::has_space);
-        if self.repeating || !self.readable || !has_space {
-            return Turn::Waits;
-        }
-        let buffer = self.unanswered.as_mut().map_or(&mut devices.buffer[..], Unanswered::incoming);
-        let request = match rustix::io::read(&self.fuse, &mut *buffer) {
-            Ok(length) => Bytes::copy_from_slice(&buffer[..length]),
-            Err(rustix::io::Errno::AGAIN) => {
-                self.readable = false;
-                return Turn::Waits;
-            }
-            // The kernel withdrew the request while it was read.
-            Err(rustix::io::Errno::INTR | rustix::io::Errno::NOENT) => return Turn::Progress,
-            Err(rustix::io::Errno::NODEV) => return self.end("the loop device was removed".into()),
-            Err(error) => return self.end(format!("failed to read requests from /dev/fuse: {error}")),
-        };
-        self.serve(&request)
+        let (number, notes, name) = (self.number(), devices.notes.clone(), self.name);
+        spawn(self.volume, "disconnect the nbd device", move || {
+            number.map_or(Ok(()), |number| nbd_device::remove(number, &name, Removal::Force))?;
+            notes.remove(&name);
+            Ok(())
+        });
     }
 
-    fn serve(&mut self, request: &Bytes) -> Turn {
-        match self.session.on_request(request) {
-            Ok(Input::Reply(reply)) => self.reply(&reply),
-            Ok(Input::Requests(requests)) => {
-                if let Some(unanswered) = &mut self.unanswered {
-                    unanswered.keep(request);
+    /// Reads from the kernel, and leaves requests to the volume in `pending`.
+    pub fn turn(&mut self, devices: &mut Devices, watch: (&Registry, Token)) -> Turn {
+        let turn = match (&mut self.channel, self.stage) {
+            (Channel::Fuse(channel), _) => channel.turn(&mut devices.buffer, &mut self.pending),
+            (Channel::Nbd(channel), Stage::Ready(number) | Stage::Removing(number)) if channel.needs_connection() => {
+                let socket = channel.connect(self.geometry, watch);
+                match socket.and_then(|socket| self.reconnect(number, socket, devices)) {
+                    Ok(()) => Turn::Waits,
+                    Err(error) => Turn::Ended(format!("failed to reconnect the nbd device: {error}")),
                 }
-                self.pending.extend(requests);
             }
-            Ok(Input::Nothing) => {}
-            Ok(Input::End) => return self.end("the kernel has shut down the FUSE file system".into()),
-            Err(error) => return self.end(format!("invalid FUSE request from the kernel: {error}")),
-        }
-        Turn::Progress
+            (Channel::Nbd(channel), _) => channel.turn(&mut self.pending, watch),
+        };
+        if self.is_removing() && matches!(turn, Turn::Ended(_)) { Turn::Waits } else { turn }
     }
 
-    pub fn on_completion(&mut self, completion: Completion) {
-        if let Some(reply) = self.session.on_completion(completion) {
-            self.reply(&reply);
+    /// Offers the socket to the kernel. If the kernel does not take it, the connection ends, and the next one begins.
+    fn reconnect(&self, number: u32, socket: UnixStream, devices: &Devices) -> io::Result<()> {
+        let (volume, name) = (self.volume, self.name.clone());
+        if !nbd_device::carries(number, &name) {
+            return Err(io::Error::other("it was removed"));
         }
+        devices.start(volume, move || {
+            std::thread::sleep(RECONNECT_AFTER);
+            if let Err(error) = nbd_device::reconnect(number, &name, &socket) {
+                tracing::error!(%volume, error = error.text(), "failed to reconnect the nbd device; trying again");
+                std::thread::sleep(KEEPER_RETRY);
+            }
+            Outcome::Offered
+        })
     }
 
-    fn end(&mut self, reason: String) -> Turn {
-        self.ended = true;
-        if self.is_removing() { Turn::Waits } else { Turn::Ended(reason) }
-    }
-
-    fn reply(&mut self, reply: &Reply) {
-        let written = rustix::io::writev(&self.fuse, &[IoSlice::new(&reply.header), IoSlice::new(&reply.data)]);
-        match written {
-            Ok(_) => {}
-            // The request was withdrawn, or the file system is shut down.
-            Err(rustix::io::Errno::NOENT | rustix::io::Errno::NODEV | rustix::io::Errno::PERM) => {}
-            Err(error) => tracing::error!(volume = %self.volume, %error, "failed to write a reply to /dev/fuse"),
+    /// A thread has offered a connection to the kernel, and has closed its own descriptor of it.
+    pub fn on_offered(&mut self) {
+        if let Channel::Nbd(channel) = &mut self.channel {
+            channel.on_offered();
         }
-        if let Some(unanswered) = &mut self.unanswered {
-            unanswered.release(reply.unique());
-        }
+        self.grow();
     }
 }
 
-/// Whether this host supports loop devices for volumes.
-///
-/// # Errors
-/// The reason, as text for people.
-pub fn check_host() -> Result<(), String> {
-    support::check_host().map(drop).map_err(|error| error.text())
+/// Does something on another thread whose failure is only logged.
+fn spawn(volume: VolumeId, what: &'static str, work: impl FnOnce() -> Result<(), DeviceError> + Send + 'static) {
+    let spawned = std::thread::Builder::new().name("device".into()).spawn(move || {
+        if let Err(error) = work() {
+            tracing::error!(%volume, error = error.text(), "failed to {what}");
+        }
+    });
+    if let Err(error) = spawned {
+        tracing::error!(%volume, %error, "failed to start a thread to {what}");
+    }
 }

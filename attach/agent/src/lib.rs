@@ -1,5 +1,6 @@
-//! The attach agent: attaches volumes to this host and serves each of them over NBD on a Unix socket, or as a loop
-//! device over a FUSE file. The [`Keeper`], another process, keeps such a device alive while no agent runs.
+//! The attach agent: attaches volumes to this host and serves each of them over NBD on a Unix socket, or as a device:
+//! a loop device over a FUSE file, or one of the kernel's nbd driver. The [`Keeper`], another process, keeps a loop device
+//! alive while no agent runs.
 //!
 //! The agent combines parts that make their own decisions: a [`holdfast_client::Client`] per volume, one
 //! [`holdfast_transport`] to the nodes, a [`holdfast_nbd::Session`] per NBD connection, all on one thread with one
@@ -25,6 +26,8 @@ mod keeper;
 mod keeper_link;
 mod loop_device;
 mod nbd;
+mod nbd_device;
+mod netlink;
 mod packet;
 mod peers;
 mod record;
@@ -41,9 +44,8 @@ pub use agent::{Agent, AgentError};
 pub use config::{Address, AgentConfig, AttachMode, IdentityPaths, KeeperConfig, NodeAddress, VOLUMES_MAX, VolumeSpec};
 pub use control::{Abandoned, CONTROL_VERSION, Code, FormattedState, NodeStatus, VolumeState, VolumeStatus};
 pub use credentials::CredentialsError;
-pub use device::check_host;
 pub use keeper::{Keeper, KeeperError, KeeperView, PublishedKeeperView};
 pub use keeper_link::KeeperLinkError;
 pub use record::{RecordError, wait_for_predecessor};
 pub use socket::SocketError;
-pub use support::Recovery;
+pub use support::{Recovery, check_host};

@@ -63,6 +63,11 @@ pub(crate) fn path(number: u32) -> PathBuf {
     PathBuf::from(format!("/dev/loop{number}"))
 }
 
+pub(crate) fn open_fuse() -> Result<OwnedFd, DeviceError> {
+    let flags = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NONBLOCK;
+    rustix::fs::open("/dev/fuse", flags, Mode::empty()).map_err(step("opening /dev/fuse"))
+}
+
 /// Creates the file system of `fuse`; waits for none of its requests. `fuse` can be polled only after this.
 ///
 /// The mount is attached to no path: only the loop device keeps it alive, so it does not propagate to other namespaces,
@@ -133,25 +138,24 @@ fn sysfs(number: u32) -> PathBuf {
 
 /// The device number as the kernel states it: with the module's parameter `max_part`, minor numbers are not consecutive.
 fn device_number(number: u32) -> Dev {
-    let stated = fs::read_to_string(format!("/sys/block/loop{number}/dev")).ok();
-    let parsed = stated.as_deref().and_then(|text| text.trim().split_once(':'));
-    let parsed = parsed.and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
-    let (major, minor) = parsed.unwrap_or((LOOP_MAJOR, number));
-    rustix::fs::makedev(major, minor)
+    stated_number(&format!("loop{number}")).unwrap_or(rustix::fs::makedev(LOOP_MAJOR, number))
+}
+
+/// The device number of the block device that has this name in the kernel.
+pub(crate) fn stated_number(name: &str) -> Option<Dev> {
+    let stated = fs::read_to_string(format!("/sys/block/{name}/dev")).ok()?;
+    let (major, minor) = stated.trim().split_once(':')?;
+    Some(rustix::fs::makedev(major.parse().ok()?, minor.parse().ok()?))
 }
 
 /// Adapts the device's queue to a volume. A device works without this too, only slower.
+///
+/// `write_cache` stays as it is, although a volume needs no flushes: the setting outlives the volume, and the kernel would
+/// drop the flushes of the next program that gets this loop device.
 fn tune(number: u32) {
-    let settings = [
-        // A write is durable when it completes, so nothing needs to be flushed.
-        ("write_cache", "write through".to_owned()),
-        ("discard_max_bytes", DISCARD_BYTES_MAX.to_string()),
-    ];
-    for (name, value) in settings {
-        let path = format!("/sys/block/loop{number}/queue/{name}");
-        if let Err(error) = fs::write(&path, value) {
-            tracing::debug!(%path, %error, "cannot adapt the queue of a loop device");
-        }
+    let path = format!("/sys/block/loop{number}/queue/discard_max_bytes");
+    if let Err(error) = fs::write(&path, DISCARD_BYTES_MAX.to_string()) {
+        tracing::debug!(%path, %error, "cannot adapt the queue of a loop device");
     }
 }
 
@@ -166,10 +170,13 @@ fn carries(number: u32, name: &str) -> bool {
 
 /// The number of the device that has the file of that name.
 pub(crate) fn find(name: &str) -> Option<u32> {
-    let numbers = fs::read_dir("/sys/block")
-        .ok()?
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.strip_prefix("loop")?.parse::<u32>().ok());
-    numbers.into_iter().find(|number| carries(*number, name))
+    numbers("loop").find(|number| carries(*number, name))
+}
+
+/// The numbers of all block devices whose names are this prefix and a number.
+pub(crate) fn numbers(prefix: &str) -> impl Iterator<Item = u32> {
+    let entries = fs::read_dir("/sys/block").into_iter().flatten();
+    entries.filter_map(move |entry| entry.ok()?.file_name().to_str()?.strip_prefix(prefix)?.parse().ok())
 }
 
 /// How a device is removed.
@@ -190,24 +197,31 @@ pub(crate) fn remove(number: u32, name: &str, removal: Removal) -> Result<(), De
     }
     // The device node may exist in another container's /dev only.
     make_node(&path, FileType::BlockDevice, device_number(number))?;
-    let force = removal == Removal::Force;
-    let exclusive = if force { 0 } else { libc::O_EXCL };
-    let device = match OpenOptions::new().read(true).custom_flags(exclusive).open(&path) {
-        Err(error) if error.raw_os_error() == Some(libc::EBUSY) => return Err(DeviceError::InUse(path)),
-        result => result.map_err(step("opening the loop device"))?,
-    };
-    if removal == Removal::Orderly {
-        device.sync_all().map_err(step("flushing the loop device"))?;
-    }
+    let device = open_for(&path, removal)?;
     match sys::loop_clear(&device) {
         Err(error) if error.raw_os_error() != Some(libc::ENXIO) => return Err(step("clearing the loop device")(error)),
         _ => drop(device),
     }
-    if force {
-        return Ok(());
+    if removal == Removal::Force { Ok(()) } else { wait_closed(path, || carries(number, name)) }
+}
+
+/// Opens a device that is to be removed, and claims and flushes it as far as the removal requires.
+pub(crate) fn open_for(path: &Path, removal: Removal) -> Result<File, DeviceError> {
+    let exclusive = if removal == Removal::Force { 0 } else { libc::O_EXCL };
+    let device = match OpenOptions::new().read(true).custom_flags(exclusive).open(path) {
+        Err(error) if error.raw_os_error() == Some(libc::EBUSY) => return Err(DeviceError::InUse(path.to_owned())),
+        result => result.map_err(step("opening the device"))?,
+    };
+    if removal == Removal::Orderly {
+        device.sync_all().map_err(step("flushing the device"))?;
     }
+    Ok(device)
+}
+
+/// Waits for the end of a device that the kernel removes when its last user closes it.
+pub(crate) fn wait_closed(path: PathBuf, exists: impl Fn() -> bool) -> Result<(), DeviceError> {
     let until = Instant::now() + CLOSED_WITHIN;
-    while carries(number, name) {
+    while exists() {
         if Instant::now() >= until {
             return Err(DeviceError::InUse(path));
         }

@@ -5,10 +5,11 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use holdfast_nbd::{End, Export, Session};
+use holdfast_nbd::{End, Session};
 use holdfast_types::time::Timestamp;
 use mio::net::UnixStream;
 use mio::{Interest, Registry, Token};
+use rustix::event::{PollFd, PollFlags, Timespec};
 
 /// NBD connections that one volume serves at the same time; further ones are closed immediately.
 pub(crate) const CONNECTIONS_MAX: usize = 64;
@@ -47,12 +48,12 @@ pub(crate) struct NbdConnection {
 }
 
 impl NbdConnection {
-    pub fn new(stream: UnixStream, serial: u64, export: Export, now: Timestamp) -> NbdConnection {
+    pub fn new(stream: UnixStream, serial: u64, session: Session, now: Timestamp) -> NbdConnection {
         if let Err(error) = rustix::net::sockopt::set_socket_send_buffer_size(&stream, SEND_BYTES) {
             tracing::debug!(%error, "failed to enlarge a socket's send buffer; continuing with the default size");
         }
         NbdConnection {
-            session: Session::new(export),
+            session,
             serial,
             stream,
             opened: now,
@@ -61,6 +62,16 @@ impl NbdConnection {
             writable: true,
             watches_writing: false,
         }
+    }
+
+    pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+        registry.register(&mut self.stream, token, Interest::READABLE)
+    }
+
+    /// Whether the other end is open at this moment.
+    pub fn is_open(&self) -> bool {
+        let mut watched = [PollFd::new(&self.stream, PollFlags::RDHUP)];
+        rustix::event::poll(&mut watched, Some(&Timespec::default())) == Ok(0)
     }
 
     pub fn on_ready(&mut self, event: &mio::event::Event) {
@@ -128,7 +139,8 @@ impl NbdConnection {
         }
     }
 
-    fn write(&mut self) -> io::Result<()> {
+    /// Sends as much of the replies as the socket takes.
+    pub fn write(&mut self) -> io::Result<()> {
         while self.writable && self.session.has_output() {
             let mut slices = [IoSlice::new(&[]); SLICES];
             let filled = self.session.output(&mut slices);

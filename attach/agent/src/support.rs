@@ -9,10 +9,11 @@ use bytes::Bytes;
 use holdfast_fuse::Offer;
 use holdfast_fuse::wire::KERNEL_MINOR_VERSION_MIN;
 use rustix::event::{PollFd, PollFlags, Timespec};
-use rustix::fs::{FileType, Mode, OFlags};
+use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
 
 use crate::loop_device::{self, DeviceError, make_node, step};
+use crate::nbd_device;
 
 /// `MISC_MAJOR`, `FUSE_MINOR` and `LOOP_CTRL_MINOR` of Linux `include/uapi/linux/major.h` and
 /// `include/linux/miscdevice.h`.
@@ -32,14 +33,39 @@ pub enum Recovery {
     Kernel,
     /// The agent keeps them in memory that it shares with the keeper.
     Memory,
+    /// The device is one of the kernel's nbd driver, which sends them again on the next connection.
+    Nbd,
 }
 
-/// Checks whether this host supports devices, and asks its kernel whether it sends requests again.
-pub(crate) fn check_host() -> Result<Recovery, DeviceError> {
-    let refuse = |text: String| Err(DeviceError::Unsupported(text));
-    if !rustix::process::geteuid().is_root() {
-        return refuse("loop devices need an agent that runs as root; NBD on a socket does not".into());
+impl std::fmt::Display for Recovery {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Recovery::Kernel => "loop devices over FUSE, with requests kept by the kernel",
+            Recovery::Memory => "loop devices over FUSE, with requests kept by the keeper",
+            Recovery::Nbd => "devices of the kernel's nbd driver",
+        })
     }
+}
+
+/// Chooses how this host serves devices. FUSE comes first unless `prefers_nbd`, because its pause is shorter when the
+/// agent is replaced.
+///
+/// # Errors
+/// Why the host has neither, as text for people.
+pub fn check_host(prefers_nbd: bool) -> Result<Recovery, String> {
+    if !rustix::process::geteuid().is_root() {
+        return Err("loop devices need an agent that runs as root; NBD on a socket does not".into());
+    }
+    let mut checks = [check_fuse, || nbd_device::check().map(|()| Recovery::Nbd)];
+    if prefers_nbd {
+        checks.reverse();
+    }
+    checks[0]().or_else(|first| checks[1]().map_err(|second| format!("{}; {}", first.text(), second.text())))
+}
+
+/// Checks whether this host supports loop devices over FUSE, and asks its kernel whether it sends requests again.
+fn check_fuse() -> Result<Recovery, DeviceError> {
+    let refuse = |text: String| Err(DeviceError::Unsupported(text));
     for (path, minor) in [("/dev/fuse", FUSE_MINOR), ("/dev/loop-control", LOOP_CONTROL_MINOR)] {
         // A container's /dev may lack device nodes; opening one makes the kernel load the module that it needs.
         make_node(Path::new(path), FileType::CharacterDevice, rustix::fs::makedev(MISC_MAJOR, minor))?;
@@ -75,8 +101,7 @@ pub(crate) fn check_host() -> Result<Recovery, DeviceError> {
 /// Creates a file system that nobody uses, and reads the features that the kernel offers. They do not follow from its
 /// version, since distributions add features to old kernels.
 fn first_request() -> Result<Offer, DeviceError> {
-    let flags = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NONBLOCK;
-    let fuse = rustix::fs::open("/dev/fuse", flags, Mode::empty()).map_err(step("opening /dev/fuse"))?;
+    let fuse = loop_device::open_fuse()?;
     let mount = loop_device::mount(fuse.as_fd())?;
     let mut watched = [PollFd::new(&fuse, PollFlags::IN)];
     rustix::event::poll(&mut watched, Some(&INIT_WITHIN)).map_err(step("waiting for the first FUSE request"))?;

@@ -108,3 +108,9 @@ pub(crate) fn lock_memory(memory: &[u8]) -> io::Result<()> {
     // SAFETY: the call changes no byte; the range is one allocation of this process.
     checked(unsafe { libc::mlock(memory.as_ptr().cast(), memory.len()) }).map(drop)
 }
+
+/// Moves this thread into another network namespace.
+pub(crate) fn enter_network(namespace: &File) -> io::Result<()> {
+    // SAFETY: the call touches no memory of this process.
+    checked(unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) }).map(drop)
+}

@@ -108,7 +108,7 @@ impl Volume {
     pub fn on_ready(&mut self, slot: usize, event: &mio::event::Event) {
         self.nbd.on_ready(slot, event);
         if let Some(device) = self.device.device_mut().filter(|_| slot == 0) {
-            device.on_ready();
+            device.on_ready(event);
         }
     }
 
@@ -117,6 +117,7 @@ impl Volume {
         let Some(device) = self.device.device_mut() else { return };
         match outcome {
             Outcome::Made(made) => self.device.on_made(made, context),
+            Outcome::Offered => device.on_offered(),
             Outcome::Removed(Ok(())) => {
                 self.device.close(context);
                 self.attachment.release_epoch(context);

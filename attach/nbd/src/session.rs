@@ -18,6 +18,10 @@ pub const REQUESTS_MAX: usize = 1024;
 /// Bytes of accepted commands and of unsent replies before the connection accepts no further command; one command can
 /// exceed the limit.
 pub const BYTES_MAX: usize = 64 << 20;
+/// The transmission flags for the client in Linux. It sends no flushes without their flag, and none is needed.
+pub const KERNEL_FLAGS: u16 = wire::transmission_flag::HAS_FLAGS
+    | wire::transmission_flag::SEND_TRIM
+    | wire::transmission_flag::SEND_WRITE_ZEROES;
 /// Maximum number of options that a client may send; normal clients need fewer than ten.
 const OPTIONS_MAX: u32 = 256;
 /// Buffer space for the next read from the peer: enough for many small commands.
@@ -152,6 +156,11 @@ impl Session {
             ready: VecDeque::new(),
             memory_bytes: 0,
         }
+    }
+
+    /// A session without negotiation, for the client in Linux: it gets the size and [`KERNEL_FLAGS`] by other means.
+    pub fn transmitting(export: Export) -> Session {
+        Session { state: State::Request, output: Output::default(), ..Session::new(export) }
     }
 
     /// Set once the connection has to be closed: nothing more is to be read, sent or executed.

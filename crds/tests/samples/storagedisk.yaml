@@ -10,6 +10,12 @@ spec:
   diskId: 20112233-4455-6677-8899-aabbccddeeff
 status:
   state: Active
+  node: worker-1
+  path: /dev/nvme0n1
+  model: Example SSD
+  serial: S123
+  wearPercent: 3
+  used: 1Gi
   capacity: 18Gi
   placed: 4Gi
   replicas: 4

@@ -266,7 +266,7 @@ impl node_server::Node for Node {
         &self,
         _: Request<csi::NodeGetInfoRequest>,
     ) -> Result<Response<csi::NodeGetInfoResponse>, Status> {
-        let able = tokio::task::spawn_blocking(holdfast_agent::check_host).await;
+        let able = tokio::task::spawn_blocking(|| holdfast_agent::check_host(false)).await;
         let able = able.unwrap_or_else(|error| Err(format!("the check stopped unexpectedly: {error}")));
         if let Err(reason) = &able {
             tracing::warn!(node = self.name, reason, "this node cannot serve devices, so it gets no pods with volumes");

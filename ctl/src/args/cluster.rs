@@ -70,6 +70,14 @@ pub enum Subject {
         /// Name or identifier of the node
         name: String,
     },
+    /// Explain how this host serves volumes as devices, or why it cannot
+    ///
+    /// For a Kubernetes node: kubectl holdfast explain host NODE
+    Host {
+        /// Answer for an agent that has this option
+        #[arg(long, env = "HOLDFAST_PREFER_NBD")]
+        prefer_nbd: bool,
+    },
     /// Explain the state of a disk
     Disk {
         /// Identifier of the disk, or the name of its node

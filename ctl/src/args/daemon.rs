@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::id::ClusterId;
 
 use super::quantity::size;
@@ -22,6 +23,13 @@ pub struct StorageNode {
     /// Block device or file to store data on; can be given several times, once for each disk (default: DIR/disk)
     #[arg(long)]
     pub device: Vec<PathBuf>,
+    /// Use the empty block devices that meet all conditions of this rule; can be given several times
+    ///
+    /// A JSON object with any of: path and model (shell patterns), rotational, minBytes, maxBytes. Without path, it
+    /// selects whole local disks. Devices that contain data of others are never changed.
+    #[arg(long, value_name = "JSON", conflicts_with = "device")]
+    #[arg(value_parser = |text: &str| serde_json::from_str::<DeviceRule>(text))]
+    pub device_rule: Vec<DeviceRule>,
     /// Size of a disk if it is a file that has to be created
     #[arg(long, default_value = "4GiB", value_parser = size)]
     pub disk_size: u64,
@@ -111,6 +119,9 @@ pub struct Agent {
     /// keeper too, so requests survive the end of the agent.
     #[arg(long, env = "HOLDFAST_KEEP_REQUESTS")]
     pub keep_requests: bool,
+    /// Create new devices with the kernel's nbd driver if it is loaded, even if the host has FUSE
+    #[arg(long, env = "HOLDFAST_PREFER_NBD")]
+    pub prefer_nbd: bool,
     #[command(flatten)]
     pub enrollment: Enrollment,
     /// Plain HTTP for probes and scrapers: /healthz and /metrics

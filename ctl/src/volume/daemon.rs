@@ -65,18 +65,22 @@ pub fn agent(options: Agent) -> Result<()> {
         unsafe { libc::signal(signal, handler as libc::sighandler_t) };
     }
     let file = |suffix: &str| bearer.file(&options.pki, suffix);
+    let (socket, program) = match options.keeper_socket {
+        Some(socket) => (socket, None),
+        None => {
+            (options.dir.join("keeper.sock"), Some(std::env::current_exe().context("find the path of this program")?))
+        }
+    };
     let config = AgentConfig {
         identity: IdentityPaths { certificate: file("pem"), key: file("key"), roots: options.pki.join("ca.pem") },
         holder: options.holder.clone(),
         cluster: None,
         control_socket: options.dir.join("control.sock"),
-        keeper: Some(match options.keeper_socket {
-            Some(socket) => KeeperConfig { socket, program: None, keeps_requests: options.keep_requests },
-            None => KeeperConfig {
-                socket: options.dir.join("keeper.sock"),
-                program: Some(std::env::current_exe().context("find the path of this program")?),
-                keeps_requests: options.keep_requests,
-            },
+        keeper: Some(KeeperConfig {
+            socket,
+            program,
+            keeps_requests: options.keep_requests,
+            prefers_nbd: options.prefer_nbd,
         }),
         sockets: options.sockets,
         state_directory: options.dir,

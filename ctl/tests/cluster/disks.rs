@@ -2,11 +2,12 @@
 //! is taken out costs only what was on it.
 
 use std::fs;
-use std::process::Stdio;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Process, holdfast, wait_for};
+use crate::harness::{Cluster, Process, holdfast, poll, wait_for};
 use crate::model::Model;
 use crate::rot::dev;
 use crate::workload::{End, Workload, verify};
@@ -169,4 +170,77 @@ fn a_disk_is_taken_out_while_its_volumes_are_used() {
     cast.wait_moved();
     cast.finish(cast.moves, moves);
     cast.finish(cast.stays, stays);
+}
+
+/// A link to a loop device on a file of the node.
+struct Attached(PathBuf);
+
+impl Attached {
+    fn new(cluster: &Cluster, file: &str, mebibytes: Option<u64>) -> Attached {
+        let path = cluster.dir().join(NODE).join(file);
+        if let Some(size) = mebibytes {
+            fs::File::create_new(&path).and_then(|file| file.set_len(size << 20)).expect("a new file");
+        }
+        let device =
+            Command::new("losetup").args(["--find", "--show"]).arg(&path).output().expect("losetup runs").stdout;
+        let link = path.with_extension("device");
+        std::os::unix::fs::symlink(String::from_utf8_lossy(&device).trim(), &link).expect("a new link");
+        Attached(link)
+    }
+}
+
+impl Drop for Attached {
+    fn drop(&mut self) {
+        let _ = Command::new("losetup").arg("--detach").arg(&self.0).status();
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+#[test]
+fn a_node_with_a_rule_follows_disks_that_are_removed_added_and_pulled_needs_root() {
+    let cast = cast();
+    let cluster = &cast.cluster;
+    let (first, _) = place(cluster, cast.stays);
+    let mut model = cast.write(cast.stays, 37).stop().model;
+    let line = fs::read_to_string(format!("/proc/{}/cmdline", cluster.pid(NODE))).expect("the node runs");
+    let words: Vec<&str> = line.split_terminator('\0').collect();
+    let start = || {
+        let others = words.windows(2).filter(|pair| !pair.contains(&"--device")).map(|pair| pair[1]);
+        let rule = serde_json::json!({ "path": cluster.dir().join(NODE).join("*.device") }).to_string();
+        Process(holdfast().args(others).args(["--device-rule", &rule]).spawn().expect("the node starts"))
+    };
+    let reports =
+        |words: &str| wait_for(words, || cluster.must(&["explain", "node", NODE]).contains(words).then_some(()));
+    let active = || disks(cluster).iter().filter(|disk| disk["state"] == "active").count();
+    dev(cluster, "stop", NODE);
+    // The disk that is removed comes first, and the refusal of its registration must not hold up that of the others.
+    fs::rename(cluster.dir().join(NODE).join("disk-1"), cluster.dir().join(NODE).join("later")).expect("a new name");
+    let [_first, second] = ["disk", "later"].map(|file| Attached::new(cluster, file, None));
+    let node = start();
+    cluster.must(&["disk", "remove", &first]);
+    wait_for("the disk is empty", || (state(cluster, &first) == "removed").then_some(()));
+    let _third = Attached::new(cluster, "new", Some(1024));
+    reports("disk.device is not needed any more");
+    reports("new.device was added");
+
+    drop(node);
+    let node = start();
+    wait_for("the new disk is registered", || (active() == 2).then_some(()));
+    let explained = cluster.must(&["explain", "node", NODE]);
+    assert!(!explained.contains("DisksChanged"), "{explained}");
+
+    drop((node, second));
+    let _node = start();
+    reports(&format!("does not find its disk {}", cast.second));
+    // The node waits a minute for the disk, so this polls slowly.
+    let is_lost = || {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        (state(cluster, &cast.second) == "lost").then_some(())
+    };
+    (0..5).find_map(|_| poll(is_lost)).expect("the missing disk is given up");
+    assert!(VOLUMES.iter().all(|volume| place(cluster, volume).0 != cast.second));
+    dev(cluster, "stop", "node-1");
+    // Both the catalogue and the volume need the replica on the new disk for a quorum now.
+    assert_eq!(active(), 1);
+    verify(&cluster.nbd_socket(&format!("host-{}", cast.stays)), &mut model);
 }

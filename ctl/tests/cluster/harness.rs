@@ -39,7 +39,8 @@ pub fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
     poll(condition).unwrap_or_else(|| panic!("not within {SOON:?}: {what}"))
 }
 
-fn poll<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
+/// As [`wait_for`], but `None` after the time limit.
+pub fn poll<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     let until = Instant::now() + SOON;
     loop {
         match condition() {

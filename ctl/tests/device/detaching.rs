@@ -4,11 +4,20 @@ use std::fs;
 use std::time::Instant;
 
 use crate::files::write_files;
-use crate::world::{HANG, World, host};
+use crate::world::{HANG, World, host, pause};
 
 #[test]
 fn a_volume_can_be_detached_without_any_storage_node_needs_root_needs_fuse() {
-    let world = World::new();
+    detached_without_storage_nodes(&World::new(), "loop/backing_file");
+}
+
+#[test]
+fn an_nbd_device_can_be_detached_without_any_storage_node_needs_root_needs_nbd() {
+    detached_without_storage_nodes(&World::with("HOLDFAST_PREFER_NBD"), "backend");
+}
+
+/// `attribute`: where sysfs has the name of the device's volume.
+fn detached_without_storage_nodes(world: &World, attribute: &str) {
     let device = world.mount("ext4");
     let (writer, written) = write_files(world.mount.clone(), usize::MAX);
     while written.recv_timeout(HANG).expect("the writer continues") < 100 {}
@@ -24,11 +33,11 @@ fn a_volume_can_be_detached_without_any_storage_node_needs_root_needs_fuse() {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     assert!(!mounts.contains(world.mount.to_str().unwrap()), "{mounts}");
     let until = Instant::now() + HANG;
-    while fs::read_to_string(format!("/sys/block/{}/loop/backing_file", device.trim_start_matches("/dev/")))
+    while fs::read_to_string(format!("/sys/block/{}/{attribute}", device.trim_start_matches("/dev/")))
         .is_ok_and(|file| file.contains("holdfast-"))
     {
         assert!(Instant::now() < until, "the device still exists");
-        std::thread::yield_now();
+        pause();
     }
 }
 

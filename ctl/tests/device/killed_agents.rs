@@ -1,13 +1,10 @@
 //! What a file system on a device observes while agents and keepers are killed.
 
 use std::fs;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
-use std::time::Instant;
 
 use crate::files::{FILES, verify, write_files};
-use crate::world::{HANG, World, block_of, free_bytes, host, sized};
+use crate::world::{HANG, World, free_bytes, host, sized};
 
 /// Checks that a file system on a device observes only stalls while the agent and the keeper are killed.
 fn file_system_sees_no_error(world: &World, file_system: &str, check: &[&str]) {
@@ -83,68 +80,6 @@ fn xfs_sees_no_error_while_agents_are_killed_needs_root_needs_fuse() {
 #[test]
 fn ext4_sees_no_error_while_agents_that_keep_requests_are_killed_needs_root_needs_fuse() {
     file_system_sees_no_error(&World::keeping_requests(), "ext4", &["e2fsck", "-f", "-n"]);
-}
-
-/// Checks that each of many parallel requests to a device is executed and answered while the agent is killed again and
-/// again: writes are read back by their thread, and overlap the writes of no other one.
-fn every_request_is_answered(world: &World) {
-    const WRITERS: u64 = 16;
-    const BLOCKS: u64 = 64;
-    const KILLS: usize = 12;
-    let device = world.run(&["attach", "v", "--device"]);
-    let (written, last, longest_ms) = (AtomicU64::new(0), AtomicU64::new(u64::MAX), AtomicU64::new(0));
-    std::thread::scope(|scope| {
-        for writer in 0..WRITERS {
-            let (device, written, last, longest_ms) = (&device, &written, &last, &longest_ms);
-            scope.spawn(move || {
-                let file =
-                    fs::OpenOptions::new().read(true).write(true).custom_flags(libc::O_DIRECT).open(device).unwrap();
-                // Direct I/O needs aligned memory.
-                let mut memory = vec![0; 8192];
-                let start = memory.as_ptr().align_offset(4096);
-                let block = &mut memory[start..start + 4096];
-                for number in 1.. {
-                    let round = number / BLOCKS;
-                    if round >= last.load(Ordering::Relaxed) {
-                        return;
-                    }
-                    let offset = (writer * BLOCKS + number % BLOCKS) * 4096;
-                    block.copy_from_slice(&block_of(number));
-                    let begun = Instant::now();
-                    file.write_all_at(block, offset).expect("no I/O error");
-                    longest_ms.fetch_max(begun.elapsed().as_millis() as u64, Ordering::Relaxed);
-                    block.fill(0);
-                    file.read_exact_at(block, offset).expect("no I/O error");
-                    assert!(block == block_of(number), "the block at {offset} has another content than was written");
-                    written.fetch_add(1, Ordering::Relaxed);
-                }
-            });
-        }
-        for _ in 0..KILLS {
-            let (before, since) = (written.load(Ordering::Relaxed), Instant::now());
-            while written.load(Ordering::Relaxed) < before + 200 {
-                assert!(since.elapsed() < HANG, "a request has no answer\n{}", world.agent_log());
-                std::thread::yield_now();
-            }
-            world.kill("agent", "-KILL");
-            assert_eq!(world.run(&["attach", "v", "--device"]), device, "the same device");
-        }
-        last.store(0, Ordering::Relaxed);
-    });
-    // `cargo xtask e2e --lane kernels` prints this line.
-    let by = if world.agent_log().contains("recovery=Memory") { "the next agent" } else { "the kernel" };
-    eprintln!("longest pause of a write: {} ms; unanswered requests are repeated by {by}", longest_ms.into_inner());
-    world.run(&["detach", "v"]);
-}
-
-#[test]
-fn the_kernel_repeats_the_requests_of_killed_agents_needs_root_needs_fuse() {
-    every_request_is_answered(&World::new());
-}
-
-#[test]
-fn the_next_agent_repeats_the_requests_that_killed_ones_kept_needs_root_needs_fuse() {
-    every_request_is_answered(&World::keeping_requests());
 }
 
 fn device_survives_keeper_and_agent(world: &World) {

@@ -10,4 +10,5 @@ mod killed_agents;
 mod pods;
 mod postgres;
 mod requests;
+mod ways;
 mod world;

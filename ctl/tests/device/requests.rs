@@ -9,7 +9,7 @@ use holdfast_oracle::checker::{Checker, SessionNumber};
 use holdfast_oracle::stamp::BLOCK_BYTES;
 use holdfast_types::id::VolumeId;
 
-use crate::world::{HANG, World, host, read_device, sized};
+use crate::world::{HANG, World, host, pause, read_device, sized};
 
 /// The kernel ignores a new size of a file while writes to this file end, so a device that grows in use needs this
 /// test.
@@ -44,8 +44,16 @@ fn a_device_in_use_can_be_read_to_its_end_once_it_has_grown_needs_root_needs_fus
 
 #[test]
 fn a_device_that_was_taken_over_fails_permanently_needs_root_needs_fuse() {
+    taken_over(&World::new());
+}
+
+#[test]
+fn an_nbd_device_that_was_taken_over_fails_permanently_needs_root_needs_nbd() {
+    taken_over(&World::with("HOLDFAST_PREFER_NBD"));
+}
+
+fn taken_over(world: &World) {
     const BLOCKS: usize = 256;
-    let world = World::new();
     let first = world.run(&["attach", "v", "--device", "--agent", "a"]);
     let (sender, written) = channel();
     let writer = std::thread::spawn({
@@ -96,7 +104,7 @@ fn a_device_that_was_taken_over_fails_permanently_needs_root_needs_fuse() {
     let killed = *agents.iter().find(of_a).expect("the first agent");
     host("kill", &["-KILL", &killed.to_string()]);
     while world.processes("agent").contains(&killed) {
-        std::thread::yield_now();
+        pause();
     }
     let again = world.output(&["attach", "v", "--device", "--agent", "a"]);
     assert!(!again.status.success(), "the agent must not attach the volume again: {again:?}");

@@ -16,8 +16,8 @@ pub struct World {
     pub cluster: PathBuf,
     pub mount: PathBuf,
     pub supervisor: Child,
-    /// Agents keep unanswered requests in memory, as they do for kernels that do not send them again.
-    keeps_requests: bool,
+    /// A variable that is `true` for all agents.
+    option: Option<&'static str>,
 }
 
 impl World {
@@ -25,34 +25,37 @@ impl World {
         let directory = tempfile::tempdir().unwrap();
         let (cluster, mount) = (directory.path().join("c"), directory.path().join("mnt"));
         fs::create_dir(&mount).unwrap();
+        let nodes = if is_emulated() { "1" } else { "3" };
         let mut supervisor = Command::new(HOLDFAST)
-            .args(["dev", "up", "--nodes", "3", "--disk-size", "2GiB", "--dir"])
+            .args(["dev", "up", "--nodes", nodes, "--disk-size", "2GiB", "--dir"])
             .arg(&cluster)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
         let out = supervisor.stdout.take().unwrap();
-        let world = World { directory, cluster, mount, supervisor, keeps_requests: false };
+        let world = World { directory, cluster, mount, supervisor, option: None };
         let mut line = String::new();
         BufReader::new(out).read_line(&mut line).unwrap();
-        assert!(line.starts_with("cluster of 3 nodes is up"), "{line}");
-        world.run(&["volume", "create", "v", "--size", "512Mi"]);
+        assert!(line.starts_with(&format!("cluster of {nodes} node")), "{line}");
+        world.run(&["volume", "create", "v", "--size", "512Mi", "--replicas", nodes]);
         world
     }
 
     /// A cluster whose agents do not let the kernel send requests again.
     pub fn keeping_requests() -> World {
+        World::with("HOLDFAST_KEEP_REQUESTS")
+    }
+
+    pub fn with(option: &'static str) -> World {
         let mut world = World::new();
-        world.keeps_requests = true;
+        world.option = Some(option);
         world
     }
 
     pub fn output(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new(HOLDFAST);
-        if self.keeps_requests {
-            command.env("HOLDFAST_KEEP_REQUESTS", "true");
-        }
+        command.envs(self.option.map(|option| (option, "true")));
         command.arg("--cluster").arg(&self.cluster).args(arguments).output().unwrap()
     }
 
@@ -93,7 +96,7 @@ impl World {
         let until = Instant::now() + HANG;
         while self.processes(verb).contains(&pids[0]) {
             assert!(Instant::now() < until, "{verb} does not exit");
-            std::thread::yield_now();
+            pause();
         }
     }
 
@@ -109,7 +112,7 @@ impl World {
         };
         while !self.processes("keeper").iter().any(|pid| !keeper.contains(pid) && holds(pid)) {
             assert!(Instant::now() < until, "no new keeper has the device");
-            std::thread::yield_now();
+            pause();
         }
     }
 
@@ -117,17 +120,19 @@ impl World {
         let until = Instant::now() + HANG;
         while self.processes(verb).len() != count {
             assert!(Instant::now() < until, "{verb}: {:?}", self.processes(verb));
-            std::thread::yield_now();
+            pause();
         }
     }
 
-    /// Returns the loop devices on files of this volume, of any epoch.
+    /// Returns the devices of this volume, of any epoch.
     pub fn devices(&self) -> Vec<String> {
         let volume: serde_json::Value = serde_json::from_str(&self.run(&["volume", "get", "v", "--json"])).unwrap();
         let id = volume["id"].as_str().unwrap();
         let backing = |entry: std::io::Result<fs::DirEntry>| {
             let entry = entry.ok()?;
-            let file = fs::read_to_string(entry.path().join("loop/backing_file")).ok()?;
+            let file = ["loop/backing_file", "backend"]
+                .iter()
+                .find_map(|name| fs::read_to_string(entry.path().join(name)).ok())?;
             file.contains(id).then(|| entry.file_name().to_string_lossy().into_owned())
         };
         fs::read_dir("/sys/block").unwrap().filter_map(backing).collect()
@@ -158,6 +163,17 @@ impl Drop for World {
     }
 }
 
+/// Whether the tests run on an emulated processor, some twenty times slower. They are about the kernel there, and one
+/// storage node is enough.
+pub fn is_emulated() -> bool {
+    std::env::var_os("HOLDFAST_EMULATED").is_some()
+}
+
+/// The pause between two polls. Polling without one would starve an emulated processor.
+pub fn pause() {
+    std::thread::sleep(Duration::from_millis(if is_emulated() { 50 } else { 5 }));
+}
+
 pub fn host(program: &str, arguments: &[&str]) {
     let output = Command::new(program).args(arguments).output().unwrap();
     assert!(output.status.success(), "{program} {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -178,7 +194,7 @@ pub fn sized(device: &str, bytes: u64) {
     let until = Instant::now() + HANG;
     while bytes_of(device) != bytes {
         assert!(Instant::now() < until, "the device has {} bytes", bytes_of(device));
-        std::thread::yield_now();
+        pause();
     }
 }
 

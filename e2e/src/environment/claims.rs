@@ -116,10 +116,7 @@ impl Environment<'_> {
     /// run.
     async fn forget_progress(&self, claims: &[&str]) -> Result<()> {
         let logs: Vec<String> = claims.iter().map(|claim| format!("{LOGS}/{claim}.log")).collect();
-        for node in self.workers().await? {
-            on_node(&node, &format!("rm -f {}", logs.join(" "))).await?;
-        }
-        Ok(())
+        self.on_workers(&format!("rm -f {}", logs.join(" "))).await
     }
 
     /// Deletes claims and waits until nothing of their volumes is left: no object, no replica, no device, no mount.

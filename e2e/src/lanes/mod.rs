@@ -2,6 +2,7 @@
 
 mod churn;
 mod conformance;
+mod disks;
 mod failover;
 mod faults;
 mod monitoring;
@@ -12,6 +13,7 @@ mod sanity;
 mod scale;
 mod smoke;
 mod snapshots;
+mod startup;
 mod strangers;
 mod upgrade;
 
@@ -47,6 +49,8 @@ pub async fn run(run: &Run) -> Result<()> {
                 Lane::Churn => churn::run(&mut cases).await,
                 Lane::Postgres => postgres::run(&mut cases).await,
                 Lane::Scale => scale::run(&mut cases).await,
+                Lane::Disks => disks::run(&mut cases).await,
+                Lane::Startup => startup::run(&mut cases).await,
                 Lane::Snapshots => snapshots::run(&mut cases).await,
                 Lane::Recovery => recovery::run(&mut cases).await,
                 Lane::Strangers => strangers::run(&mut cases).await,

@@ -88,11 +88,17 @@ async fn disk_directory(environment: &Environment<'_>, member: &str) -> Result<S
     path.context("the disk is not a directory of the node")
 }
 
-/// Runs `helm uninstall`, deletes the namespace, and installs Holdfast again under the same name.
+/// Runs `helm uninstall`, moves the writer, deletes the namespace, and installs Holdfast again under the same name.
 async fn namespace_deleted(environment: &Environment<'_>) -> Result<()> {
+    command("helm", &["uninstall", RELEASE, "--namespace", SYSTEM, "--wait"], LATE).await?;
+    let former = environment.writer_runs(CLAIM).await?;
+    let other = environment.workers().await?.into_iter().find(|worker| *worker != former).context("one worker")?;
+    environment.stop_writer(CLAIM).await?;
+    environment.start_writer(CLAIM, Mode::Ext4, Some(&other)).await?;
+    environment.written(CLAIM, FURTHER).await?;
+    println!("without the operator, the writer has moved from {former} to {other}");
     environment.stop_writer(CLAIM).await?;
     let started = Instant::now();
-    command("helm", &["uninstall", RELEASE, "--namespace", SYSTEM, "--wait"], LATE).await?;
     let patch = r#"{"metadata": {"finalizers": null}}"#;
     let cluster = format!("storageclusters.holdfast.dev/{CLUSTER}");
     kubectl(&["patch", "--namespace", SYSTEM, &cluster, "--type=merge", "--patch", patch]).await?;

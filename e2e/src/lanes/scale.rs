@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_crds::{StorageCluster, StorageDisk, StorageNode};
+use holdfast_crds::{StorageDisk, StorageNode};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
@@ -89,10 +89,7 @@ async fn written(environment: &Environment<'_>, name: &str, change: impl AsyncFn
 }
 
 async fn set_members(environment: &Environment<'_>, members: i32) -> Result<()> {
-    let clusters: Api<StorageCluster> = environment.system();
-    let patch = json!({"spec": {"members": {"replicas": members}}});
-    clusters.patch(CLUSTER, &PatchParams::default(), &Patch::Merge(&patch)).await?;
-    Ok(())
+    environment.patch_cluster(json!({"members": {"replicas": members}})).await
 }
 
 fn member(ordinal: i32) -> String {
@@ -221,7 +218,7 @@ async fn scale_in(environment: &Environment<'_>) -> Result<()> {
 async fn disk_in_directory(environment: &Environment<'_>) -> Result<()> {
     const DIRECTORY: &str = "/var/lib/holdfast-e2e";
     further_group(environment, "directory", json!({"hostPath": {"path": DIRECTORY, "size": "2Gi"}})).await?;
-    on_workers(environment, &format!("rm -rf {DIRECTORY}")).await
+    environment.on_workers(&format!("rm -rf {DIRECTORY}")).await
 }
 
 /// Tests a storage node on a loop device. All nodes of the kind cluster see this device, so it gets its own name.
@@ -231,27 +228,16 @@ async fn disk_on_device(environment: &Environment<'_>) -> Result<()> {
     let worker = environment.workers().await?.pop().context("no workers")?;
     let device = on_node(&worker, &format!("truncate -s 2G {FILE} && losetup --find --show {FILE}")).await?;
     let device = device.trim();
-    on_workers(environment, &format!("ln -s {device} {DEVICE}")).await?;
+    environment.on_workers(&format!("ln -s {device} {DEVICE}")).await?;
     further_group(environment, "device", json!({"devices": [{"path": DEVICE}]})).await?;
-    on_workers(environment, &format!("rm -rf {DEVICE} /var/lib/holdfast/{SYSTEM}.{CLUSTER}/device")).await?;
+    environment.on_workers(&format!("rm -rf {DEVICE} /var/lib/holdfast/{SYSTEM}.{CLUSTER}/device")).await?;
     on_node(&worker, &format!("losetup --detach {device} && rm {FILE}")).await.map(drop)
-}
-
-async fn on_workers(environment: &Environment<'_>, script: &str) -> Result<()> {
-    for worker in environment.workers().await? {
-        on_node(&worker, script).await?;
-    }
-    Ok(())
 }
 
 /// Adds a storage node in another node group with another kind of disk. It joins, has a replica during a restart, and
 /// leaves.
 async fn further_group(environment: &Environment<'_>, name: &str, storage: Value) -> Result<()> {
-    let clusters: Api<StorageCluster> = environment.system();
-    let set = async |groups: Value| {
-        let patch = json!({"spec": {"nodeGroups": groups}});
-        clusters.patch(CLUSTER, &PatchParams::default(), &Patch::Merge(&patch)).await.map(drop)
-    };
+    let set = async |groups: Value| environment.patch_cluster(json!({"nodeGroups": groups})).await;
     let node = format!("{CLUSTER}-{name}-0");
     set(json!([{"name": name, "replicas": 1, "storage": storage}])).await?;
     let active = |nodes: &BTreeMap<String, String>| nodes.get(&node).is_some_and(|state| state == "Active");

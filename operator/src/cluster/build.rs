@@ -40,6 +40,8 @@ pub struct Inputs<'a> {
     pub replicas: &'a BTreeMap<String, i32>,
     /// Kubernetes nodes for disks of their own; empty if no group uses such disks.
     pub kube_nodes: &'a [KubeNode],
+    /// The device paths that existing PersistentVolumes have, by name.
+    pub local_paths: &'a BTreeMap<String, String>,
     /// Whether the CSI driver serves this cluster.
     pub with_csi: bool,
     /// The snapshot sidecar is omitted if its CRDs are missing, because it ends without them.
@@ -163,13 +165,14 @@ fn probe(port: u16, failures: u32) -> Value {
     })
 }
 
-/// Adds the fingerprint of the template as a label: pods with another one are outdated. It uses FNV-1a, because the
-/// value must be the same in every build.
+/// FNV-1a, because the value must be the same in every build.
+pub fn fingerprint(text: &str) -> u64 {
+    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+}
+
+/// Adds the fingerprint of the template as a label: pods with another one are outdated.
 fn with_template_label(mut template: Value) -> Value {
-    let hash = template
-        .to_string()
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
+    let hash = fingerprint(&template.to_string());
     template["metadata"]["labels"][TEMPLATE_LABEL] = json!(format!("{hash:016x}"));
     template
 }

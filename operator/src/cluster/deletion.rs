@@ -128,7 +128,8 @@ fn ours(layout: &Layout) -> ListParams {
 /// identifier exists.
 async fn erase(context: &Context, layout: &Layout) -> Result<(), kube::Error> {
     let namespace = &layout.namespace;
-    for (name, disk) in workloads::disks(context, layout, &BTreeMap::new()).await? {
+    let marked = workloads::persistent_volumes(context, layout, &BTreeMap::new()).await?;
+    for (name, disk) in workloads::disks(layout, &marked) {
         if let Some(kept) = disk.kept.filter(|kept| kept.policy != RETAIN) {
             act::return_disk(context, &name, &kept.policy).await?;
         }

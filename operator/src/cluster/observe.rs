@@ -5,6 +5,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use holdfast_api::v1;
 use holdfast_crds::names::condition;
 use holdfast_crds::{ClusterRef, StorageCluster};
 use k8s_openapi::jiff::Timestamp;
@@ -14,7 +15,7 @@ use super::bootstrap::{self, Reported};
 use super::context::{ClusterContext, layout_of};
 use super::error::ClusterError;
 use super::layout::Layout;
-use super::observed::{Csi, Observed};
+use super::observed::{Csi, Observed, is_gone};
 use super::subscription::{self, Subscription};
 use super::validate::ValidCluster;
 use super::{access, record, storage, workloads};
@@ -89,7 +90,7 @@ async fn probe_members(context: &Context, valid: &ValidCluster, running: &Runnin
                 let reported = Reported::Formatted {
                     node_id: node.node_id.clone(),
                     cluster_id: record.cluster_id.clone(),
-                    disk_id: node.disks.last().map(|disk| disk.disk_id.clone()).unwrap_or_default(),
+                    disk_id: served_disk(node),
                 };
                 observed.reported.insert(member.clone(), reported);
                 observed.versions.insert(member, build);
@@ -105,6 +106,12 @@ async fn probe_members(context: &Context, valid: &ValidCluster, running: &Runnin
         }
         observed.reported.insert(member, reported);
     }
+}
+
+/// The disk that a connected storage node runs with; of several, one that the catalogue has not given up.
+fn served_disk(node: &v1::ClusterNode) -> String {
+    let served = node.disks.iter().filter(|disk| disk.health.is_some());
+    served.min_by_key(|disk| is_gone(disk)).map(|disk| disk.disk_id.clone()).unwrap_or_default()
 }
 
 /// When this process began to observe the metadata plane as available. Now, if it was not available before.
@@ -135,4 +142,24 @@ pub fn chosen<C: Borrow<StorageCluster>>(context: &Context, clusters: &[C]) -> O
         .map(Borrow::borrow)
         .min_by_key(|cluster| (cluster.metadata.creation_timestamp.clone(), cluster.namespace(), cluster.name_any()))?;
     Some(layout_of(oldest).cluster_ref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_storage_node_is_not_taken_to_run_with_the_disk_that_it_has_lost() {
+        let disk = |id: &str, life: v1::DiskLife, is_served: bool| v1::ClusterDisk {
+            disk_id: id.into(),
+            life: life.into(),
+            health: is_served.then(v1::DiskHealth::default),
+            ..v1::ClusterDisk::default()
+        };
+        let served = |active, lost| {
+            let disks = vec![disk("active", v1::DiskLife::Active, active), disk("lost", v1::DiskLife::Lost, lost)];
+            served_disk(&v1::ClusterNode { disks, ..v1::ClusterNode::default() })
+        };
+        assert_eq!([served(true, false), served(true, true), served(false, true)], ["active", "active", "lost"]);
+    }
 }

@@ -33,6 +33,8 @@ pub struct Observed {
     pub claims: BTreeMap<String, Claim>,
     /// PersistentVolumes that storage nodes use or used through claims, by name.
     pub disks: BTreeMap<String, Disk>,
+    /// The device paths in the PersistentVolumes for disks of Kubernetes nodes, by name. They are immutable.
+    pub local_paths: BTreeMap<String, String>,
     /// StorageNode objects, by name.
     pub shown: BTreeMap<String, Shown>,
     /// State that each member reported.
@@ -169,6 +171,8 @@ pub struct Pod {
     pub waits: String,
     /// Why its Kubernetes node cannot serve devices; empty if it can, and for pods that do not check that.
     pub host_unfit: String,
+    /// The kind of devices that its Kubernetes node serves, if the pod has checked that.
+    pub host_devices: Option<String>,
     /// Changes with every start of its process.
     pub life: String,
     /// The image of its Holdfast process.
@@ -186,6 +190,8 @@ pub struct Catalogue {
     pub overcommit_percent: u32,
     /// Which replicas of the metadata plane itself are missing; `None`: none is.
     pub lacks: Option<String>,
+    /// The metadata plane has its quorum only with a replica that is behind, or on a disk that was given up.
+    pub is_at_risk: bool,
 }
 
 impl Catalogue {
@@ -227,4 +233,9 @@ pub fn node_state(node: &v1::ClusterNode) -> Reason {
         v1::NodeState::Away => Reason::Away,
         v1::NodeState::Unspecified => Reason::Unknown,
     }
+}
+
+/// Whether the catalogue has given the disk up permanently.
+pub fn is_gone(disk: &v1::ClusterDisk) -> bool {
+    matches!(disk.life(), v1::DiskLife::Lost | v1::DiskLife::Removed)
 }

@@ -197,6 +197,7 @@ pub fn plan(cluster: &ValidCluster, settings: &Settings, observed: &Observed, no
         settings,
         replicas: &scale.replicas,
         kube_nodes: &observed.kube_nodes,
+        local_paths: &observed.local_paths,
         with_csi: observed.csi == Csi::Here,
         snapshots: observed.snapshots,
         trust_pem: &observed.trust_pem,
@@ -294,9 +295,14 @@ impl Plan {
         let states = states.chain(scale.keep.iter().map(|node| (node, NodeState::Active)));
         self.actions.extend(states.map(|(node, state)| Action::SetNodeState { node: node.clone(), state }));
         if let Some(waits) = &scale.waits {
+            // The replicas of the storage node that leaves may need the space of a new disk.
+            if let update::Step::Replace { pod } = update::disks(cluster, observed) {
+                self.actions.push(Action::ReplacePod { pod });
+            }
             return self.notes.push(Note::new(Effect::Reconciling, Reason::ChangingMembers, waits.clone()));
         }
         let steps = [
+            (update::disks(cluster, observed), Reason::DisksChanged),
             (update::members(cluster, observed, templates), Reason::UpdatingMembers),
             (update::hosts(observed, templates), Reason::UpdatingHosts),
         ];

@@ -70,7 +70,7 @@ pub async fn project(
 ) -> Result<(), kube::Error> {
     let layout = &cluster.layout;
     write(context, cluster, nodes(layout, &cluster.uid, observed, catalogue)).await?;
-    write(context, cluster, disks(layout, &cluster.uid, catalogue)).await
+    write(context, cluster, disks(layout, &cluster.uid, observed, catalogue)).await
 }
 
 async fn write<T: Shown>(context: &Context, cluster: &ValidCluster, all: Vec<Projected<T>>) -> Result<(), kube::Error> {

@@ -11,12 +11,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use super::capacity::{capacity, is_active};
 use super::layout::Layout;
 use super::observed::{Catalogue, Observed, node_state};
-use super::status;
+use super::{build, status};
 use crate::conditions::Conditions;
 use holdfast_crds::quantity;
 
 /// Reason codes of problems that do not keep a storage node from accepting replicas.
-const HEALTH: [Reason; 8] = [
+const HEALTH: [Reason; 11] = [
+    Reason::DisksChanged,
+    Reason::DiskMissing,
+    Reason::DiskWorn,
     Reason::CatalogueDiffers,
     Reason::ReplicaDamaged,
     Reason::DiskSetBack,
@@ -41,14 +44,54 @@ pub fn nodes(layout: &Layout, uid: &str, observed: &Observed, catalogue: &Catalo
     there.map(|node| storage_node(layout, uid, observed, node)).collect()
 }
 
-/// StorageDisk objects of those nodes.
-pub fn disks(layout: &Layout, uid: &str, catalogue: &Catalogue) -> Vec<Projected<StorageDisk>> {
-    let there = catalogue.nodes.iter().filter(|node| node.state() != v1::NodeState::Removed);
-    there
-        .flat_map(|node| node.disks.iter().map(move |disk| (node, disk)))
-        .filter(|(_, disk)| disk.life() != v1::DiskLife::Removed)
-        .map(|(node, disk)| storage_disk(layout, uid, node, disk))
-        .collect()
+/// StorageDisk objects of those nodes: for their disks, and for the devices that they do not use.
+pub fn disks(layout: &Layout, uid: &str, observed: &Observed, catalogue: &Catalogue) -> Vec<Projected<StorageDisk>> {
+    let mut all = Vec::new();
+    for node in catalogue.nodes.iter().filter(|node| node.state() != v1::NodeState::Removed) {
+        let disks: Vec<_> = node.disks.iter().filter(|disk| disk.life() != v1::DiskLife::Removed).collect();
+        let unused = node.devices.iter().filter(|device| disks.iter().all(|disk| disk.disk_id != device.disk_id));
+        let unused = unused.filter_map(|device| unused_device(layout, node, device));
+        for mut projected in disks.iter().map(|disk| storage_disk(layout, node, disk)).chain(unused) {
+            own(&mut projected.object.metadata, layout, uid, Some(&node.name));
+            let kube_node = observed.pods.get(&node.name).and_then(|pod| pod.kube_node.clone());
+            projected.object.status.get_or_insert_default().node = kube_node;
+            all.push(projected);
+        }
+    }
+    all
+}
+
+fn text(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
+fn device_status(device: &v1::HostDevice) -> StorageDiskStatus {
+    StorageDiskStatus {
+        path: text(&device.path),
+        model: text(&device.model),
+        serial: text(&device.serial),
+        wear_percent: device.wear_percent.map(i64::from),
+        ..StorageDiskStatus::default()
+    }
+}
+
+/// `None` for a device without a reason: it is about to be registered as a disk.
+fn unused_device(layout: &Layout, node: &v1::ClusterNode, device: &v1::HostDevice) -> Option<Projected<StorageDisk>> {
+    let mut conditions = Conditions::default();
+    set_reported(&mut conditions, false, device.reason.as_ref()?);
+    let spec =
+        StorageDiskSpec { cluster: layout.name.clone(), storage_node: node.name.clone(), disk_id: String::new() };
+    // A path has characters that a name must not have.
+    let mut object = StorageDisk::new(&format!("{}-{:08x}", node.name, build::fingerprint(&device.path) as u32), spec);
+    let (state, capacity) = (Some("Unused".to_owned()), Some(quantity::readable(device.size_bytes)));
+    object.status = Some(StorageDiskStatus { state, capacity, replicas: Some(0), ..device_status(device) });
+    Some(Projected { object, conditions })
+}
+
+/// Sets the condition Ready with a reason that the storage node reported.
+fn set_reported(conditions: &mut Conditions, is_ready: bool, reason: &v1::Reason) {
+    let message = join_reasons(std::slice::from_ref(reason));
+    conditions.set(condition::READY, is_ready, ReasonCode::parse(&reason.code), message);
 }
 
 /// Why none of these disks has space for another volume; `None` if one has.
@@ -71,10 +114,12 @@ fn storage_node(layout: &Layout, uid: &str, observed: &Observed, node: &v1::Clus
     let spec = StorageNodeSpec { cluster: layout.name.clone(), node_id: node.node_id.clone() };
     let mut object = StorageNode::new(&node.name, spec);
     own(&mut object.metadata, layout, uid, None);
-    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    let kube_node = observed.pods.get(&node.name).and_then(|pod| pod.kube_node.clone());
+    let mut beside = observed.others.iter().filter(|(.., pod)| pod.kube_node == kube_node);
     object.status = Some(StorageNodeStatus {
         state: Some(node_state(node).to_string()),
-        node: observed.pods.get(&node.name).and_then(|pod| pod.kube_node.clone()),
+        volume_devices: beside.find_map(|(.., pod)| pod.host_devices.clone()),
+        node: kube_node,
         zone: text(&node.zone),
         address: text(&node.api_address),
         version: observed.versions.get(&node.name).cloned(),
@@ -82,8 +127,11 @@ fn storage_node(layout: &Layout, uid: &str, observed: &Observed, node: &v1::Clus
         conditions: Vec::new(),
     });
     let mut conditions = Conditions::default();
-    let of_health =
-        |reason: &v1::Reason| status::is_one_of(&HEALTH, reason) || status::is_one_of(&status::PRESSURE, reason);
+    let has_disk = node.disks.iter().any(|disk| disk.life() == v1::DiskLife::Active);
+    let of_health = |reason: &v1::Reason| {
+        let of_other_disk = has_disk && node.connected && reason.code == Reason::DiskFailed.code();
+        of_other_disk || status::is_one_of(&HEALTH, reason) || status::is_one_of(&status::PRESSURE, reason)
+    };
     status::pressure([node].into_iter(), &mut conditions);
     let (health, reasons): (Vec<_>, Vec<_>) = node.reasons.iter().cloned().partition(of_health);
     if node.connected {
@@ -106,7 +154,6 @@ fn storage_node(layout: &Layout, uid: &str, observed: &Observed, node: &v1::Clus
             why.unwrap_or("the storage node is not connected"),
         );
     }
-    let has_disk = node.disks.iter().any(|disk| disk.life() == v1::DiskLife::Active);
     match (node.state(), reasons.first()) {
         (v1::NodeState::Active, None) if !has_disk => {
             let message =
@@ -129,7 +176,7 @@ fn storage_node(layout: &Layout, uid: &str, observed: &Observed, node: &v1::Clus
     Projected { object, conditions }
 }
 
-fn storage_disk(layout: &Layout, uid: &str, node: &v1::ClusterNode, disk: &v1::ClusterDisk) -> Projected<StorageDisk> {
+fn storage_disk(layout: &Layout, node: &v1::ClusterNode, disk: &v1::ClusterDisk) -> Projected<StorageDisk> {
     let spec = StorageDiskSpec {
         cluster: layout.name.clone(),
         storage_node: node.name.clone(),
@@ -137,7 +184,9 @@ fn storage_disk(layout: &Layout, uid: &str, node: &v1::ClusterNode, disk: &v1::C
     };
     let short: String = disk.disk_id.chars().take(8).collect();
     let mut object = StorageDisk::new(&format!("{}-{short}", node.name), spec);
-    own(&mut object.metadata, layout, uid, Some(&node.name));
+    let device = node.devices.iter().find(|device| device.disk_id == disk.disk_id);
+    let is_missing =
+        |reason: &&v1::Reason| reason.code == Reason::DiskMissing.code() && reason.subject.ends_with(&disk.disk_id);
     let state = match (disk.state(), disk.life()) {
         (_, v1::DiskLife::Lost) => Reason::Lost,
         (v1::DiskState::Failed, _) => Reason::Failed,
@@ -151,10 +200,15 @@ fn storage_disk(layout: &Layout, uid: &str, node: &v1::ClusterNode, disk: &v1::C
         capacity: Some(quantity::readable(disk.capacity_bytes)),
         placed: Some(quantity::exact(disk.placed_bytes)),
         replicas: Some(i64::from(disk.replicas)),
-        conditions: Vec::new(),
+        used: Some(quantity::readable(disk.capacity_bytes.saturating_sub(disk.free_bytes))),
+        ..device.map(device_status).unwrap_or_default()
     });
     let mut conditions = Conditions::default();
     match state {
+        _ if let Some(missing) = node.reasons.iter().find(is_missing) => set_reported(&mut conditions, false, missing),
+        Reason::Active if let Some(reason) = device.and_then(|device| device.reason.as_ref()) => {
+            set_reported(&mut conditions, true, reason);
+        }
         Reason::Active if node.connected => conditions.ready(Reason::Active, "the disk works"),
         Reason::Active => {
             conditions.set(condition::READY, false, Reason::Disconnected, "its storage node is not connected")
@@ -251,7 +305,10 @@ mod tests {
             (found.status, found.reason, found.message)
         };
         let nodes = nodes(&layout, "uid", &Observed::default(), &catalogue);
-        [schedulable_of(&nodes[0].conditions), schedulable_of(&disks(&layout, "uid", &catalogue)[0].conditions)]
+        [
+            schedulable_of(&nodes[0].conditions),
+            schedulable_of(&disks(&layout, "uid", &Observed::default(), &catalogue)[0].conditions),
+        ]
     }
 
     #[test]

@@ -23,6 +23,9 @@ pub enum Change<'a> {
     Drain,
     /// Replace this pod by another one with the same disk.
     Replace { pod: &'a str },
+    /// Replace this pod, so that it opens its changed disks. Unlike an update, this does not wait for replicas that may
+    /// need those very disks.
+    ReopenDisks { pod: &'a str },
     /// Delete the claim of this storage node, and with it the disk.
     DeleteDisk { member: &'a str },
     /// Give up the former disk of this storage node, so that it joins with its new, empty one.
@@ -58,7 +61,7 @@ pub fn may(change: Change<'_>, cluster: &ValidCluster, observed: &Observed) -> R
             )),
             None => Ok(()),
         },
-        Change::Replace { pod } => {
+        Change::Replace { pod } | Change::ReopenDisks { pod } => {
             if observed.is_claim_leaving(&cluster.layout.claim_of(pod)) {
                 return Err(format!(
                     "somebody deleted the claim of {pod}, and its disk is deleted when the pod ends: delete the pod \
@@ -73,7 +76,11 @@ pub fn may(change: Change<'_>, cluster: &ValidCluster, observed: &Observed) -> R
                 return Err(format!("{name} is not available yet"));
             }
             let catalogue = observed.known().ok_or(SILENT)?;
-            if cluster.require_healthy_volumes { whole(catalogue) } else { Ok(()) }
+            match change {
+                _ if !cluster.require_healthy_volumes => Ok(()),
+                Change::ReopenDisks { .. } => keeps_quorums(catalogue, pod),
+                _ => whole(catalogue),
+            }
         }
         Change::DeleteDisk { member } => {
             let state = observed.known().ok_or(SILENT)?.state_of(member);
@@ -92,6 +99,9 @@ pub fn may(change: Change<'_>, cluster: &ValidCluster, observed: &Observed) -> R
             let has_disk = |node: &v1::ClusterNode| node.disks.iter().any(|disk| disk.life() == v1::DiskLife::Active);
             if !catalogue.node(member).is_some_and(has_disk) {
                 return Ok(());
+            }
+            if catalogue.is_at_risk && catalogue.node(member).is_some_and(|node| node.metadata_member) {
+                return Err(format!("the catalogue needs the replica on the former disk of {member}"));
             }
             match catalogue.volumes.iter().find(|volume| !does_without(volume, member)) {
                 Some(volume) => Err(format!("volume {} needs the replica on the former disk of {member}", volume.name)),
@@ -115,6 +125,19 @@ fn does_without(volume: &v1::Volume, member: &str) -> bool {
     let elsewhere = volume.replicas.iter().filter(|replica| replica.healthy && replica.node_name != member).count();
     let has_replica = volume.replicas.iter().any(|replica| replica.node_name == member);
     !has_replica || 2 * elsewhere > volume.replicas.len()
+}
+
+/// Refuses if a degraded volume depends on a working replica on this storage node. A healthy volume with one or two
+/// replicas pauses during the restart, as it does during an update.
+fn keeps_quorums(catalogue: &Catalogue, member: &str) -> Result<(), String> {
+    let depends = |volume: &&v1::Volume| {
+        let works_here = volume.replicas.iter().any(|replica| replica.healthy && replica.node_name == member);
+        volume.health() == v1::VolumeHealth::Degraded && works_here && !does_without(volume, member)
+    };
+    match catalogue.volumes.iter().find(depends) {
+        Some(volume) => Err(format!("volume {} would have no quorum during the restart", volume.name)),
+        None => Ok(()),
+    }
 }
 
 /// Whether the storage node serves, as far as it is known.

@@ -172,7 +172,7 @@ pub async fn catalogue(client: &Client) -> Result<Catalogue, CallError> {
     // Older storage nodes do not report the ratio, and use 100.
     let overcommit_percent = listed.overcommit_percent.max(100);
     let lacks = listed.catalogue.map(|reason| reason.message);
-    Ok(Catalogue { nodes: listed.nodes, volumes, overcommit_percent, lacks })
+    Ok(Catalogue { nodes: listed.nodes, volumes, overcommit_percent, lacks, is_at_risk: listed.catalogue_at_risk })
 }
 
 /// Sets the overcommit ratio of the disks.

@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_crds::UpdateType;
+use holdfast_types::reason::Reason;
 
 use super::observed::{Observed, Pod};
 use super::safety::{self, Change};
@@ -47,7 +48,24 @@ pub fn members(cluster: &ValidCluster, observed: &Observed, templates: &BTreeMap
         let pod = observed.pods.get(name).filter(|pod| !pod.terminating);
         pod.is_some_and(|pod| templates.get(&group.name).is_some_and(|template| *template != pod.template))
     };
-    let mut outdated: Vec<String> = cluster.members().into_iter().filter(is_outdated).map(|(name, _)| name).collect();
+    let outdated = cluster.members().into_iter().filter(is_outdated).map(|(name, _)| name).collect();
+    replace_next(cluster, observed, outdated, |pod| Change::Replace { pod })
+}
+
+/// The next step for storage nodes that report added, grown or released disks, which they open only at their start.
+pub fn disks(cluster: &ValidCluster, observed: &Observed) -> Step {
+    let nodes = observed.known().into_iter().flat_map(|known| &known.nodes);
+    let changed = nodes.filter(|node| node.reasons.iter().any(|reason| reason.code == Reason::DisksChanged.code()));
+    let pods = changed.map(|node| node.name.clone()).filter(|pod| safety::is_up(observed, pod)).collect();
+    replace_next(cluster, observed, pods, |pod| Change::ReopenDisks { pod })
+}
+
+fn replace_next(
+    cluster: &ValidCluster,
+    observed: &Observed,
+    mut outdated: Vec<String>,
+    change: fn(&str) -> Change<'_>,
+) -> Step {
     if outdated.is_empty() {
         return Step::Done;
     }
@@ -60,7 +78,7 @@ pub fn members(cluster: &ValidCluster, observed: &Observed, templates: &BTreeMap
     });
     let mut why = None;
     for pod in outdated {
-        match safety::may(Change::Replace { pod: &pod }, cluster, observed) {
+        match safety::may(change(&pod), cluster, observed) {
             Ok(()) => return Step::Replace { pod },
             Err(blocked) => _ = why.get_or_insert_with(|| format!("waiting to replace {pod}: {blocked}")),
         }
@@ -184,6 +202,24 @@ mod tests {
 
     fn replace(pod: &str) -> Step {
         Step::Replace { pod: pod.into() }
+    }
+
+    #[test]
+    fn a_restart_for_changed_disks_waits_only_for_replicas_on_other_nodes() {
+        let mut world = world(["new"; 3]);
+        assert_eq!(disks(&world.cluster, &world.observed), Step::Done);
+        let reason = v1::Reason { code: Reason::DisksChanged.to_string(), ..v1::Reason::default() };
+        world.catalogue().nodes[1].reasons.push(reason);
+        let mut with_replica_lost_on = |lost: usize| {
+            let replica =
+                |i| v1::ReplicaStatus { node_name: format!("main-main-{i}"), healthy: i != lost, ..Default::default() };
+            let (state, health) = (v1::VolumeState::Ready.into(), v1::VolumeHealth::Degraded.into());
+            let replicas = (0..3).map(replica).collect();
+            world.catalogue().volumes = vec![v1::Volume { state, health, replicas, ..v1::Volume::default() }];
+            disks(&world.cluster, &world.observed)
+        };
+        assert_eq!(with_replica_lost_on(1), replace("main-main-1"), "the replica may need the new disk");
+        assert!(matches!(with_replica_lost_on(2), Step::Wait { why } if why.contains("no quorum")));
     }
 
     #[test]

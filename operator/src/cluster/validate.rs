@@ -6,7 +6,8 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_crds::{DeletionPolicy, Members, Storage, StorageCluster, StorageClusterSpec, UpdateType};
+use holdfast_crds::{DeletionPolicy, Members, RawDevice, Storage, StorageCluster, StorageClusterSpec, UpdateType};
+use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::reason::Reason;
 use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
 
@@ -36,6 +37,7 @@ pub struct ValidCluster {
     pub update: UpdateType,
     pub require_healthy_volumes: bool,
     pub manage_budget: bool,
+    pub prefer_nbd: bool,
     pub node_loss_timeout: Duration,
     pub deletion_policy: DeletionPolicy,
 }
@@ -61,6 +63,8 @@ pub enum Disk {
     Directory { path: String, file_bytes: u64 },
     /// A device of the Kubernetes node.
     Device { path: String },
+    /// The devices of the Kubernetes node that the storage node selects itself.
+    Selected { rules: Vec<DeviceRule> },
 }
 
 impl Disk {
@@ -69,13 +73,18 @@ impl Disk {
         !matches!(self, Disk::Claim { .. })
     }
 
+    /// Whether the data is on block devices, without a file system.
+    pub fn is_raw(&self) -> bool {
+        matches!(self, Disk::Device { .. } | Disk::Selected { .. })
+    }
+
     /// Size of the claim.
     pub fn claim_bytes(&self) -> u64 {
         match self {
             Disk::Claim { claim_bytes, .. } => *claim_bytes,
             Disk::Directory { file_bytes, .. } => *file_bytes,
             // Only the Kubernetes node knows the size of its device, so the claim has the smallest size.
-            Disk::Device { .. } => DISK_BYTES_MIN,
+            Disk::Device { .. } | Disk::Selected { .. } => DISK_BYTES_MIN,
         }
     }
 
@@ -83,13 +92,13 @@ impl Disk {
     pub fn file_bytes(&self) -> u64 {
         match self {
             Disk::Claim { file_bytes, .. } | Disk::Directory { file_bytes, .. } => *file_bytes,
-            Disk::Device { .. } => DISK_BYTES_MIN,
+            Disk::Device { .. } | Disk::Selected { .. } => DISK_BYTES_MIN,
         }
     }
 
     /// The volume mode of the claim.
     pub fn volume_mode(&self) -> &'static str {
-        if matches!(self, Disk::Device { .. }) { "Block" } else { "Filesystem" }
+        if self.is_raw() { "Block" } else { "Filesystem" }
     }
 }
 
@@ -142,6 +151,7 @@ pub fn validate(cluster: &StorageCluster) -> Result<ValidCluster, Vec<Problem>> 
         update: spec.update.kind,
         require_healthy_volumes: spec.update.require_healthy_volumes,
         manage_budget: spec.disruption.manage_budget,
+        prefer_nbd: spec.prefer_nbd,
         node_loss_timeout: spec.disruption.node_loss_timeout.into(),
         deletion_policy: spec.deletion_policy,
     })
@@ -182,7 +192,11 @@ fn devices(cluster: &StorageCluster) -> Vec<(&str, &BTreeMap<String, String>)> {
         .into_iter()
         .chain(groups)
         .flat_map(|(members, storage)| {
-            storage.devices.iter().flatten().map(move |device| (device.path.as_str(), &members.node_selector))
+            storage
+                .devices
+                .iter()
+                .flatten()
+                .filter_map(move |device| Some((device.path.as_deref()?, &members.node_selector)))
         })
         .collect()
 }
@@ -237,11 +251,32 @@ fn disk(layout: &Layout, group: &str, storage: &Storage) -> Result<Disk, String>
             Ok(Disk::Directory { path: format!("{base}/{}", layout.local_class(group)), file_bytes })
         }
         Storage { volume_claim_template: None, devices: Some(devices), host_path: None } => match &devices[..] {
-            [device] => Ok(Disk::Device { path: device.path.clone() }),
-            _ => Err("set exactly one device: a storage node has one disk".to_owned()),
+            [] => Err("devices is empty: give a path or a rule".to_owned()),
+            [RawDevice { path: Some(path), .. }] => Ok(Disk::Device { path: path.clone() }),
+            _ => Ok(Disk::Selected { rules: devices.iter().map(rule).collect::<Result<_, _>>()? }),
         },
         _ => Err("set only one of volumeClaimTemplate, devices and hostPath".to_owned()),
     }
+}
+
+fn rule(device: &RawDevice) -> Result<DeviceRule, String> {
+    let bytes = |size: &Option<_>| size.as_ref().map(quantity::bytes).transpose().map_err(|error| error.to_string());
+    let rule = DeviceRule {
+        path: device.path.clone().or_else(|| device.path_pattern.clone()),
+        model: device.model.as_ref().map(|model| model.trim().to_owned()),
+        rotational: device.rotational,
+        min_bytes: bytes(&device.min_size)?,
+        max_bytes: bytes(&device.max_size)?,
+    };
+    for pattern in rule.path.iter().chain(&rule.model) {
+        let advice = "use * for any text, ? for a character, [a-c] for one of some";
+        glob::Pattern::new(pattern)
+            .map_err(|error| format!("{pattern:?} is not a valid pattern ({}): {advice}", error.msg))?;
+    }
+    if rule.min_bytes.zip(rule.max_bytes).is_some_and(|(min, max)| min > max) {
+        return Err("minSize is above maxSize, so the rule selects nothing: correct one of them".to_owned());
+    }
+    Ok(rule)
 }
 
 #[cfg(test)]
@@ -295,6 +330,18 @@ pub(crate) mod tests {
         assert_eq!(problem.reason, Reason::DevicesTaken);
         assert!(problem.message.contains("/dev/sdb") && problem.message.contains("storage/old"), "{}", problem.message);
         assert_eq!(device_conflict(&of("new", "{role: other}", 20), &[old]), None);
+    }
+
+    #[test]
+    fn a_rule_that_can_select_nothing_is_refused() {
+        for (rule, words) in [
+            ("pathPattern: '/dev/sd[b'", "not a valid pattern"),
+            ("minSize: 2Ti, maxSize: 1T", "minSize is above maxSize"),
+            ("minSize: 2 TB", "2 TB"),
+        ] {
+            let problems = validate(&cluster(&format!("  storage: {{devices: [{{{rule}}}]}}\n"))).unwrap_err();
+            assert!(problems[0].message.contains(words), "{problems:?}");
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_crds::StorageNode;
-use holdfast_crds::names::{LABEL_CLUSTER, LABEL_GROUP, condition};
+use holdfast_crds::names::{HOST_SERVES, LABEL_CLUSTER, LABEL_GROUP, condition};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod as KubePod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -78,7 +78,10 @@ pub async fn observe(context: &Context, cluster: &ValidCluster) -> Result<Observ
         };
         observed.claims.insert(claim.name_any(), seen);
     }
-    observed.disks = disks(context, layout, &observed.claims).await?;
+    let volumes = persistent_volumes(context, layout, &observed.claims).await?;
+    let path =
+        |volume: &PersistentVolume| Some((volume.name_any(), volume.spec.as_ref()?.local.as_ref()?.path.clone()));
+    (observed.disks, observed.local_paths) = (disks(layout, &volumes), volumes.iter().filter_map(path).collect());
     let nodes: Api<StorageNode> = Api::namespaced(context.client.clone(), &layout.namespace);
     for node in nodes.list(&all).await?.items.iter().filter(|node| node.spec.cluster == layout.name) {
         observed.shown.insert(node.name_any(), shown(node));
@@ -92,23 +95,31 @@ pub async fn observe(context: &Context, cluster: &ValidCluster) -> Result<Observ
 ///
 /// # Errors
 /// The API server refused a request.
-pub async fn disks(
+pub async fn persistent_volumes(
     context: &Context,
     layout: &Layout,
     claims: &BTreeMap<String, Claim>,
-) -> Result<BTreeMap<String, Disk>, kube::Error> {
+) -> Result<Vec<PersistentVolume>, kube::Error> {
     let volumes: Api<PersistentVolume> = Api::all(context.client.clone());
-    let marked = volumes.list(&ListParams::default().labels(&global_selector(layout))).await?;
-    let mut disks: BTreeMap<String, Disk> =
-        marked.items.iter().filter_map(|volume| Some((volume.name_any(), disk(layout, volume)?))).collect();
+    let mut found = volumes.list(&ListParams::default().labels(&global_selector(layout))).await?.items;
     for name in claims.values().filter_map(|claim| claim.disk.as_ref()) {
-        if !disks.contains_key(name)
-            && let Some(found) = volumes.get_opt(name).await?.and_then(|volume| disk(layout, &volume))
-        {
-            disks.insert(name.clone(), found);
+        if found.iter().all(|volume| volume.metadata.name.as_ref() != Some(name)) {
+            found.extend(volumes.get_opt(name).await?);
         }
     }
-    Ok(disks)
+    Ok(found)
+}
+
+/// Those of the PersistentVolumes that storage nodes use or used, by name.
+pub fn disks(layout: &Layout, volumes: &[PersistentVolume]) -> BTreeMap<String, Disk> {
+    volumes.iter().filter_map(|volume| Some((volume.name_any(), disk(layout, volume)?))).collect()
+}
+
+/// The result of the container that checks the Kubernetes node, if the pod has one.
+fn host_report(pod: &KubePod) -> Option<&str> {
+    let mut containers = pod.status.as_ref()?.init_container_statuses.iter().flatten();
+    let ended = containers.find(|container| container.name == HOST_CHECK)?.state.as_ref()?.terminated.as_ref()?;
+    ended.message.as_deref().filter(|_| ended.exit_code == 0)
 }
 
 /// `None`: no claim of this namespace is or was bound to it.
@@ -181,15 +192,8 @@ fn read(pod: &KubePod) -> Pod {
             restarted(Some(&pod.metadata)).as_deref(),
         ),
         waits,
-        host_unfit: status
-            .init_container_statuses
-            .iter()
-            .flatten()
-            .find(|container| container.name == HOST_CHECK)
-            .and_then(|container| container.state.as_ref()?.terminated.as_ref())
-            .filter(|ended| ended.exit_code == 0)
-            .and_then(|ended| ended.message.clone())
-            .unwrap_or_default(),
+        host_unfit: host_report(pod).filter(|report| !report.starts_with(HOST_SERVES)).unwrap_or_default().to_owned(),
+        host_devices: host_report(pod).and_then(|report| report.strip_prefix(HOST_SERVES)).map(str::to_owned),
         life: format!("{}/{restarts}", pod.uid().unwrap_or_default()),
         // The containers of these pods are named like their component, and others may stand beside them.
         image: pod

@@ -117,6 +117,11 @@ fn details(reason: Reason) -> Option<&'static str> {
         }
         Reason::CertificateRefused => "../operations/certificates.md#a-certificate-is-refused",
         Reason::DiskFailed | Reason::Failed | Reason::Lost => "../operations/nodes-and-disks.md#replace-a-disk",
+        Reason::DisksChanged
+        | Reason::DiskMissing
+        | Reason::DiskWorn
+        | Reason::NotSelected
+        | Reason::DeviceUnusable => "../operations/devices.md",
         Reason::DiskFilling | Reason::DiskFull => "../operations/nodes-and-disks.md#full-disks",
         Reason::NoSpace => "../operations/nodes-and-disks.md#overcommit",
         Reason::NotWhole => "../operations/nodes-and-disks.md#drain-a-kubernetes-node",

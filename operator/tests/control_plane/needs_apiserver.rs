@@ -86,6 +86,12 @@ async fn an_invalid_spec_is_refused_with_advice() {
     let device = |path: &str| json!({"storage": {"devices": [{"path": path}]}});
     clusters.create("devices", device("/dev/sdb")).await;
     refused_change(&clusters, "devices", device("/dev/sdc"), "the path of the device cannot be changed").await;
+    let rule = |rule| json!({"storage": {"devices": [rule]}});
+    for wrong in [json!({}), json!({"allEmpty": false}), json!({"path": "/dev/sdb", "rotational": false})] {
+        refused(&clusters, "rules", rule(wrong), "give either path, or at least one of").await;
+    }
+    clusters.create("rules", rule(json!({"model": "Fast*", "minSize": "1Ti"}))).await;
+    refused_change(&clusters, "rules", device("/dev/sdb"), "cannot be reduced to a single path").await;
 
     let volumes = volumes(&servers.client);
     refused(&volumes, "v", volume("0", json!({})), "must be greater than zero").await;

@@ -98,10 +98,16 @@ impl FileDevice {
             Err(fs::TryLockError::WouldBlock) => return Err(FileDeviceError::Locked { path: path.to_owned() }),
             Err(fs::TryLockError::Error(error)) => return Err(failed("lock")(error)),
         }
-        // Seeking to the end gives the size of a block device; its metadata states 0.
-        let bytes = io::Seek::seek(&mut &file, io::SeekFrom::End(0)).map_err(failed("measure"))?;
+        let bytes = usable_bytes(&file).map_err(failed("measure"))?;
         let cached = if direct { Some(open_cached(path).map_err(failed("open"))?) } else { None };
-        Ok(FileDevice { path: path.to_owned(), file, cached, bytes: bytes - bytes % BLOCK_BYTES as u64, direct })
+        Ok(FileDevice { path: path.to_owned(), file, cached, bytes, direct })
+    }
+
+    /// Opens a block device only to read it, past the page cache. Other processes may have it open, and are not kept
+    /// from opening it.
+    pub fn inspect(path: &Path) -> io::Result<FileDevice> {
+        let file = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path)?;
+        Ok(FileDevice { path: path.to_owned(), bytes: usable_bytes(&file)?, file, cached: None, direct: true })
     }
 
     /// Creates a file of `bytes`, reserves its space, and opens it. An existing file is never changed, and no file is
@@ -199,6 +205,13 @@ impl Device for FileDevice {
     fn flush(&self) -> io::Result<()> {
         retry_while_busy(&self.path, Attempt::Flush, || self.file.sync_data())
     }
+}
+
+/// The size of a file or device, in whole blocks.
+pub fn usable_bytes(mut file: &File) -> io::Result<u64> {
+    // Seeking to the end gives the size of a block device; its metadata states 0.
+    let bytes = io::Seek::seek(&mut file, io::SeekFrom::End(0))?;
+    Ok(bytes - bytes % BLOCK_BYTES as u64)
 }
 
 /// Marks the errors of a device that has disappeared, so that the store does not regard its blocks as damaged.

@@ -8,6 +8,7 @@ mod explain;
 mod group;
 mod guards;
 mod health;
+mod inventory;
 mod lookup;
 mod metrics;
 mod node;
@@ -18,6 +19,7 @@ mod registry;
 mod replicas;
 mod reports;
 mod rights;
+mod scanning;
 mod services;
 mod snapshots;
 mod space;
@@ -30,7 +32,6 @@ use holdfast_api::channel;
 use holdfast_api::v1::cluster_server::ClusterServer;
 use holdfast_api::v1::node_server::NodeServer;
 use holdfast_transport::TlsConfigs;
-use holdfast_types::id::NodeId;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
@@ -66,8 +67,7 @@ async fn serve_calls(
 ) -> Result<()> {
     let (identity, roots) = config.credentials()?;
     let tls = TlsConfigs::new(&identity, &roots).context("build a TLS configuration from the certificates")?;
-    let node =
-        NodeId::from_bytes(identity.peer().id.to_be_bytes()).context("the certificate contains no node identifier")?;
+    let node = config.node()?;
     listener.set_nonblocking(true).context("listen without blocking")?;
     let listener = TcpListener::from_std(listener).context("listen")?;
     let http = http.map(|http| {
@@ -87,6 +87,7 @@ async fn serve_calls(
     };
     let mut tasks = vec![
         tokio::spawn(registration::keep(Arc::clone(&services))),
+        tokio::spawn(scanning::keep(Arc::clone(&services))),
         tokio::spawn(watch_credentials(Arc::clone(&services), tls_changes)),
     ];
     if let Some(http) = http {

@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use anyhow::Context as _;
 use holdfast_transport::PeerRole;
 use holdfast_transport::pki::{Identity, PkiError, Roots};
-use holdfast_types::id::{ClusterId, NODE_DISKS_MAX};
+use holdfast_types::device_rule::DeviceRule;
+use holdfast_types::id::{ClusterId, NODE_DISKS_MAX, NodeId};
 
 /// Smallest disk: space for the WAL, the group table and a few volumes.
 pub const DISK_BYTES_MIN: u64 = 256 << 20;
@@ -25,6 +27,9 @@ pub struct Config {
     pub dir: PathBuf,
     /// Block devices or files, one for each disk of the node. A file that does not exist is created with `disk_bytes`.
     pub devices: Vec<PathBuf>,
+    /// If there are any, they fill `devices` at the start: with the node's own disks, and the empty devices that they
+    /// select.
+    pub device_rules: Vec<DeviceRule>,
     pub disk_bytes: u64,
     /// Where other nodes and the hosts that attach volumes connect.
     pub listen: SocketAddr,
@@ -80,6 +85,10 @@ pub enum ConfigError {
     DiskTwice { path: PathBuf },
     #[error("{faults} texts with device faults were given for {disks} disks: give one for all, or one for each")]
     FaultCount { faults: usize, disks: usize },
+    #[error(
+        "{pattern:?} is not a valid pattern ({cause}): use * for any text, ? for a character, [a-c] for one of some"
+    )]
+    Pattern { pattern: String, cause: &'static str },
     #[error("the node name {name:?} must be 1 to 63 lower-case letters, digits and hyphens")]
     Name { name: String },
 }
@@ -112,8 +121,12 @@ impl Config {
     }
 
     fn check_devices(&self) -> Result<(), ConfigError> {
+        for pattern in self.device_rules.iter().flat_map(|rule| rule.path.iter().chain(&rule.model)) {
+            glob::Pattern::new(pattern)
+                .map_err(|error| ConfigError::Pattern { pattern: pattern.clone(), cause: error.msg })?;
+        }
         let (disks, faults) = (self.devices.len(), self.device_faults.len());
-        if !(1..=usize::from(NODE_DISKS_MAX)).contains(&disks) {
+        if !self.has_rules() && !(1..=usize::from(NODE_DISKS_MAX)).contains(&disks) {
             return Err(ConfigError::DiskCount { count: disks });
         }
         if faults > 1 && faults != disks {
@@ -124,6 +137,17 @@ impl Config {
             Some(path) => Err(ConfigError::DiskTwice { path: path.clone() }),
             None => Ok(()),
         }
+    }
+
+    /// Whether rules select the devices. A path then says nothing about which disk is there.
+    pub(crate) fn has_rules(&self) -> bool {
+        !self.device_rules.is_empty()
+    }
+
+    /// The identifier in the node's certificate.
+    pub(crate) fn node(&self) -> anyhow::Result<NodeId> {
+        let (identity, _) = self.credentials()?;
+        NodeId::from_bytes(identity.peer().id.to_be_bytes()).context("the certificate contains no node identifier")
     }
 
     /// The faults for the device with this index; `None`: none.
@@ -187,6 +211,7 @@ pub(crate) mod tests {
             name: "node-1".into(),
             dir: "/d".into(),
             devices: vec!["/d/disk".into()],
+            device_rules: Vec::new(),
             disk_bytes: DISK_BYTES_MIN,
             listen: ([127, 0, 0, 1], 1).into(),
             api: ([127, 0, 0, 1], 2).into(),

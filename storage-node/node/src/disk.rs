@@ -123,7 +123,11 @@ impl Disk {
 
     /// `None` if the disk belongs to no cluster.
     pub(crate) fn open_shard(&mut self, options: ShardOptions, now: Timestamp) -> Result<Option<Shard>> {
-        let DiskState::Formatted(_) = self.state else { return Ok(None) };
+        let DiskState::Formatted(superblock) = &self.state else { return Ok(None) };
+        let gained_bytes = Store::grow(&*self.device)?;
+        if gained_bytes > 0 {
+            tracing::info!(disk = %superblock.disk, gained_bytes, "the disk has grown to the size of its device");
+        }
         let shard = Shard::open(options, &*self.device, now)?;
         self.state = DiskState::Formatted(shard.superblock().clone());
         Ok(Some(shard))

@@ -51,7 +51,12 @@ impl Disks {
             let (_, error) = refused.into_iter().next().expect("a node has at least one disk");
             return Err(error);
         }
-        let former = |index: usize| known.disks.get(&config.devices[index]).copied();
+        // The kernel may have given a path to another disk since.
+        let present: Vec<DiskId> = found.iter().filter_map(|(_, disk, _)| identify(&disk.view(0, None))).collect();
+        let former = |index: usize| {
+            let former = known.disks.get(&config.devices[index]).copied();
+            former.filter(|former| !config.has_rules() && !present.contains(&former.disk))
+        };
         let mut opened = Vec::new();
         for (index, disk, number) in found {
             let former = former(index);
@@ -110,14 +115,16 @@ impl Disks {
 
     /// Records what is at each path, unless the node has a single disk.
     fn remember(&self, config: &Config) -> Result<()> {
-        if config.devices.len() == 1 {
+        if config.devices.len() == 1 && !config.has_rules() {
             return Ok(());
         }
         let path = config.dir.join(KnownDisks::FILE);
         let former: KnownDisks = records::read(&path)?.unwrap_or_default();
         let mut known = former.clone();
         for served in &self.opened {
-            if let DiskState::Formatted(superblock) = served.disk.state() {
+            if config.has_rules() {
+                known.numbers.insert(served.number);
+            } else if let DiskState::Formatted(superblock) = served.disk.state() {
                 let disk = KnownDisk { number: served.number, disk: superblock.disk };
                 known.disks.insert(config.devices[served.index].clone(), disk);
             }
@@ -170,7 +177,11 @@ impl Numbers<'_> {
     fn choose(&mut self, former: Option<KnownDisk>) -> u8 {
         let is_free = |number: &u8| !self.used.contains(number);
         let is_known = |path: &Path, number: u8| self.known.disks.get(path).is_some_and(|known| known.number == number);
-        let reserved = |number: &u8| self.paths.iter().any(|path| is_known(path, *number));
+        let reserved = |number: &u8| {
+            // A node without any disk begins with number 0, which the initial members of a cluster need.
+            let was_used = !self.used.is_empty() && self.known.numbers.contains(number);
+            was_used || self.paths.iter().any(|path| is_known(path, *number))
+        };
         let number = former.map(|former| former.number).filter(is_free);
         let mut free = (0..NODE_DISKS_MAX).filter(is_free);
         let number = number.or_else(|| free.clone().find(|number| !reserved(number))).or_else(|| free.next());
@@ -199,7 +210,7 @@ mod tests {
 
     fn known(disks: &[(&str, u8)]) -> KnownDisks {
         let known = |(path, number): &(&str, u8)| (path.into(), KnownDisk { number: *number, disk: disk(*number) });
-        KnownDisks { disks: disks.iter().map(known).collect() }
+        KnownDisks { disks: disks.iter().map(known).collect(), ..KnownDisks::default() }
     }
 
     #[test]
@@ -213,6 +224,13 @@ mod tests {
         // What was at /b cannot be read now, and keeps its number.
         assert_eq!((numbers.choose(former("/c")), numbers.choose(former("/d"))), (2, 3));
         assert_eq!(numbers.choose(former("/b")), 1);
+    }
+
+    #[test]
+    fn with_rules_a_disk_that_is_away_keeps_its_number() {
+        let known = KnownDisks { numbers: [0, 1].into(), ..KnownDisks::default() };
+        let first = |used| Numbers { known: &known, paths: &[], used }.choose(None);
+        assert_eq!((first(vec![1]), first(Vec::new())), (2, 0));
     }
 
     #[test]

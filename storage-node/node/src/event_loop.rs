@@ -82,9 +82,7 @@ pub(crate) struct EventLoop {
 impl EventLoop {
     /// Opens everything that can prevent a start: certificates, ports, the disks.
     pub(crate) fn start(config: &Arc<Config>) -> Result<(EventLoop, Control)> {
-        let (identity, _) = config.credentials()?;
-        let node = NodeId::from_bytes(identity.peer().id.to_be_bytes())
-            .context("the certificate contains no node identifier")?;
+        let node = config.node()?;
         let poll = Poll::new().context("epoll")?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER).context("eventfd")?);
         let (sender, calls) = sync_channel(CALLS_MAX);

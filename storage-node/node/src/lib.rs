@@ -7,6 +7,7 @@ mod change_feed;
 mod clock;
 mod config;
 mod control;
+mod devices;
 mod disk;
 mod disk_thread;
 mod disks;
@@ -31,9 +32,12 @@ use tokio::sync::oneshot;
 ///
 /// # Errors
 /// What the operator has to fix before the node can start: certificates, ports, the disk.
-pub fn run(config: Config) -> Result<()> {
+pub fn run(mut config: Config) -> Result<()> {
     config.check()?;
     std::fs::create_dir_all(&config.dir).with_context(|| format!("create {}", config.dir.display()))?;
+    if config.has_rules() {
+        config.devices = devices::select(&config)?;
+    }
     let config = Arc::new(config);
     let listener = bind(config.api)?;
     let http = config.http.map(bind).transpose()?;

@@ -7,6 +7,7 @@ use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::id::DiskId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -53,6 +54,9 @@ impl FailedDisk {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KnownDisks {
     pub(crate) disks: BTreeMap<PathBuf, KnownDisk>,
+    /// With rules for devices, in place of `disks`: the numbers that disks have had. A disk that is away keeps its number.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) numbers: BTreeSet<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,4 +77,29 @@ pub(crate) struct KnownDevices {
 
 impl KnownDevices {
     pub(crate) const FILE: &str = "devices.json";
+}
+
+/// `selection.json`, written by nodes with rules for devices.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Selection {
+    /// All rules that the node has had. It finds its disks by them, so that a changed rule takes no disk away.
+    pub(crate) rules: BTreeSet<DeviceRule>,
+    /// Disks that the metadata plane does not need any more. The node does not open them.
+    pub(crate) released: BTreeSet<DiskId>,
+}
+
+impl Selection {
+    const FILE: &str = "selection.json";
+
+    pub(crate) fn read(directory: &Path) -> Result<Selection> {
+        Ok(read(&directory.join(Self::FILE))?.unwrap_or_default())
+    }
+
+    /// Writes the file if `change` changes it.
+    pub(crate) fn update(directory: &Path, change: impl FnOnce(&mut Selection)) -> Result<()> {
+        let former = Self::read(directory)?;
+        let mut changed = former.clone();
+        change(&mut changed);
+        if changed == former { Ok(()) } else { write(&directory.join(Self::FILE), &changed) }
+    }
 }

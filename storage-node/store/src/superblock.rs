@@ -110,7 +110,7 @@ pub struct Superblock {
     pub boot_epoch: u64,
     /// Raised by every write of the superblock.
     pub generation: u64,
-    /// The device's size when it was formatted; a device may grow, never shrink.
+    /// The device's size when it was formatted or last grown; a device may grow, never shrink.
     pub device_bytes: u64,
     pub wal: Region,
     pub wal_segment_bytes: u64,

@@ -389,10 +389,35 @@ reasons! {
             "the storage node runs with an empty disk that has not joined the storage cluster"
             => "attach the disk that it had before, or let it join again with the empty one";
     }
+    DisksChanged "DisksChanged" {
+        [Explain, Cluster("Reconciling"), Disk("Ready")]
+            "a disk was added, has grown or is not needed any more; this takes effect when its storage node restarts"
+            => "wait: the operator restarts one storage node at a time; without Kubernetes, restart it yourself";
+    }
+    DiskWorn "DiskWorn" {
+        [Explain, Disk("Ready")]
+            "SMART predicts a failure of the disk, or 90 % of its endurance are used"
+            => "add another disk, and move the replicas away with `holdfast disk remove`";
+    }
+    DiskMissing "DiskMissing" {
+        [Explain, Disk("Ready")]
+            "the storage node does not find the disk; after a minute, its replicas are created again on other disks"
+            => "attach the disk again, or add another one";
+    }
+    NotSelected "NotSelected" {
+        [Disk("Ready")]
+            "no entry of `storage.devices` selects the device"
+            => "nothing, or add an entry that selects it";
+    }
+    DeviceUnusable "DeviceUnusable" {
+        [Disk("Ready")]
+            "the device is selected, but is too small, read-only, unreadable or used by something else"
+            => "the message names the cause: remove it, or use another device";
+    }
     ForeignDisk "ForeignDisk" {
-        [Explain, Node("Schedulable")]
+        [Explain, Node("Schedulable"), Disk("Ready")]
             "the disk contains data that Holdfast did not write, and is not used"
-            => "give the storage node its own disk, or erase the first 64 KiB of this one";
+            => "give the storage node its own disk, or erase the first and the last MiB of this one";
     }
     NoDisk "NoDisk" {
         [Explain, Node("Schedulable")]
@@ -634,7 +659,7 @@ reasons! {
         [Refusal] "the disk belongs to another storage node" => "put it back, or format it again";
     }
     DiskRetired "DiskRetired" {
-        [Refusal]
+        [Refusal, Disk("Ready")]
             "the disk failed, was removed or was declared lost, and is never used again under its identifier"
             => "give the storage node an empty disk";
     }

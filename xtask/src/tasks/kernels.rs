@@ -22,8 +22,19 @@ use crate::workspace::Workspace;
 /// again.
 const RELEASES: [(&str, &str); 2] = [("bookworm", "6.1"), ("trixie", "6.12")];
 /// What the guest needs to boot, and what the tests use.
-const MODULES: [&str; 10] =
-    ["virtio_pci", "virtio_blk", "9pnet_virtio", "9p", "crc32c_generic", "crc32c_intel", "ext4", "xfs", "loop", "fuse"];
+const MODULES: [&str; 11] = [
+    "virtio_pci",
+    "virtio_blk",
+    "9pnet_virtio",
+    "9p",
+    "crc32c_generic",
+    "crc32c_intel",
+    "ext4",
+    "xfs",
+    "loop",
+    "fuse",
+    "nbd",
+];
 const PACKAGES: [(&str, &str); 4] =
     [("qemu-system-x86_64", "qemu-system-x86"), ("busybox", "busybox-static"), ("cpio", "cpio"), ("depmod", "kmod")];
 /// The last line of a guest whose tests have passed.
@@ -31,8 +42,7 @@ const PASSED: &str = "the tests have passed on this kernel";
 /// Emulation is slow, and a guest that hangs must end.
 const MINUTES_MAX: &str = "60m";
 /// Tests of devices that need no server. An emulated processor is too slow for the rest.
-const TESTS: [&str; 5] =
-    ["requests::", "the_kernel_repeats", "the_next_agent_repeats", "detaching::", "a_device_survives"];
+const TESTS: [&str; 3] = ["outlives", "taken_over", "without_any_storage_node"];
 
 pub fn run(workspace: &Workspace) -> Result<()> {
     packages::install_these(workspace, &PACKAGES)?;
@@ -49,7 +59,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
 
 /// Builds the tests of devices; returns the path of their program.
 fn test_program(workspace: &Workspace) -> Result<PathBuf> {
-    let arguments = ["test", "--workspace", "--test", "device", "--no-run", "--locked", "--message-format=json"];
+    let arguments = ["build", "--workspace", "--all-targets", "--locked", "--message-format=json"];
     eprintln!("== build the tests of devices");
     let output = cargo::command()
         .args(arguments)
@@ -104,7 +114,10 @@ impl Kernel {
         file.set_len(16 << 30).with_context(|| disk.display().to_string())?;
         let format = [OsStr::new("-q"), disk.as_os_str()];
         Step::program(workspace, "format the disk of the guest", "mkfs.ext4", &format).run()?;
-        let command_line = format!("console=ttyS0 panic=-1 quiet holdfast_run={}", directory.join("run").display());
+        let command_line = format!(
+            "console=ttyS0 panic=-1 loglevel=2 mitigations=off holdfast_run={}",
+            directory.join("run").display()
+        );
         let drive = format!("file={},format=raw,if=virtio,cache=unsafe", disk.display());
         let emulator = [
             MINUTES_MAX,
@@ -189,15 +202,14 @@ $b mount -t tmpfs tmpfs /host/run
 exec $b switch_root /host /bin/bash "$holdfast_run"
 "#;
 
-/// What the guest runs once it has this host's files.
+/// What the guest runs once it has this host's files. The tests have a network namespace of their own, as a pod does.
 fn script(root: &Path, tests: &Path) -> String {
     let selected = TESTS.join(" ");
     format!(
-        "export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/tmp RUST_BACKTRACE=0
+        "export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/tmp HOLDFAST_EMULATED=1 RUST_BACKTRACE=0
 mount /dev/vda /tmp
-ip link set lo up
 cd '{}'
-'{}' --test-threads 1 --nocapture {selected} 2>&1 && echo '{PASSED}'
+unshare --net sh -c 'ip link set lo up && exec \"$@\"' - '{}' --test-threads 1 --nocapture {selected} 2>&1 && echo '{PASSED}'
 sync
 echo o > /proc/sysrq-trigger
 sleep 60

@@ -23,9 +23,10 @@ struct Tier {
     obstacle: fn(&Workspace) -> Option<String>,
 }
 
-const TIERS: [Tier; 4] = [
+const TIERS: [Tier; 5] = [
     Tier { name: "needs_root", obstacle: |_| not_root() },
     Tier { name: "needs_fuse", obstacle: |_| no_fuse() },
+    Tier { name: "needs_nbd", obstacle: |_| no_nbd() },
     Tier { name: "needs_postgres", obstacle: |_| no_postgres() },
     Tier { name: "needs_apiserver", obstacle: no_apiserver },
 ];
@@ -104,6 +105,11 @@ fn no_fuse() -> Option<String> {
         let opened = fs::OpenOptions::new().read(true).write(true).open(device);
         opened.err().map(|error| format!("{device}: {error}"))
     })
+}
+
+fn no_nbd() -> Option<String> {
+    let obstacle = "the kernel's nbd driver is not loaded; `cargo xtask e2e --lane kernels` runs them in an emulator";
+    fs::metadata("/sys/module/nbd").err().map(|_| obstacle.to_owned())
 }
 
 /// The tests use the layout of Debian's packages: one directory for each version, and a user named postgres.

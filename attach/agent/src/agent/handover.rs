@@ -8,7 +8,8 @@ use super::{Agent, AgentError};
 use crate::clock;
 use crate::device::{Device, KEEPER_RETRY};
 use crate::keeper_link::{KeeperLinkError, LeftDevice};
-use crate::loop_device;
+use crate::loop_device::{self, Removal};
+use crate::nbd_device;
 use crate::volume::device_slot::DeviceNote;
 
 impl Agent {
@@ -34,22 +35,52 @@ impl Agent {
         for left in left {
             self.adopt_device(left)?;
         }
+        self.adopt_nbd_devices()
+    }
+
+    fn adopt_nbd_devices(&mut self) -> Result<(), AgentError> {
+        let Some(notes) = self.devices.as_ref().map(|devices| devices.notes.clone()) else { return Ok(()) };
+        let failed = |source| AgentError::Setup { step: "adopt the nbd devices of the previous agent", source };
+        for name in notes.names().map_err(failed)? {
+            let Some(number) = nbd_device::find(&name) else {
+                notes.remove(&name);
+                continue;
+            };
+            let note = serde_json::from_slice(&notes.read(&name).map_err(failed)?).ok();
+            let Some((note, geometry)) = note.and_then(|note| self.recorded(note)) else {
+                tracing::error!(name, "an nbd device has no recorded attachment; removing it");
+                match nbd_device::remove(number, &name, Removal::Force) {
+                    Ok(()) => notes.remove(&name),
+                    Err(error) => tracing::error!(name, error = error.text(), "failed to remove the nbd device"),
+                }
+                continue;
+            };
+            let volume = note.spec.volume;
+            self.add_volume(clock::now(), note.spec)?;
+            let added = self.volumes.get_mut(&volume).expect("the volume was just added");
+            added
+                .adopt(Device::adopt_nbd(volume, name, number, geometry), geometry, self.poll.registry())
+                .map_err(failed)?;
+            tracing::info!(%volume, device = %nbd_device::path(number).display(), "adopted the previous agent's device");
+        }
         Ok(())
+    }
+
+    /// The note with the geometry of its device, if it belongs to a recorded attachment.
+    fn recorded(&self, note: DeviceNote) -> Option<(DeviceNote, Geometry)> {
+        let geometry = Geometry::new(note.size_bytes, note.logical_block_bytes)?;
+        (self.records.get(&note.spec.volume)?.epoch == note.epoch).then_some((note, geometry))
     }
 
     fn adopt_device(&mut self, left: LeftDevice) -> Result<(), AgentError> {
         let volume = left.volume;
-        let recorded = self.records.get(&volume).copied();
-        let note = serde_json::from_value::<DeviceNote>(left.note).ok();
-        let ours = note.filter(|note| note.spec.volume == volume && recorded.is_some_and(|r| r.epoch == note.epoch));
-        let geometry = ours.as_ref().and_then(|note| Geometry::new(note.size_bytes, note.logical_block_bytes));
-        let name = recorded.map(|record| loop_device::name(volume, record.epoch));
-        let number = name.as_deref().and_then(loop_device::find);
-        let (Some(note), Some(geometry)) = (ours, geometry) else {
+        let note = serde_json::from_value::<DeviceNote>(left.note).ok().filter(|note| note.spec.volume == volume);
+        let Some((note, geometry)) = note.and_then(|note| self.recorded(note)) else {
             tracing::error!(%volume, "the keeper has a device without a recorded attachment; dropping it");
             return self.drop_from_keeper(volume);
         };
         let epoch = note.epoch;
+        let number = loop_device::find(&loop_device::name(volume, epoch));
         self.add_volume(clock::now(), note.spec)?;
         // Without a loop device, the previous agent was about to create or remove it: a new one is created.
         let Some(number) = number else { return self.drop_from_keeper(volume) };
@@ -77,14 +108,14 @@ impl Agent {
         let Some(devices) = &mut self.devices else { return };
         self.keeper_due = None;
         let devices_served: Vec<_> =
-            self.volumes.values().filter_map(|volume| Some((volume, volume.device()?))).collect();
+            self.volumes.values().filter_map(|volume| Some((volume, volume.device()?.descriptors()?))).collect();
         if devices_served.is_empty() && !devices.keeper.is_external() {
             return;
         }
         let mut restore = || -> Result<(), KeeperLinkError> {
             devices.ensure_keeper(self.poll.registry())?;
-            for (volume, device) in &devices_served {
-                devices.keeper.put(volume.attachment.spec.volume, volume.note().to_json(), &device.descriptors())?;
+            for (volume, descriptors) in &devices_served {
+                devices.keeper.put(volume.attachment.spec.volume, volume.note().to_json(), descriptors)?;
             }
             Ok(())
         };

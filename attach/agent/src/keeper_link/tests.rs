@@ -8,7 +8,12 @@ use crate::device::Devices;
 use crate::keeper::{Keeper, PublishedKeeperView};
 
 fn link(socket: &Path) -> KeeperLink {
-    KeeperLink::new(KeeperConfig { socket: socket.to_owned(), program: None, keeps_requests: false })
+    KeeperLink::new(KeeperConfig {
+        socket: socket.to_owned(),
+        program: None,
+        keeps_requests: false,
+        prefers_nbd: false,
+    })
 }
 
 fn volume() -> VolumeId {
@@ -49,7 +54,7 @@ fn a_connection_that_cannot_be_watched_is_reported_as_such() {
     let mut keeper = link(&directory.path().join("keeper.sock"));
     // epoll refuses regular files.
     keeper.socket = Some(File::create_new(directory.path().join("file")).unwrap().into());
-    let mut devices = Devices::new(keeper.config.clone(), waker);
+    let mut devices = Devices::new(keeper.config.clone(), directory.path().into(), waker);
     devices.keeper = keeper;
     let error = devices.watch_keeper(poll.registry()).unwrap_err();
     assert_eq!(error.to_string(), "cannot watch the connection to the keeper");

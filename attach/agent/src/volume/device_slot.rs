@@ -1,4 +1,4 @@
-//! [`DeviceSlot`]: the loop device of one volume, from its creation to its removal.
+//! [`DeviceSlot`]: the device of one volume, from its creation to its removal.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,8 +17,7 @@ use super::requests::Requests;
 use crate::config::VolumeSpec;
 use crate::control::{Code, Failure};
 use crate::device::{Device, KEEPER_RETRY, OpenError, Turn};
-use crate::loop_device::{self, DeviceError, Removal};
-use crate::support::Recovery;
+use crate::loop_device::{DeviceError, Removal};
 use crate::throttle::Origin;
 
 /// Requests read from one device before other volumes are served.
@@ -47,7 +46,7 @@ impl DeviceNote {
 pub(super) struct DeviceSlot {
     /// Never changes.
     volume: VolumeId,
-    /// The token of the FUSE descriptor. Never changes.
+    /// The token of the device's descriptor. Never changes.
     token: Token,
     /// The device. `None` for a volume served over NBD, until the volume is served for the first time, and after the
     /// device was removed or has failed.
@@ -75,7 +74,7 @@ impl DeviceSlot {
         self.device.as_mut()
     }
 
-    /// The path of the loop device, once it exists.
+    /// The path of the device, once it exists.
     pub fn path(&self) -> Option<PathBuf> {
         self.device.as_ref().and_then(Device::path)
     }
@@ -116,12 +115,12 @@ impl DeviceSlot {
             Err(error @ OpenError::Keeper(_)) if devices.keeper.is_external() => {
                 tracing::warn!(
                     volume = %self.volume, error = error.text(),
-                    "cannot create the loop device yet: the keeper cannot be reached; trying again"
+                    "cannot create the device yet: the keeper cannot be reached; trying again"
                 );
                 self.retry = Some((context.now + KEEPER_RETRY, error.text()));
             }
             Err(error) => {
-                tracing::error!(volume = %self.volume, error = error.text(), "failed to create the loop device");
+                tracing::error!(volume = %self.volume, error = error.text(), "failed to create the device");
                 self.failure = Some(error.text());
                 self.drop_from_keeper(context);
             }
@@ -135,19 +134,17 @@ impl DeviceSlot {
         Ok(())
     }
 
-    /// A thread has created the loop device, or has failed to.
+    /// A thread has created the device, or has failed to.
     pub fn on_made(&mut self, made: Result<u32, DeviceError>, context: &mut Context<'_>) {
         match made {
             Ok(number) => {
-                let recovery = self.device.as_ref().map_or(Recovery::Kernel, Device::recovery);
-                if let Some(device) = &mut self.device {
-                    device.on_made(number);
-                }
-                let path = loop_device::path(number);
-                tracing::info!(volume = %self.volume, device = %path.display(), ?recovery, "loop device created");
+                let Some(device) = &mut self.device else { return };
+                device.on_made(number);
+                let (path, recovery) = (device.path().unwrap_or_default(), device.recovery());
+                tracing::info!(volume = %self.volume, device = %path.display(), ?recovery, "device created");
             }
             Err(error) => {
-                tracing::error!(volume = %self.volume, error = error.text(), "failed to create the loop device");
+                tracing::error!(volume = %self.volume, error = error.text(), "failed to create the device");
                 self.failure = Some(error.text());
                 self.close(context);
             }
@@ -185,11 +182,11 @@ impl DeviceSlot {
             if !device.pending.is_empty() {
                 return (any, false);
             }
-            match device.turn(devices) {
+            match device.turn(devices, (context.registry, self.token)) {
                 Turn::Progress => any = true,
                 Turn::Waits => return (any, false),
                 Turn::Ended(reason) => {
-                    tracing::error!(volume = %self.volume, %reason, "the loop device has failed");
+                    tracing::error!(volume = %self.volume, %reason, "the device has failed");
                     self.failure = Some(reason);
                     self.close(context);
                     return (true, false);
@@ -228,15 +225,15 @@ impl DeviceSlot {
         if let Err(error) = device.remove(Removal::Unused, devices) {
             tracing::error!(
                 volume = %self.volume, %error,
-                "failed to start the thread that removes the fenced loop device"
+                "failed to start the thread that removes the fenced device"
             );
         }
     }
 
-    /// Closes the FUSE descriptor in the agent and in the keeper, which makes the kernel end the file system.
+    /// Closes the device in the agent and in the keeper, so that its remaining requests fail.
     pub fn close(&mut self, context: &mut Context<'_>) {
-        if let Some(device) = self.device.take() {
-            device.deregister(context.registry);
+        if let Some((device, devices)) = self.device.take().zip(context.devices.as_deref()) {
+            device.close(context.registry, devices);
         }
         self.drop_from_keeper(context);
     }

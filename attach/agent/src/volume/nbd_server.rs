@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use holdfast_client::Client;
-use holdfast_nbd::Export;
+use holdfast_nbd::{Export, Session};
 use holdfast_types::block::{Completion, Geometry};
 use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
@@ -103,7 +103,7 @@ impl NbdServer {
     pub fn accept(&mut self, geometry: Geometry, context: &Context<'_>) {
         let Some(socket) = &self.socket else { return };
         while self.may_accept {
-            let mut stream = match socket.listener.accept() {
+            let stream = match socket.listener.accept() {
                 Ok((stream, _)) => stream,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.may_accept = false;
@@ -124,15 +124,15 @@ impl NbdServer {
                 );
                 continue;
             };
-            let token = Token(self.token_base + slot);
-            if let Err(error) = context.registry.register(&mut stream, token, Interest::READABLE) {
-                tracing::error!(volume = %self.volume, %error, "failed to watch an NBD connection");
-                continue;
-            }
             let export =
                 Export::new(self.volume.to_string(), geometry).expect("a volume identifier fits an export name");
             self.serial_last += 1;
-            self.connections.insert(slot, NbdConnection::new(stream, self.serial_last, export, context.now));
+            let mut connection = NbdConnection::new(stream, self.serial_last, Session::new(export), context.now);
+            if let Err(error) = connection.register(context.registry, Token(self.token_base + slot)) {
+                tracing::error!(volume = %self.volume, %error, "failed to watch an NBD connection");
+                continue;
+            }
+            self.connections.insert(slot, connection);
         }
     }
 

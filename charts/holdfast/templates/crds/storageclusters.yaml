@@ -464,20 +464,62 @@ spec:
                       nullable: true
                       properties:
                         devices:
-                          description: "A whole block device of the Kubernetes node. Allowed: exactly one entry."
+                          description: |-
+                            Block devices of the Kubernetes node, by path or by rule. A storage node formats every empty device that an entry
+                            selects, and keeps its disks when entries change. Unless this is a single `path`, its pod is privileged. Allowed: at most 32 entries.
                           items:
-                            description: A block device that has the same path on each Kubernetes node of the group.
+                            description: "Selects block devices on each Kubernetes node of the group: one by its `path`, or all that meet the other fields."
                             properties:
+                              allEmpty:
+                                description: |-
+                                  Selects every whole local disk that is empty. Do not use it where another driver attaches disks to the same nodes,
+                                  as in clouds: a new volume of that driver is an empty disk too.
+                                nullable: true
+                                type: boolean
+                              maxSize:
+                                description: Largest size of a device.
+                                nullable: true
+                                x-kubernetes-int-or-string: true
+                              minSize:
+                                description: Smallest size of a device, such as 500Gi.
+                                nullable: true
+                                x-kubernetes-int-or-string: true
+                              model:
+                                description: "Shell pattern for the model as `kubectl get storagedisks --output wide` shows it, in upper or lower case. Allowed: at most 128 characters."
+                                maxLength: 128
+                                minLength: 1
+                                nullable: true
+                                type: string
                               path:
                                 description: |-
-                                  Path of the device; immutable. It must stay the same when the node restarts and when the disk is replaced, as
-                                  paths in /dev/disk/by-path and /dev/disk/by-partlabel do.
+                                  Path of one device. If it is the only entry, it is immutable, and must stay the same when the node restarts and
+                                  when the disk is replaced, as paths in /dev/disk/by-path and /dev/disk/by-partlabel do. Allowed: at most 1024 characters.
+                                maxLength: 1024
+                                nullable: true
                                 pattern: ^/dev/[-_.:/A-Za-z0-9]+$
                                 type: string
-                            required:
-                            - path
+                              pathPattern:
+                                description: |-
+                                  Shell pattern for the path of a device or of a link to it, such as `/dev/disk/by-id/nvme-*`. It also selects
+                                  partitions, logical volumes and remote disks; without it, a rule selects whole local disks only. Allowed: at most 1024 characters.
+                                maxLength: 1024
+                                nullable: true
+                                pattern: ^/dev/[!-~]+$
+                                type: string
+                              rotational:
+                                description: True selects hard disks, false selects solid-state disks.
+                                nullable: true
+                                type: boolean
                             type: object
-                          maxItems: 1
+                            x-kubernetes-validations:
+                            - message: "give either path, or at least one of allEmpty: true, pathPattern, model, rotational, minSize and maxSize"
+                              rule: >-
+                                has(self.path) != ((has(self.allEmpty) && self.allEmpty) ||
+                                has(self.pathPattern) || has(self.model) || has(self.rotational) || has(self.minSize) ||
+                                has(self.maxSize))
+                            - message: allEmpty can only be true; remove the entry to select nothing
+                              rule: "!has(self.allEmpty) || self.allEmpty"
+                          maxItems: 32
                           minItems: 1
                           nullable: true
                           type: array
@@ -557,10 +599,12 @@ spec:
                         rule: >-
                           has(self.volumeClaimTemplate) == has(oldSelf.volumeClaimTemplate) &&
                           has(self.devices) == has(oldSelf.devices) && has(self.hostPath) == has(oldSelf.hostPath)
+                      - message: "the path of the device cannot be changed; append the other device to the list, then take this one out with: kubectl holdfast disk remove"
+                        rule: "!has(self.devices) || !has(oldSelf.devices) || size(oldSelf.devices) > 1 || !has(oldSelf.devices[0].path) || (has(self.devices[0].path) && self.devices[0].path == oldSelf.devices[0].path)"
                       - message: >-
-                          the path of the device cannot be changed; add a node group with the other
-                          device, then shrink this one
-                        rule: "!has(self.devices) || !has(oldSelf.devices) || self.devices[0].path == oldSelf.devices[0].path"
+                          the list cannot be reduced to a single path, because the storage nodes would
+                          lose access to their other disks; write the path as pathPattern
+                        rule: "!has(self.devices) || !has(oldSelf.devices) || size(self.devices) > 1 || !has(self.devices[0].path) || (size(oldSelf.devices) == 1 && has(oldSelf.devices[0].path))"
                     tolerations:
                       description: Tolerations of the pods, for Kubernetes nodes with taints.
                       items:
@@ -629,6 +673,11 @@ spec:
                 default: false
                 description: "While this is true, the operator changes nothing in this cluster. Volumes stay available. Default: false."
                 type: boolean
+              preferNbd:
+                description: |-
+                  Whether Kubernetes nodes on which the kernel's nbd driver is loaded use it for volumes that they attach from now
+                  on. It needs no FUSE, but I/O pauses longer when an agent is replaced.
+                type: boolean
               security:
                 default:
                   certificateDays: 90
@@ -648,20 +697,62 @@ spec:
                 description: "Where each storage node stores its data: exactly one of `volumeClaimTemplate`, `devices` and `hostPath`."
                 properties:
                   devices:
-                    description: "A whole block device of the Kubernetes node. Allowed: exactly one entry."
+                    description: |-
+                      Block devices of the Kubernetes node, by path or by rule. A storage node formats every empty device that an entry
+                      selects, and keeps its disks when entries change. Unless this is a single `path`, its pod is privileged. Allowed: at most 32 entries.
                     items:
-                      description: A block device that has the same path on each Kubernetes node of the group.
+                      description: "Selects block devices on each Kubernetes node of the group: one by its `path`, or all that meet the other fields."
                       properties:
+                        allEmpty:
+                          description: |-
+                            Selects every whole local disk that is empty. Do not use it where another driver attaches disks to the same nodes,
+                            as in clouds: a new volume of that driver is an empty disk too.
+                          nullable: true
+                          type: boolean
+                        maxSize:
+                          description: Largest size of a device.
+                          nullable: true
+                          x-kubernetes-int-or-string: true
+                        minSize:
+                          description: Smallest size of a device, such as 500Gi.
+                          nullable: true
+                          x-kubernetes-int-or-string: true
+                        model:
+                          description: "Shell pattern for the model as `kubectl get storagedisks --output wide` shows it, in upper or lower case. Allowed: at most 128 characters."
+                          maxLength: 128
+                          minLength: 1
+                          nullable: true
+                          type: string
                         path:
                           description: |-
-                            Path of the device; immutable. It must stay the same when the node restarts and when the disk is replaced, as
-                            paths in /dev/disk/by-path and /dev/disk/by-partlabel do.
+                            Path of one device. If it is the only entry, it is immutable, and must stay the same when the node restarts and
+                            when the disk is replaced, as paths in /dev/disk/by-path and /dev/disk/by-partlabel do. Allowed: at most 1024 characters.
+                          maxLength: 1024
+                          nullable: true
                           pattern: ^/dev/[-_.:/A-Za-z0-9]+$
                           type: string
-                      required:
-                      - path
+                        pathPattern:
+                          description: |-
+                            Shell pattern for the path of a device or of a link to it, such as `/dev/disk/by-id/nvme-*`. It also selects
+                            partitions, logical volumes and remote disks; without it, a rule selects whole local disks only. Allowed: at most 1024 characters.
+                          maxLength: 1024
+                          nullable: true
+                          pattern: ^/dev/[!-~]+$
+                          type: string
+                        rotational:
+                          description: True selects hard disks, false selects solid-state disks.
+                          nullable: true
+                          type: boolean
                       type: object
-                    maxItems: 1
+                      x-kubernetes-validations:
+                      - message: "give either path, or at least one of allEmpty: true, pathPattern, model, rotational, minSize and maxSize"
+                        rule: >-
+                          has(self.path) != ((has(self.allEmpty) && self.allEmpty) ||
+                          has(self.pathPattern) || has(self.model) || has(self.rotational) || has(self.minSize) ||
+                          has(self.maxSize))
+                      - message: allEmpty can only be true; remove the entry to select nothing
+                        rule: "!has(self.allEmpty) || self.allEmpty"
+                    maxItems: 32
                     minItems: 1
                     nullable: true
                     type: array
@@ -741,10 +832,12 @@ spec:
                   rule: >-
                     has(self.volumeClaimTemplate) == has(oldSelf.volumeClaimTemplate) &&
                     has(self.devices) == has(oldSelf.devices) && has(self.hostPath) == has(oldSelf.hostPath)
+                - message: "the path of the device cannot be changed; append the other device to the list, then take this one out with: kubectl holdfast disk remove"
+                  rule: "!has(self.devices) || !has(oldSelf.devices) || size(oldSelf.devices) > 1 || !has(oldSelf.devices[0].path) || (has(self.devices[0].path) && self.devices[0].path == oldSelf.devices[0].path)"
                 - message: >-
-                    the path of the device cannot be changed; add a node group with the other
-                    device, then shrink this one
-                  rule: "!has(self.devices) || !has(oldSelf.devices) || self.devices[0].path == oldSelf.devices[0].path"
+                    the list cannot be reduced to a single path, because the storage nodes would
+                    lose access to their other disks; write the path as pathPattern
+                  rule: "!has(self.devices) || !has(oldSelf.devices) || size(self.devices) > 1 || !has(self.devices[0].path) || (size(oldSelf.devices) == 1 && has(oldSelf.devices[0].path))"
               update:
                 default:
                   requireHealthyVolumes: true

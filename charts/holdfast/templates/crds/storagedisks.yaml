@@ -34,6 +34,29 @@ spec:
     - jsonPath: .status.replicas
       name: Replicas
       type: integer
+    - jsonPath: .status.used
+      name: Used
+      type: string
+    - jsonPath: .status.wearPercent
+      name: Wear%
+      type: integer
+    - jsonPath: .status.node
+      name: Node
+      type: string
+    - jsonPath: .status.path
+      name: Path
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
+    - jsonPath: .status.model
+      name: Model
+      priority: 1
+      type: string
+    - jsonPath: .status.serial
+      name: Serial
+      priority: 1
+      type: string
     - jsonPath: .spec.diskId
       name: Disk ID
       priority: 1
@@ -63,7 +86,7 @@ spec:
               diskId:
                 description: |-
                   Identifier of the disk, generated when it was formatted. A disk that is wiped and formatted again gets another
-                  one.
+                  one. Empty for a device that is not used.
                 type: string
               storageNode:
                 description: Name of the StorageNode that has the disk.
@@ -78,7 +101,7 @@ spec:
             nullable: true
             properties:
               capacity:
-                description: Space for data.
+                description: Space for data; for an unused device, its size.
                 nullable: true
                 x-kubernetes-int-or-string: true
               conditions:
@@ -132,6 +155,18 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              model:
+                description: Model of the device.
+                nullable: true
+                type: string
+              node:
+                description: The Kubernetes node that has the disk.
+                nullable: true
+                type: string
+              path:
+                description: Path of the device or file, as the storage node sees it.
+                nullable: true
+                type: string
               placed:
                 description: Sum of the sizes of the volumes that have a replica on the disk.
                 nullable: true
@@ -141,10 +176,27 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
-              state:
-                description: Active, Failed, Removing, Removed or Lost.
+              serial:
+                description: Serial number of the device, if it has SMART.
                 nullable: true
                 type: string
+              state:
+                description: >-
+                  Active, Failed, Removing, Removed or Lost; Unused for a device that the storage
+                  node does not use.
+                nullable: true
+                type: string
+              used:
+                description: Space that contains data, to a sixty-fourth of the capacity.
+                nullable: true
+                x-kubernetes-int-or-string: true
+              wearPercent:
+                description: >-
+                  How much of the device's endurance is used, in percent, if SMART reports it.
+                  May exceed 100.
+                format: int64
+                nullable: true
+                type: integer
             type: object
         required:
         - spec

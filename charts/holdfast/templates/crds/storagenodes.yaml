@@ -166,6 +166,10 @@ spec:
                 description: Version of Holdfast that it runs.
                 nullable: true
                 type: string
+              volumeDevices:
+                description: How that Kubernetes node serves volumes to its pods.
+                nullable: true
+                type: string
               zone:
                 description: Its failure domain.
                 nullable: true

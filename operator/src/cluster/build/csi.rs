@@ -9,7 +9,7 @@
 use holdfast_crds::names::CSI_DRIVER;
 use serde_json::{Value, json};
 
-use super::hosts::{daemon_set, host_path};
+use super::hosts::{daemon_set, host_path, with_nbd};
 use super::{Inputs, merge, probe};
 use crate::cluster::layout::{
     CSI_CONTROLLER_HTTP_PORT, CSI_NODE_HTTP_PORT, GROUP_SNAPSHOT_API, SNAPSHOT_API, SNAPSHOT_CLASS,
@@ -241,8 +241,8 @@ fn selinux_configuration() -> Value {
     json!({ "name": "selinux", "downwardAPI": { "items": [config] } })
 }
 
-/// Reports why a Kubernetes node cannot serve devices, as the message with which the container ends. `kubectl describe
-/// pod` shows it, and the operator adds it to a condition.
+/// Reports how a Kubernetes node serves devices, or why it cannot, as the message with which the container ends.
+/// `kubectl describe pod` shows it, and the operator adds it to a condition.
 fn check(inputs: &Inputs<'_>) -> Value {
     let report = "/run/report";
     let arguments = ["check-host".to_owned(), format!("--report={report}")];
@@ -300,5 +300,5 @@ fn node(inputs: &Inputs<'_>) -> Object {
             selinux_configuration(),
         ],
     });
-    daemon_set(inputs, "csi-node", "RollingUpdate", spec)
+    daemon_set(inputs, "csi-node", "RollingUpdate", with_nbd(inputs, spec))
 }

@@ -47,6 +47,27 @@ pub(super) fn daemon_set(inputs: &Inputs<'_>, component: &str, strategy: &str, s
     )
 }
 
+/// Lets the containers of a pod prefer the kernel's nbd driver, if the spec asks for it. The driver answers only in the
+/// network namespace of the host, which they find in its `/proc`.
+pub(super) fn with_nbd(inputs: &Inputs<'_>, mut spec: Value) -> Value {
+    if !inputs.cluster.prefer_nbd {
+        return spec;
+    }
+    let append =
+        |list: &mut Value, item: Value| *list = list.as_array().into_iter().flatten().cloned().chain([item]).collect();
+    append(&mut spec["volumes"], host_path("proc", "/proc", "Directory"));
+    for kind in ["initContainers", "containers"] {
+        for container in spec.get_mut(kind).and_then(Value::as_array_mut).into_iter().flatten() {
+            append(&mut container["env"], json!({ "name": "HOLDFAST_PREFER_NBD", "value": "true" }));
+            append(
+                &mut container["volumeMounts"],
+                json!({ "name": "proc", "mountPath": "/host/proc", "readOnly": true }),
+            );
+        }
+    }
+    spec
+}
+
 /// Lets an unprivileged pod use directories of the host where SELinux is enforcing. The kubelet does not label such
 /// directories for containers. Without SELinux, the runtime ignores this.
 pub(super) fn selinux() -> Value {
@@ -192,5 +213,5 @@ fn agent(inputs: &Inputs<'_>) -> Object {
             trust(layout),
         ],
     });
-    daemon_set(inputs, "agent", "OnDelete", spec)
+    daemon_set(inputs, "agent", "OnDelete", with_nbd(inputs, spec))
 }

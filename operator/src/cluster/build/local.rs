@@ -21,6 +21,8 @@ pub(super) fn build(inputs: &Inputs<'_>, group: &Group) -> Vec<Object> {
         Disk::Claim { .. } => return Vec::new(),
         Disk::Directory { path, .. } => json!({ "hostPath": { "path": path, "type": "DirectoryOrCreate" } }),
         Disk::Device { path } => json!({ "local": { "path": path } }),
+        // The claim only binds the pod to its Kubernetes node. No container uses it, so the kubelet never opens the path.
+        Disk::Selected { .. } => json!({ "local": { "path": "/dev/null" } }),
     };
     let layout = inputs.layout();
     let class = layout.local_class(&group.name);
@@ -45,6 +47,10 @@ pub(super) fn build(inputs: &Inputs<'_>, group: &Group) -> Vec<Object> {
         });
         spec.as_object_mut().expect("it is an object").extend(source.as_object().expect("it is an object").clone());
         let name = format!("{class}.{}", kube_node.name);
+        // The group had a single device before.
+        if let (Disk::Selected { .. }, Some(path)) = (&group.disk, inputs.local_paths.get(&name)) {
+            spec["local"]["path"] = json!(path);
+        }
         Object::global(layout, "v1", "PersistentVolume", &name, COMPONENT).with("spec", spec)
     }));
     objects

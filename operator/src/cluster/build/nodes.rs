@@ -5,6 +5,8 @@
 //! the others. Only the operator replaces pods (`OnDelete`), because only it knows when the volumes can do without
 //! one. DNS names resolve before a pod is ready (`publishNotReadyAddresses`), because storage nodes need each other to
 //! become ready. The pods run as root without capabilities, because root owns the directory for sockets on the host.
+//! Those that select their devices are privileged: Kubernetes has no other way to let a pod open devices that appear
+//! later, and SMART needs it too.
 
 use serde_json::{Value, json};
 
@@ -97,7 +99,10 @@ fn pod(inputs: &Inputs<'_>, group: &Group) -> Value {
     } else {
         volumes.push(json!({ "name": "tls", "secret": { "secretName": layout.nodes_tls(), "defaultMode": 0o400 } }));
     }
-    if let validate::Disk::Device { .. } = group.disk {
+    if let validate::Disk::Selected { .. } = group.disk {
+        volumes.push(host_path("dev", "/dev", "Directory"));
+    }
+    if group.disk.is_raw() {
         // A device has no file system for the few files of a storage node, so they are in a directory of the host. The
         // pod never runs on another one.
         volumes.push(host_path("data", &layout.records_dir(&group.name), "DirectoryOrCreate"));
@@ -135,15 +140,9 @@ fn pod(inputs: &Inputs<'_>, group: &Group) -> Value {
 fn container(inputs: &Inputs<'_>, group: &Group) -> Value {
     let layout = inputs.layout();
     let host = layout.host_of("$(POD_NAME)");
-    let device = match group.disk {
-        validate::Disk::Claim { .. } | validate::Disk::Directory { .. } => format!("{DATA_DIR}/disk"),
-        validate::Disk::Device { .. } => DEVICE.to_owned(),
-    };
-    let mut arguments = vec![
-        "storage-node".to_owned(),
-        "--name=$(POD_NAME)".to_owned(),
-        format!("--dir={DATA_DIR}"),
-        format!("--device={device}"),
+    let mut arguments = vec!["storage-node".to_owned(), "--name=$(POD_NAME)".to_owned(), format!("--dir={DATA_DIR}")];
+    arguments.extend(device_arguments(&group.disk));
+    arguments.extend([
         format!("--disk-size={}", group.disk.file_bytes()),
         format!("--listen=[::]:{PEER_PORT}"),
         format!("--advertise={host}:{PEER_PORT}"),
@@ -152,10 +151,9 @@ fn container(inputs: &Inputs<'_>, group: &Group) -> Value {
         "--zone=$(ZONE)".to_owned(),
         format!("--sockets={}/nodes", layout.run_dir()),
         format!("--http=[::]:{NODE_HTTP_PORT}"),
-    ];
-    let is_device = matches!(group.disk, validate::Disk::Device { .. });
+    ]);
     let mut mounts = vec![
-        json!({ "name": if is_device { "data" } else { CLAIM }, "mountPath": DATA_DIR }),
+        json!({ "name": if group.disk.is_raw() { "data" } else { CLAIM }, "mountPath": DATA_DIR }),
         json!({ "name": "sockets", "mountPath": format!("{}/nodes", layout.run_dir()) }),
     ];
     if inputs.enrolls() {
@@ -196,13 +194,36 @@ fn container(inputs: &Inputs<'_>, group: &Group) -> Value {
             "volumeMounts": mounts,
         }),
     );
-    if is_device {
-        container["volumeDevices"] = json!([{ "name": CLAIM, "devicePath": DEVICE }]);
-    }
+    grant_devices(&mut container, &group.disk);
     if let Some(resources) = &group.resources {
         container["resources"] = serde_json::to_value(resources).expect("resources have string keys");
     }
     container
+}
+
+fn device_arguments(disk: &validate::Disk) -> Vec<String> {
+    match disk {
+        validate::Disk::Claim { .. } | validate::Disk::Directory { .. } => vec![format!("--device={DATA_DIR}/disk")],
+        validate::Disk::Device { .. } => vec![format!("--device={DEVICE}")],
+        validate::Disk::Selected { rules } => {
+            let texts = rules.iter().map(|rule| serde_json::to_string(rule).expect("a rule has string keys"));
+            // The kubelet would replace `$(NAME)` by a variable.
+            texts.map(|text| format!("--device-rule={}", text.replace('$', "$$"))).collect()
+        }
+    }
+}
+
+fn grant_devices(container: &mut Value, disk: &validate::Disk) {
+    match disk {
+        validate::Disk::Claim { .. } | validate::Disk::Directory { .. } => {}
+        validate::Disk::Device { .. } => container["volumeDevices"] = json!([{ "name": CLAIM, "devicePath": DEVICE }]),
+        validate::Disk::Selected { .. } => {
+            container["securityContext"] =
+                json!({ "privileged": true, "runAsUser": 0, "readOnlyRootFilesystem": true });
+            let mounts = container["volumeMounts"].as_array_mut().expect("the container has mounts");
+            mounts.push(json!({ "name": "dev", "mountPath": "/dev" }));
+        }
+    }
 }
 
 /// Builds the claim of one storage node for the disk that it had before.
@@ -233,7 +254,7 @@ fn own_claim(cluster: &ValidCluster, group: &Group, claim: &str, spec: Value) ->
 fn claim(inputs: &Inputs<'_>, group: &Group) -> Value {
     let class = match &group.disk {
         validate::Disk::Claim { storage_class, .. } => storage_class.clone(),
-        validate::Disk::Directory { .. } | validate::Disk::Device { .. } => {
+        validate::Disk::Directory { .. } | validate::Disk::Device { .. } | validate::Disk::Selected { .. } => {
             Some(inputs.layout().local_class(&group.name))
         }
     };

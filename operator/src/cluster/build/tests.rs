@@ -39,6 +39,7 @@ fn built_with(cluster: &ValidCluster, with_csi: bool, snapshots: Snapshots) -> V
         settings: &settings,
         replicas: &replicas,
         kube_nodes: &kube_nodes(),
+        local_paths: &BTreeMap::new(),
         with_csi,
         snapshots,
         trust_pem: "PEM\n",
@@ -234,4 +235,21 @@ fn the_node_plugin_can_mount_volumes_with_selinux_labels() {
     let (_, etc) = volume("/etc/selinux");
     assert_eq!(etc["downwardAPI"]["items"][0]["path"], "config");
     assert_eq!(etc["hostPath"], Value::Null, "a host without SELinux does not have the directory");
+}
+
+#[test]
+fn only_pods_that_select_their_devices_have_those_of_the_host() {
+    let stateful_set = |devices: &str| {
+        let objects = built(&validate(&cluster(&format!("  storage: {{devices: {devices}}}\n"))).unwrap(), false);
+        objects.into_iter().find(|object| object.kind() == "StatefulSet").unwrap().0["spec"].clone()
+    };
+    let one = stateful_set("[{path: /dev/sdb}]");
+    let several = stateful_set("[{path: /dev/sdb}, {model: '$(ZONE)', minSize: 1Ki}, {allEmpty: true}]");
+    assert_eq!(one["volumeClaimTemplates"], several["volumeClaimTemplates"], "the field is immutable");
+    let [one, several] = [&one, &several].map(|spec| &spec["template"]["spec"]["containers"][0]);
+    assert!(one["securityContext"]["privileged"].is_null() && one["volumeDevices"].is_array());
+    assert!(several["securityContext"]["privileged"] == true && several["volumeDevices"].is_null());
+    let arguments = several["args"].as_array().unwrap().iter();
+    let rules: Vec<&str> = arguments.filter_map(|argument| argument.as_str()?.strip_prefix("--device-rule=")).collect();
+    assert_eq!(rules, [r#"{"path":"/dev/sdb"}"#, r#"{"model":"$$(ZONE)","minBytes":1024}"#, "{}"]);
 }

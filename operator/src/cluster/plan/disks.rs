@@ -9,7 +9,6 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_api::v1;
 use holdfast_planted::Bug;
 use holdfast_types::reason::Reason;
 
@@ -17,7 +16,7 @@ use super::{Action, Effect, Note};
 use crate::cluster::bootstrap::Reported;
 use crate::cluster::build;
 use crate::cluster::observed::RETAIN;
-use crate::cluster::observed::{Catalogue, Disk, Observed};
+use crate::cluster::observed::{Catalogue, Disk, Observed, is_gone};
 use crate::cluster::safety::{self, Change};
 use crate::cluster::validate::{self, ValidCluster};
 
@@ -107,14 +106,15 @@ pub fn given_up(cluster: &ValidCluster, observed: &Observed) -> Vec<Note> {
     let is_given_up = |member: &str, disk_id: &str| {
         let disks = catalogue.node(member).map(|node| node.disks.as_slice()).unwrap_or_default();
         let disk = disks.iter().find(|disk| disk.disk_id == disk_id);
-        disk.is_some_and(|disk| matches!(disk.life(), v1::DiskLife::Lost | v1::DiskLife::Removed))
+        disk.is_some_and(is_gone)
     };
     let note = |(member, reported): (&String, &Reported)| {
         let Reported::Formatted { disk_id, .. } = reported else { return None };
-        let message = format!(
-            "{member} runs with the disk {disk_id}, which was replaced by another one and is no longer used: restore \
-             the other disk, or start the storage node with an empty disk"
-        );
+        let remedy = match catalogue.is_at_risk {
+            true => "keep it for now, because the catalogue needs its vote, and restore the other storage nodes first",
+            false => "restore the other disk, or start the storage node with an empty disk",
+        };
+        let message = format!("{member} runs with the disk {disk_id}, which was replaced by another one: {remedy}");
         // Somebody deleted the claim, and is about to give the storage node another disk.
         let is_leaving = observed.is_claim_leaving(&cluster.layout.claim_of(member));
         (!is_leaving && is_given_up(member, disk_id)).then(|| Note::new(Effect::Degraded, Reason::DiskGivenUp, message))

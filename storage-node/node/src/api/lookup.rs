@@ -1,6 +1,7 @@
 //! Finds the objects that requests name, and converts their simple values.
 
 use holdfast_api::refusal::refuse;
+use holdfast_metadata::catalogue::Disk;
 use holdfast_metadata::catalogue::{Catalogue, Volume};
 use holdfast_metadata::spec::Name;
 use holdfast_types::id::{DiskId, NodeId, VolumeId};
@@ -44,6 +45,13 @@ pub(super) fn disk(catalogue: &Catalogue, requested: &str) -> Result<DiskId, Sta
     convert::given("disk", requested)?;
     if let Some(disk) = requested.parse().ok().filter(|disk| catalogue.disks().contains_key(disk)) {
         return Ok(disk);
+    }
+    // The name of its StorageDisk object: that of its node, and the first digits of its identifier.
+    let named = |(id, disk): &(&DiskId, &Disk)| {
+        format!("{}-{:.8}", catalogue.node_label(disk.node), id.to_string()) == requested
+    };
+    if let [(disk, _)] = catalogue.disks().iter().filter(named).collect::<Vec<_>>()[..] {
+        return Ok(*disk);
     }
     let unknown = || {
         let message = format!("there is no disk {requested:.80}; list the existing ones with: holdfast disk list");

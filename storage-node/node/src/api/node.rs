@@ -18,6 +18,7 @@ use holdfast_types::reason::Reason;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Request, Response, Status};
 
+use super::inventory::{ERASE, Inventory};
 use super::reports::NodeReport;
 use super::services::{Services, WATCHERS_MAX, random_id};
 use super::{convert, health, lookup, registration, snapshots};
@@ -108,7 +109,11 @@ impl Node for Services {
     }
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
+        let Inventory { devices, mut reasons } = self.inventory.borrow().clone();
+        reasons.extend(self.missing.borrow().iter().map(|disk| missing(&self.config.name, disk)));
         let mut response = v1::StatusResponse {
+            devices,
+            reasons,
             node_id: self.node.to_string(),
             name: self.config.name.clone(),
             versions: Some(versions()),
@@ -388,6 +393,16 @@ fn peer_status(node: NodeId, link: Link, suspected: bool) -> v1::PeerStatus {
     }
 }
 
+fn missing(node: &str, disk: &str) -> v1::Reason {
+    let action = "attach it again, or add another disk; its replicas are created again where there is space";
+    convert::reason(
+        Reason::DiskMissing,
+        format!("{node} does not find its disk {disk}"),
+        action,
+        format!("disk/{disk}"),
+    )
+}
+
 fn stopped(reason: &str) -> v1::Reason {
     let action = "the other replicas serve; see this node's log for the cause";
     convert::reason(Reason::ReplicaStopped, reason.to_owned(), action, String::new())
@@ -419,10 +434,7 @@ fn disk_state(state: &DiskState) -> (v1::DiskState, Option<v1::Reason>) {
     match state {
         DiskState::Empty => (v1::DiskState::Empty, None),
         DiskState::Formatted(_) => (v1::DiskState::Formatted, None),
-        DiskState::Foreign(message) => (
-            v1::DiskState::Foreign,
-            reason(Reason::ForeignDisk, message, "erase its first 64 KiB to let Holdfast use it"),
-        ),
+        DiskState::Foreign(message) => (v1::DiskState::Foreign, reason(Reason::ForeignDisk, message, ERASE)),
         DiskState::Failed(failed) => (
             v1::DiskState::Failed,
             reason(Reason::DiskFailed, &failed.reason, "replace the disk; other nodes have replicas of its volumes"),

@@ -53,7 +53,10 @@ pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, S
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
     let with_catalogue = ask_for_status(services, &mut nodes).await;
     let voters = report.metadata().map(|(leader, _)| catalogue_voters(&catalogue, leader, &with_catalogue));
+    let is_at_risk =
+        |voters: &Vec<health::CatalogueVoter>| 2 * voters.iter().filter(|voter| voter.current).count() <= voters.len();
     Ok(v1::ListNodesResponse {
+        catalogue_at_risk: voters.as_ref().is_some_and(is_at_risk),
         catalogue: voters.and_then(|voters| health::lacks_catalogue(&voters)),
         nodes,
         cluster_id: catalogue.cluster().to_string(),
@@ -115,6 +118,7 @@ async fn ask_for_status(services: &Services, nodes: &mut [v1::ClusterNode]) -> B
             with_catalogue.insert(node.node_id.clone());
         }
         node.reasons.extend(status.reasons);
+        node.devices = status.devices;
         let metadata = status.metadata.as_ref();
         node.reasons.extend(metadata.and_then(|metadata| health::catalogue_differs(&node.name, metadata, &mut hashes)));
         for disk in &mut node.disks {

@@ -9,7 +9,7 @@ use holdfast_api::v1;
 use holdfast_api::v1::cluster_client::ClusterClient;
 use holdfast_api::v1::node_client::NodeClient;
 use holdfast_shard::{AdminReply, AdminRequest, NodeAddress};
-use holdfast_types::id::{GroupId, ReplicaId};
+use holdfast_types::id::{DiskId, GroupId, ReplicaId};
 use holdfast_types::reason::Reason;
 use tonic::Status;
 
@@ -17,6 +17,7 @@ use super::services::{PEER_WITHIN, Services};
 use super::{convert, registry};
 use crate::control::{Call, DiskState, DiskView};
 use crate::disks;
+use crate::records::Selection;
 
 /// Interval between attempts to register, and between reports once registered: every node knows a new one within that
 /// time.
@@ -26,6 +27,8 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 const FIND_AFTER: u32 = 8;
 /// Lost replicas reported with one registration; the rest follow with later ones.
 const LOST_REPLICAS_MAX: usize = 64;
+/// How long after the start a disk may be missing before its replicas are created elsewhere: the kernel may find it late.
+const MISSING_AFTER: Duration = Duration::from_secs(60);
 
 /// Registers at intervals, for as long as the node runs.
 pub(super) async fn keep(services: Arc<Services>) {
@@ -46,7 +49,7 @@ pub(super) async fn keep(services: Arc<Services>) {
                     attempts = 0;
                     services.control.call(Call::Learn(nodes)).await;
                 }
-                Err(status) if refusal::reason(&status).is_some_and(|code| code != Reason::NotLeader.into()) => {
+                Err(status) if is_refusal(&status) => {
                     // The cluster refuses this node or its disk in their present state: a person has to act.
                     let former = logged.insert(request.disk_id.clone(), status.message().to_owned());
                     if former.is_none_or(|former| former != status.message()) {
@@ -78,23 +81,49 @@ pub(super) async fn register_once(
     request: &v1::RegisterRequest,
 ) -> Result<Vec<NodeAddress>, Status> {
     let mut last = match registry::record(services, request).await {
-        Ok(response) => return convert::addresses(response.nodes),
+        Ok(response) => return on_registered(services, response).await,
         Err(status) => status,
     };
     let mut addresses: Vec<String> = refusal::leader(&last).into_iter().map(|hint| hint.api_address).collect();
     addresses.extend(services.addresses().await.into_values().map(|address| address.api));
     addresses.extend(services.config.join.iter().flat_map(|join| join.seeds.clone()));
     for address in addresses {
+        // The next node would only answer that it is not the leader.
+        if is_refusal(&last) {
+            break;
+        }
         let result = async {
             let channel = services.peer(&address).await?;
             ClusterClient::new(channel).register(request.clone()).await
         };
         match result.await {
-            Ok(response) => return convert::addresses(response.into_inner().nodes),
+            Ok(response) => return on_registered(services, response.into_inner()).await,
             Err(status) => last = status,
         }
     }
     Err(last)
+}
+
+/// Whether the metadata leader has decided against the request, so that asking again changes nothing.
+fn is_refusal(status: &Status) -> bool {
+    let undecided = [Reason::NotLeader, Reason::NotReady, Reason::NoAnswer, Reason::NoReplica].map(Into::into);
+    refusal::reason(status).is_some_and(|code| !undecided.contains(&code))
+}
+
+/// Compares the node's disks with those in the catalogue. Returns the addresses of all nodes.
+async fn on_registered(services: &Services, response: v1::RegisterResponse) -> Result<Vec<NodeAddress>, Status> {
+    let v1::RegisterResponse { nodes, expected_disk_ids: mut missing, released_disk_ids } = response;
+    for present in services.disks().await?.iter().filter_map(disks::identify) {
+        missing.retain(|disk| *disk != present.to_string());
+    }
+    services.missing.send_replace(missing);
+    if services.config.has_rules() {
+        let released = released_disk_ids.iter().filter_map(|disk| disk.parse::<DiskId>().ok());
+        if let Err(error) = Selection::update(&services.config.dir, |selection| selection.released.extend(released)) {
+            tracing::error!("failed to record which disks are not needed any more: {error:#}");
+        }
+    }
+    convert::addresses(nodes)
 }
 
 /// Formats an empty disk if the node was started with a cluster to join.
@@ -131,21 +160,28 @@ pub(super) async fn requests(services: &Services) -> Vec<v1::RegisterRequest> {
     for (index, view) in services.disks().await.unwrap_or_default().into_iter().enumerate() {
         requests.extend(request(services, index, &view).await);
     }
+    if services.started.elapsed() >= MISSING_AFTER {
+        let missing = |disk: &String| v1::RegisterRequest { disk_missing: true, ..of_disk(services, disk.clone()) };
+        requests.extend(services.missing.borrow().iter().map(missing));
+    }
     requests
 }
 
-async fn request(services: &Services, index: usize, view: &DiskView) -> Option<v1::RegisterRequest> {
-    let disk = disks::identify(view)?;
-    let request = v1::RegisterRequest {
+fn of_disk(services: &Services, disk_id: String) -> v1::RegisterRequest {
+    v1::RegisterRequest {
         node_id: services.node.to_string(),
         name: services.config.name.clone(),
         peer_address: services.config.peer_address(),
         api_address: services.config.api_address(),
         zone: services.config.zone.clone().unwrap_or_default(),
-        disk_id: disk.to_string(),
-        disk_number: u32::from(view.number),
+        disk_id,
         ..v1::RegisterRequest::default()
-    };
+    }
+}
+
+async fn request(services: &Services, index: usize, view: &DiskView) -> Option<v1::RegisterRequest> {
+    let disk = disks::identify(view)?;
+    let request = v1::RegisterRequest { disk_number: u32::from(view.number), ..of_disk(services, disk.to_string()) };
     match view.state {
         DiskState::Formatted(_) => {
             let usage = services.ask_disk(index, AdminRequest::Usage).await;

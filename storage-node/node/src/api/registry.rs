@@ -75,12 +75,23 @@ pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -
             tracing::debug!(%status, %volume, %replica, "cannot give up a lost replica yet");
         }
     }
+    Ok(response(&catalogue, node))
+}
+
+fn response(catalogue: &Catalogue, node: NodeId) -> v1::RegisterResponse {
+    let disks = || catalogue.disks().iter().filter(|(_, disk)| disk.node == node);
+    let expected = disks().filter(|(_, disk)| !disk.state.is_gone());
+    let released = disks().filter(|(id, disk)| disk.state.is_gone() && !catalogue.disk_has_replicas(**id));
     let nodes = catalogue.peers().into_iter().map(|(node, peer)| v1::NodeAddress {
         node_id: node.to_string(),
         peer_address: peer.peer_address.to_owned(),
         api_address: peer.api_address.to_owned(),
     });
-    Ok(v1::RegisterResponse { nodes: nodes.collect() })
+    v1::RegisterResponse {
+        nodes: nodes.collect(),
+        expected_disk_ids: expected.map(|(id, _)| id.to_string()).collect(),
+        released_disk_ids: released.map(|(id, _)| id.to_string()).collect(),
+    }
 }
 
 /// The next state of a disk that its node cannot open. Its replicas count again if it is back before they are created

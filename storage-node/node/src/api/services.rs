@@ -16,6 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::convert;
+use super::inventory::Inventory;
 use super::space::Filling;
 use crate::addresses::Address;
 use crate::config::Config;
@@ -42,6 +43,10 @@ pub(super) struct Services {
     pub watchers: Arc<Semaphore>,
     pub node: NodeId,
     pub started: Instant,
+    /// The result of the last scan of devices.
+    pub inventory: watch::Sender<Inventory>,
+    /// Disks that the catalogue counts on and that this process has not found, as of the last registration.
+    pub missing: watch::Sender<Vec<String>>,
     /// How fast each disk fills; each registration adds a sample.
     filling: Mutex<BTreeMap<DiskId, Filling>>,
 }
@@ -63,6 +68,8 @@ impl Services {
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
             node,
             started: Instant::now(),
+            inventory: watch::Sender::default(),
+            missing: watch::Sender::default(),
             filling: Mutex::default(),
         }
     }

@@ -61,7 +61,7 @@ pub enum Named {
     Page(Place),
 }
 
-/// The sizes of a region, fixed when it is formatted.
+/// The sizes of a region. Only its end changes after it was formatted, when the device has grown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     pub region: Region,
@@ -190,7 +190,8 @@ impl Layout {
         if found != VERSION {
             return Err(OpenError::OtherFormat { found, known: VERSION });
         }
-        if (u64_at(block, 24), u64_at(block, 32)) != (region.start, region.end) {
+        // A region grows in the superblock first. Until the next start has written the header again, it ends earlier.
+        if u64_at(block, 24) != region.start || u64_at(block, 32) > region.end {
             return Err(damaged("header of another region"));
         }
         Layout::new(region, u32_at(block, 16)).ok_or_else(|| damaged("invalid sizes"))

@@ -67,7 +67,7 @@ impl Chunks {
     }
 
     /// Reads the groups that `format` and later checkpoints have left, and writes nothing. `region` must be the one
-    /// given to `format`. Nothing can be created or written before [`Chunks::finish_open`].
+    /// given to `format`, or end later. Nothing can be created or written before [`Chunks::finish_open`].
     pub fn open(
         device: &dyn Device,
         region: Region,

@@ -168,7 +168,7 @@ impl Repairs {
     fn of_region(device: &dyn Device, layout: &Layout) -> Repairs {
         let whole = |place: &Place| {
             let block = read(device, layout.offset(*place), BLOCK_BYTES);
-            block.is_ok_and(|block| Layout::decode(layout.region, &block).is_ok_and(|found| found == *layout))
+            block.is_ok_and(|block| block == layout.encode())
         };
         Repairs {
             region: layout.header_places().into_iter().filter(|place| !whole(place)).collect(),

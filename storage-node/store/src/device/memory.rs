@@ -82,6 +82,11 @@ impl MemoryDevice {
         MemoryDevice { disk: Arc::new(Mutex::new(self.with(|disk| disk.clone()))), bytes: self.bytes }
     }
 
+    /// As [`MemoryDevice::fork`], with `more` zeroes at the end.
+    pub fn grown(&self, more: u64) -> MemoryDevice {
+        MemoryDevice { bytes: self.bytes + more, ..self.fork() }
+    }
+
     /// Number of sectors of every unflushed write, in order: the sectors that a [`CrashChoice`] decides on.
     pub fn unflushed_sectors(&self) -> Vec<usize> {
         self.with(|disk| disk.unflushed.iter().map(|write| write.data.len() / SECTOR_BYTES).collect())

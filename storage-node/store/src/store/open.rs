@@ -6,7 +6,7 @@ use std::io;
 use super::Store;
 use crate::bytes_at::COUNT_MAX;
 use crate::chunk::{CheckpointedGroup, Chunks, Limits};
-use crate::device::Device;
+use crate::device::{BLOCK_BYTES, Device};
 use crate::group::{FormatError, OpenError, RecoveredGroup};
 use crate::notes::Notes;
 use crate::ops::OpIds;
@@ -29,6 +29,22 @@ impl Store {
     /// Reads the superblock; `None` if the disk is blank. Writes nothing.
     pub fn probe(device: &dyn Device) -> Result<Option<Superblock>, OpenError> {
         Superblock::read(device)
+    }
+
+    /// Extends a store that is not open to the end of its device, and returns the number of bytes gained. Free space is
+    /// stored nowhere, so the write of the superblock is the only step: a crash leaves the former size or the new one.
+    pub fn grow(device: &dyn Device) -> Result<u64, OpenError> {
+        let mut superblock = Superblock::read(device)?.ok_or(OpenError::NotFormatted)?;
+        let bytes = device.len()? / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
+        let gained = bytes.saturating_sub(superblock.device_bytes);
+        if gained > 0 {
+            superblock.check_writable()?;
+            Chunks::check_format(device, superblock.chunks)?;
+            (superblock.device_bytes, superblock.chunks.end) = (bytes, bytes);
+            superblock.generation += 1;
+            superblock.write(device)?;
+        }
+        Ok(gained)
     }
 
     /// Raises the boot epoch durably, rebuilds every group's log, and makes its tail durable.

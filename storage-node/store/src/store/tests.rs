@@ -1,5 +1,6 @@
 mod below;
 mod crash;
+mod growth;
 mod headers;
 mod hostile;
 mod misread;

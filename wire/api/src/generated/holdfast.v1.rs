@@ -169,6 +169,31 @@ pub struct Rebuild {
     #[prost(uint64, tag = "5")]
     pub bytes_listed: u64,
 }
+/// A device or file on the host of a storage node: one of its disks, or a device that it does not use.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HostDevice {
+    /// Where the storage node finds it now.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// Identifier of the disk on it; empty if it is no disk of this storage node.
+    #[prost(string, tag = "2")]
+    pub disk_id: ::prost::alloc::string::String,
+    /// Size of the whole device.
+    #[prost(uint64, tag = "3")]
+    pub size_bytes: u64,
+    /// As the kernel reports it; may be empty.
+    #[prost(string, tag = "4")]
+    pub model: ::prost::alloc::string::String,
+    /// Serial number, as SMART reports it; may be empty.
+    #[prost(string, tag = "5")]
+    pub serial: ::prost::alloc::string::String,
+    /// How much of its endurance is used, as SMART reports it; may exceed 100. Absent if it is not known.
+    #[prost(uint32, optional, tag = "6")]
+    pub wear_percent: ::core::option::Option<u32>,
+    /// Why it is not used, or is worn; absent if it is used and sound.
+    #[prost(message, optional, tag = "7")]
+    pub reason: ::core::option::Option<Reason>,
+}
 /// Whether a disk can be used, and why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -442,6 +467,9 @@ pub struct StatusResponse {
     /// The problems of the node; empty if there are none.
     #[prost(message, repeated, tag = "9")]
     pub reasons: ::prost::alloc::vec::Vec<Reason>,
+    /// The devices of its disks and, if it has rules for devices, those that it does not use.
+    #[prost(message, repeated, tag = "10")]
+    pub devices: ::prost::alloc::vec::Vec<HostDevice>,
 }
 /// The state of a disk, as its node reports it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2110,6 +2138,9 @@ pub struct ClusterNode {
     /// Why it accepts no new replicas, and its other problems; empty if there are none.
     #[prost(message, repeated, tag = "11")]
     pub reasons: ::prost::alloc::vec::Vec<Reason>,
+    /// Its devices as it reports them; empty if it did not answer.
+    #[prost(message, repeated, tag = "12")]
+    pub devices: ::prost::alloc::vec::Vec<HostDevice>,
 }
 /// A disk in the catalogue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2166,6 +2197,10 @@ pub struct ListNodesResponse {
     /// Which replicas of the catalogue itself are missing or behind; absent if there are none.
     #[prost(message, optional, tag = "5")]
     pub catalogue: ::core::option::Option<Reason>,
+    /// The catalogue has its quorum only with a replica that is behind, or on a disk that was given up. No further disk with a
+    /// replica of it may be given up then.
+    #[prost(bool, tag = "6")]
+    pub catalogue_at_risk: bool,
 }
 /// A volume: its specification and its state.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2639,6 +2674,12 @@ pub struct RegisterResponse {
     /// All nodes in the catalogue, so that the caller can reach its peers without the catalogue from now on.
     #[prost(message, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<NodeAddress>,
+    /// The disks of the caller that the catalogue counts on. The caller reports those that it lacks as missing.
+    #[prost(string, repeated, tag = "2")]
+    pub expected_disk_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The disks of the caller that are removed or lost, and have no replica that any group still knows.
+    #[prost(string, repeated, tag = "3")]
+    pub released_disk_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The state of a node in the catalogue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

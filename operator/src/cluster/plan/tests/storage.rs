@@ -337,13 +337,24 @@ impl Storage {
 
     /// Missing replicas of the catalogue, as the leader of the metadata plane reports them.
     pub fn lacks(&self, present: &Present) -> Option<String> {
+        let (missing, voters) = self.missing_voters(present);
+        (missing > 0 || voters == 2).then(|| format!("{missing} replicas of the catalogue are missing"))
+    }
+
+    pub fn is_at_risk(&self, present: &Present) -> bool {
+        let (missing, voters) = self.missing_voters(present);
+        2 * missing >= voters
+    }
+
+    /// How many voters of the catalogue are not current, and how many it has.
+    fn missing_voters(&self, present: &Present) -> (usize, usize) {
         let metadata = self.known().metadata_id();
         let voters = &self.groups[&metadata];
         let members = self.known().placement(metadata).unwrap().members;
         let is_given_up =
             |voter: &ReplicaId| members.iter().any(|place| place.replica == *voter && !self.known().counts(place));
         let missing = voters.iter().filter(|voter| is_given_up(voter) || !self.is_whole(**voter, present)).count();
-        (missing > 0 || voters.len() == 2).then(|| format!("{missing} replicas of the catalogue are missing"))
+        (missing, voters.len())
     }
 
     /// Describes every group, to investigate a failed test.
@@ -401,6 +412,7 @@ impl Storage {
                 node_id: id.to_string(),
                 state: state.into(),
                 connected: present.contains_key(id),
+                metadata_member: known.metadata().members.iter().any(|place| place.node == *id),
                 api_address: "127.0.0.1:7701".to_owned(),
                 disks: disks(*id).collect(),
                 ..v1::ClusterNode::default()

@@ -293,6 +293,7 @@ impl World {
             nodes: self.storage.nodes(&present),
             volumes: self.storage.volumes(&present),
             overcommit_percent: self.cluster.overcommit_percent,
+            is_at_risk: self.storage.is_at_risk(&present),
             lacks: self.storage.lacks(&present),
         })
     }
@@ -364,7 +365,7 @@ impl World {
         };
         let needs = |pod: &&String| match self.disk_of(pod).map(|disk| self.storage.disk(&disk)) {
             Some(DiskContent::Empty) => has_other(pod),
-            Some(DiskContent::GivenUp) => true,
+            Some(DiskContent::GivenUp) => self.seen.known().is_none_or(|known| !known.is_at_risk),
             Some(DiskContent::Used) | None => false,
         };
         let pod = self.seen.pods.keys().find(needs)?.clone();

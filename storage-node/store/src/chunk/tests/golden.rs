@@ -80,7 +80,12 @@ fn header(state: StateHome) -> Header {
 fn the_region_header_matches_spec() {
     let block = check(&layout().encode(), golden!("region_3"));
     assert_eq!(Layout::decode(layout().region, &block).unwrap(), layout());
-    assert!(Layout::decode(Region::new(1 << 20, 65 << 20), &block).is_err(), "header of another region");
+    let Region { start, end } = layout().region;
+    for other in [Region::new(start, end - (1 << 20)), Region::new(start + 4096, end)] {
+        assert!(Layout::decode(other, &block).is_err(), "header of another region");
+    }
+    let grown = Layout::decode(Region::new(start, end + (1 << 20)), &block).unwrap();
+    assert_eq!(grown.slots, layout().slots + 16, "the region has grown since");
     for (former, _) in [golden!("region"), golden!("region_2")] {
         assert!(Layout::decode(layout().region, &block_of(former)).is_err(), "versions without snapshots or clones");
     }

@@ -1,0 +1,37 @@
+//! [`NbdNotes`]: what the next agent needs to continue to serve nbd devices, which have no keeper.
+//!
+//! Each device has a file `<its name>.nbd` in the state directory, written before the device is created. It is not
+//! flushed: no device outlives the kernel.
+
+use std::fs;
+use std::io;
+use std::path::PathBuf;
+
+const SUFFIX: &str = ".nbd";
+
+#[derive(Clone)]
+pub(crate) struct NbdNotes(pub PathBuf);
+
+impl NbdNotes {
+    pub fn write(&self, name: &str, note: &serde_json::Value) -> io::Result<()> {
+        fs::write(self.path(name), note.to_string())
+    }
+
+    pub fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        fs::read(self.path(name))
+    }
+
+    /// If this fails, the next agent removes the file.
+    pub fn remove(&self, name: &str) {
+        let _ = fs::remove_file(self.path(name));
+    }
+
+    pub fn names(&self) -> io::Result<Vec<String>> {
+        let name = |entry: fs::DirEntry| Some(entry.file_name().to_str()?.strip_suffix(SUFFIX)?.to_owned());
+        Ok(fs::read_dir(&self.0)?.flatten().filter_map(name).collect())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.join(format!("{name}{SUFFIX}"))
+    }
+}

@@ -1,0 +1,183 @@
+//! Finds the devices of a storage node: its own disks, and the empty devices that its rules select.
+//!
+//! Nothing here writes to a device, and a device that no rule has ever matched is not even opened. A scan reads from
+//! devices and may wait for them for ever.
+
+mod block;
+pub(crate) mod smart;
+
+use std::collections::BTreeSet;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use holdfast_disk::file::{FileDevice, usable_bytes};
+use holdfast_store::device::Device;
+use holdfast_store::group::OpenError;
+use holdfast_store::ops::AlignedBuffer;
+use holdfast_store::store::Store;
+use holdfast_types::device_rule::DeviceRule;
+use holdfast_types::id::{DiskId, NODE_DISKS_MAX, NodeId};
+
+use self::block::BlockDevice;
+use crate::config::{Config, DISK_BYTES_MIN};
+use crate::records::Selection;
+
+/// A device is empty if this much is zero at both of its ends. RAID members, ZFS and GPT have labels at the end.
+const EDGE_BYTES: usize = 1 << 20;
+
+/// A device as one scan found it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Scanned {
+    pub(crate) path: PathBuf,
+    pub(crate) bytes: u64,
+    pub(crate) model: String,
+    /// It is a whole disk in this host, so it may have SMART.
+    pub(crate) is_local: bool,
+    pub(crate) verdict: Verdict,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The configuration names its path.
+    Named,
+    Own(DiskId),
+    Empty,
+    /// A disk of this node that the metadata plane does not need any more.
+    Released(DiskId),
+    NotSelected,
+    /// It contains data of others; the text says which.
+    Foreign(String),
+    Unusable(String),
+}
+
+impl Verdict {
+    /// Whether a node that starts now uses the device.
+    pub(crate) fn is_used(&self) -> bool {
+        matches!(self, Verdict::Named | Verdict::Own(_) | Verdict::Empty)
+    }
+}
+
+impl std::fmt::Display for Scanned {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let state = match &self.verdict {
+            Verdict::Named | Verdict::Own(_) => "is a disk of this storage node",
+            Verdict::Empty => "is empty",
+            Verdict::Released(_) => "was removed or declared lost",
+            Verdict::NotSelected => "is selected by no rule",
+            Verdict::Foreign(why) | Verdict::Unusable(why) => why,
+        };
+        write!(f, "{} {state}", self.path.display())
+    }
+}
+
+/// The paths of the devices that a node with rules opens at its start.
+///
+/// # Errors
+/// There is none; the message lists all devices with the reason.
+pub(crate) fn select(config: &Config) -> Result<Vec<PathBuf>> {
+    Selection::update(&config.dir, |selection| selection.rules.extend(config.device_rules.iter().cloned()))?;
+    let (used, unused): (Vec<_>, Vec<_>) =
+        scan(config, config.node()?)?.into_iter().partition(|device| device.verdict.is_used());
+    let mut unused: Vec<String> = unused.iter().map(Scanned::to_string).collect();
+    unused.iter().for_each(|why| tracing::info!("device not used: {why}"));
+    unused.push("attach an empty disk that a rule selects, or change the rules".into());
+    ensure!(!used.is_empty(), "the storage node has no usable device: {}", unused.join("; "));
+    Ok(used.into_iter().map(|device| device.path).collect())
+}
+
+/// The present state of the devices that concern this node. Those that it has opened have the path of the configuration.
+pub(crate) fn scan(config: &Config, node: NodeId) -> Result<Vec<Scanned>> {
+    if !config.has_rules() {
+        return Ok(config.devices.iter().filter_map(|path| named(path)).collect());
+    }
+    let selection = Selection::read(&config.dir)?;
+    let (mut seen, mut scanned) = (BTreeSet::new(), Vec::new());
+    let matched = selection.rules.iter().flat_map(|rule| rule.path.as_deref()).flat_map(block::matching);
+    let opened = config.devices.iter().filter_map(|path| BlockDevice::at(path));
+    for device in opened.chain(matched).chain(block::local()).filter(|device| seen.insert(device.identity.clone())) {
+        let verdict = judge(config, &selection, node, &device);
+        let BlockDevice { path, bytes, model, is_local, .. } = device;
+        scanned.push(Scanned { path, bytes, model, is_local, verdict });
+    }
+    apply_limits(&mut scanned);
+    Ok(scanned)
+}
+
+fn named(path: &Path) -> Option<Scanned> {
+    let bytes = File::open(path).and_then(|file| usable_bytes(&file)).ok()?;
+    let (model, is_local) = BlockDevice::at(path).map(|device| (device.model, device.is_local)).unwrap_or_default();
+    Some(Scanned { path: path.to_owned(), bytes, model, is_local, verdict: Verdict::Named })
+}
+
+fn judge(config: &Config, selection: &Selection, node: NodeId, device: &BlockDevice) -> Verdict {
+    // A disk may have outgrown the rule that selected it.
+    if !selection.rules.iter().any(|rule| device.meets(&DeviceRule { max_bytes: None, ..rule.clone() })) {
+        return Verdict::NotSelected;
+    }
+    let content = content(device, node).unwrap_or_else(|error| Verdict::Unusable(format!("cannot be read: {error}")));
+    match content {
+        Verdict::Own(disk) if selection.released.contains(&disk) => Verdict::Released(disk),
+        Verdict::Own(_) => content,
+        _ if !config.device_rules.iter().any(|rule| device.meets(rule)) => Verdict::NotSelected,
+        Verdict::Empty if !config.devices.contains(&device.path) => {
+            match OpenOptions::new().read(true).custom_flags(libc::O_EXCL).open(&device.path) {
+                Ok(_) => Verdict::Empty,
+                Err(error) => Verdict::Unusable(format!("is used by another process or device: {error}")),
+            }
+        }
+        _ => content,
+    }
+}
+
+fn content(device: &BlockDevice, node: NodeId) -> io::Result<Verdict> {
+    if device.bytes < DISK_BYTES_MIN {
+        return Ok(Verdict::Unusable(format!("is smaller than {} MiB", DISK_BYTES_MIN >> 20)));
+    }
+    if device.is_read_only {
+        return Ok(Verdict::Unusable("is read-only".into()));
+    }
+    let file = FileDevice::inspect(&device.path)?;
+    Ok(match Store::probe(&file) {
+        Ok(Some(superblock)) if node.disk_number(superblock.node).is_some() => Verdict::Own(superblock.disk),
+        Ok(Some(superblock)) => {
+            Verdict::Foreign(format!("is a disk of another storage node, in the cluster {}", superblock.cluster))
+        }
+        Ok(None) if is_blank(&file)? => Verdict::Empty,
+        Ok(None) | Err(OpenError::Foreign) => Verdict::Foreign("contains data that Holdfast did not write".into()),
+        Err(OpenError::Io(error)) => return Err(error),
+        Err(error) => Verdict::Unusable(format!("cannot be opened: {error}")),
+    })
+}
+
+fn is_blank(file: &FileDevice) -> io::Result<bool> {
+    let (mut edge, zeroes) = (AlignedBuffer::zeroed(EDGE_BYTES), vec![0; EDGE_BYTES]);
+    for offset in [0, file.len()?.saturating_sub(EDGE_BYTES as u64)] {
+        file.read_at(offset, &mut edge)?;
+        if edge[..] != zeroes[..] {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// A node has at most [`NODE_DISKS_MAX`] disks, and those with data come first. It needs one to run and to report its
+/// state, so it opens a released one if it has no other.
+fn apply_limits(scanned: &mut [Scanned]) {
+    let mut used: Vec<&mut Scanned> = scanned.iter_mut().filter(|device| device.verdict.is_used()).collect();
+    used.sort_by_key(|device| device.verdict == Verdict::Empty);
+    for surplus in used.iter_mut().skip(NODE_DISKS_MAX.into()) {
+        surplus.verdict = Verdict::Unusable(format!("exceeds the limit of {NODE_DISKS_MAX} disks of a storage node"));
+    }
+    if used.is_empty()
+        && let Some(device) = scanned.iter_mut().find(|device| matches!(device.verdict, Verdict::Released(_)))
+        && let Verdict::Released(disk) = device.verdict
+    {
+        device.verdict = Verdict::Own(disk);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,121 @@
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::process::Command;
+
+use holdfast_store::superblock::FormatOptions;
+use holdfast_types::id::ClusterId;
+
+use super::*;
+
+/// A device of 1 GiB at this place in a sysfs with these further attributes.
+fn described(place: &str, attributes: &[(&str, &str)]) -> Option<BlockDevice> {
+    let root = tempfile::tempdir().unwrap();
+    let sysfs = root.path().join(place);
+    for (name, value) in [("size", "2097152")].iter().chain(attributes) {
+        fs::create_dir_all(sysfs.join(name).parent().unwrap()).unwrap();
+        fs::write(sysfs.join(name), format!("{value}\n")).unwrap();
+    }
+    BlockDevice::read(Path::new("/dev/described"), &sysfs)
+}
+
+#[test]
+fn a_rule_without_a_path_selects_whole_local_disks_only() {
+    let selected = |place, attributes| described(place, attributes).map(|device| device.meets(&DeviceRule::default()));
+    assert_eq!(selected("ata1/block/sda", &[]), Some(true));
+    assert_eq!(selected("nvme-subsys0/nvme0n1", &[("device/nvme0/transport", "pcie")]), Some(true));
+    assert_eq!(selected("nvme-subsys1/nvme1n1", &[("device/nvme1/transport", "tcp")]), Some(false));
+    assert_eq!(selected("nvme1/nvme1n1", &[("device/transport", "rdma")]), Some(false));
+    assert_eq!(selected("host3/session1/block/sdb", &[]), Some(false));
+    assert_eq!(selected("usb1/block/sdc", &[("removable", "1")]), Some(false));
+    assert_eq!(selected("ata1/block/sda/sda1", &[("partition", "1")]), Some(false));
+    assert_eq!(selected("block/dm-0", &[]), Some(false));
+    assert_eq!(selected("block/rbd0", &[]), Some(false));
+    assert_eq!(selected("block/loop0", &[("loop/backing_file", "/holdfast-a-1")]), None, "a volume is never a disk");
+    assert_eq!(selected("block/nbd0", &[]), None);
+}
+
+#[test]
+fn a_device_must_meet_every_condition_of_a_rule() {
+    let device = described("sda", &[("device/model", "Fast SSD 870   "), ("queue/rotational", "0")]).unwrap();
+    let meets = |rule: &str| device.meets(&serde_json::from_str(rule).unwrap());
+    assert!(meets(r#"{"model": "fast ssd 8?0", "rotational": false, "minBytes": 1073741824, "maxBytes": 1073741824}"#));
+    for rule in [r#"{"model": "SSD*"}"#, r#"{"rotational": true}"#, r#"{"minBytes": 1073741825}"#, r#"{"maxBytes": 9}"#]
+    {
+        assert!(!meets(rule), "{rule}");
+    }
+}
+
+#[test]
+fn two_paths_to_one_disk_are_one_device() {
+    let identity = |name, id| described(name, &[("device/wwid", id)]).unwrap().identity;
+    assert_eq!(identity("sda", "naa.1"), identity("sdb", "naa.1"));
+    assert_ne!(identity("sda", ""), identity("sdb", ""));
+}
+
+/// A link to a loop device over a new file, with one byte at `data_at`.
+struct Loop(PathBuf);
+
+impl Loop {
+    fn new(link: PathBuf, bytes: u64, data_at: Option<u64>) -> Loop {
+        let image = link.with_extension("image");
+        let file = File::create_new(&image).unwrap();
+        file.set_len(bytes).unwrap();
+        data_at.into_iter().for_each(|offset| file.write_all_at(&[1], offset).unwrap());
+        let output = Command::new("losetup").args(["--find", "--show"]).arg(&image).output().unwrap();
+        std::os::unix::fs::symlink(String::from_utf8(output.stdout).unwrap().trim_end(), &link).unwrap();
+        Loop(link)
+    }
+
+    fn format(&self, node: NodeId, disk: DiskId) {
+        let options = FormatOptions::new(ClusterId::from_bytes([9; 16]).unwrap(), node, disk);
+        Store::format(&FileDevice::open(&self.0).unwrap(), &FormatOptions { groups_max: 8, ..options }).unwrap();
+    }
+}
+
+impl Drop for Loop {
+    fn drop(&mut self) {
+        let _ = Command::new("losetup").arg("--detach").arg(&self.0).status();
+    }
+}
+
+#[test]
+fn only_empty_devices_and_own_disks_are_used_needs_root() {
+    const BYTES: u64 = DISK_BYTES_MIN;
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path();
+    let [node, other] = [1, 2].map(|byte| NodeId::from_bytes([byte; 16]).unwrap());
+    let disk = DiskId::from_bytes([3; 16]).unwrap();
+    let device = |name: &str, bytes, data_at| Loop::new(dir.join(name), bytes, data_at);
+    let [own, foreign, claimed, _empty] = ["a", "b", "c", "d"].map(|name| device(name, BYTES, None));
+    let _others = [device("e", BYTES, Some(70_000)), device("f", BYTES, Some(BYTES - 9)), device("g", 1 << 20, None)];
+    std::os::unix::fs::symlink(dir.join("d"), dir.join("h")).unwrap();
+    own.format(node.of_disk(1), disk);
+    foreign.format(other, disk);
+    let _claim = FileDevice::open(&claimed.0).unwrap();
+    let scanned = |pattern: &str| -> Vec<String> {
+        let rule = DeviceRule { path: Some(format!("{}/{pattern}", dir.display())), ..DeviceRule::default() };
+        Selection::update(dir, |selection| _ = selection.rules.insert(rule.clone())).unwrap();
+        let config = Config { dir: dir.into(), device_rules: vec![rule], ..crate::config::tests::config() };
+        let relative = |device: Scanned| Some(device.to_string().strip_prefix(dir.to_str()?)?.to_owned());
+        scan(&config, node).unwrap().into_iter().filter_map(relative).collect()
+    };
+    let expected = [
+        "/a is a disk of this storage node",
+        "/b is a disk of another storage node",
+        "/c is used by another process",
+        "/d is empty",
+        "/e contains data",
+        "/f contains data",
+        "/g is smaller than 256 MiB",
+    ];
+    let all = scanned("*");
+    assert!(
+        all.len() == expected.len() && all.iter().zip(expected).all(|(line, start)| line.starts_with(start)),
+        "{all:?}"
+    );
+    let narrowed = scanned("none");
+    assert_eq!([&narrowed[0], &narrowed[3]], [expected[0], "/d is selected by no rule"]);
+    Selection::update(dir, |selection| _ = selection.released.insert(disk)).unwrap();
+    assert_eq!(scanned("*")[0], "/a was removed or declared lost");
+    assert_eq!(scanned("none")[0], expected[0], "the node has no other disk to run with");
+}

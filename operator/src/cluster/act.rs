@@ -13,7 +13,7 @@ use super::error::ClusterError;
 use super::observed::Observed;
 use super::plan::{Action, Effect, Note, Plan};
 use super::validate::ValidCluster;
-use super::workloads::{NODE_ANNOTATION, POLICY_ANNOTATION};
+use super::workloads::{NODE_ANNOTATION, POLICY_ANNOTATION, RESUMED_ANNOTATION};
 use super::{observed, record, storage, update};
 use crate::apply::{self, ignore_missing};
 use crate::context::Context;
@@ -69,6 +69,10 @@ impl Actor<'_> {
                 let metadata = json!({ "labels": labels, "annotations": annotations });
                 let spec = json!({ "persistentVolumeReclaimPolicy": observed::RETAIN });
                 patch_disk(context, disk, json!({ "metadata": metadata, "spec": spec })).await?;
+            }
+            Action::ResumeDisk { disk, since } => {
+                let annotations = json!({ RESUMED_ANNOTATION: since.to_string() });
+                patch_disk(context, disk, json!({ "metadata": { "annotations": annotations } })).await?;
             }
             Action::ReturnDisk { disk, policy } => return_disk(context, disk, policy).await?,
             Action::DeleteClaim { claim } => {
@@ -162,7 +166,7 @@ async fn create_claim(claims: &Api<PersistentVolumeClaim>, claim: &Object) -> Re
 /// The API server refused the request.
 pub async fn return_disk(context: &Context, disk: &str, policy: &str) -> Result<(), kube::Error> {
     let labels = json!({ LABEL_CLUSTER: null, LABEL_CLUSTER_NAMESPACE: null });
-    let annotations = json!({ NODE_ANNOTATION: null, POLICY_ANNOTATION: null });
+    let annotations = json!({ NODE_ANNOTATION: null, POLICY_ANNOTATION: null, RESUMED_ANNOTATION: null });
     let metadata = json!({ "labels": labels, "annotations": annotations });
     let spec = json!({ "persistentVolumeReclaimPolicy": policy });
     patch_disk(context, disk, json!({ "metadata": metadata, "spec": spec })).await

@@ -56,7 +56,7 @@ pub fn decide(
 
     let named = catalogue.into_iter().flat_map(Catalogue::ids).filter(|(name, _)| layout.is_pod(name));
     let mut disks: Vec<&Disk> = observed.disks.values().collect();
-    disks.sort_by_key(|disk| Reverse(disk.created));
+    disks.sort_by_key(|disk| Reverse(disk.used_since()));
     let of_disk = disks.into_iter().filter_map(|disk| {
         let kept = disk.kept.as_ref()?;
         Some((layout.pod_of(&disk.claim)?.to_owned(), kept.node))
@@ -151,7 +151,7 @@ mod tests {
 
         let disk = |i: u8| Disk {
             claim: format!("disk-{}", name(i)),
-            kept: Some(Kept { node: id(i), policy: "Delete".into() }),
+            kept: Some(Kept { node: id(i), policy: "Delete".into(), resumed: None }),
             ..Disk::default()
         };
         let anew = Observed { disks: (0..4).map(|i| (format!("pv-{i}"), disk(i))).collect(), ..Observed::default() };
@@ -163,7 +163,7 @@ mod tests {
     fn an_outdated_identifier_is_replaced_by_that_of_the_disk_while_no_catalogue_answers() {
         let disk = |i: u8| Disk {
             claim: format!("disk-{}", name(i)),
-            kept: Some(Kept { node: id(i), policy: "Delete".into() }),
+            kept: Some(Kept { node: id(i), policy: "Delete".into(), resumed: None }),
             ..Disk::default()
         };
         let claim = |i: u8| Claim { disk: Some(format!("pv-{i}")), ..Claim::default() };

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::cluster_client::CallError;
 use holdfast_api::v1;
+use holdfast_planted::Bug;
 use holdfast_types::id::NodeId;
 use holdfast_types::reason::Reason;
 use k8s_openapi::jiff::Timestamp;
@@ -78,6 +79,12 @@ impl Observed {
         !self.replicas.contains_key(group) || matches!(self.catalogue, Some(Err(_)))
     }
 
+    /// Of the disks that were kept when a claim of this name was deleted, the one that was used last.
+    pub fn former_disk(&self, claim: &str) -> Option<(&String, &Disk)> {
+        let kept = self.disks.iter().filter(|(_, disk)| disk.claim == claim && disk.released && disk.kept.is_some());
+        kept.max_by_key(|(_, disk)| disk.used_since())
+    }
+
     /// Whether the claim was deleted and disappears as soon as no pod uses it.
     pub fn is_claim_leaving(&self, claim: &str) -> bool {
         self.claims.get(claim).is_some_and(|claim| claim.leaving)
@@ -128,6 +135,16 @@ pub struct Kept {
     pub node: NodeId,
     /// Its reclaim policy before the operator changed that to keep it.
     pub policy: String,
+    /// When its storage node returned to it from a disk that was created later.
+    pub resumed: Option<Timestamp>,
+}
+
+impl Disk {
+    /// Of the disks that were bound to one claim, the one with the latest time has the data.
+    pub fn used_since(&self) -> Timestamp {
+        let resumed = self.kept.as_ref().and_then(|kept| kept.resumed);
+        resumed.filter(|_| !holdfast_planted::is(Bug::NewestDiskClaimed)).unwrap_or(self.created)
+    }
 }
 
 /// Contents of a StorageNode object.

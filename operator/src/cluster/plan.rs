@@ -59,6 +59,11 @@ pub enum Action {
         node: NodeId,
         policy: String,
     },
+    /// Record that the storage node uses this disk again, instead of one that was created later.
+    ResumeDisk {
+        disk: String,
+        since: Timestamp,
+    },
     /// Restore the reclaim policy that the PersistentVolume had before it was kept.
     ReturnDisk {
         disk: String,
@@ -104,6 +109,7 @@ impl fmt::Display for Action {
             }
             Action::FreeDisk { disk, claim } => write!(f, "release the disk {disk} for the claim {claim}"),
             Action::KeepDisk { disk, member, .. } => write!(f, "keep the disk {disk} of {member} without its claim"),
+            Action::ResumeDisk { disk, .. } => write!(f, "record that the disk {disk} is in use again"),
             Action::ReturnDisk { disk, policy } => write!(f, "restore policy {policy} of the disk {disk}"),
             Action::DeleteClaim { claim } => write!(f, "delete the claim {claim}"),
             Action::Bootstrap(step) => write!(f, "{step}"),
@@ -209,6 +215,7 @@ pub fn plan(cluster: &ValidCluster, settings: &Settings, observed: &Observed, no
     }
     plan.bootstrap_or_join(cluster, observed);
     plan.actions.extend(disks::to_mark(cluster, observed));
+    plan.actions.extend(disks::to_resume(cluster, observed, now));
     plan.settings_and_losses(cluster, observed, now);
     plan.notes.extend(disks::given_up(cluster, observed));
 
@@ -232,10 +239,8 @@ impl Plan {
             names.retain(|member| match safety::may(Change::JoinEmpty { member }, cluster, observed) {
                 Ok(()) => true,
                 Err(why) => {
-                    let disks = observed.disks.iter().filter(|(_, disk)| disk.claim == cluster.layout.claim_of(member));
-                    let mut kept = disks.filter(|(_, disk)| disk.released && disk.kept.is_some()).map(|(name, _)| name);
-                    let remedy = match kept.next_back() {
-                        Some(disk) => format!("restore its disk {disk}, or declare that disk lost"),
+                    let remedy = match observed.former_disk(&cluster.layout.claim_of(member)) {
+                        Some((disk, _)) => format!("restore its disk {disk}, or declare that disk lost"),
                         None => "restore its former disk, or declare that disk lost".to_owned(),
                     };
                     let message = format!("{member} has an empty disk and cannot join with it: {why}; {remedy}");
@@ -301,12 +306,7 @@ impl Plan {
             }
             return self.notes.push(Note::new(Effect::Reconciling, Reason::ChangingMembers, waits.clone()));
         }
-        let steps = [
-            (update::disks(cluster, observed), Reason::DisksChanged),
-            (update::members(cluster, observed, templates), Reason::UpdatingMembers),
-            (update::hosts(observed, templates), Reason::UpdatingHosts),
-        ];
-        for (step, reason) in steps {
+        for (step, reason) in update::steps(cluster, observed, templates) {
             let (message, action) = match step {
                 update::Step::Done => continue,
                 update::Step::Wait { why } => (why, None),

@@ -42,8 +42,23 @@ pub enum Step {
     },
 }
 
-/// The next step for storage nodes. `templates`: fingerprints of the current templates, by group or component.
-pub fn members(cluster: &ValidCluster, observed: &Observed, templates: &BTreeMap<String, String>) -> Step {
+/// The next step of each kind of replacement; an earlier one has precedence. `templates`: fingerprints of the current
+/// templates, by group or component.
+pub fn steps(cluster: &ValidCluster, observed: &Observed, templates: &BTreeMap<String, String>) -> [(Step, Reason); 3] {
+    let mut steps = [
+        (disks(cluster, observed), Reason::DisksChanged),
+        (members(cluster, observed, templates), Reason::UpdatingMembers),
+        (hosts(observed, templates), Reason::UpdatingHosts),
+    ];
+    // A restart for changed disks may wait for the very pod that the update would repair.
+    if let [(Step::Wait { .. }, _), (Step::Replace { .. }, _), _] = steps {
+        steps.swap(0, 1);
+    }
+    steps
+}
+
+/// The next step for storage nodes whose template has changed.
+fn members(cluster: &ValidCluster, observed: &Observed, templates: &BTreeMap<String, String>) -> Step {
     let is_outdated = |(name, group): &(String, &Group)| {
         let pod = observed.pods.get(name).filter(|pod| !pod.terminating);
         pod.is_some_and(|pod| templates.get(&group.name).is_some_and(|template| *template != pod.template))
@@ -87,7 +102,7 @@ fn replace_next(
 }
 
 /// The next step for agents and keepers.
-pub fn hosts(observed: &Observed, templates: &BTreeMap<String, String>) -> Step {
+fn hosts(observed: &Observed, templates: &BTreeMap<String, String>) -> Step {
     // Sorted by Kubernetes node, and on each node the agent first.
     let of = |desired: &[&str]| -> Vec<&(String, String, Pod)> {
         let others = observed.others.iter();
@@ -220,6 +235,16 @@ mod tests {
         };
         assert_eq!(with_replica_lost_on(1), replace("main-main-1"), "the replica may need the new disk");
         assert!(matches!(with_replica_lost_on(2), Step::Wait { why } if why.contains("no quorum")));
+    }
+
+    #[test]
+    fn a_waiting_restart_for_changed_disks_does_not_block_the_update_of_a_pod_that_is_down() {
+        let mut world = world(["old"; 3]);
+        let reason = v1::Reason { code: Reason::DisksChanged.to_string(), ..v1::Reason::default() };
+        world.catalogue().nodes[1].reasons.push(reason);
+        world.observed.pods.get_mut("main-main-2").unwrap().ready = false;
+        let [first, ..] = steps(&world.cluster, &world.observed, &world.templates);
+        assert_eq!(first, (replace("main-main-2"), Reason::UpdatingMembers));
     }
 
     #[test]

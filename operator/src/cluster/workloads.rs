@@ -25,6 +25,8 @@ const PODS_MAX: u32 = 5000;
 pub const NODE_ANNOTATION: &str = "holdfast.dev/node-id";
 /// Annotation of a PersistentVolume: its reclaim policy before the operator changed it to Retain.
 pub const POLICY_ANNOTATION: &str = "holdfast.dev/reclaim-policy";
+/// Annotation of a PersistentVolume: when its storage node returned to it from a disk that was created later.
+pub const RESUMED_ANNOTATION: &str = "holdfast.dev/resumed-at";
 /// Label of Kubernetes nodes with their failure domain. From Kubernetes 1.35 on, pods have it too.
 pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Containers of storage nodes, agents and keepers.
@@ -127,7 +129,8 @@ fn disk(layout: &Layout, volume: &PersistentVolume) -> Option<Disk> {
     let spec = volume.spec.as_ref()?;
     let claim = spec.claim_ref.as_ref().filter(|claim| claim.namespace.as_ref() == Some(&layout.namespace))?;
     let note = |key: &str| volume.annotations().get(key).cloned();
-    let kept = || Some(Kept { node: note(NODE_ANNOTATION)?.parse().ok()?, policy: note(POLICY_ANNOTATION)? });
+    let resumed = note(RESUMED_ANNOTATION).and_then(|time| time.parse().ok());
+    let kept = || Some(Kept { node: note(NODE_ANNOTATION)?.parse().ok()?, policy: note(POLICY_ANNOTATION)?, resumed });
     Some(Disk {
         claim: claim.name.clone()?,
         released: volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Released"),

@@ -174,6 +174,20 @@ bugs! {
     NowTakenBeforeStop = "now-taken-before-a-stop",
     /// An attachment that Kubernetes has forgotten blocks the next attachment forever.
     ForgottenAttachmentStays = "forgotten-attachment-stays",
+    /// Of the former disks of a storage node, the one that was created last is claimed, not the one that was used last.
+    NewestDiskClaimed = "newest-disk-claimed",
+    /// A sweep of a backup store lists the manifests before the deletion marks.
+    ManifestsListedFirst = "manifests-listed-before-deletion-marks",
+    /// A backup builds on its parent without checking that the parent has no deletion mark.
+    DeletedParentUsed = "deleted-parent-used",
+    /// The commit of a backup overwrites a cancel mark.
+    CommitOverwrites = "commit-overwrites",
+    /// The manifest of a backup is deleted although a run names it.
+    ParentDeletedUnderRun = "parent-deleted-under-a-run",
+    /// A sweep deletes packs although a manifest is missing from the listing without a deletion mark.
+    EmptyListingTrusted = "empty-listing-trusted",
+    /// The list of changed ranges of a snapshot omits the last one.
+    ChangedRangeOmitted = "changed-range-omitted",
 }
 
 impl Bug {

@@ -8,15 +8,17 @@
 //! reclaim policy, and Kubernetes proceeds as the storage class demands.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use holdfast_planted::Bug;
 use holdfast_types::reason::Reason;
+use k8s_openapi::jiff::Timestamp;
 
 use super::{Action, Effect, Note};
 use crate::cluster::bootstrap::Reported;
 use crate::cluster::build;
 use crate::cluster::observed::RETAIN;
-use crate::cluster::observed::{Catalogue, Disk, Observed, is_gone};
+use crate::cluster::observed::{Catalogue, Observed, is_gone};
 use crate::cluster::safety::{self, Change};
 use crate::cluster::validate::{self, ValidCluster};
 
@@ -33,10 +35,7 @@ pub fn to_claim(cluster: &ValidCluster, observed: &Observed, replicas: impl Fn(&
             let of_group = |claim: &&String| cluster.layout.ordinal(&group.name, claim).is_some();
             let former: BTreeSet<&String> = observed.disks.values().map(|disk| &disk.claim).filter(of_group).collect();
             for claim in former.into_iter().filter(|claim| !observed.claims.contains_key(*claim)) {
-                let kept = |(_, disk): &(&String, &Disk)| disk.claim == *claim && disk.released && disk.kept.is_some();
-                // If the disk of a member was replaced, the latest one has the data.
-                let latest = observed.disks.iter().filter(kept).max_by_key(|(_, disk)| disk.created);
-                if let Some((name, disk)) = latest {
+                if let Some((name, disk)) = observed.former_disk(claim) {
                     desired.remove(claim);
                     let object = build::claim_of_disk(cluster, group, claim, name, disk);
                     actions.push(Action::ClaimAgain { disk: name.clone(), claim: Box::new(object) });
@@ -97,6 +96,24 @@ pub fn to_mark(cluster: &ValidCluster, observed: &Observed) -> Vec<Action> {
         }
     }
     actions
+}
+
+/// Disks that storage nodes have returned to, and that the catalogue uses. After Kubernetes was restored from a backup, a
+/// claim may be bound to an older disk than the last one. The next installation must claim the one with the data.
+pub fn to_resume(cluster: &ValidCluster, observed: &Observed, now: Timestamp) -> Vec<Action> {
+    let resume = |(member, reported): (&String, &Reported)| {
+        let Reported::Formatted { disk_id, .. } = reported else { return None };
+        let disks = &observed.known()?.node(member)?.disks;
+        disks.iter().find(|disk| disk.disk_id == *disk_id && !is_gone(disk))?;
+        let claim = cluster.layout.claim_of(member);
+        let name = observed.claims.get(&claim)?.disk.as_ref()?;
+        let own = observed.disks.get(name).filter(|disk| disk.kept.is_some())?.used_since();
+        let (_, other) = observed.former_disk(&claim).filter(|(other, _)| *other != name)?;
+        // The clock of the API server may be ahead of the operator's.
+        let since = now.max(other.used_since() + Duration::from_secs(1));
+        (own <= other.used_since()).then(|| Action::ResumeDisk { disk: name.clone(), since })
+    };
+    observed.reported.iter().filter_map(resume).collect()
 }
 
 /// Reports storage nodes that run with a disk that the metadata plane has given up. After Kubernetes was restored from

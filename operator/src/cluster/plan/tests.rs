@@ -105,6 +105,7 @@ fn planted_bugs_are_found() {
         ],
         events,
     );
+    scripts::find(&[Bug::NewestDiskClaimed], scripts);
 }
 
 fn events() {

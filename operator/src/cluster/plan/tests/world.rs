@@ -142,7 +142,12 @@ impl World {
             Action::FreeDisk { disk, .. } => self.seen.disks.get_mut(disk).unwrap().released = false,
             Action::KeepDisk { disk, node, policy, .. } => {
                 let known = self.seen.disks.get_mut(disk).unwrap();
-                (known.policy, known.kept) = (RETAIN.into(), Some(Kept { node: *node, policy: policy.clone() }));
+                let resumed = known.kept.as_ref().and_then(|kept| kept.resumed);
+                known.kept = Some(Kept { node: *node, policy: policy.clone(), resumed });
+                known.policy = RETAIN.into();
+            }
+            Action::ResumeDisk { disk, since } => {
+                self.seen.disks.get_mut(disk).unwrap().kept.as_mut().unwrap().resumed = Some(*since);
             }
             Action::ReturnDisk { disk, policy } => {
                 let known = self.seen.disks.get_mut(disk).unwrap();
@@ -372,7 +377,7 @@ impl World {
         if has_other(&pod) {
             let disk = self.disk_of(&pod).unwrap();
             self.give_back(&pod);
-            // The operator uses the latest of the disks that are kept.
+            // The operator claims the disk that was used last.
             if self.storage.disks.contains_key(&disk) && self.storage.disk(&disk) == DiskContent::GivenUp {
                 self.seen.disks.remove(&disk);
                 self.storage.disks.remove(&disk);

@@ -1,9 +1,10 @@
 //! Finds the devices of a storage node: its own disks, and the empty devices that its rules select.
 //!
-//! Nothing here writes to a device, and a device that no rule has ever matched is not even opened. A scan reads from
-//! devices and may wait for them for ever.
+//! Nothing here writes to a device. A device is read if a present or former rule matches it, apart from the rule's
+//! upper limit of the size; no other is opened. A device that does not answer in time is not used.
 
 mod block;
+mod probes;
 pub(crate) mod smart;
 
 use std::collections::BTreeSet;
@@ -11,6 +12,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use holdfast_disk::file::{FileDevice, usable_bytes};
@@ -22,11 +24,16 @@ use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::id::{DiskId, NODE_DISKS_MAX, NodeId};
 
 use self::block::BlockDevice;
+use self::probes::Probes;
 use crate::config::{Config, DISK_BYTES_MIN};
 use crate::records::Selection;
 
 /// A device is empty if this much is zero at both of its ends. RAID members, ZFS and GPT have labels at the end.
 const EDGE_BYTES: usize = 1 << 20;
+/// The kernel's default time limit for a request to a SCSI or NVMe disk. It allows for a disk that spins up.
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+
+static PROBES: Probes = Probes::new(ANSWER_WITHIN);
 
 /// A device as one scan found it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,7 +124,9 @@ fn judge(config: &Config, selection: &Selection, node: NodeId, device: &BlockDev
     if !selection.rules.iter().any(|rule| device.meets(&DeviceRule { max_bytes: None, ..rule.clone() })) {
         return Verdict::NotSelected;
     }
-    let content = content(device, node).unwrap_or_else(|error| Verdict::Unusable(format!("cannot be read: {error}")));
+    let probed = device.clone();
+    let content = PROBES.run(&device.path, move || content(&probed, node));
+    let content = content.unwrap_or_else(|error| Verdict::Unusable(format!("cannot be read: {error}")));
     match content {
         Verdict::Own(disk) if selection.released.contains(&disk) => Verdict::Released(disk),
         Verdict::Own(_) => content,

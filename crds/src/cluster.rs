@@ -83,7 +83,7 @@ pub struct StorageClusterSpec {
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
     /// Whether Kubernetes nodes on which the kernel's nbd driver is loaded use it for volumes that they attach from now
-    /// on. It needs no FUSE, but I/O pauses longer when an agent is replaced.
+    /// on. It needs no FUSE, but requests of an agent that has ended wait for a timer of one second.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prefer_nbd: bool,
     /// While this is true, the operator changes nothing in this cluster. Volumes stay available.

@@ -6,11 +6,13 @@
 //!
 //! Except for [`check`] and [`find`], everything here may wait for the agent's event loop, and runs on other threads.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use holdfast_types::block::Geometry;
 use rustix::fs::FileType;
@@ -103,9 +105,11 @@ pub(crate) fn make(socket: &UnixStream, name: &str, geometry: Geometry) -> Resul
 
 /// Gives the device at least this size. This also completes a device that an earlier agent has begun to create.
 pub(crate) fn grow(number: u32, name: &str, bytes: u64) -> Result<(), DeviceError> {
-    // Threads with different sizes must not overtake each other.
-    static GROWING: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let _alone = GROWING.lock();
+    // Threads with different sizes must not overtake each other. Each device has a lock of its own, because growing waits
+    // for its requests. The kernel uses the numbers again, so the table stays small.
+    static GROWING: Mutex<BTreeMap<u32, Arc<Mutex<()>>>> = Mutex::new(BTreeMap::new());
+    let lock = Arc::clone(GROWING.lock().unwrap_or_else(PoisonError::into_inner).entry(number).or_default());
+    let _alone = lock.lock();
     let present = attribute(number, "size").parse::<u64>().unwrap_or(0) * 512;
     if present == 0 {
         let device = loop_device::stated_number(&format!("nbd{number}")).ok_or(io::ErrorKind::NotFound);

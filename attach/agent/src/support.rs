@@ -47,8 +47,8 @@ impl std::fmt::Display for Recovery {
     }
 }
 
-/// Chooses how this host serves devices. FUSE comes first unless `prefers_nbd`, because its pause is shorter when the
-/// agent is replaced.
+/// Chooses how this host serves devices. FUSE comes first unless `prefers_nbd`, because the nbd driver
+/// repeats requests only by a timer, and stops its queue to grow a device.
 ///
 /// # Errors
 /// Why the host has neither, as text for people.

@@ -676,7 +676,7 @@ spec:
               preferNbd:
                 description: |-
                   Whether Kubernetes nodes on which the kernel's nbd driver is loaded use it for volumes that they attach from now
-                  on. It needs no FUSE, but I/O pauses longer when an agent is replaced.
+                  on. It needs no FUSE, but requests of an agent that has ended wait for a timer of one second.
                 type: boolean
               security:
                 default:

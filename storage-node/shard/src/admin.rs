@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use holdfast_consensus::{Member, Standing};
 use holdfast_metadata::catalogue::{BootstrapError, InitialMember, Origin};
 use holdfast_metadata::command::Command;
@@ -46,6 +47,8 @@ pub enum AdminRequest {
     /// snapshot, those that changed since `base`. Any replica with both snapshots on its disk answers; if one is
     /// missing, only the leader does.
     SnapshotBlocks { volume: VolumeId, snapshot: SnapshotId, base: Option<SnapshotId>, from_slot: u64 },
+    /// Reads blocks of a snapshot past the page cache. Answered like `SnapshotBlocks`.
+    ReadSnapshot { volume: VolumeId, snapshot: SnapshotId, first_block: u64, count: u32 },
     /// Reports how much of this node's disk a volume or one of its snapshots uses. If the snapshot is missing here,
     /// only the leader answers.
     Measure { volume: VolumeId, snapshot: Option<SnapshotId> },
@@ -67,6 +70,7 @@ impl AdminRequest {
             | AdminRequest::PauseWrites { volume, .. }
             | AdminRequest::DeleteSnapshot { volume, .. }
             | AdminRequest::SnapshotBlocks { volume, .. }
+            | AdminRequest::ReadSnapshot { volume, .. }
             | AdminRequest::Measure { volume, .. } => Some(*volume),
             AdminRequest::Bootstrap { .. }
             | AdminRequest::Change(_)
@@ -144,6 +148,7 @@ pub enum AdminReply {
         /// Size of the volume when the snapshot was taken.
         size_bytes: u64,
     },
+    SnapshotData(Bytes),
     Measured(Space),
     Report(Box<ShardReport>),
     Volumes(Vec<VolumeReport>),
@@ -170,6 +175,8 @@ pub enum AdminError {
     Disk { reason: String },
     #[error("this node has no replica of the volume")]
     NoReplica,
+    #[error("the range is empty, too long, or beyond the end of the snapshot at {size_bytes}")]
+    OutsideSnapshot { size_bytes: u64 },
     #[error("invalid holder name: {reason}")]
     Holder { reason: String },
     #[error(
@@ -201,7 +208,7 @@ pub enum AdminError {
     SnapshotNotReady { snapshot: SnapshotId },
     #[error("snapshot {base} is not older than {snapshot}: swap the two")]
     NotOlder { base: SnapshotId, snapshot: SnapshotId },
-    #[error("parts of this replica's block map cannot be read: {reason}")]
+    #[error("this replica cannot read a part of the snapshot: {reason}")]
     SnapshotDamaged { reason: String },
 }
 

@@ -62,7 +62,7 @@ pub(crate) enum ReadPurpose {
     Rebuild {
         request: u64,
     },
-    /// The blocks that a snapshot contains, for the control API.
+    /// The list of the blocks of a snapshot, or their data, for the control API.
     Admin {
         token: u64,
         /// Size of the volume when the snapshot was taken.
@@ -357,12 +357,15 @@ impl Core {
         match fetch {
             Fetch::Changes { kept, above, from_slot } => self.request_changes(group, kept, above, from_slot, purpose),
             Fetch::Slot { kept, slot } => {
-                let token = self.next_token();
-                self.reads.insert(token, PendingRead { group, first_block: 0, count: 0, purpose });
-                let first_block = slot * u64::from(SLOT_BLOCKS);
-                self.store.read_kept(group, kept, first_block, SLOT_BLOCKS, token);
+                self.read_kept(group, kept, slot * u64::from(SLOT_BLOCKS), SLOT_BLOCKS, purpose);
             }
         }
+    }
+
+    pub(crate) fn read_kept(&mut self, group: GroupId, kept: Kept, first_block: u64, count: u32, purpose: ReadPurpose) {
+        let token = self.next_token();
+        self.reads.insert(token, PendingRead { group, first_block, count, purpose });
+        self.store.read_kept(group, kept, first_block, count, token);
     }
 
     pub(crate) fn request_changes(

@@ -160,6 +160,7 @@ impl MetadataGroup {
             | AdminRequest::PauseWrites { .. }
             | AdminRequest::DeleteSnapshot { .. }
             | AdminRequest::SnapshotBlocks { .. }
+            | AdminRequest::ReadSnapshot { .. }
             | AdminRequest::Measure { .. } => unreachable!("answered by the volume's replica"),
         }
     }

@@ -103,6 +103,7 @@ serve! { Node {
     hold_writes(HoldWritesRequest) -> HoldWritesResponse,
     delete_snapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse,
     list_snapshot_blocks(ListSnapshotBlocksRequest) -> ListSnapshotBlocksResponse,
+    read_snapshot(ReadSnapshotRequest) -> ReadSnapshotResponse,
     get_volume_usage(GetVolumeUsageRequest) -> GetVolumeUsageResponse
 }
 

@@ -11,6 +11,7 @@ fn generate(root: &Path, out: &Path) -> String {
     tonic_prost_build::configure()
         .build_client(true)
         .build_server(true)
+        .bytes(".holdfast.v1.ReadSnapshotResponse.data")
         .emit_rerun_if_changed(false)
         .out_dir(out)
         .compile_fds(descriptors)

@@ -126,6 +126,7 @@ pub(crate) fn failed(error: &AdminError) -> Status {
         AdminError::UnknownSnapshot { .. } => (Code::NotFound, Reason::UnknownSnapshot),
         AdminError::SnapshotNotReady { .. } => (Code::Unavailable, Reason::SnapshotNotReady),
         AdminError::NotOlder { .. } => (Code::InvalidArgument, Reason::InvalidArgument),
+        AdminError::OutsideSnapshot { .. } => (Code::OutOfRange, Reason::InvalidArgument),
         AdminError::SnapshotDamaged { .. } => (Code::DataLoss, Reason::SnapshotDamaged),
     };
     refuse(code, reason, &error.to_string())

@@ -292,6 +292,13 @@ impl Node for Services {
         snapshots::blocks(self, &request.into_inner()).await.map(Response::new)
     }
 
+    async fn read_snapshot(
+        &self,
+        request: Request<v1::ReadSnapshotRequest>,
+    ) -> Result<Response<v1::ReadSnapshotResponse>, Status> {
+        snapshots::read(self, &request.into_inner()).await.map(Response::new)
+    }
+
     async fn get_volume_usage(
         &self,
         request: Request<v1::GetVolumeUsageRequest>,

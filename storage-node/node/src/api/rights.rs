@@ -45,6 +45,7 @@ pub const RIGHTS: &[(&str, &[PeerRole])] = &[
     ("/holdfast.v1.Node/HoldWrites", BOTH),
     ("/holdfast.v1.Node/DeleteSnapshot", BOTH),
     ("/holdfast.v1.Node/ListSnapshotBlocks", ADMIN),
+    ("/holdfast.v1.Node/ReadSnapshot", ADMIN),
     ("/holdfast.v1.Node/GetVolumeUsage", ADMIN),
     ("/holdfast.v1.Node/Watch", ADMIN),
 ];

@@ -88,16 +88,7 @@ impl Services {
     }
 
     pub async fn admin(&self, request: AdminRequest) -> Result<AdminReply, Status> {
-        let what = match request {
-            AdminRequest::Attach(_)
-            | AdminRequest::Detach { .. }
-            | AdminRequest::TakeSnapshot { .. }
-            | AdminRequest::PauseWrites { .. }
-            | AdminRequest::DeleteSnapshot { .. }
-            | AdminRequest::SnapshotBlocks { .. }
-            | AdminRequest::Measure { .. } => "the volume",
-            _ => "the metadata plane",
-        };
+        let what = if request.volume().is_some() { "the volume" } else { "the metadata plane" };
         let mut answer = self.call(Call::Shard(request.clone())).await?;
         // The leader is on another disk of this node, which gets the request now.
         if matches!(&answer, Answer::Shard(AdminReply::Failed(AdminError::NotLeader { leader })) if *leader == Some(self.node))

@@ -7,6 +7,7 @@ use holdfast_api::v1;
 use holdfast_metadata::catalogue::{Catalogue, Volume, VolumeState};
 use holdfast_shard::{AdminReply, AdminRequest, SnapshotReport, VolumeReport};
 use holdfast_store::chunk::Space;
+use holdfast_types::block::{PHYSICAL_BLOCK_BYTES, REQUEST_BYTES_MAX};
 use holdfast_types::id::{SnapshotId, VolumeId};
 use holdfast_types::reason::{Reason, ReasonCode};
 use holdfast_volume::volume::SNAPSHOTS_MAX;
@@ -124,6 +125,26 @@ pub(super) async fn blocks(
         ranges.truncate(request.limit as usize);
     }
     Ok(v1::ListSnapshotBlocksResponse { ranges, next_offset, size_bytes })
+}
+
+/// Reads data of a snapshot. Runs at any replica that has it.
+pub(super) async fn read(
+    services: &Services,
+    request: &v1::ReadSnapshotRequest,
+) -> Result<v1::ReadSnapshotResponse, Status> {
+    let (volume, snapshot) = parse("snapshot_id", &request.snapshot_id)?;
+    let &v1::ReadSnapshotRequest { offset, length, .. } = request;
+    let block = PHYSICAL_BLOCK_BYTES;
+    if !offset.is_multiple_of(block.into()) || !length.is_multiple_of(block) || length > REQUEST_BYTES_MAX {
+        let message =
+            format!("offset and length: must be multiples of {block}, the length at most {REQUEST_BYTES_MAX}");
+        return Err(refuse(Code::InvalidArgument, Reason::InvalidArgument, &message));
+    }
+    let (first_block, count) = (offset / u64::from(block), length / block);
+    match services.admin(AdminRequest::ReadSnapshot { volume, snapshot, first_block, count }).await? {
+        AdminReply::SnapshotData(data) => Ok(v1::ReadSnapshotResponse { data }),
+        reply => Err(Status::internal(format!("unexpected answer: {reply:?}"))),
+    }
 }
 
 /// Measures the space of a volume and of its snapshots. Runs at any replica that has the snapshots.

@@ -60,6 +60,11 @@ impl Shard {
                     with_replica!(self, read.group, |replica, context| replica.on_fetched(context, request, slot));
                     return;
                 }
+                if let ReadPurpose::Admin { token, .. } = read.purpose {
+                    let damaged = |error: ReadError| AdminError::SnapshotDamaged { reason: error.to_string() };
+                    let reply = result.map_err(damaged).map_or_else(AdminReply::Failed, AdminReply::SnapshotData);
+                    return self.core.effects.admin.push((token, reply));
+                }
                 if let Err(ReadError::Corrupt { first_block, .. }) = result {
                     match self.park_read(read, first_block) {
                         Ok(()) => return,

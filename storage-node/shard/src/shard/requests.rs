@@ -66,6 +66,12 @@ impl Shard {
                 };
                 self.on_volume_admin(token, volume, ask);
             }
+            (AdminRequest::ReadSnapshot { volume, snapshot, first_block, count }, _) => {
+                let read = |group: &mut VolumeGroup, core: &mut Core| {
+                    group.on_read_snapshot(core, token, snapshot, first_block, count);
+                };
+                self.on_volume_admin(token, volume, read);
+            }
             (AdminRequest::Measure { volume, snapshot }, _) => {
                 self.on_volume_admin(token, volume, |group, core| group.on_measure(core, token, snapshot));
             }

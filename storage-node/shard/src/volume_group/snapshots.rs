@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use holdfast_store::chunk::Kept;
+use holdfast_store::chunk::{Kept, READ_BLOCKS_MAX};
+use holdfast_store::device::BLOCK_BYTES;
 use holdfast_types::id::SnapshotId;
 use holdfast_volume::{Command, Name, Snapshot};
 
@@ -103,6 +104,29 @@ impl VolumeGroup {
             Ok((index, size_bytes, above)) => {
                 let purpose = ReadPurpose::Admin { token, size_bytes };
                 core.request_changes(group, Some(Kept::Snapshot(index)), above, from_slot, purpose);
+            }
+            // The leader may know the snapshot.
+            Err(_) if self.serving.is_none() => fail(core, token, self.led_elsewhere()),
+            Err(error) => fail(core, token, error),
+        }
+    }
+
+    pub(crate) fn on_read_snapshot(
+        &mut self,
+        core: &mut Core,
+        token: u64,
+        snapshot: SnapshotId,
+        first_block: u64,
+        count: u32,
+    ) {
+        match self.snapshot_on_disk(core, snapshot) {
+            Ok(&Snapshot { index, size_bytes, .. }) => {
+                let end = first_block.saturating_add(count.into());
+                if !(1..=READ_BLOCKS_MAX).contains(&count) || end > size_bytes / BLOCK_BYTES as u64 {
+                    return fail(core, token, AdminError::OutsideSnapshot { size_bytes });
+                }
+                let purpose = ReadPurpose::Admin { token, size_bytes };
+                core.read_kept(self.replica.group(), Kept::Snapshot(index), first_block, count, purpose);
             }
             // The leader may know the snapshot.
             Err(_) if self.serving.is_none() => fail(core, token, self.led_elsewhere()),

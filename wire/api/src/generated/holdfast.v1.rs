@@ -815,6 +815,26 @@ pub struct ListSnapshotBlocksResponse {
     #[prost(uint64, tag = "3")]
     pub size_bytes: u64,
 }
+/// The range to read. It lies within the snapshot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadSnapshotRequest {
+    /// Identifier as in Snapshot.
+    #[prost(string, tag = "1")]
+    pub snapshot_id: ::prost::alloc::string::String,
+    /// Offset in the volume, in bytes; a multiple of 4096.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    /// Number of bytes: a multiple of 4096, from 4096 to 1 MiB.
+    #[prost(uint32, tag = "3")]
+    pub length: u32,
+}
+/// The content of the range.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadSnapshotResponse {
+    /// As many bytes as were requested. Blocks that were never written are zero.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+}
 /// The volume concerned.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetVolumeUsageRequest {
@@ -1229,6 +1249,32 @@ pub mod node_client {
                 .insert(GrpcMethod::new("holdfast.v1.Node", "ListSnapshotBlocks"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns data of a snapshot, read past the page cache and compared with its checksums. Answered like
+        /// ListSnapshotBlocks. If this replica has lost the blocks, it refuses with `SnapshotDamaged`; another one may have them.
+        pub async fn read_snapshot(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadSnapshotResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Node/ReadSnapshot",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Node", "ReadSnapshot"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns how much disk space of one replica a volume and its snapshots use, and how much deleting each of them alone
         /// would free. It reads the maps of everything that differs, so call it on request of a person and not for regular
         /// monitoring. Answered like ListSnapshotBlocks.
@@ -1388,6 +1434,15 @@ pub mod node_server {
             request: tonic::Request<super::ListSnapshotBlocksRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListSnapshotBlocksResponse>,
+            tonic::Status,
+        >;
+        /// Returns data of a snapshot, read past the page cache and compared with its checksums. Answered like
+        /// ListSnapshotBlocks. If this replica has lost the blocks, it refuses with `SnapshotDamaged`; another one may have them.
+        async fn read_snapshot(
+            &self,
+            request: tonic::Request<super::ReadSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadSnapshotResponse>,
             tonic::Status,
         >;
         /// Returns how much disk space of one replica a volume and its snapshots use, and how much deleting each of them alone
@@ -1956,6 +2011,49 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSnapshotBlocksSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Node/ReadSnapshot" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadSnapshotSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::ReadSnapshotRequest>
+                    for ReadSnapshotSvc<T> {
+                        type Response = super::ReadSnapshotResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadSnapshotRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::read_snapshot(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadSnapshotSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -18,15 +18,19 @@ pub(super) fn places(volume: &Volume) -> impl Iterator<Item = Place> {
     volume.members.iter().chain(volume.incoming()).map(|entry| Place::from(entry.member))
 }
 
+/// The answers of this volume's replicas. A list asks for many volumes at once.
+fn answers_of<'a>(volume: &Volume, answers: &'a Answers) -> impl Iterator<Item = &'a v1::LocalReplica> {
+    places(volume).filter_map(|place| answers.get(&place.replica.to_string()))
+}
+
 /// The replica that leads and serves, if one does.
 pub(super) fn leader_of<'a>(volume: &Volume, answers: &'a Answers) -> Option<&'a v1::LocalReplica> {
-    let answers = places(volume).filter_map(|place| answers.get(&place.replica.to_string()));
-    answers.filter(|answer| answer.serving).max_by_key(|answer| answer.term)
+    answers_of(volume, answers).filter(|answer| answer.serving).max_by_key(|answer| answer.term)
 }
 
 /// The replica that knows most of what was written: the leader, or else the one that has applied most.
 pub(super) fn latest_of<'a>(volume: &Volume, answers: &'a Answers) -> Option<&'a v1::LocalReplica> {
-    leader_of(volume, answers).or_else(|| answers.values().max_by_key(|answer| answer.applied_index))
+    leader_of(volume, answers).or_else(|| answers_of(volume, answers).max_by_key(|answer| answer.applied_index))
 }
 
 /// Adds what the replicas reported to the catalogue's view of the volume. The replicas of the view have the order of

@@ -126,6 +126,17 @@ fn disk(node: u8) -> DiskId {
 }
 
 #[test]
+fn a_volume_without_a_leader_does_not_show_the_attachment_of_another_volume() {
+    let world = World::new();
+    let (replica_id, attached_to) = (ReplicaId::from_bytes([77; 16]).unwrap().to_string(), "host-2".to_owned());
+    let other = v1::LocalReplica { replica_id, attached_to, epoch: 9, applied_index: 2 * COMMITTED, ..world.leader() };
+    let own = v1::LocalReplica { attached_to: "host-1".into(), epoch: 7, ..world.follower(1) };
+    let view = world.judged([other.clone(), own]);
+    assert_eq!((view.health(), view.epoch, &*view.attached_to), (v1::VolumeHealth::Unavailable, 7, "host-1"));
+    assert_eq!(world.judged([other]).attached_to, "");
+}
+
+#[test]
 fn a_volume_is_healthy_if_all_replicas_are_current() {
     let world = World::new();
     let leader = v1::LocalReplica { attached_to: "host-1".into(), epoch: 7, ..world.leader() };

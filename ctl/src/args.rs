@@ -1,6 +1,7 @@
 //! The arguments of the command line. The documentation comments here and in the modules below are the text of
 //! `holdfast --help`.
 
+mod backup;
 mod cluster;
 mod daemon;
 mod dev;
@@ -12,6 +13,7 @@ mod volume;
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+pub use self::backup::{Backup, BackupKey, BackupOptions, BackupStoreVerb, BackupVerb, CreateBackup, RestoreBackup};
 pub use self::cluster::{Cluster, ClusterOptions, Explain, Recover, Subject};
 pub use self::daemon::{Agent, Enrollment, Keeper, StorageNode, Supervise};
 pub use self::dev::{Demo, Dev, DevNode, DevUp};
@@ -49,6 +51,8 @@ pub enum Verb {
     /// Create, list, compare and delete snapshots
     #[command(subcommand)]
     Snapshot(Snapshot),
+    /// Copy volumes to a directory or an S3 bucket, and restore them
+    Backup(Backup),
     /// Attach a volume to this host
     Attach(Attach),
     /// Detach a volume from this host
@@ -93,7 +97,7 @@ impl Verb {
     pub fn prints_lists(&self) -> bool {
         let lists =
             matches!(self, Verb::Status(_) | Verb::Explain(_) | Verb::Node(_) | Verb::Volume(_) | Verb::Disk(_));
-        lists || matches!(self, Verb::Snapshot(_))
+        lists || matches!(self, Verb::Snapshot(_) | Verb::Backup(Backup { verb: BackupVerb::List { .. }, .. }))
     }
 
     pub fn is_daemon(&self) -> bool {

@@ -114,5 +114,9 @@ pub fn open(cluster: ClusterOptions) -> Result<Cluster> {
 
 /// Runs one asynchronous command.
 pub fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?.block_on(future)
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
+    let result = runtime.block_on(future);
+    // A thread may still wait for a file system or a name server that hangs.
+    runtime.shutdown_background();
+    result
 }

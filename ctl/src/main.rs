@@ -2,6 +2,7 @@
 
 mod agent_metrics;
 mod args;
+mod backup;
 mod client;
 mod cluster;
 mod demo;
@@ -61,6 +62,7 @@ fn main() -> ExitCode {
         Verb::Status(format) => show::status(arguments.cluster, format),
         Verb::Volume(verb) => volume::run(arguments.cluster, verb),
         Verb::Snapshot(verb) => snapshot::run(arguments.cluster, verb),
+        Verb::Backup(backup) => backup::run(arguments.cluster, backup),
         Verb::Explain(options) => show::explain(arguments.cluster, options),
         Verb::Recover(options) => recover::run(&arguments.cluster, options),
         Verb::KubectlPlugin => {

@@ -66,7 +66,7 @@ pub fn run(cluster: ClusterOptions, verb: Snapshot) -> Result<()> {
     Ok(())
 }
 
-async fn create(cluster: &Cluster, volume: &str, name: String) -> Result<v1::CreateSnapshotResponse> {
+pub async fn create(cluster: &Cluster, volume: &str, name: String) -> Result<v1::CreateSnapshotResponse> {
     let volume_id = volume::get_unless_deleting(cluster, volume).await?.volume_id;
     let volume = volume_id.clone();
     let request = v1::CreateSnapshotRequest { volume_id: volume, name, ..v1::CreateSnapshotRequest::default() };
@@ -113,8 +113,12 @@ fn id_of(volume: &v1::Volume, name: &str) -> Result<String> {
 
 async fn delete(cluster: &Cluster, volume: &str, name: &str) -> Result<()> {
     let found = volume::get(cluster, volume).await?;
-    let request = v1::DeleteSnapshotRequest { snapshot_id: id_of(&found, name)? };
-    let response = cluster.call_volume(&found.volume_id, |mut node| {
+    delete_by_id(cluster, &found.volume_id, id_of(&found, name)?).await
+}
+
+pub async fn delete_by_id(cluster: &Cluster, volume_id: &str, snapshot_id: String) -> Result<()> {
+    let request = v1::DeleteSnapshotRequest { snapshot_id };
+    let response = cluster.call_volume(volume_id, |mut node| {
         let request = request.clone();
         async move { node.delete_snapshot(request).await }
     });

@@ -142,7 +142,7 @@ async fn resize(cluster: &Cluster, name: String, size_bytes: u64) -> Result<v1::
 }
 
 /// Returns whether the volume is gone already. Otherwise the deletion continues in the background.
-async fn delete(cluster: &Cluster, name: &str, force: bool) -> Result<bool> {
+pub async fn delete(cluster: &Cluster, name: &str, force: bool) -> Result<bool> {
     let volume = get(cluster, name).await?;
     let (volume, expected_generation) = (volume.volume_id, volume.generation);
     let request = v1::DeleteVolumeRequest { volume, expected_generation, force };

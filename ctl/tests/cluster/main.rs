@@ -4,6 +4,7 @@
 //! The workload records exactly which writes were acknowledged, and checks every read against them during the faults.
 
 mod attachments;
+mod backups;
 mod certificates;
 mod demo;
 mod disks;

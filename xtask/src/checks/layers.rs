@@ -24,7 +24,7 @@ enum Kind {
     Impure,
 }
 
-const LAYERS: [Layer; 30] = [
+const LAYERS: [Layer; 33] = [
     Layer { name: "holdfast-types", knows: &[], kind: Kind::Closed(&["bytes", "serde", "thiserror", "twox-hash"]) },
     Layer { name: "holdfast-planted", knows: &[], kind: Kind::Closed(&[]) },
     Layer { name: "holdfast-random", knows: &[], kind: Kind::Closed(&[]) },
@@ -50,6 +50,13 @@ const LAYERS: [Layer; 30] = [
         name: "holdfast-volume",
         knows: &["holdfast-planted", "holdfast-protocol", "holdfast-types"],
         kind: Kind::Pure,
+    },
+    Layer { name: "holdfast-repository", knows: &["holdfast-planted", "holdfast-types"], kind: Kind::Pure },
+    Layer { name: "holdfast-format", knows: &["holdfast-repository", "holdfast-types"], kind: Kind::Impure },
+    Layer {
+        name: "holdfast-mover",
+        knows: &["holdfast-format", "holdfast-planted", "holdfast-repository", "holdfast-types"],
+        kind: Kind::Impure,
     },
     Layer { name: "holdfast-host", knows: &[], kind: Kind::Impure },
     Layer { name: "holdfast-transport", knows: &["holdfast-types"], kind: Kind::Impure },
@@ -127,10 +134,14 @@ const LAYERS: [Layer; 30] = [
             "holdfast-agent",
             "holdfast-api",
             "holdfast-disk",
+            "holdfast-format",
             "holdfast-host",
+            "holdfast-metadata",
+            "holdfast-mover",
             "holdfast-node",
             "holdfast-planted",
             "holdfast-random",
+            "holdfast-repository",
             "holdfast-store",
             "holdfast-transport",
             "holdfast-types",

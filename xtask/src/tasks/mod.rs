@@ -1,6 +1,7 @@
 //! The tasks, one file each. `run` does the work, and returns an error that names the step that failed.
 
 pub mod alerts;
+pub mod backup_tools;
 pub mod bench;
 pub mod chart;
 pub mod cluster;

@@ -12,6 +12,7 @@ use anyhow::Result;
 
 use crate::offline::{CONTROL_PLANE, path_with_programs};
 use crate::run::{self, Step};
+use crate::tasks::backup_tools;
 use crate::tasks::tools::{self, utf8};
 use crate::workspace::Workspace;
 
@@ -23,12 +24,14 @@ struct Tier {
     obstacle: fn(&Workspace) -> Option<String>,
 }
 
-const TIERS: [Tier; 5] = [
+const TIERS: [Tier; 7] = [
     Tier { name: "needs_root", obstacle: |_| not_root() },
     Tier { name: "needs_fuse", obstacle: |_| no_fuse() },
     Tier { name: "needs_nbd", obstacle: |_| no_nbd() },
     Tier { name: "needs_postgres", obstacle: |_| no_postgres() },
     Tier { name: "needs_apiserver", obstacle: no_apiserver },
+    Tier { name: "needs_s3", obstacle: |workspace| not_installed(workspace, backup_tools::S3_SERVER, "Go") },
+    Tier { name: "needs_python", obstacle: |workspace| not_installed(workspace, backup_tools::PYTHON, "Python 3") },
 ];
 
 /// Number of seeds for the simulator. They take two to four minutes on two idle processors.
@@ -38,6 +41,7 @@ const SEEDS: &str = "300";
 /// skipped.
 pub fn run(workspace: &Workspace, nextest: &[OsString]) -> Result<()> {
     tools::run(workspace)?;
+    backup_tools::install(workspace)?;
     let mut arguments: Vec<OsString> = ["nextest", "run", "--locked"].map(OsString::from).into();
     if nextest.is_empty() {
         Step::cargo(workspace, "documentation tests", &["test", "--workspace", "--doc", "--locked", "--quiet"])
@@ -98,6 +102,10 @@ fn no_apiserver(workspace: &Workspace) -> Option<String> {
     let path = path_with_programs(workspace);
     let missing: Vec<&str> = CONTROL_PLANE.into_iter().filter(|program| !run::is_in(&path, program)).collect();
     if missing.is_empty() { not_root() } else { Some(format!("not in PATH: {}", missing.join(", "))) }
+}
+
+fn not_installed(workspace: &Workspace, program: &str, needed: &str) -> Option<String> {
+    (!run::is_in(&path_with_programs(workspace), program)).then(|| format!("{needed} is needed to install {program}"))
 }
 
 fn no_fuse() -> Option<String> {

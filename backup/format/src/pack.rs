@@ -1,0 +1,157 @@
+//! A pack: a header, sealed items (slots or pages of the map), their sealed table, and the offset of that table.
+
+use std::cell::RefCell;
+
+use holdfast_repository::PackId;
+
+use crate::key::MasterKey;
+use crate::seal::{Cipher, TAG_BYTES};
+use crate::table::{ENTRY_BYTES, Entry, Hash, PACK_ID_BYTES, Table};
+use crate::wire::{HEADER_BYTES, Kind, Reader};
+use crate::{FormatError, PAGE_SLOTS, SLOT_BYTES};
+
+const PACK: Kind = Kind { magic: *b"HFBP", name: "a pack" };
+/// Large enough that the price of a request does not matter, and small enough to have several in memory.
+pub const PACK_BYTES_MAX: usize = 16 << 20;
+/// Bounds the table of a pack of very small items.
+const ITEMS_MAX: usize = 4096;
+/// The table and its offset are within this many bytes of the end.
+pub const TAIL_BYTES_MAX: usize = 8 + PACK_ID_BYTES + ITEMS_MAX * ENTRY_BYTES + TAG_BYTES + 4;
+/// A page whose slots are all in different packs is the largest item.
+const ITEM_BYTES_MAX: usize = 8 + PAGE_SLOTS as usize * (PACK_ID_BYTES + ENTRY_BYTES);
+const _: () = assert!(SLOT_BYTES <= ITEM_BYTES_MAX);
+
+const RAW: u8 = 0;
+const ZSTD: u8 = 1;
+const ZSTD_LEVEL: i32 = 1;
+/// The associated data of the table. That of an item is its number, which has another length.
+const TABLE: &[u8] = b"table";
+
+thread_local! {
+    static COMPRESSOR: RefCell<zstd::bulk::Compressor<'static>> =
+        RefCell::new(zstd::bulk::Compressor::new(ZSTD_LEVEL).expect("the level exists"));
+    static DECOMPRESSOR: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
+}
+
+/// An item that is ready to be sealed: one byte for its encoding, then its content.
+pub struct Compressed(Vec<u8>);
+
+pub struct PackWriter {
+    id: PackId,
+    cipher: Cipher,
+    object: Vec<u8>,
+    table: Table,
+}
+
+pub struct PackReader {
+    cipher: Cipher,
+}
+
+impl Compressed {
+    /// The content stays raw unless zstd saves a thirty-second of it.
+    pub fn new(content: &[u8]) -> Compressed {
+        assert!(content.len() <= ITEM_BYTES_MAX, "an item of {} bytes", content.len());
+        let compressed = COMPRESSOR.with_borrow_mut(|compressor| compressor.compress(content)).ok();
+        Compressed(match compressed.filter(|compressed| compressed.len() < content.len() - content.len() / 32) {
+            Some(compressed) => [&[ZSTD], &compressed[..]].concat(),
+            None => [&[RAW], content].concat(),
+        })
+    }
+}
+
+impl PackWriter {
+    /// `object`: the name of the pack in the store. It must never have been used.
+    pub fn new(key: &MasterKey, id: PackId, object: &str) -> PackWriter {
+        let cipher = key.cipher(object, &[]);
+        let mut object = Vec::with_capacity(PACK_BYTES_MAX);
+        object.extend(PACK.header());
+        PackWriter { id, cipher, object, table: Table::default() }
+    }
+
+    pub fn id(&self) -> PackId {
+        self.id
+    }
+
+    /// Whether a further item may not fit.
+    pub fn is_full(&self) -> bool {
+        let needed = 1 + ITEM_BYTES_MAX + TAG_BYTES + TAIL_BYTES_MAX;
+        self.table.entries.len() == ITEMS_MAX || self.object.len() + needed > PACK_BYTES_MAX
+    }
+
+    /// # Panics
+    /// If the pack is full.
+    pub fn push(&mut self, number: u32, hash: Hash, item: &Compressed) -> Entry {
+        assert!(!self.is_full(), "the caller begins another pack");
+        let offset = self.object.len();
+        self.cipher.append(&mut self.object, &number.to_le_bytes(), &item.0);
+        let entry = Entry { pack: self.id, offset: offset as u32, length: (self.object.len() - offset) as u32, hash };
+        self.table.entries.insert(number, entry);
+        entry
+    }
+
+    pub fn finish(mut self) -> Vec<u8> {
+        let offset = self.object.len() as u32;
+        self.cipher.append(&mut self.object, TABLE, &self.table.encode());
+        self.object.extend(offset.to_le_bytes());
+        self.object
+    }
+}
+
+impl PackReader {
+    /// `object`: the name of the pack in the store.
+    pub fn new(key: &MasterKey, object: &str) -> PackReader {
+        PackReader { cipher: key.cipher(object, &[]) }
+    }
+
+    /// `sealed`: the bytes of the pack in the range of the entry.
+    pub fn slot(&self, key: &MasterKey, number: u32, entry: &Entry, sealed: &[u8]) -> Result<Vec<u8>, FormatError> {
+        let slot = self.item(number, entry, sealed)?;
+        if slot.len() == SLOT_BYTES && key.hash_slot(&slot) == entry.hash {
+            Ok(slot)
+        } else {
+            Err(FormatError::WrongHash)
+        }
+    }
+
+    /// As [`PackReader::slot`], for a page of the map.
+    pub fn page(&self, key: &MasterKey, number: u32, entry: &Entry, sealed: &[u8]) -> Result<Table, FormatError> {
+        let page = Table::decode(&self.item(number, entry, sealed)?)?;
+        if page.entries.keys().any(|slot| slot / PAGE_SLOTS != number) {
+            return Err(FormatError::Malformed);
+        }
+        if key.hash_table(&page) == entry.hash { Ok(page) } else { Err(FormatError::WrongHash) }
+    }
+
+    /// `tail`: the bytes of the pack from `tail_offset` to its end.
+    pub fn table(&self, tail_offset: usize, tail: &[u8]) -> Result<Table, FormatError> {
+        let (before, offset) = tail.split_last_chunk::<4>().ok_or(FormatError::Malformed)?;
+        let offset = Reader(offset).u32()? as usize;
+        let sealed = offset.checked_sub(tail_offset).and_then(|start| before.get(start..));
+        Table::decode(&self.cipher.open(offset, TABLE, sealed.ok_or(FormatError::Malformed)?)?)
+    }
+
+    /// Checks every byte of a pack.
+    pub fn verify(&self, key: &MasterKey, object: &[u8]) -> Result<(), FormatError> {
+        // The manifest that names the pack has a known version, so any other header is damage.
+        PACK.open(object).map_err(|_| FormatError::NotAuthentic)?;
+        for (number, entry) in self.table(HEADER_BYTES, &object[HEADER_BYTES..])?.entries {
+            let range = entry.range();
+            let sealed = object.get(range.start as usize..range.end as usize).ok_or(FormatError::Malformed)?;
+            match entry.pack.first {
+                PackId::PAGES => self.page(key, number, &entry, sealed).map(drop)?,
+                _ => self.slot(key, number, &entry, sealed).map(drop)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn item(&self, number: u32, entry: &Entry, sealed: &[u8]) -> Result<Vec<u8>, FormatError> {
+        match self.cipher.open(entry.offset as usize, &number.to_le_bytes(), sealed)?.split_first() {
+            Some((&RAW, content)) => Ok(content.to_vec()),
+            Some((&ZSTD, content)) => DECOMPRESSOR
+                .with_borrow_mut(|decompressor| decompressor.decompress(content, ITEM_BYTES_MAX))
+                .map_err(|_| FormatError::Malformed),
+            _ => Err(FormatError::Malformed),
+        }
+    }
+}

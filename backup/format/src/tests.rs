@@ -1,0 +1,126 @@
+use std::collections::BTreeMap;
+
+use holdfast_repository::{BackupId, PackId};
+use holdfast_types::id::VolumeId;
+use proptest::prelude::*;
+
+use super::*;
+
+fn pack_id() -> PackId {
+    PackId { run: BackupId::after(None, 1, 2), first: 7, salt: [3; 16] }
+}
+
+/// A pack with the slot 7.
+fn pack(key: &MasterKey) -> (Vec<u8>, Entry) {
+    let mut writer = PackWriter::new(key, pack_id(), "pack");
+    let entry = writer.push(7, key.hash_slot(&[9; SLOT_BYTES]), &Compressed::new(&[9; SLOT_BYTES]));
+    (writer.finish(), entry)
+}
+
+fn manifest(entry: Entry) -> Manifest {
+    let summary = Summary {
+        volume_id: VolumeId::from_bytes([1; 16]).unwrap(),
+        volume_name: "data".into(),
+        snapshot_id: "a@b".into(),
+        snapshot_unix_ms: 5,
+        size_bytes: 1 << 20,
+        logical_block_bytes: 512,
+        replicas: 3,
+        labels: [("a".to_owned(), "\"ü\"".to_owned())].into(),
+    };
+    let packs = BTreeMap::from([(entry.pack, Usage { pack_bytes: 100, used_bytes: 50 })]);
+    Manifest { summary, pages: Table { entries: [(0, entry)].into() }, packs }
+}
+
+/// The object with each byte changed, cut at each length, and extended.
+fn damaged(object: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let changed = (0..object.len()).map(|at| [&object[..at], &[object[at] ^ 1], &object[at + 1..]].concat());
+    changed.chain((0..object.len()).map(|length| object[..length].to_vec())).chain([[object, &[0]].concat()])
+}
+
+#[test]
+fn every_changed_or_missing_byte_of_an_object_is_noticed() {
+    let (user, key) = (UserKey::generate(), MasterKey::generate());
+    let (object, entry) = pack(&key);
+    let reader = PackReader::new(&key, "pack");
+    assert_eq!(reader.verify(&key, &object), Ok(()));
+    assert!(damaged(&object).all(|object| reader.verify(&key, &object).is_err()));
+
+    let object = manifest(entry).encode(&key, "manifest");
+    assert_eq!(Manifest::decode(&key, "manifest", &object), Ok(manifest(entry)));
+    assert!(damaged(&object).all(|object| Manifest::decode(&key, "manifest", &object).is_err()));
+
+    let object = key.wrap_with(&user);
+    assert_eq!(MasterKey::unwrap_with(&user, &object).unwrap().hash_slot(b"a"), key.hash_slot(b"a"));
+    assert!(damaged(&object).all(|object| MasterKey::unwrap_with(&user, &object).is_err()));
+}
+
+#[test]
+fn an_item_opens_only_in_its_store_its_object_and_its_slot() {
+    let key = MasterKey::generate();
+    let (object, entry) = pack(&key);
+    let sealed = &object[entry.range().start as usize..entry.range().end as usize];
+    let open = |key: &MasterKey, name, slot| PackReader::new(key, name).slot(key, slot, &entry, sealed);
+    assert_eq!(open(&key, "pack", 7), Ok(vec![9; SLOT_BYTES]));
+    for elsewhere in [open(&MasterKey::generate(), "pack", 7), open(&key, "other", 7), open(&key, "pack", 8)] {
+        assert_eq!(elsewhere, Err(FormatError::NotAuthentic));
+    }
+    let object = manifest(entry).encode(&key, "manifest");
+    assert_eq!(Summary::decode(&key, "other", &object), Err(FormatError::NotAuthentic));
+}
+
+#[test]
+fn a_pack_stays_within_its_limits() {
+    let key = MasterKey::generate();
+    let noise: Vec<u8> = (0..SLOT_BYTES / 256).flat_map(|_| random::<256>()).collect();
+    for item in [Compressed::new(&noise), Compressed::new(&[1; SLOT_BYTES])] {
+        let (mut writer, mut count) = (PackWriter::new(&key, pack_id(), "pack"), 0);
+        while !writer.is_full() {
+            writer.push(count, [0; 16], &item);
+            count += 1;
+        }
+        let object = writer.finish();
+        let tail = object.len() - TAIL_BYTES_MAX;
+        assert!(object.len() <= PACK_BYTES_MAX);
+        assert_eq!(PackReader::new(&key, "pack").table(tail, &object[tail..]).unwrap().entries.len(), count as usize);
+    }
+}
+
+#[test]
+fn a_later_version_is_refused_by_name() {
+    let mut object = MasterKey::generate().store().encode();
+    object[4] = 2;
+    assert_eq!(StoreId::decode(&object), Err(FormatError::Newer { version: 2 }));
+}
+
+#[test]
+fn a_key_is_read_as_editors_save_it_and_refused_if_mistyped() {
+    let key = UserKey::generate();
+    let text = key.reveal();
+    let utf16 = format!("\u{feff}{text}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let wrapped = format!("# Für shop\n  \"{}\n{}\"\n", &text[..40], &text[40..]);
+    for file in [format!("\u{feff}{text}\r\n").into(), text.to_lowercase().into(), wrapped.into(), utf16] {
+        let file: Vec<u8> = file;
+        assert_eq!(UserKey::parse(&file).unwrap().name(), key.name());
+    }
+    let mistyped = format!("{}{}{}", &text[..20], if &text[20..21] == "0" { "1" } else { "0" }, &text[21..]);
+    for file in [&mistyped, &text[..text.len() - 1], &text[..30]] {
+        assert_eq!(UserKey::parse(file.as_bytes()).err(), Some(FormatError::MistypedKey));
+    }
+    assert_eq!(UserKey::parse(b"hunter2").err(), Some(FormatError::NoKey));
+}
+
+proptest! {
+    #[test]
+    fn arbitrary_bytes_are_refused_without_a_panic(bytes in proptest::collection::vec(prop_oneof![0..3u8, any::<u8>()], 0..200)) {
+        let key = MasterKey::generate();
+        let behind = |magic: &[u8]| [magic, &[1, 0, 0, 0], &bytes].concat();
+        prop_assert!(Manifest::decode(&key, "a", &behind(b"HFBM")).is_err());
+        prop_assert!(PackReader::new(&key, "a").verify(&key, &behind(b"HFBP")).is_err());
+        prop_assert!(MasterKey::unwrap_with(&UserKey::generate(), &behind(b"HFBK")).is_err());
+        prop_assert!(UserKey::parse(&[b"HOLDFAST-KEY-", &bytes[..]].concat()).is_err());
+        if let Ok(table) = Table::decode(&bytes) {
+            prop_assert_eq!(Table::decode(&table.encode()), Ok(table));
+        }
+    }
+}

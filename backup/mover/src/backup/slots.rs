@@ -1,0 +1,96 @@
+//! Reads slots from the snapshot, compares them with the parent's, and compresses those that differ.
+
+use std::borrow::Cow;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_format::{Compressed, Entry, Hash, MasterKey, SLOT_BYTES};
+use holdfast_types::block::REQUEST_BYTES_MAX;
+
+use super::plan::{Page, Stop};
+use crate::error::joined;
+use crate::pace::Pace;
+use crate::snapshot::SLOT;
+use crate::{BackupStore, Error, Snapshot};
+
+const READ_SLOTS_MAX: usize = REQUEST_BYTES_MAX as usize / SLOT_BYTES;
+static ZEROES: [u8; SLOT_BYTES] = [0; SLOT_BYTES];
+
+/// Adjacent slots of one page.
+pub(super) struct Read {
+    page: Arc<Page>,
+    slots: Range<u32>,
+    is_last: bool,
+}
+
+pub(super) struct Done {
+    pub(super) page: Arc<Page>,
+    pub(super) is_last: bool,
+    pub(super) bytes: u64,
+    /// Without those that are zero.
+    pub(super) slots: Vec<(u32, Slot)>,
+}
+
+pub(super) enum Slot {
+    Shared(Entry),
+    New(Hash, Compressed),
+}
+
+/// The reads of a page. There is at least one, so that the page is completed in its order.
+pub(super) fn reads(page: Page) -> impl Iterator<Item = Read> {
+    let slots: Vec<u32> = page.allocated.iter().copied().filter(|slot| page.is_read(*slot)).collect();
+    let runs = slots.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(READ_SLOTS_MAX));
+    let mut runs: Vec<Range<u32>> = runs.map(|run| run[0]..run[0] + run.len() as u32).collect();
+    runs.resize(runs.len().max(1), 0..0);
+    let (page, count) = (Arc::new(page), runs.len());
+    runs.into_iter().zip(1..).map(move |(slots, place)| Read {
+        page: Arc::clone(&page),
+        slots,
+        is_last: place == count,
+    })
+}
+
+impl Read {
+    pub(super) async fn run<S: Snapshot>(
+        self,
+        store: Arc<BackupStore>,
+        snapshot: Arc<S>,
+        pace: Arc<Pace>,
+    ) -> Result<Done, Stop> {
+        if self.slots.is_empty() {
+            return self.compare(&store.key, &Bytes::new());
+        }
+        let range = u64::from(self.slots.start) * SLOT..self.page.size_bytes.min(u64::from(self.slots.end) * SLOT);
+        let length = range.end - range.start;
+        pace.wait(length).await;
+        let data = snapshot.read(range).await?;
+        if data.len() as u64 != length {
+            return Err(Error::Snapshot(format!("it returned {} of {length} bytes", data.len()).into()).into());
+        }
+        joined(tokio::task::spawn_blocking(move || self.compare(&store.key, &data)).await)
+    }
+
+    fn compare(self, key: &MasterKey, data: &Bytes) -> Result<Done, Stop> {
+        let Read { page, slots: numbers, is_last } = self;
+        let mut slots = Vec::new();
+        for (number, content) in numbers.zip(data.chunks(SLOT_BYTES)) {
+            // The last slot is filled with zeroes, so that it stays the same when the volume grows.
+            let content = match content.len() {
+                SLOT_BYTES => Cow::Borrowed(content),
+                length => Cow::Owned([content, &ZEROES[length..]].concat()),
+            };
+            let hash = (*content != ZEROES).then(|| key.hash_slot(&content));
+            let former = page.former.entries.get(&number);
+            let is_same = former.map(|entry| entry.hash) == hash;
+            if !is_same && page.is_unchanged(number) {
+                return Err(Stop::UnlistedChange { slot: number });
+            }
+            let shared = former.filter(|entry| is_same && !page.avoided.contains(&entry.pack));
+            let slot =
+                |hash| shared.map_or_else(|| Slot::New(hash, Compressed::new(&content)), |entry| Slot::Shared(*entry));
+            slots.extend(hash.map(|hash| (number, slot(hash))));
+        }
+        Ok(Done { page, is_last, bytes: data.len() as u64, slots })
+    }
+}

@@ -1,0 +1,77 @@
+//! Why a backup, a restore or a command on a store failed.
+
+use holdfast_format::FormatError;
+use holdfast_repository::BackupId;
+
+type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("invalid backup store {location:?}: {why}")]
+    Location { location: String, why: String },
+    #[error("failed to {action} {object} in the backup store: {cause}")]
+    Store { action: &'static str, object: String, cause: String },
+    #[error(
+        "the backup store denies the right to {action} {object}; check the credentials, the region and this host's clock: \
+         {cause}"
+    )]
+    Denied { action: &'static str, object: String, cause: String },
+    #[error("there is no backup store at {location}; check the address, or create one: holdfast backup store create")]
+    NoStore { location: String },
+    #[error(
+        "{location} contains backups, but its object `format` is missing; run this command with the key of that store"
+    )]
+    FormatMissing { location: String },
+    #[error("the key {key} does not open the backup store at {location}, which has the keys {}", keys.join(", "))]
+    WrongKey { location: String, key: String, keys: Vec<String> },
+    #[error(
+        "{location} is refused: {accepted} of {tried} concurrent writes created the same object; use a store that \
+         supports `If-None-Match: *` atomically"
+    )]
+    NotAtomic { location: String, accepted: usize, tried: usize },
+    #[error("the key {key} is in use by this command; remove it with another key of the store")]
+    KeyInUse { key: String },
+    #[error("the store has no key {key:?}; `holdfast backup key list` shows them")]
+    UnknownKey { key: String },
+    #[error("the store has no backup {backup}; `holdfast backup list` shows them")]
+    UnknownBackup { backup: BackupId },
+    #[error("backup {backup} is not complete; the next backup of its volume completes it")]
+    Unfinished { backup: BackupId },
+    #[error("backup {backup} was cancelled or deleted")]
+    Cancelled { backup: BackupId },
+    #[error("cannot use {object} of the backup store: {cause}")]
+    Damaged { object: String, cause: FormatError },
+    #[error("{object} is missing in the backup store")]
+    Missing { object: String },
+    #[error(transparent)]
+    Protocol(Box<holdfast_repository::Error<Error>>),
+    #[error("failed to read the snapshot")]
+    Snapshot(#[source] Cause),
+    #[error("failed to write the restored data")]
+    Target(#[source] std::io::Error),
+}
+
+impl Error {
+    /// Whether the store answered, but without the data that was written to it.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Error::Damaged { .. } | Error::Missing { .. })
+    }
+
+    pub(crate) fn damaged(object: &str) -> impl FnOnce(FormatError) -> Error {
+        move |cause| Error::Damaged { object: object.to_owned(), cause }
+    }
+}
+
+impl From<holdfast_repository::Error<Error>> for Error {
+    fn from(error: holdfast_repository::Error<Error>) -> Error {
+        match error {
+            holdfast_repository::Error::Store(error) => error,
+            error => Error::Protocol(Box::new(error)),
+        }
+    }
+}
+
+/// The result of a task that nobody cancels. Its panic continues here.
+pub(crate) fn joined<T>(result: Result<T, tokio::task::JoinError>) -> T {
+    result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}

@@ -1,0 +1,219 @@
+//! Operations on an object store, with time limits, repetition and limits of bandwidth.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use holdfast_repository::{Created, Listed, Store};
+use object_store::path::Path;
+use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, PutMode};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::Error;
+use crate::pace::Pace;
+
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// A transfer that is slower than this counts as hanging.
+const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
+/// The manifest of a full volume of 64 TiB has about 400 MiB.
+const OBJECT_BYTES_MAX: u64 = 1 << 30;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Bytes per second to and from the store, on average.
+    pub upload: Option<NonZeroU64>,
+    pub download: Option<NonZeroU64>,
+    /// Time for an answer, apart from that for the transfer.
+    pub answer_within: Duration,
+    /// How long an operation is repeated while it fails for a reason that may pass.
+    pub repeat_for: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        let (answer_within, repeat_for) = (Duration::from_secs(30), Duration::from_secs(300));
+        Limits { upload: None, download: None, answer_within, repeat_for }
+    }
+}
+
+pub(crate) struct Objects {
+    client: Arc<dyn ObjectStore>,
+    pub(crate) limits: Limits,
+    upload: Pace,
+    download: Pace,
+}
+
+/// Why one attempt failed.
+enum Failure {
+    Client(object_store::Error),
+    TimedOut(Duration),
+    /// S3 answers a create with a conflict while another one is under way, which may fail.
+    Conflict,
+    TooLarge(u64),
+}
+
+impl From<object_store::Error> for Failure {
+    fn from(error: object_store::Error) -> Failure {
+        Failure::Client(error)
+    }
+}
+
+impl Objects {
+    pub(crate) fn new(client: Arc<dyn ObjectStore>, limits: Limits) -> Objects {
+        Objects { client, limits, upload: Pace::new(limits.upload), download: Pace::new(limits.download) }
+    }
+
+    /// The length of the object, if it exists.
+    pub(crate) async fn length(&self, key: &str) -> Result<Option<u64>, Error> {
+        self.repeat("read", key, || self.head(key)).await
+    }
+
+    /// Returns fewer bytes if the object ends early, and `None` if it does not exist.
+    pub(crate) async fn range(&self, key: &str, range: std::ops::Range<u64>) -> Result<Option<Bytes>, Error> {
+        let attempt = || async {
+            match self.fetch(key, Some(range.clone().into())).await {
+                // Each kind of store has its own error for a range behind the end.
+                Err(Failure::Client(_)) if self.head(key).await?.is_some_and(|length| length <= range.start) => {
+                    Ok(Some(Bytes::new()))
+                }
+                fetched => fetched,
+            }
+        };
+        self.repeat("read", key, attempt).await
+    }
+
+    pub(crate) async fn directories(&self, directory: &str) -> Result<Vec<String>, Error> {
+        let path = Path::from(directory);
+        let listed =
+            self.repeat("list", directory, || self.within(0, self.client.list_with_delimiter(Some(&path)))).await?;
+        Ok(listed.common_prefixes.iter().filter_map(|prefix| prefix.filename().map(str::to_owned)).collect())
+    }
+
+    async fn head(&self, key: &str) -> Result<Option<u64>, Failure> {
+        Ok(found(self.within(0, self.client.head(&Path::from(key))).await)?.map(|object| object.size))
+    }
+
+    async fn fetch(&self, key: &str, range: Option<GetRange>) -> Result<Option<Bytes>, Failure> {
+        let (path, options) = (Path::from(key), GetOptions { range, ..GetOptions::default() });
+        let Some(answer) = found(self.within(0, self.client.get_opts(&path, options)).await)? else { return Ok(None) };
+        let length = answer.range.end - answer.range.start;
+        if length > OBJECT_BYTES_MAX {
+            return Err(Failure::TooLarge(length));
+        }
+        let content = self.within(length, answer.bytes()).await?;
+        self.download.wait(length).await;
+        Ok(Some(content))
+    }
+
+    async fn within<T>(&self, bytes: u64, call: impl Future<Output = object_store::Result<T>>) -> Result<T, Failure> {
+        let limit = self.limits.answer_within + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        Ok(timeout(limit, call).await.map_err(|_| Failure::TimedOut(limit))??)
+    }
+
+    async fn repeat<T, F>(&self, action: &'static str, object: &str, attempt: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let (until, mut pause) = (Instant::now() + self.limits.repeat_for, PAUSE_MIN);
+        loop {
+            let (may_pass, error) = match attempt().await {
+                Ok(answer) => return Ok(answer),
+                Err(failure) => (failure.may_pass(), failure.into_error(action, object)),
+            };
+            if !may_pass || Instant::now() + pause > until {
+                return Err(error);
+            }
+            if pause >= PAUSE_MAX {
+                tracing::warn!("{error}; trying again");
+            }
+            sleep(pause).await;
+            pause = PAUSE_MAX.min(2 * pause);
+        }
+    }
+}
+
+impl Store for Objects {
+    type Error = Error;
+
+    async fn create(&self, key: &str, content: Bytes) -> Result<Created, Error> {
+        let (path, length) = (Path::from(key), content.len() as u64);
+        let attempt = || async {
+            self.upload.wait(length).await;
+            let put = self.client.put_opts(&path, content.clone().into(), PutMode::Create.into());
+            match self.within(length, put).await {
+                Err(Failure::Client(object_store::Error::AlreadyExists { .. })) => {
+                    self.head(key).await?.map(|_| Created::Before).ok_or(Failure::Conflict)
+                }
+                created => created.map(|_| Created::Now),
+            }
+        };
+        self.repeat("create", key, attempt).await
+    }
+
+    async fn get(&self, key: &str) -> Result<Option<Bytes>, Error> {
+        self.repeat("read", key, || self.fetch(key, None)).await
+    }
+
+    async fn delete(&self, key: &str) -> Result<(), Error> {
+        let path = Path::from(key);
+        self.repeat("delete", key, || async { found(self.within(0, self.client.delete(&path)).await).map(drop) }).await
+    }
+
+    async fn list(&self, directory: &str) -> Result<Vec<Listed>, Error> {
+        let attempt = || async {
+            let (mut objects, mut listed) = (self.client.list(Some(&Path::from(directory))), Vec::new());
+            while let Some(object) = self.within(0, async { objects.next().await.transpose() }).await? {
+                listed.extend(object.location.filename().map(|name| Listed { name: name.into(), bytes: object.size }));
+            }
+            Ok(listed)
+        };
+        self.repeat("list", directory, attempt).await
+    }
+
+    fn random(&self) -> u64 {
+        u64::from_le_bytes(holdfast_format::random())
+    }
+}
+
+impl Failure {
+    /// A file system has repeated what can be repeated before it reports an error.
+    fn may_pass(&self) -> bool {
+        match self {
+            Failure::Client(object_store::Error::Generic { store, .. }) => *store != "LocalFileSystem",
+            Failure::TimedOut(_) | Failure::Conflict => true,
+            Failure::Client(_) | Failure::TooLarge(_) => false,
+        }
+    }
+
+    fn into_error(self, action: &'static str, object: &str) -> Error {
+        use object_store::Error::{PermissionDenied, Unauthenticated};
+        let object = object.to_owned();
+        let cause = match self {
+            Failure::Client(PermissionDenied { source, .. } | Unauthenticated { source, .. }) => {
+                return Error::Denied { action, object, cause: source.to_string() };
+            }
+            Failure::Client(error) => with_innermost(&error),
+            Failure::TimedOut(limit) => format!("no answer within {limit:?}"),
+            Failure::Conflict => "another process is creating it".to_owned(),
+            Failure::TooLarge(bytes) => format!("it has {bytes} bytes, more than any object of Holdfast"),
+        };
+        Error::Store { action, object, cause }
+    }
+}
+
+/// If a connection fails, only the innermost cause says why.
+fn with_innermost(error: &(dyn std::error::Error + 'static)) -> String {
+    let innermost = std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error).to_string();
+    let text = error.to_string();
+    if text.contains(&innermost) { text } else { format!("{text}: {innermost}") }
+}
+
+fn found<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(Failure::Client(object_store::Error::NotFound { .. })) => Ok(None),
+        result => result.map(Some),
+    }
+}

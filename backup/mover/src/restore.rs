@@ -1,0 +1,156 @@
+//! Writes the data of a backup to a target. It changes nothing in the store.
+
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use holdfast_format::{Entry, Manifest, PackReader, SLOT_BYTES};
+use holdfast_types::block::REQUEST_BYTES_MAX;
+use holdfast_types::id::VolumeId;
+
+use crate::error::joined;
+use crate::snapshot::{PAGE, SLOT};
+use crate::store::REQUESTS_MAX;
+use crate::{BackupStore, Error};
+
+/// Slots that one request fetches: up to 4 MiB.
+const FETCH_SLOTS_MAX: usize = 64;
+const WRITE_SLOTS_MAX: usize = REQUEST_BYTES_MAX as usize / SLOT_BYTES;
+
+/// Where a backup is restored to. It has the size of the backup, and is zero at first.
+pub trait Target: Send + Sync + 'static {
+    /// Writes up to 1 MiB. It may block, and is called by several threads for ranges that do not overlap.
+    fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()>;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnDamage {
+    Fail,
+    /// What the store has lost stays zero.
+    Skip,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Restored {
+    pub written_bytes: u64,
+    /// Ranges that were skipped, in rising order.
+    pub lost: Vec<Range<u64>>,
+}
+
+struct Job<T> {
+    store: Arc<BackupStore>,
+    line: VolumeId,
+    target: Arc<T>,
+    size_bytes: u64,
+    on_damage: OnDamage,
+}
+
+/// Part of one page.
+enum Part {
+    /// Slots that are adjacent in their pack.
+    Slots(Vec<(u32, Entry)>),
+    Lost(Range<u64>),
+}
+
+pub async fn restore<T: Target>(
+    store: &Arc<BackupStore>,
+    line: VolumeId,
+    manifest: &Manifest,
+    target: Arc<T>,
+    on_damage: OnDamage,
+) -> Result<Restored, Error> {
+    let job =
+        Arc::new(Job { store: Arc::clone(store), line, target, size_bytes: manifest.summary.size_bytes, on_damage });
+    let parts = stream::iter(&manifest.pages.entries)
+        .map(|(number, entry)| job.parts(*number, *entry))
+        .buffered(REQUESTS_MAX)
+        .map_ok(|parts| stream::iter(parts).map(Ok::<_, Error>))
+        .try_flatten()
+        .map_ok(|part| {
+            let task = tokio::spawn(Arc::clone(&job).restore(part));
+            async { joined(task.await) }
+        })
+        .try_buffered(REQUESTS_MAX);
+    let (mut parts, mut all) = (pin!(parts), Restored::default());
+    while let Some(part) = parts.try_next().await? {
+        all.written_bytes += part.written_bytes;
+        for lost in part.lost {
+            match all.lost.last_mut().filter(|last| last.end == lost.start) {
+                Some(last) => last.end = lost.end,
+                None => all.lost.push(lost),
+            }
+        }
+    }
+    Ok(all)
+}
+
+impl<T: Target> Job<T> {
+    async fn parts(&self, number: u32, entry: Entry) -> Result<Vec<Part>, Error> {
+        let Some(page) = self.unless_skipped(self.store.page(self.line, number, entry).await)? else {
+            return Ok(vec![Part::Lost(self.within(u64::from(number) * PAGE, PAGE))]);
+        };
+        let slots: Vec<(u32, Entry)> = page.entries.into_iter().collect();
+        let runs = slots.chunk_by(|(_, a), (_, b)| a.pack == b.pack && a.range().end == b.range().start);
+        Ok(runs.flat_map(|run| run.chunks(FETCH_SLOTS_MAX)).map(|run| Part::Slots(run.to_vec())).collect())
+    }
+
+    async fn restore(self: Arc<Self>, part: Part) -> Result<Restored, Error> {
+        let slots = match part {
+            Part::Slots(slots) => slots,
+            Part::Lost(range) => return Ok(Restored { written_bytes: 0, lost: vec![range] }),
+        };
+        let (first, last) = (slots[0].1, slots[slots.len() - 1].1);
+        let fetched = self.store.read_pack(self.line, first.pack, first.range().start..last.range().end).await;
+        let Some((name, reader, sealed)) = self.unless_skipped(fetched)? else {
+            return Ok(Restored { written_bytes: 0, lost: slots.iter().map(|(slot, _)| self.slot(*slot)).collect() });
+        };
+        joined(tokio::task::spawn_blocking(move || self.write(&slots, &name, &reader, sealed)).await)
+    }
+
+    fn write(
+        &self,
+        slots: &[(u32, Entry)],
+        name: &str,
+        reader: &PackReader,
+        mut sealed: Bytes,
+    ) -> Result<Restored, Error> {
+        let mut restored = Restored::default();
+        let mut data = Vec::with_capacity(REQUEST_BYTES_MAX as usize);
+        for run in slots.chunk_by(|(a, _), (b, _)| a + 1 == *b).flat_map(|run| run.chunks(WRITE_SLOTS_MAX)) {
+            data.clear();
+            for (slot, entry) in run {
+                let item = sealed.split_to(sealed.len().min(entry.length as usize));
+                match self
+                    .unless_skipped(reader.slot(&self.store.key, *slot, entry, &item).map_err(Error::damaged(name)))?
+                {
+                    Some(content) => data.extend_from_slice(&content),
+                    None => {
+                        data.resize(data.len() + SLOT_BYTES, 0);
+                        restored.lost.push(self.slot(*slot));
+                    }
+                }
+            }
+            let range = self.within(u64::from(run[0].0) * SLOT, data.len() as u64);
+            self.target.write(range.start, &data[..(range.end - range.start) as usize]).map_err(Error::Target)?;
+            restored.written_bytes += range.end - range.start;
+        }
+        Ok(restored)
+    }
+
+    fn unless_skipped<V>(&self, result: Result<V, Error>) -> Result<Option<V>, Error> {
+        match result {
+            Err(error) if error.is_damage() && self.on_damage == OnDamage::Skip => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    fn slot(&self, slot: u32) -> Range<u64> {
+        self.within(u64::from(slot) * SLOT, SLOT)
+    }
+
+    fn within(&self, offset: u64, length: u64) -> Range<u64> {
+        offset.min(self.size_bytes)..(offset + length).min(self.size_bytes)
+    }
+}

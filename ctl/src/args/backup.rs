@@ -1,0 +1,151 @@
+//! The arguments of `holdfast backup`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use holdfast_mover::Location;
+use holdfast_repository::BackupId;
+
+use super::format::Format;
+use super::quantity::rate;
+
+#[derive(Args)]
+pub struct Backup {
+    #[command(flatten)]
+    pub options: BackupOptions,
+    #[command(subcommand)]
+    pub verb: BackupVerb,
+}
+
+#[derive(Args)]
+#[command(next_help_heading = "Backup store")]
+pub struct BackupOptions {
+    /// The backup store: a directory, or s3://BUCKET/PREFIX with the AWS_* environment variables
+    #[arg(long, global = true, env = "HOLDFAST_BACKUP_STORE", value_name = "LOCATION")]
+    pub store: Option<Location>,
+    /// File with a key of the store, from `holdfast backup key new`
+    #[arg(long, global = true, env = "HOLDFAST_BACKUP_KEY_FILE", value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+    /// Bytes per second to the store, on average, such as 50MiB
+    #[arg(long, global = true, value_parser = rate, value_name = "BYTES")]
+    pub max_upload_bps: Option<u64>,
+    /// Bytes per second from the store, on average
+    #[arg(long, global = true, value_parser = rate, value_name = "BYTES")]
+    pub max_download_bps: Option<u64>,
+}
+
+#[derive(Subcommand)]
+pub enum BackupVerb {
+    /// Create, add, list and remove the keys that open a store
+    #[command(subcommand)]
+    Key(BackupKey),
+    /// Create a store
+    #[command(subcommand)]
+    Store(BackupStoreVerb),
+    /// Take a snapshot of a volume, and copy to the store what is not there yet
+    ///
+    /// If an earlier backup of the volume was interrupted, that one is completed first.
+    Create(CreateBackup),
+    /// List the backups in the store; needs no cluster
+    List {
+        /// List only backups of the volumes with this name or identifier
+        volume: Option<String>,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Restore a backup to a new volume, or to a new file
+    Restore(RestoreBackup),
+    /// Read all backups, and mark what is damaged, so that the next backup replaces it; needs no cluster
+    Verify {
+        /// Check only that every object exists with its length
+        #[arg(long)]
+        quick: bool,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Delete a backup, or cancel an unfinished one; a later sweep frees its space
+    Delete {
+        /// Identifier of the backup
+        #[arg(value_parser = backup_id)]
+        backup: BackupId,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Free the space that no backup has needed since an earlier sweep; safe while backups run
+    Sweep {
+        /// How long data must have been unused; a restore of a deleted backup has this long to finish
+        #[arg(long, value_name = "HOURS", default_value_t = 24)]
+        grace_hours: u32,
+        #[command(flatten)]
+        format: Format,
+    },
+}
+
+#[derive(Subcommand)]
+pub enum BackupKey {
+    /// Print a new key. Keep it outside the cluster: without a key, no backup can be restored
+    New {
+        /// Write it to this new file, which only you can read, instead
+        #[arg(long, value_name = "FILE")]
+        output: Option<PathBuf>,
+    },
+    /// Let another key open the store too
+    Add {
+        /// File with that key
+        file: PathBuf,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// List the names of the keys of the store; a key ends with its name
+    List(Format),
+    /// Remove a key from the store; the command needs another one
+    Remove {
+        /// Name of the key
+        name: String,
+        #[command(flatten)]
+        format: Format,
+    },
+}
+
+#[derive(Subcommand)]
+pub enum BackupStoreVerb {
+    /// Check that the location is suitable, and create a store there that the key opens
+    Create(Format),
+}
+
+#[derive(Args)]
+pub struct CreateBackup {
+    /// Name or identifier of the volume
+    pub volume: String,
+    /// Bytes per second from the storage nodes, on average, such as 50MiB
+    #[arg(long, value_parser = rate, value_name = "BYTES")]
+    pub max_read_bps: Option<u64>,
+    #[command(flatten)]
+    pub format: Format,
+}
+
+#[derive(Args)]
+#[command(group = clap::ArgGroup::new("target").required(true))]
+pub struct RestoreBackup {
+    /// Identifier of the backup
+    #[arg(value_parser = backup_id)]
+    pub backup: BackupId,
+    /// Name of the new volume; it exists only once it is complete
+    #[arg(long, group = "target", value_name = "NAME")]
+    pub volume: Option<String>,
+    /// Path of the new file, a sparse image of the volume; needs no cluster
+    #[arg(long, group = "target", value_name = "FILE")]
+    pub to: Option<PathBuf>,
+    /// Number of replicas of the new volume (default: that of the original)
+    #[arg(long, conflicts_with = "to", value_parser = clap::value_parser!(u32).range(1..=5))]
+    pub replicas: Option<u32>,
+    /// Leave zeroes where the store has lost data, and list these ranges, instead of failing
+    #[arg(long)]
+    pub skip_damaged: bool,
+    #[command(flatten)]
+    pub format: Format,
+}
+
+fn backup_id(text: &str) -> Result<BackupId, String> {
+    text.trim().parse().map_err(|error| format!("{error}; `holdfast backup list` shows the backups"))
+}

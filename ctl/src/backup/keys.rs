@@ -1,0 +1,50 @@
+//! `holdfast backup key …`.
+
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use holdfast_format::UserKey;
+use holdfast_mover::BackupStore;
+use serde_json::json;
+
+use crate::args::Format;
+use crate::output::print_result;
+
+/// Far more than a key with comments. The path may be that of a device.
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+pub fn read(path: &Path) -> Result<UserKey> {
+    let context = || format!("cannot use the key file {}", path.display());
+    let mut content = Vec::new();
+    File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut content)).with_context(context)?;
+    UserKey::parse(&content).with_context(context)
+}
+
+pub fn new(output: Option<&Path>) -> Result<()> {
+    let key = UserKey::generate();
+    match output {
+        None => println!("{}", key.reveal()),
+        Some(path) => {
+            let file = File::options().write(true).create_new(true).mode(0o600).open(path);
+            file.and_then(|mut file| writeln!(file, "{}", key.reveal()).and_then(|()| file.sync_all()))
+                .with_context(|| format!("cannot create the key file {}", path.display()))?;
+        }
+    }
+    eprintln!("Keep a copy of the key {} outside the cluster. Without a key, no backup can be restored.", key.name());
+    Ok(())
+}
+
+pub async fn add(store: &BackupStore, file: &Path, format: Format) -> Result<()> {
+    let key = read(file)?;
+    store.add_key(&key).await?;
+    print_result(format, &format!("the key {} opens the store", key.name()), &json!({ "added": key.name() }))
+}
+
+pub async fn list(store: &BackupStore, format: Format) -> Result<()> {
+    let keys = store.keys().await?;
+    let shown: Vec<String> = keys.iter().map(|name| name.escape_default().to_string()).collect();
+    print_result(format, &shown.join("\n"), &json!(keys))
+}

@@ -1,0 +1,69 @@
+//! `holdfast backup list`.
+
+use anyhow::Result;
+use chrono::{DateTime, SecondsFormat};
+use holdfast_mover::{BackupState, BackupStore, ListedBackup};
+use serde_json::{Value, json};
+
+use crate::args::Format;
+use crate::output::{bytes, print_json, print_table};
+
+pub async fn run(store: &BackupStore, volume: Option<&str>, format: Format) -> Result<()> {
+    let mut backups = Vec::new();
+    for line in store.lines().await? {
+        let listed = store.list(line).await?;
+        let is_meant = |backup: &ListedBackup| match (&backup.state, volume) {
+            (_, None) => true,
+            (BackupState::Complete(of), Some(volume)) => of.volume_name == volume || volume.parse() == Ok(of.volume_id),
+            (_, Some(volume)) => volume.parse() == Ok(line),
+        };
+        // The volume of the others is unknown.
+        if listed.iter().any(is_meant) {
+            let is_listed =
+                |backup: &ListedBackup| is_meant(backup) || !matches!(backup.state, BackupState::Complete(_));
+            backups.extend(listed.into_iter().filter(is_listed));
+        }
+    }
+    backups.sort_by_key(|backup| backup.id);
+    if format.json {
+        return print_json(&backups.iter().map(json_of).collect());
+    }
+    print_table(&["BACKUP", "VOLUME", "TAKEN", "SIZE", "STATE"], &backups.iter().map(row).collect::<Vec<_>>());
+    Ok(())
+}
+
+fn row(backup: &ListedBackup) -> Vec<String> {
+    let unknown = |state: String| ("-".to_owned(), backup.id.unix_ms(), "-".to_owned(), state);
+    let (volume, taken, size, state) = match &backup.state {
+        BackupState::Complete(of) => {
+            (of.volume_name.clone(), of.snapshot_unix_ms, bytes(of.size_bytes), "complete".into())
+        }
+        BackupState::Unfinished => unknown("unfinished".into()),
+        BackupState::Unreadable(error) => unknown(format!("unreadable: {error}")),
+    };
+    vec![backup.id.to_string(), volume, time(taken), size, state]
+}
+
+/// In UTC, because a backup is chosen by the time of an incident.
+fn time(unix_ms: u64) -> String {
+    let time = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis);
+    time.map_or("-".into(), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
+}
+
+fn json_of(backup: &ListedBackup) -> Value {
+    let mut value = match &backup.state {
+        BackupState::Complete(of) => json!({
+            "state": "complete",
+            "volume": of.volume_name,
+            "volumeId": of.volume_id,
+            "takenUnixMs": of.snapshot_unix_ms,
+            "sizeBytes": of.size_bytes,
+            "labels": of.labels,
+        }),
+        BackupState::Unfinished => json!({ "state": "unfinished" }),
+        BackupState::Unreadable(error) => json!({ "state": "unreadable", "problem": error.to_string() }),
+    };
+    value["backup"] = backup.id.to_string().into();
+    value["line"] = json!(backup.line);
+    value
+}

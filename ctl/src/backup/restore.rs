@@ -1,0 +1,182 @@
+//! `holdfast backup restore`. The data goes to a temporary file or volume, so that the requested name never stands for
+//! a part of it.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use holdfast_api::v1;
+use holdfast_format::Manifest;
+use holdfast_mover::{BackupStore, OnDamage, Restored, Target};
+use holdfast_types::id::VolumeId;
+use serde_json::{Value, json};
+
+use super::LINE_LABEL;
+use crate::args::{Attach, AttachHow, ClusterOptions, Format, RestoreBackup};
+use crate::client::{self, Cluster};
+use crate::nbd_client::NbdClient;
+use crate::output::{bytes, print_result};
+use crate::volume::attaching::{attach_here, detach_here};
+use crate::{show, volume};
+
+/// The label of a temporary volume, with the name of the volume that it is for.
+const RESTORING_LABEL: &str = "holdfast.dev/restoring";
+const AGENT: &str = "restore";
+/// A write fails if the volume has no quorum for this long.
+const UNAVAILABLE_AFTER_SECONDS: u32 = 120;
+
+struct Job<'a> {
+    store: &'a Arc<BackupStore>,
+    line: VolumeId,
+    manifest: Manifest,
+    on_damage: OnDamage,
+}
+
+struct Image(File);
+
+/// A volume that an agent serves over NBD.
+struct Attached {
+    socket: PathBuf,
+    /// Connections without a request.
+    idle: Mutex<Vec<NbdClient>>,
+}
+
+pub async fn run(cluster: ClusterOptions, store: &Arc<BackupStore>, options: &RestoreBackup) -> Result<()> {
+    let line = store.find(options.backup).await?;
+    let on_damage = if options.skip_damaged { OnDamage::Skip } else { OnDamage::Fail };
+    let job = Job { store, line, manifest: store.manifest(line, options.backup).await?, on_damage };
+    let (restored, target) = match (&options.to, &options.volume) {
+        (Some(path), _) => (job.restore_file(path).await?, path.display().to_string()),
+        (None, Some(name)) => {
+            (job.restore_volume(&client::open(cluster)?, name, options.replicas).await?, format!("volume {name}"))
+        }
+        (None, None) => unreachable!("the command line requires one"),
+    };
+    let mut message = format!("restored {} to {target}", bytes(restored.written_bytes));
+    for lost in &restored.lost {
+        message += &format!("\nlost, and now zero: {} bytes at offset {}", lost.end - lost.start, lost.start);
+    }
+    let lost: Value =
+        restored.lost.iter().map(|lost| json!({ "offset": lost.start, "length": lost.end - lost.start })).collect();
+    print_result(options.format, &message, &json!({ "writtenBytes": restored.written_bytes, "lost": lost }))
+}
+
+impl Job<'_> {
+    async fn restore(&self, target: Arc<impl Target>) -> Result<Restored> {
+        match holdfast_mover::restore(self.store, self.line, &self.manifest, target, self.on_damage).await {
+            Err(error) if error.is_damage() => {
+                Err(error).context("the backup is damaged; restore another one, or the rest of it with --skip-damaged")
+            }
+            restored => Ok(restored?),
+        }
+    }
+
+    async fn restore_file(&self, path: &Path) -> Result<Restored> {
+        let context = || format!("cannot create {}", path.display());
+        ensure!(path.symlink_metadata().is_err(), "{} exists, and is not overwritten; name a new file", path.display());
+        let path = std::path::absolute(path).with_context(context)?;
+        let directory = path.parent().with_context(context)?;
+        let file =
+            tempfile::Builder::new().prefix(".holdfast-restore-").tempfile_in(directory).with_context(context)?;
+        file.as_file().set_len(self.manifest.summary.size_bytes).with_context(context)?;
+        let restored = self.restore(Arc::new(Image(file.as_file().try_clone()?))).await?;
+        file.as_file().sync_all().with_context(context)?;
+        file.persist_noclobber(&path).with_context(context)?;
+        File::open(directory).and_then(|directory| directory.sync_all()).with_context(context)?;
+        Ok(restored)
+    }
+
+    async fn restore_volume(&self, cluster: &Cluster, name: &str, replicas: Option<u32>) -> Result<Restored> {
+        let dir = cluster.home()?.1.canonicalize()?;
+        // A name that the cluster refuses must not be noticed only after the data is copied.
+        holdfast_metadata::spec::Name::new(name)?;
+        let volumes = show::all_volumes(cluster).await?;
+        for left in volumes.iter().filter(|left| left.labels.get(RESTORING_LABEL).is_some_and(|label| label == name)) {
+            remove(cluster, &dir, left).await.context("failed to delete the volume of an interrupted restore")?;
+        }
+        ensure!(
+            volumes.iter().all(|other| other.name != name),
+            "volume {name} exists, and is not overwritten; name a new one"
+        );
+        let summary = &self.manifest.summary;
+        let request = v1::CreateVolumeRequest {
+            name: format!("restoring-{:08x}", u32::from_le_bytes(holdfast_format::random())),
+            size_bytes: summary.size_bytes,
+            logical_block_bytes: summary.logical_block_bytes,
+            replicas: replicas.unwrap_or(summary.replicas),
+            labels: [(RESTORING_LABEL.to_owned(), name.to_owned())].into(),
+            ..v1::CreateVolumeRequest::default()
+        };
+        let sockets = tempfile::tempdir().context("create a directory for a socket")?;
+        let temporary = create(cluster, request.clone()).await?;
+        let restored = async {
+            let restored = self.fill(&dir, &temporary.volume_id, sockets.path().join("nbd")).await?;
+            let labels = [(LINE_LABEL.to_owned(), self.line.to_string())].into();
+            let from_volume = temporary.volume_id.clone();
+            create(cluster, v1::CreateVolumeRequest { name: name.into(), labels, from_volume, ..request }).await?;
+            Ok(restored)
+        };
+        let restored = restored.await;
+        if let Err(error) = remove(cluster, &dir, &temporary).await {
+            eprintln!("holdfast: warning: failed to delete the temporary volume {}: {error:#}", temporary.name);
+        }
+        restored
+    }
+
+    async fn fill(&self, dir: &Path, volume: &str, socket: PathBuf) -> Result<Restored> {
+        let attach = Attach {
+            volume: volume.to_owned(),
+            how: AttachHow { nbd_socket: Some(socket.clone()), device: false, mount: None },
+            fs: None,
+            overwrite: false,
+            take_over: false,
+            unavailable_after: Some(UNAVAILABLE_AFTER_SECONDS),
+            agent: AGENT.to_owned(),
+            format: Format { json: false },
+        };
+        let dir = dir.to_owned();
+        tokio::task::spawn_blocking(move || attach_here(&dir, &attach)).await??;
+        self.restore(Arc::new(Attached { socket, idle: Mutex::default() })).await
+    }
+}
+
+/// Creates a volume with its replicas. A clone that lacks them would still depend on its origin, which is deleted next.
+async fn create(cluster: &Cluster, request: v1::CreateVolumeRequest) -> Result<v1::Volume> {
+    let created = volume::create(cluster, request).await?;
+    if created.state() != v1::VolumeState::Ready {
+        volume::delete(cluster, &created.volume_id, true).await?;
+        bail!("the replicas of volume {} were not created in time; see `holdfast explain cluster`", created.name);
+    }
+    Ok(created)
+}
+
+async fn remove(cluster: &Cluster, dir: &Path, temporary: &v1::Volume) -> Result<()> {
+    // The agent may have ended, or not have the volume. The deletion does not depend on it.
+    if let Err(error) = detach_here(dir, &temporary.volume_id, AGENT, true) {
+        tracing::debug!("failed to detach volume {}: {error:#}", temporary.name);
+    }
+    volume::delete(cluster, &temporary.volume_id, true).await.map(drop)
+}
+
+impl Target for Image {
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write_all_at(data, offset)
+    }
+}
+
+impl Target for Attached {
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let connect =
+            || NbdClient::connect(&self.socket, "", Duration::from_secs((2 * UNAVAILABLE_AFTER_SECONDS).into()));
+        let taken = idle().pop();
+        let mut connection = taken.map_or_else(connect, Ok).map_err(io::Error::other)?;
+        connection.write(offset, data).map_err(io::Error::other)?;
+        idle().push(connection);
+        Ok(())
+    }
+}

@@ -1,0 +1,44 @@
+//! Provides what the tests of backups use: an S3 server, and a Python with the libraries of the second reader of the
+//! format. Both are installed beside the other tools.
+
+use std::fs;
+
+use anyhow::{Context, Result};
+
+use crate::run::{self, Step};
+use crate::tasks::tools::utf8;
+use crate::workspace::Workspace;
+
+pub const S3_SERVER: &str = "versitygw";
+const S3_PACKAGE: &str = "github.com/versity/versitygw/cmd/versitygw@v1.8.0";
+/// A script that runs Python in the environment with the libraries.
+pub const PYTHON: &str = "holdfast-reader-python";
+const REQUIREMENTS: &str = "backup/format/reader/requirements.txt";
+
+/// Without Go or Python, the tests that need them are skipped with a message.
+pub fn install(workspace: &Workspace) -> Result<()> {
+    let tools = run::tools_directory(workspace);
+    let programs = tools.join("bin");
+    fs::create_dir_all(&programs).with_context(|| programs.display().to_string())?;
+    if !run::is_in(&run::path_with_tools(workspace), S3_SERVER) && run::is_installed("go") {
+        // Without inlining and debug information it is compiled in half of the time.
+        let arguments = ["install", "-trimpath", "-gcflags=all=-dwarf=false -l", "-ldflags=-s -w", S3_PACKAGE];
+        Step::program(workspace, &format!("install {S3_SERVER}"), "go", &arguments)
+            .env("GOBIN", &programs)
+            .env("GOCACHE", workspace.target.join("tools/go-build"))
+            .env("CGO_ENABLED", "0")
+            .run()?;
+    }
+    let (environment, requirements) = (tools.join("reader"), fs::read_to_string(workspace.root.join(REQUIREMENTS))?);
+    let installed = environment.join("requirements.txt");
+    if fs::read_to_string(&installed).is_ok_and(|installed| installed == requirements) || !run::is_installed("python3")
+    {
+        return Ok(());
+    }
+    let script = r#"python3 -m venv --clear "$0" && "$0/bin/pip" install --quiet --disable-pip-version-check -r "$1" &&
+        printf '#!/bin/sh\nexec "$(dirname "$0")/../reader/bin/python" "$@"\n' > "$2" && chmod +x "$2""#;
+    let python = programs.join(PYTHON);
+    let arguments = ["-c", script, utf8(&environment)?, REQUIREMENTS, utf8(&python)?];
+    Step::program(workspace, "install the libraries of the reader in Python", "sh", &arguments).run()?;
+    fs::write(&installed, requirements).with_context(|| installed.display().to_string())
+}

@@ -9,6 +9,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backup;
 mod failover;
 mod fio;
 mod jobs;
@@ -61,11 +62,13 @@ struct Arguments {
     /// Maximum write rate of --failover, in MiB/s
     #[arg(long, requires = "failover")]
     rate_mib: Option<u64>,
+    /// Instead measure backups and restores, beside the volume and restic
+    #[arg(long, conflicts_with_all = ["baseline", "failover", "json"])]
+    backup: bool,
 }
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    fio::require(&["fio", "nbdkit"])?;
     let jobs: Vec<_> = JOBS.iter().filter(|job| job.name.contains(&arguments.only)).collect();
     ensure!(!jobs.is_empty(), "no job's name contains {:?}", arguments.only);
     let mut builder = tempfile::Builder::new();
@@ -74,6 +77,10 @@ fn main() -> Result<()> {
         Some(dir) => builder.tempdir_in(dir)?,
         None => builder.tempdir()?,
     };
+    if arguments.backup {
+        return backup::run(dir.path(), &arguments.holdfast, arguments.size_mib);
+    }
+    fio::require(&["fio", "nbdkit"])?;
     if arguments.failover {
         return failover::run(dir.path(), &arguments.holdfast, arguments.size_mib, arguments.rate_mib);
     }

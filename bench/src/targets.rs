@@ -170,7 +170,7 @@ impl Volume {
     }
 
     /// Runs a holdfast command and returns its output.
-    fn holdfast(&self, arguments: &[&str]) -> Result<String> {
+    pub fn holdfast(&self, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new(&self.holdfast);
         command.arg("--cluster").arg(&self.dir).args(arguments).stdin(Stdio::null()).stderr(Stdio::inherit());
         let output = command.output().with_context(|| self.holdfast.display().to_string())?;

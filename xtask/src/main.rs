@@ -63,7 +63,7 @@ enum Task {
     /// Measure the performance of a volume, the local disk and nbdkit, with a release build
     ///
     /// Options: `--seconds N`, `--only "write 4k"`, `--json`; `--baseline PROGRAM` to compare with another build of
-    /// holdfast; `--failover` to kill and stop nodes under a verified load.
+    /// holdfast; `--failover` to kill and stop nodes under a verified load; `--backup` to measure backups.
     Bench {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,

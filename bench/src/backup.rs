@@ -1,0 +1,149 @@
+//! Measures backups to a directory and their restore, beside the volume's own sequential speed and beside restic.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use crate::fio;
+use crate::jobs::{JOBS, Job};
+use crate::targets::Volume;
+
+const MIB: f64 = 1_048_576.0;
+const SLOT_BYTES: f64 = 65_536.0;
+const FIO_FOR: Duration = Duration::from_secs(4);
+
+struct Bench<'a> {
+    dir: &'a Path,
+    holdfast: &'a Path,
+    cluster: PathBuf,
+    volume: Volume,
+    size_mib: u64,
+}
+
+/// A program that has ended.
+struct Timed {
+    seconds: f64,
+    processor_seconds: f64,
+    peak_mib: f64,
+    output: Value,
+}
+
+pub fn run(dir: &Path, holdfast: &Path, size_mib: u64) -> Result<()> {
+    fio::require(&["fio", "restic", "time"])?;
+    let cluster = dir.join("cluster");
+    let bench = Bench {
+        dir,
+        holdfast,
+        volume: Volume::start("volume", cluster.clone(), holdfast, size_mib)?,
+        cluster,
+        size_mib,
+    };
+    // A restore needs capacity for two further volumes, which share their data.
+    bench.volume.holdfast(&["cluster", "set", "--overcommit", "300"])?;
+    bench.backup("store", &["key", "new", "--output", "key"])?;
+    fio::fill(&bench.volume, dir, size_mib)?;
+    let write = bench.fio("write 1M sequential QD8")?.bytes_per_second / MIB;
+    let read = bench.fio("read 1M sequential QD8")?.bytes_per_second / MIB;
+    println!("{size_mib} MiB of random data; the volume reads {read:.0} MiB/s and writes {write:.0} MiB/s");
+
+    bench.backup("store", &["store", "create"])?;
+    let full = bench.backup("store", &["create", "bench", "--json"])?;
+    bench.print("full backup", &full, "the volume's read", read);
+    let id = full.output["backup"].as_str().context("the backup has no identifier")?;
+    let restored = bench.backup("store", &["restore", id, "--volume", "restored"])?;
+    bench.print("restore to a volume", &restored, "the volume's write", write);
+    bench.volume.holdfast(&["volume", "delete", "restored"])?;
+    bench.backup("store", &["restore", id, "--to", "image"])?;
+    bench.print(
+        "restic, from a file with that data",
+        &bench.restic()?,
+        "the full backup",
+        size_mib as f64 / full.seconds,
+    );
+    println!("backup without a change: {:.2} s", bench.backup("store", &["create", "bench"])?.seconds);
+    bench.under_load()
+}
+
+impl Bench<'_> {
+    /// Compares the latency of writes with and without a full backup, then backs up what they have changed.
+    fn under_load(&self) -> Result<()> {
+        let base = self.volume.seen()?["snapshots"][0]["name"].as_str().context("no snapshot is kept")?.to_owned();
+        self.backup("second", &["store", "create"])?;
+        let alone = self.fio("write 4k QD1")?.p99_us;
+        let (beside, full) = thread::scope(|scope| {
+            let full = scope.spawn(|| self.backup("second", &["create", "bench", "--max-read-bps", "100Mi"]));
+            (self.fio("write 4k QD1"), full.join())
+        });
+        let (beside, full) = (beside?.p99_us, full.expect("the thread does not panic")?);
+        ensure!(full.seconds > FIO_FOR.as_secs_f64(), "the backup ended before the writes: raise --size-mib");
+        println!("p99 of writes beside a backup at 100 MiB/s: {beside:.0} µs, {:.2} of that without", beside / alone);
+
+        self.volume.holdfast(&["snapshot", "create", "bench", "now"])?;
+        let diff: Value =
+            serde_json::from_str(&self.volume.holdfast(&["snapshot", "diff", "bench", &base, "now", "--json"])?)?;
+        let number = |value: &Value| value.as_f64().context("a number is missing in the output of holdfast");
+        let (changed, copied) =
+            (number(&diff["changedBytes"])?, self.backup("store", &["create", "bench", "--json"])?.output);
+        let (read, sent) = (number(&copied["readBytes"])? / changed, number(&copied["sentBytes"])? / changed);
+        println!(
+            "incremental backup of {} slots: read {read:.3} and sent {sent:.3} of their size",
+            changed / SLOT_BYTES
+        );
+        Ok(())
+    }
+
+    fn fio(&self, name: &str) -> Result<fio::Measurement> {
+        let job: &Job = JOBS.iter().find(|job| job.name == name).expect("the job exists");
+        fio::run(&self.volume, job, self.dir, self.size_mib, FIO_FOR)
+    }
+
+    fn backup(&self, store: &str, arguments: &[&str]) -> Result<Timed> {
+        let mut command = self.timed_command();
+        command.arg(std::path::absolute(self.holdfast)?).arg("--cluster").arg(&self.cluster);
+        time(command.args(["backup", "--store", store, "--key-file", "key"]).args(arguments))
+    }
+
+    fn restic(&self) -> Result<Timed> {
+        let restic = |arguments: &[&str]| {
+            let mut command = self.timed_command();
+            time(
+                command
+                    .args(["restic", "--quiet", "--no-cache", "--repo", "restic", "--password-file", "key"])
+                    .args(arguments),
+            )
+        };
+        restic(&["init"])?;
+        restic(&["backup", "image"])
+    }
+
+    fn timed_command(&self) -> Command {
+        let mut command = Command::new("time");
+        command.args(["--format", "%U %S %M"]).current_dir(self.dir).stdin(Stdio::null());
+        command
+    }
+
+    fn print(&self, name: &str, timed: &Timed, other: &str, other_rate: f64) {
+        let rate = self.size_mib as f64 / timed.seconds;
+        println!(
+            "{name}: {rate:.0} MiB/s, {:.2} of {other}; {:.1} s of processor time per GiB, {:.0} MiB of memory",
+            rate / other_rate,
+            timed.processor_seconds * 1024.0 / self.size_mib as f64,
+            timed.peak_mib,
+        );
+    }
+}
+
+fn time(command: &mut Command) -> Result<Timed> {
+    let begun = Instant::now();
+    let output = command.output().context("start time")?;
+    let (seconds, errors) = (begun.elapsed().as_secs_f64(), String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.success(), "{command:?}: {errors}");
+    let numbers: Vec<f64> = errors.lines().last().unwrap_or_default().split(' ').flat_map(str::parse).collect();
+    let [user, system, peak_kib] = numbers.try_into().ok().with_context(|| format!("time printed {errors:?}"))?;
+    let output = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    Ok(Timed { seconds, processor_seconds: user + system, peak_mib: peak_kib / 1024.0, output })
+}

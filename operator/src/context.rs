@@ -48,6 +48,14 @@ pub struct Shared {
     pub admins: BTreeMap<ClusterRef, Identity>,
     /// Version of each storage node, by pod, with the identifier of the pod's life that reported it.
     pub versions: BTreeMap<(ClusterRef, String), (String, String)>,
+    /// The last list of pods, by namespace.
+    pub claim_users: BTreeMap<String, ClaimUsers>,
+}
+
+pub struct ClaimUsers {
+    pub read_at: Instant,
+    /// Sorted names, by claim.
+    pub pods: BTreeMap<String, Vec<String>>,
 }
 
 /// Access to a storage cluster that has been bootstrapped.

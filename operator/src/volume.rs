@@ -19,6 +19,7 @@ pub mod error;
 pub mod health;
 pub mod observe;
 pub mod plan;
+mod pods;
 pub mod reconcile;
 #[cfg(test)]
 mod simulation;

@@ -3,7 +3,7 @@
 use holdfast_api::cluster_client::{CallError, Client};
 use holdfast_api::v1;
 use holdfast_crds::Volume;
-use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
@@ -13,9 +13,6 @@ use super::error::VolumeError;
 use super::plan::{self, Cluster, DesiredVolume, Observed};
 use super::status::{self, Seen};
 use crate::context::{Context, Running};
-
-/// Most pods of a namespace that are read to find those that use a claim.
-const PODS_MAX: u32 = 1000;
 
 /// The storage cluster is asked only if the object may have a volume there.
 ///
@@ -71,26 +68,6 @@ pub async fn get(client: &Client, desired: &DesiredVolume) -> Result<Option<v1::
         }
     }
     Ok(None)
-}
-
-/// Pods that use the claim. They are listed only while the volume is attached.
-pub async fn pods(context: &Context, volume: &Volume, seen: &Seen) -> Result<Option<Vec<String>>, VolumeError> {
-    let Some((namespace, claim)) = status::claim(volume) else { return Ok(None) };
-    match &seen.volume {
-        None => return Ok(None),
-        Some(volume) if volume.attached_to.is_empty() => return Ok(Some(Vec::new())),
-        Some(_) => {}
-    }
-    // Served from the API server's cache: people read this, and slightly old data is good enough.
-    let every = ListParams::default().limit(PODS_MAX).match_any();
-    let pods = Api::<Pod>::namespaced(context.client.clone(), &namespace).list(&every).await?;
-    let uses = |pod: &Pod| {
-        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref()).any(|source| source.claim_name == claim)
-    };
-    let mut names: Vec<String> = pods.items.iter().filter(|pod| uses(pod)).map(|pod| pod.name_any()).collect();
-    names.sort();
-    Ok(Some(names))
 }
 
 /// Disk space of the volume, if a new measurement is due. No reconcile waits for it: a failed request is repeated

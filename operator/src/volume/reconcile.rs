@@ -17,6 +17,7 @@ use super::act::act;
 use super::error::VolumeError;
 use super::observe::{self, observe};
 use super::plan::{self, Step, plan};
+use super::pods;
 use super::status::{self, Seen};
 use crate::context::{Context, FIELD_MANAGER};
 use crate::metrics::Metrics;
@@ -45,7 +46,7 @@ pub async fn reconcile(volume: Arc<Volume>, context: Arc<Context>) -> Result<Act
         return Ok(Action::await_change());
     };
     if let Some(client) = &client {
-        seen.pods = observe::pods(&context, &volume, &seen).await?;
+        seen.pods = pods::of_volume(&context, &volume, &seen).await?;
         seen.usage = observe::usage(client, &volume, &seen).await;
     }
     let unready_since = write(&context, &volume, &seen).await?;

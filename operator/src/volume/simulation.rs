@@ -8,7 +8,7 @@ use holdfast_planted::Bug;
 
 use crate::scripts::{self, Dice};
 
-mod api_server;
+pub(super) mod api_server;
 mod faults;
 mod kubernetes;
 mod storage;

@@ -1,0 +1,96 @@
+//! The pods that use a claim, for the status of its Volume. All volumes of a namespace share one list of its pods, so the
+//! load on the API server does not grow with their number.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_crds::Volume;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
+use kube::api::{Api, ListParams};
+use tokio::time::Instant;
+
+use super::error::VolumeError;
+use super::status::{self, Seen};
+use crate::context::{ClaimUsers, Context};
+
+/// How long a list serves volumes whose attachment has not changed. People read the result, and nothing depends on it.
+const KEPT_FOR: Duration = Duration::from_secs(60);
+/// Most pods of a namespace that are read.
+const PODS_MAX: u32 = 1000;
+
+/// `None`: they are unknown. Pods are listed only while the volume is attached.
+pub async fn of_volume(context: &Context, object: &Volume, seen: &Seen) -> Result<Option<Vec<String>>, VolumeError> {
+    let (Some((namespace, claim)), Some(volume)) = (status::claim(object), &seen.volume) else { return Ok(None) };
+    if volume.attached_to.is_empty() {
+        return Ok(Some(Vec::new()));
+    }
+    let attachment = object.status.as_ref().and_then(|status| status.attachment.as_ref());
+    let is_same = attachment.is_some_and(|known| u64::try_from(known.epoch) == Ok(volume.epoch));
+    let kept = {
+        let lists = &mut context.shared().claim_users;
+        lists.retain(|_, list| list.read_at.elapsed() < KEPT_FOR);
+        lists.get(&namespace).filter(|_| is_same).map(|list| list.pods.get(&claim).cloned().unwrap_or_default())
+    };
+    if kept.is_some() {
+        return Ok(kept);
+    }
+    // Served from the API server's cache.
+    let (every, read_at) = (ListParams::default().limit(PODS_MAX).match_any(), Instant::now());
+    let pods = by_claim(&Api::<Pod>::namespaced(context.client.clone(), &namespace).list(&every).await?.items);
+    let own = pods.get(&claim).cloned().unwrap_or_default();
+    context.shared().claim_users.insert(namespace, ClaimUsers { read_at, pods });
+    Ok(Some(own))
+}
+
+fn by_claim(pods: &[Pod]) -> BTreeMap<String, Vec<String>> {
+    let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for pod in pods {
+        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        for source in volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref()) {
+            users.entry(source.claim_name.clone()).or_default().push(pod.name_any());
+        }
+    }
+    for names in users.values_mut() {
+        names.sort();
+        names.dedup();
+    }
+    users
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_api::v1;
+    use serde_json::json;
+
+    use super::*;
+    use crate::cluster::build::tests::settings;
+    use crate::cluster::subscription;
+    use crate::volume::simulation::api_server::ApiServer;
+
+    #[tokio::test]
+    async fn volumes_of_a_namespace_share_one_list_of_pods_until_an_attachment_changes() {
+        let api = ApiServer::new();
+        let context = Context::new(api.client(), settings(), subscription::channel().0);
+        let create_pod = |name: &str, claim: &str| {
+            let volumes = json!([{ "name": "v", "persistentVolumeClaim": { "claimName": claim } }]);
+            api.put("pods", json!({ "metadata": { "name": name }, "spec": { "containers": [], "volumes": volumes } }));
+        };
+        let users = async |claim: &str, epoch: u64| {
+            let object = serde_json::from_value(json!({
+                "metadata": { "name": claim, "annotations": { "holdfast.dev/pvc-namespace": "shop", "holdfast.dev/pvc": claim } },
+                "spec": { "clusterRef": { "namespace": "storage", "name": "main" }, "size": "1Gi" },
+                "status": { "attachment": { "node": "worker-1", "epoch": 1 } },
+            }));
+            let volume = v1::Volume { attached_to: "worker-1".into(), epoch, ..v1::Volume::default() };
+            let seen = Seen { volume: Some(volume), ..Seen::default() };
+            of_volume(&context, &object.unwrap(), &seen).await.unwrap().unwrap()
+        };
+        create_pod("a-0", "a");
+        create_pod("b-0", "b");
+        assert_eq!(users("a", 1).await, ["a-0"]);
+        create_pod("b-1", "b");
+        assert_eq!(users("b", 1).await, ["b-0"], "the pods were not listed again");
+        assert_eq!(users("b", 2).await, ["b-0", "b-1"]);
+    }
+}

@@ -190,13 +190,6 @@ pub fn plan(cluster: &ValidCluster, settings: &Settings, observed: &Observed, no
     expected.extend(leaving);
     let step = bootstrap::next(&expected, &observed.reported, observed.record.as_ref());
     let mut plan = Plan { objects: Vec::new(), actions: Vec::new(), bootstrap: step, notes: Vec::new() };
-    plan.actions = disks::to_claim(cluster, observed, |group| scale.replicas.get(group).copied().unwrap_or(0));
-    if !plan.actions.is_empty() {
-        let message = "creating the claims of storage nodes before their pods start";
-        plan.notes.push(Note::new(Effect::Reconciling, Reason::ClaimingDisks, message));
-        return plan;
-    }
-
     let drain = safety::may(Change::Drain, cluster, observed);
     plan.objects = build::build(&Inputs {
         cluster,
@@ -213,6 +206,15 @@ pub fn plan(cluster: &ValidCluster, settings: &Settings, observed: &Observed, no
         let message = format!("no Kubernetes node with a storage node can be drained now: {why}");
         plan.notes.push(Note::new(Effect::DrainsBlocked, Reason::NotWhole, message));
     }
+    plan.actions = disks::to_claim(cluster, observed, |group| scale.replicas.get(group).copied().unwrap_or(0));
+    if !plan.actions.is_empty() {
+        // The budget must not wait: after Kubernetes was restored from a backup, it is that of a healthier cluster.
+        plan.objects.retain(|object| object.kind() == "PodDisruptionBudget");
+        let message = "creating the claims of storage nodes before their pods start";
+        plan.notes.push(Note::new(Effect::Reconciling, Reason::ClaimingDisks, message));
+        return plan;
+    }
+
     plan.bootstrap_or_join(cluster, observed);
     plan.actions.extend(disks::to_mark(cluster, observed));
     plan.actions.extend(disks::to_resume(cluster, observed, now));

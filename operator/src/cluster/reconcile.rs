@@ -129,7 +129,7 @@ async fn reconcile_valid(
     let status = status::status(valid, &observed, &plan.bootstrap, notes, &mut conditions);
     write(context, cluster, status, &conditions).await?;
     Ok(Action::requeue(match &plan.bootstrap {
-        _ if plan.objects.is_empty() => SOON,
+        _ if plan.notes.iter().any(|note| note.reason == Reason::ClaimingDisks) => SOON,
         Step::Wait { .. } => UNREADY,
         Step::Complete { .. } if !conditions.holds(condition::READY) => UNREADY,
         Step::Complete { .. } => context.settings.resync(),

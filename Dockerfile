@@ -3,10 +3,10 @@
 # (`cargo xtask image`). The order of the stages lets builders that build all stages up to the target do that too.
 
 FROM debian:trixie-slim AS base
-# mkfs, fsck and resize of both file systems; mount, blkid and blockdev; smartctl for the wear of disks. xfsprogs names
-# python for one tool that is of no use here, so its dependencies are not followed.
+# mkfs, fsck and resize of both file systems; mount, blkid and blockdev; smartctl for the wear of disks; the authorities of
+# backup stores. xfsprogs names python for one tool that is of no use here, so its dependencies are not followed.
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends e2fsprogs mount smartmontools util-linux libinih1 liburcu8t64 libblkid1 libuuid1 libedit2 \
+    && apt-get install --yes --no-install-recommends ca-certificates e2fsprogs mount smartmontools util-linux libinih1 liburcu8t64 libblkid1 libuuid1 libedit2 \
     && cd /tmp && apt-get download xfsprogs && dpkg --force-depends --install xfsprogs_*.deb && rm xfsprogs_*.deb \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt /var/log/apt /var/log/dpkg.log
 USER 65534:65534

@@ -18,6 +18,7 @@ const FIO_FOR: Duration = Duration::from_secs(4);
 
 struct Bench<'a> {
     dir: &'a Path,
+    stores: &'a Path,
     holdfast: &'a Path,
     cluster: PathBuf,
     volume: Volume,
@@ -32,11 +33,12 @@ struct Timed {
     output: Value,
 }
 
-pub fn run(dir: &Path, holdfast: &Path, size_mib: u64) -> Result<()> {
+pub fn run(dir: &Path, stores: &Path, holdfast: &Path, size_mib: u64) -> Result<()> {
     fio::require(&["fio", "restic", "time"])?;
     let cluster = dir.join("cluster");
     let bench = Bench {
         dir,
+        stores,
         holdfast,
         volume: Volume::start("volume", cluster.clone(), holdfast, size_mib)?,
         cluster,
@@ -104,7 +106,7 @@ impl Bench<'_> {
     fn backup(&self, store: &str, arguments: &[&str]) -> Result<Timed> {
         let mut command = self.timed_command();
         command.arg(std::path::absolute(self.holdfast)?).arg("--cluster").arg(&self.cluster);
-        time(command.args(["backup", "--store", store, "--key-file", "key"]).args(arguments))
+        time(command.args(["backup", "--key-file", "key", "--store"]).arg(self.stores.join(store)).args(arguments))
     }
 
     fn restic(&self) -> Result<Timed> {
@@ -112,7 +114,8 @@ impl Bench<'_> {
             let mut command = self.timed_command();
             time(
                 command
-                    .args(["restic", "--quiet", "--no-cache", "--repo", "restic", "--password-file", "key"])
+                    .args(["restic", "--quiet", "--no-cache", "--password-file", "key", "--repo"])
+                    .arg(self.stores.join("restic"))
                     .args(arguments),
             )
         };

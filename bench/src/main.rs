@@ -38,7 +38,7 @@ struct Arguments {
     #[arg(long, conflicts_with = "failover")]
     baseline: Option<PathBuf>,
     /// Number of runs of each job on each target; the run with the median rate is reported (default: 1, or 5 with
-    /// --baseline)
+    /// --baseline or --encryption)
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     turns: Option<u32>,
     /// Duration of each run, in seconds
@@ -65,6 +65,12 @@ struct Arguments {
     /// Instead measure backups and restores, beside the volume and restic
     #[arg(long, conflicts_with_all = ["baseline", "failover", "json"])]
     backup: bool,
+    /// Directory for the stores of --backup (default: on the disk of the volume)
+    #[arg(long, requires = "backup")]
+    stores: Option<PathBuf>,
+    /// Compare an encrypted volume with one that is not; replaces nbdkit
+    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup"])]
+    encryption: bool,
 }
 
 fn main() -> Result<()> {
@@ -78,9 +84,11 @@ fn main() -> Result<()> {
         None => builder.tempdir()?,
     };
     if arguments.backup {
-        return backup::run(dir.path(), &arguments.holdfast, arguments.size_mib);
+        let stores = builder.tempdir_in(arguments.stores.as_deref().unwrap_or(dir.path()))?;
+        return backup::run(dir.path(), stores.path(), &arguments.holdfast, arguments.size_mib);
     }
-    fio::require(&["fio", "nbdkit"])?;
+    let has_other = arguments.baseline.is_some() || arguments.encryption;
+    fio::require(if has_other { &["fio"] } else { &["fio", "nbdkit"] })?;
     if arguments.failover {
         return failover::run(dir.path(), &arguments.holdfast, arguments.size_mib, arguments.rate_mib);
     }
@@ -88,17 +96,21 @@ fn main() -> Result<()> {
         Volume::start(name, dir.path().join(directory), holdfast, arguments.size_mib)
     };
     let local = Local::start(dir.path());
-    let other: Box<dyn Target> = match &arguments.baseline {
-        Some(baseline) => Box::new(volume(BASELINE, "baseline", baseline)?),
-        None => Box::new(Nbdkit::start(dir.path(), arguments.size_mib)?),
+    let other: Box<dyn Target> =
+        match arguments.baseline.as_ref().or(arguments.encryption.then_some(&arguments.holdfast)) {
+            Some(baseline) => Box::new(volume(BASELINE, "baseline", baseline)?),
+            None => Box::new(Nbdkit::start(dir.path(), arguments.size_mib)?),
+        };
+    let volume = match arguments.encryption {
+        true => Volume::encrypted("encrypted", dir.path().join("cluster"), &arguments.holdfast, arguments.size_mib)?,
+        false => volume("Holdfast, 3 replicas", "cluster", &arguments.holdfast)?,
     };
-    let volume = volume("Holdfast, 3 replicas", "cluster", &arguments.holdfast)?;
     let targets: [&dyn Target; 3] = [&local, other.as_ref(), &volume];
     for target in targets {
         eprintln!("writing {} MiB to {}", arguments.size_mib, target.name());
         fio::fill(target, dir.path(), arguments.size_mib)?;
     }
-    let turns = arguments.turns.unwrap_or(if arguments.baseline.is_some() { 5 } else { 1 });
+    let turns = arguments.turns.unwrap_or(if has_other { 5 } else { 1 });
     let mut report = Report::default();
     for job in jobs {
         let mut measured: Vec<Vec<Measured>> = targets.iter().map(|_| Vec::new()).collect();

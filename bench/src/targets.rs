@@ -112,11 +112,23 @@ pub struct Volume {
 impl Volume {
     /// `name` is the name in the report. `dir` is a directory that does not exist yet.
     pub fn start(name: &'static str, dir: PathBuf, holdfast: &Path, size_mib: u64) -> Result<Volume> {
+        let volume = Volume::cluster(name, dir, holdfast, 2 * size_mib + 1024)?;
+        volume.create(size_mib, &[], &[]).map(|()| volume)
+    }
+
+    pub fn encrypted(name: &'static str, dir: PathBuf, holdfast: &Path, size_mib: u64) -> Result<Volume> {
+        let key = dir.join("wrapping.key").display().to_string();
+        let volume = Volume::cluster(name, dir, holdfast, 2 * size_mib + 1024)?;
+        volume.holdfast(&["backup", "key", "new", "--output", &key])?;
+        volume.create(size_mib, &["--encrypt"], &["--wrapping-key", &key]).map(|()| volume)
+    }
+
+    fn cluster(name: &'static str, dir: PathBuf, holdfast: &Path, disk_mib: u64) -> Result<Volume> {
         std::fs::create_dir(&dir)?;
         let log = File::create(dir.join("up.log"))?;
         let mut supervisor = Command::new(holdfast)
             .args(["dev", "up", "--disk-size"])
-            .arg(format!("{}MiB", 2 * size_mib + 1024))
+            .arg(format!("{disk_mib}MiB"))
             .arg("--dir")
             .arg(&dir)
             .stdin(Stdio::null())
@@ -134,10 +146,13 @@ impl Volume {
             "dev up printed {first_line:?}; its log is {}",
             dir.join("up.log").display()
         );
-        volume.holdfast(&["volume", "create", "bench", "--size", &format!("{size_mib}MiB")])?;
-        let socket = volume.socket.to_str().context("the path of the directory is not UTF-8")?;
-        volume.holdfast(&["attach", "bench", "--nbd-socket", socket])?;
         Ok(volume)
+    }
+
+    fn create(&self, size_mib: u64, options: &[&str], keys: &[&str]) -> Result<()> {
+        self.holdfast(&[&["volume", "create", "bench", "--size", &format!("{size_mib}MiB")], options, keys].concat())?;
+        let socket = self.socket.to_str().context("the path of the directory is not UTF-8")?;
+        self.holdfast(&[&["attach", "bench", "--nbd-socket", socket], keys].concat()).map(drop)
     }
 
     /// Returns the resident memory of each process, in MiB.

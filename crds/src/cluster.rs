@@ -71,6 +71,9 @@ pub struct StorageClusterSpec {
     /// Certificates of the cluster's processes. The operator keeps a certificate authority for each StorageCluster.
     #[serde(default)]
     pub security: Security,
+    /// What wraps the keys of encrypted volumes. A StorageClass asks for encryption with `holdfast.dev/encryption`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
     /// How storage nodes are updated when the image or other settings change.
     #[serde(default)]
     pub update: Update,
@@ -89,6 +92,22 @@ pub struct StorageClusterSpec {
     /// While this is true, the operator changes nothing in this cluster. Volumes stay available.
     #[serde(default)]
     pub paused: bool,
+}
+
+/// What wraps the keys of encrypted volumes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Encryption {
+    /// Name of a Secret in this namespace, for volumes with `secret`. Its entry `key` wraps, and all its entries unwrap.
+    /// Without that key nobody can read the volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub secret_name: Option<String>,
+    /// Path of the Unix socket of a plugin with the KMS v2 API of Kubernetes, for volumes with `kms`. The plugin must run
+    /// on every Kubernetes node that uses such volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253), regex(pattern = r"^(/[-_.a-zA-Z0-9]+){2,}$"))]
+    pub kms_socket: Option<String>,
 }
 
 /// A group of storage nodes, at most one per Kubernetes node.

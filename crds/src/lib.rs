@@ -15,22 +15,34 @@
 // The definitions of the printer columns repeat the same attributes.
 #![allow(clippy::duplicated_attributes)]
 
+mod backup;
+mod backup_store;
 mod cluster;
 pub mod describe;
 pub mod names;
 mod node;
 pub mod quantity;
+mod schedule;
 mod volume;
 mod yaml;
 
+pub use backup::{BackupGroup, Consistency, VolumeBackup, VolumeBackupSpec, VolumeBackupStatus};
+pub use backup_store::{
+    AzureLocation, BackupStore, BackupStoreSpec, BackupStoreStatus, ClaimLocation, GcsLocation, LockMode, MoverPod,
+    ObjectLock, S3Location, TransferLimits,
+};
 pub use cluster::{
-    Capacity, Defaults, DeletionPolicy, Disruption, HostPathDisk, MemberStatus, Members, NodeGroup, PodFailover,
-    RawDevice, Security, Storage, StorageCluster, StorageClusterSpec, StorageClusterStatus, Update, UpdateType,
-    VolumeClaimDisk, VolumeCounts,
+    Capacity, Defaults, DeletionPolicy, Disruption, Encryption, HostPathDisk, MemberStatus, Members, NodeGroup,
+    PodFailover, RawDevice, Security, Storage, StorageCluster, StorageClusterSpec, StorageClusterStatus, Update,
+    UpdateType, VolumeClaimDisk, VolumeCounts,
 };
 pub use node::{StorageDisk, StorageDiskSpec, StorageDiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
+pub use schedule::{
+    ClaimProtection, Keep, RestoreTest, RestoreTestResult, RestoreTestSchedule, VolumeBackupSchedule,
+    VolumeBackupScheduleSpec, VolumeBackupScheduleStatus,
+};
 pub use volume::{
-    Attachment, ClusterRef, KubernetesUse, LastError, Placement, Qos, Spread, Volume, VolumeReplica, VolumeSnapshot,
-    VolumeSource, VolumeSpec, VolumeStatus, VolumeUsage,
+    Attachment, BackupSource, ClusterRef, KeyProvider, KubernetesUse, LastError, Placement, Qos, Spread, Volume,
+    VolumeEncryption, VolumeReplica, VolumeSnapshot, VolumeSource, VolumeSpec, VolumeStatus, VolumeUsage,
 };
 pub use yaml::{Document, documents};

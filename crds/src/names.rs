@@ -18,6 +18,10 @@ pub const LABEL_CLUSTER: &str = "holdfast.dev/cluster";
 pub const LABEL_GROUP: &str = "holdfast.dev/group";
 /// Label of a StorageDisk; its value is the name of the StorageNode that has the disk.
 pub const LABEL_NODE: &str = "holdfast.dev/node";
+/// Label of a VolumeBackup; its value is the name of the schedule that created it.
+pub const LABEL_SCHEDULE: &str = "holdfast.dev/schedule";
+/// Label of the objects of a mover; its value is the name of the BackupStore.
+pub const LABEL_STORE: &str = "holdfast.dev/store";
 
 /// Condition types of all kinds.
 pub mod condition {
@@ -43,6 +47,17 @@ pub mod condition {
     pub const SCHEDULABLE: &str = "Schedulable";
     /// Pods can use the volumes of this cluster, because the CSI driver serves it.
     pub const CSI_READY: &str = "CSIReady";
+    /// Every claim of the schedule has a recent backup.
+    pub const PROTECTED: &str = "Protected";
+    /// The last restore test of every claim of the schedule has passed.
+    pub const RESTORE_TESTED: &str = "RestoreTested";
+
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+
+    /// The condition of this type, if it is true.
+    pub fn holding<'a>(conditions: &'a [Condition], kind: &str) -> Option<&'a Condition> {
+        conditions.iter().find(|condition| condition.type_ == kind && condition.status == "True")
+    }
 }
 
 /// How the report of a Kubernetes node begins if it can serve devices; the kind of devices follows. Any other report is the

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
     printcolumn(name = "Node", type_ = "string", json_path = ".status.attachment.node"),
     printcolumn(name = "Namespace", type_ = "string", json_path = ".status.kubernetes.namespace", priority = 1),
     printcolumn(name = "PVC", type_ = "string", json_path = ".status.kubernetes.pvc", priority = 1),
+    printcolumn(name = "Wrapping key", type_ = "string", json_path = ".status.encryption.wrappingKey", priority = 1),
     printcolumn(
         name = "Message",
         type_ = "string",
@@ -37,6 +38,7 @@ use serde::{Deserialize, Serialize};
 #[x_kube(
     validation = Rule::new("has(self.logicalBlockSize) == has(oldSelf.logicalBlockSize)").message("the logical block size of a volume cannot be changed: create another volume and copy the data"),
     validation = Rule::new("has(self.source) == has(oldSelf.source)").message("the source of a volume cannot be changed"),
+    validation = Rule::new("has(self.encryption) == has(oldSelf.encryption)").message("the encryption of a volume cannot be changed: restore a backup of it to another volume"),
 )]
 pub struct VolumeSpec {
     /// The StorageCluster that stores the volume; immutable.
@@ -64,12 +66,56 @@ pub struct VolumeSpec {
     /// volume is in use. If the whole field is removed, the volume keeps its current limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub qos: Option<Qos>,
-    /// The snapshot or volume that this volume is cloned from; immutable. `size` must be at least the size of the
+    /// The snapshot, volume or backup that this volume begins with; immutable. `size` must be at least the size of the
     /// source. Default: the volume begins empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("has(self.snapshot) != has(self.volume)").message("a volume has one source: give exactly one of snapshot and volume"))]
+    #[x_kube(validation = Rule::new("[has(self.snapshot), has(self.volume), has(self.backup)].exists_one(x, x)").message("a volume has one source: give exactly one of snapshot, volume and backup"))]
     #[x_kube(validation = Rule::new("self == oldSelf").message("the source of a volume cannot be changed"))]
     pub source: Option<VolumeSource>,
+    /// Encrypts the volume with a key of its own, which is wrapped as `encryption` of the StorageCluster says; immutable.
+    /// A clone is encrypted exactly if its source is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("self == oldSelf").message("the encryption of a volume cannot be changed: restore a backup of it to another volume"))]
+    pub encryption: Option<KeyProvider>,
+}
+
+/// What wraps the key of a volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum KeyProvider {
+    /// A key in a Secret.
+    #[default]
+    Secret,
+    /// A KMS plugin.
+    Kms,
+}
+
+/// A backup that is written to a new volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupSource {
+    /// Name of the BackupStore.
+    #[schemars(length(min = 1, max = 40))]
+    pub store: String,
+    /// `status.line` of a VolumeBackup.
+    #[schemars(length(min = 36, max = 36))]
+    pub line: String,
+    /// `status.backupId` of that VolumeBackup.
+    #[schemars(length(min = 24, max = 24))]
+    pub id: String,
+    /// Also read the volume afterwards, and compare it with the hashes of the backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_back: bool,
+}
+
+/// How the key of an encrypted volume is wrapped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeEncryption {
+    /// What wraps it.
+    pub provider: KeyProvider,
+    /// Name of the wrapping key. The volume needs no former one.
+    pub wrapping_key: String,
 }
 
 /// Namespace and name of a StorageCluster.
@@ -144,6 +190,9 @@ pub struct VolumeSource {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub volume: Option<String>,
+    /// A backup. The volume is ready once all of it is written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupSource>,
 }
 
 /// Observed state of the volume.
@@ -156,7 +205,7 @@ pub struct VolumeStatus {
     /// Identifier of the volume, generated when it was created and never reused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_id: Option<String>,
-    /// Creating, Detached, Attached or Deleting.
+    /// Creating, Restoring, Detached, Attached or Deleting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
     /// Healthy, Degraded, Unavailable or Unknown.
@@ -184,6 +233,12 @@ pub struct VolumeStatus {
     /// The node that has the volume attached. Absent: no node has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attachment: Option<Attachment>,
+    /// Absent if the volume is not encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<VolumeEncryption>,
+    /// While a backup is restored: the offset in bytes below which it is written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_bytes: Option<i64>,
     /// The PersistentVolume, claim and pods that use the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<KubernetesUse>,

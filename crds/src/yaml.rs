@@ -3,7 +3,9 @@
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt as _;
 
-use crate::{StorageCluster, StorageDisk, StorageNode, Volume, describe};
+use crate::{
+    BackupStore, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup, VolumeBackupSchedule, describe,
+};
 
 /// One file of the chart.
 pub struct Document {
@@ -13,20 +15,28 @@ pub struct Document {
 
 /// All definitions. An annotation keeps them, and with them all objects of these kinds, when the chart is uninstalled.
 pub fn documents() -> Vec<Document> {
-    [StorageCluster::crd(), Volume::crd(), StorageNode::crd(), StorageDisk::crd()]
-        .into_iter()
-        .map(|mut definition| {
-            let annotations = definition.metadata.annotations.get_or_insert_default();
-            annotations.insert("helm.sh/resource-policy".into(), "keep".into());
-            // The defaults of a status are of no use to readers: the operator writes it.
-            for version in &mut definition.spec.versions {
-                let schema = version.schema.as_mut().and_then(|schema| schema.open_api_v3_schema.as_mut());
-                let fields = schema.and_then(|schema| schema.properties.as_mut());
-                fields.and_then(|fields| fields.get_mut("spec")).into_iter().for_each(describe::complete);
-            }
-            Document { file: format!("{}.yaml", definition.spec.names.plural), definition }
-        })
-        .collect()
+    [
+        StorageCluster::crd(),
+        Volume::crd(),
+        StorageNode::crd(),
+        StorageDisk::crd(),
+        BackupStore::crd(),
+        VolumeBackup::crd(),
+        VolumeBackupSchedule::crd(),
+    ]
+    .into_iter()
+    .map(|mut definition| {
+        let annotations = definition.metadata.annotations.get_or_insert_default();
+        annotations.insert("helm.sh/resource-policy".into(), "keep".into());
+        // The defaults of a status are of no use to readers: the operator writes it.
+        for version in &mut definition.spec.versions {
+            let schema = version.schema.as_mut().and_then(|schema| schema.open_api_v3_schema.as_mut());
+            let fields = schema.and_then(|schema| schema.properties.as_mut());
+            fields.and_then(|fields| fields.get_mut("spec")).into_iter().for_each(describe::complete);
+        }
+        Document { file: format!("{}.yaml", definition.spec.names.plural), definition }
+    })
+    .collect()
 }
 
 impl Document {

@@ -36,6 +36,9 @@ fn every_printer_column_shows_something() {
         ("Volume", include_str!("samples/volume.yaml")),
         ("StorageNode", include_str!("samples/storagenode.yaml")),
         ("StorageDisk", include_str!("samples/storagedisk.yaml")),
+        ("BackupStore", include_str!("samples/backupstore.yaml")),
+        ("VolumeBackup", include_str!("samples/volumebackup.yaml")),
+        ("VolumeBackupSchedule", include_str!("samples/volumebackupschedule.yaml")),
     ]
     .map(|(kind, yaml)| (kind, sample(kind, yaml)));
     let samples = BTreeMap::from(samples);
@@ -62,6 +65,9 @@ fn sample(kind: &str, yaml: &str) -> Value {
         "StorageCluster" => through::<holdfast_crds::StorageCluster>(&written),
         "Volume" => through::<holdfast_crds::Volume>(&written),
         "StorageNode" => through::<holdfast_crds::StorageNode>(&written),
+        "BackupStore" => through::<holdfast_crds::BackupStore>(&written),
+        "VolumeBackup" => through::<holdfast_crds::VolumeBackup>(&written),
+        "VolumeBackupSchedule" => through::<holdfast_crds::VolumeBackupSchedule>(&written),
         _ => through::<holdfast_crds::StorageDisk>(&written),
     };
     for (field, value) in written["status"].as_object().unwrap() {

@@ -56,6 +56,11 @@ pub mod kubelet {
 pub mod context {
     /// Identifier of the volume in the cluster and in the agent.
     pub const VOLUME_ID: &str = "volumeId";
+    /// Replaces [`VOLUME_ID`] for an encrypted volume, so that a node plugin of a former version refuses it instead of
+    /// writing plaintext.
+    pub const ENCRYPTED_VOLUME_ID: &str = "encryptedVolumeId";
+    /// The wrapped key of an encrypted volume.
+    pub const WRAPPED_KEY: &str = "wrappedKey";
     /// The attachment's epoch, decimal.
     pub const EPOCH: &str = "epoch";
     /// Where the replicas are: `[{"node":"<id>","address":"host:port"}]`.

@@ -9,9 +9,11 @@ use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 use holdfast_crds::ClusterRef;
 use holdfast_csi_driver::controller::cluster::Cluster;
-use holdfast_csi_driver::controller::{ClusterReady, Controller, Inner, attachments, capacity_objects};
+use holdfast_csi_driver::controller::{ClusterReady, Controller, Inner, attachments, capacity_objects, restores};
 use holdfast_csi_driver::identity::Identity;
 use holdfast_csi_driver::metrics::Metrics;
+use holdfast_csi_driver::node::host::Host;
+use holdfast_csi_driver::node::keys::WrappingKeys;
 use holdfast_csi_driver::node::volumes::Paths;
 use holdfast_csi_driver::node::{self, AgentReady, Node};
 use holdfast_csi_driver::registration::Registrar;
@@ -74,6 +76,18 @@ struct NodeOptions {
     /// The attach agent's control socket
     #[arg(long, value_name = "PATH")]
     agent_socket: PathBuf,
+    /// Address on which the operator asks to flush and check volumes for backups
+    #[arg(long, value_name = "ADDRESS", requires = "agent_pki")]
+    host_api: Option<SocketAddr>,
+    /// Directory with the certificate of the agent, for --host-api
+    #[arg(long, value_name = "DIR")]
+    agent_pki: Option<PathBuf>,
+    /// Directory with the keys that unwrap those of encrypted volumes
+    #[arg(long, value_name = "DIR")]
+    wrapping_keys: Option<PathBuf>,
+    /// Unix socket of a plugin with the KMS v2 API of Kubernetes
+    #[arg(long, value_name = "PATH")]
+    kms_socket: Option<PathBuf>,
     /// Serve /healthz and /metrics here
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
@@ -145,6 +159,7 @@ async fn serve_controller(options: ControllerOptions) -> Result<()> {
         Cluster::new(options.api, options.pki),
     );
     tokio::spawn(attachments::keep(Arc::clone(&inner)));
+    tokio::spawn(restores::keep(Arc::clone(&inner)));
     if options.publish_capacity {
         tokio::spawn(capacity_objects::keep(Arc::clone(&inner), options.pod_name));
     }
@@ -159,18 +174,26 @@ async fn serve_node(options: NodeOptions) -> Result<()> {
     let metrics = Arc::new(Metrics::default());
     serve_metrics(options.http, &metrics).await?;
     let paths = Paths::below(&options.kubelet_dir);
-    let volumes = node::open(&options.agent_socket, paths.records)?;
+    let keys = WrappingKeys { directory: options.wrapping_keys, kms_socket: options.kms_socket };
+    let volumes = node::open(&options.agent_socket, paths.records, keys)?;
+    let host =
+        Host::open(Arc::clone(&volumes), &paths.notes).with_context(|| format!("use {}", paths.notes.display()))?;
+    if let Some((address, pki)) = options.host_api.zip(options.agent_pki) {
+        let listener = holdfast_api::http::listen(address).with_context(|| format!("listen on {address}"))?;
+        tokio::spawn(Arc::clone(&host).serve(listener, pki, options.node_name.clone()));
+    }
     let routes = tonic::service::Routes::new(Identity::service(Arc::new(AgentReady(volumes.clone()))))
         .add_service(Node::service(options.node_name, volumes, metrics));
     let registration = tonic::service::Routes::new(Registrar::service(&paths.endpoint));
     tracing::info!(endpoint = %paths.endpoint.display(), "starting the node service");
     // Kubelet calls the driver immediately after the registration: both sockets are served together, and early calls
     // wait.
-    tokio::try_join!(
+    let served = tokio::try_join!(
         server::serve(routes, &paths.endpoint, shutdown.clone()),
         server::serve(registration, &paths.registration, shutdown),
-    )?;
-    Ok(())
+    );
+    host.thaw_all();
+    Ok(served.map(drop)?)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod cluster;
 mod daemon;
 mod dev;
 mod format;
+mod keys;
 mod node;
 mod quantity;
 mod volume;
@@ -13,11 +14,15 @@ mod volume;
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-pub use self::backup::{Backup, BackupKey, BackupOptions, BackupStoreVerb, BackupVerb, CreateBackup, RestoreBackup};
+pub use self::backup::{
+    Backup, BackupKey, BackupOptions, BackupStoreVerb, BackupVerb, CreateBackup, LockMode, Mover, RestoreAll,
+    RestoreBackup,
+};
 pub use self::cluster::{Cluster, ClusterOptions, Explain, Recover, Subject};
 pub use self::daemon::{Agent, Enrollment, Keeper, StorageNode, Supervise};
 pub use self::dev::{Demo, Dev, DevNode, DevUp};
 pub use self::format::Format;
+pub use self::keys::WrappingKeys;
 pub use self::node::{Disk, Node};
 pub use self::volume::{Attach, AttachHow, Changes, Detach, Snapshot, Volume};
 
@@ -51,7 +56,7 @@ pub enum Verb {
     /// Create, list, compare and delete snapshots
     #[command(subcommand)]
     Snapshot(Snapshot),
-    /// Copy volumes to a directory or an S3 bucket, and restore them
+    /// Copy volumes to a directory or a bucket, and restore them
     Backup(Backup),
     /// Attach a volume to this host
     Attach(Attach),
@@ -74,6 +79,8 @@ pub enum Verb {
     Agent(Agent),
     /// Store the file descriptors of an agent's devices, so that the devices survive a restart of the agent
     Keeper(Keeper),
+    /// Run the process that copies backups to one store and back for the operator
+    Mover(Box<Mover>),
     /// Run holdfast with the given arguments, and restart it immediately if it dies
     Supervise(Supervise),
 }
@@ -101,8 +108,8 @@ impl Verb {
     }
 
     pub fn is_daemon(&self) -> bool {
-        use Verb::{Agent, Keeper, StorageNode, Supervise};
-        matches!(self, StorageNode(_) | Agent(_) | Keeper(_) | Supervise(_) | Verb::Dev(Dev::Up(_)))
+        use Verb::{Agent, Keeper, Mover, StorageNode, Supervise};
+        matches!(self, Mover(_) | StorageNode(_) | Agent(_) | Keeper(_) | Supervise(_) | Verb::Dev(Dev::Up(_)))
     }
 }
 

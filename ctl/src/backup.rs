@@ -1,10 +1,12 @@
 //! `holdfast backup …`.
 
+pub mod attached;
+mod claims;
 mod create;
 mod keys;
 mod list;
 mod restore;
-mod source;
+pub mod source;
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -12,18 +14,19 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_format::UserKey;
-use holdfast_mover::{BackupStore, Damage, Depth, Limits, Location, Verified};
+use holdfast_keyring::Keys;
+use holdfast_mover::{BackupStore, Damage, Depth, Location, Lock, LockMode, Options, Verified};
 use holdfast_repository::{BackupId, Deletion};
 use serde_json::{Value, json};
 
-use crate::args::{Backup, BackupKey, BackupOptions, BackupStoreVerb, BackupVerb, ClusterOptions, Format};
+use crate::args::{self, Backup, BackupKey, BackupOptions, BackupStoreVerb, BackupVerb, ClusterOptions, Format};
 use crate::client::{self, block_on};
 use crate::output::{bytes, print_json, print_result};
 
-/// The label with which a restored volume stays in the line of its backup.
-const LINE_LABEL: &str = "holdfast.dev/backup-line";
-
 pub fn run(cluster: ClusterOptions, Backup { options, verb }: Backup) -> Result<()> {
+    if matches!(verb, BackupVerb::Create(_) | BackupVerb::Verify { .. }) {
+        yield_to_volumes();
+    }
     block_on(async {
         match verb {
             BackupVerb::Key(BackupKey::New { output }) => keys::new(output.as_deref()),
@@ -36,6 +39,9 @@ pub fn run(cluster: ClusterOptions, Backup { options, verb }: Backup) -> Result<
             BackupVerb::Store(BackupStoreVerb::Create(format)) => create_store(&options, format).await,
             BackupVerb::Create(create) => create::run(client::open(cluster)?, &open(&options).await?, &create).await,
             BackupVerb::List { volume, format } => list::run(&*open(&options).await?, volume.as_deref(), format).await,
+            BackupVerb::Restore(restore) if restore.claims.all => {
+                claims::run(&*open(&options).await?, &restore.claims).await
+            }
             BackupVerb::Restore(restore) => restore::run(cluster, &open(&options).await?, &restore).await,
             BackupVerb::Verify { quick, format } => {
                 verify(&open(&options).await?, if quick { Depth::Lengths } else { Depth::Data }, format).await
@@ -48,24 +54,34 @@ pub fn run(cluster: ClusterOptions, Backup { options, verb }: Backup) -> Result<
     })
 }
 
-fn access(options: &BackupOptions) -> Result<(&Location, UserKey, Limits)> {
+pub fn access(options: &BackupOptions) -> Result<(&Location, UserKey, Options)> {
     let location =
         options.store.as_ref().context("no backup store given: add --store DIR or --store s3://BUCKET/PREFIX")?;
     let file =
         options.key_file.as_ref().context("no key given: add --key-file FILE, from `holdfast backup key new`")?;
     let [upload, download] =
         [options.max_upload_bps, options.max_download_bps].map(|rate| rate.and_then(NonZeroU64::new));
-    Ok((location, keys::read(file)?, Limits { upload, download, ..Limits::default() }))
+    let mode = match options.lock_mode {
+        args::LockMode::Governance => LockMode::Governance,
+        args::LockMode::Compliance => LockMode::Compliance,
+    };
+    let lock = options.lock_days.map(|days| Lock { mode, days });
+    let BackupOptions { read_only, single_writer, .. } = *options;
+    Ok((
+        location,
+        Keys::read(file)?,
+        Options { upload, download, read_only, single_writer, lock, ..Options::default() },
+    ))
 }
 
 async fn open(options: &BackupOptions) -> Result<Arc<BackupStore>> {
-    let (location, key, limits) = access(options)?;
-    Ok(Arc::new(BackupStore::open(location, &key, limits).await?))
+    let (location, key, options) = access(options)?;
+    Ok(Arc::new(BackupStore::open(location, &key, options).await?))
 }
 
 async fn create_store(options: &BackupOptions, format: Format) -> Result<()> {
-    let (location, key, limits) = access(options)?;
-    let (store, existed) = BackupStore::create(location, &key, limits).await?;
+    let (location, key, options) = access(options)?;
+    let (store, existed) = BackupStore::create(location, &key, options).await?;
     let message = match existed {
         true => format!("the backup store at {location} exists already, and the key opens it"),
         false => format!("created the backup store at {location}"),
@@ -119,6 +135,7 @@ async fn delete(store: &BackupStore, backup: BackupId, format: Format) -> Result
 async fn sweep(store: &BackupStore, grace: Duration, format: Format) -> Result<()> {
     let (mut freed, mut waiting, mut failures) = (0, 0, 0);
     for line in store.lines().await? {
+        store.lock(line, None, unix_ms()).await?;
         match store.sweep(line, unix_ms(), grace).await {
             Ok(swept) => {
                 freed += swept.deleted.values().sum::<u64>();
@@ -137,6 +154,12 @@ async fn sweep(store: &BackupStore, grace: Duration, format: Format) -> Result<(
     Ok(())
 }
 
-fn unix_ms() -> u64 {
+/// Lets this thread, and those that it starts, have only the processor time that storage nodes and workloads leave.
+pub fn yield_to_volumes() {
+    // SAFETY: nice(2) takes only a number. Lowering the priority needs no permission.
+    unsafe { libc::nice(19) };
+}
+
+pub fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }

@@ -67,6 +67,10 @@ impl Cluster {
         &self.api
     }
 
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
     pub async fn node(&self, address: &str) -> Result<NodeClient<Channel>> {
         Ok(self.client.node(address).await?)
     }

@@ -365,6 +365,7 @@ impl Place {
 
 fn attach_options(how: AttachHow) -> Attach {
     Attach {
+        keys: crate::args::WrappingKeys::default(),
         volume: VOLUME.into(),
         how,
         fs: None,

@@ -12,6 +12,8 @@ mod disk;
 mod enroll;
 mod health;
 mod keeper_metrics;
+mod keys;
+mod mover;
 mod nbd_client;
 mod node;
 mod outage;
@@ -71,6 +73,7 @@ fn main() -> ExitCode {
         }
         Verb::Agent(options) => volume::daemon::agent(options),
         Verb::Keeper(options) => volume::daemon::keeper(options),
+        Verb::Mover(options) => mover::run(&options),
         Verb::Supervise(options) => supervise::run(&options.words),
         Verb::Attach(options) => volume::attaching::attach(arguments.cluster, options),
         Verb::Detach(options) => volume::attaching::detach(arguments.cluster, options),

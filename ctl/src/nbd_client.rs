@@ -1,4 +1,4 @@
-//! A small blocking NBD client over a Unix socket. The demo uses it where it cannot create a kernel device.
+//! A small blocking NBD client over a Unix socket. Restores use it, and the demo where it cannot create a device.
 //!
 //! Fixed newstyle negotiation with `NBD_OPT_GO`, simple replies, one request at a time. Public specification:
 //! NetworkBlockDevice/nbd, `doc/proto.md`.
@@ -94,21 +94,24 @@ impl NbdClient {
         ensure!(self.u32()? == SIMPLE_REPLY_MAGIC, "the reply is not a simple reply");
         let error = self.u32()?;
         ensure!(self.u64()? == self.cookie, "the reply belongs to another request");
-        ensure!(error == 0, "command {command} at {offset}+{length} failed with errno {error}");
+        ensure!(
+            error == 0,
+            "command {command} at {offset}+{length} failed: {}",
+            std::io::Error::from_raw_os_error(error.cast_signed())
+        );
         Ok(())
     }
 
     fn send(&mut self, command: u16, offset: u64, length: u32, data: &[u8]) -> Result<()> {
         self.cookie += 1;
-        let mut request = Vec::with_capacity(28 + data.len());
+        let mut request = Vec::with_capacity(28);
         request.extend(REQUEST_MAGIC.to_be_bytes());
         request.extend(0u16.to_be_bytes());
         request.extend(command.to_be_bytes());
         request.extend(self.cookie.to_be_bytes());
         request.extend(offset.to_be_bytes());
         request.extend(length.to_be_bytes());
-        request.extend(data);
-        self.stream.write_all(&request).context("send to the NBD socket")
+        self.stream.write_all(&request).and_then(|()| self.stream.write_all(data)).context("send to the NBD socket")
     }
 
     fn u16(&mut self) -> Result<u16> {

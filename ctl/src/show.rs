@@ -58,6 +58,7 @@ pub fn volume_json(volume: &v1::Volume) -> Value {
         "epoch": volume.epoch,
         "attachedTo": volume.attached_to,
         "generation": volume.generation,
+        "encryption": wrapped_key(volume).map(|key| json!({ "provider": key.provider.name(), "wrappingKey": key.key_id })),
         "replicas": replicas,
         "limits": volume.limits.as_ref().map(|limits| {
             json!({
@@ -155,6 +156,10 @@ pub fn print_volumes(volumes: &[v1::Volume]) {
     print_table(&["NAME", "SIZE", "STATE", "HEALTH", "NODES", "ATTACHED", "REASON"], &rows);
 }
 
+fn wrapped_key(volume: &v1::Volume) -> Option<holdfast_keyring::WrappedKey> {
+    volume.wrapped_key.parse().ok()
+}
+
 pub fn print_volume(volume: &v1::Volume) {
     print_volumes(std::slice::from_ref(volume));
     println!();
@@ -177,6 +182,10 @@ pub fn print_volume(volume: &v1::Volume) {
     if let Some(limits) = &volume.limits {
         println!();
         println!("limits: {}", limits_text(limits));
+    }
+    if let Some(key) = wrapped_key(volume) {
+        println!();
+        println!("encrypted; its key is wrapped with the key {} ({})", key.key_id.escape_debug(), key.provider.name());
     }
     if !volume.origin_snapshot_id.is_empty() {
         println!();

@@ -6,17 +6,19 @@ pub mod local_agent;
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_api::v1;
+use holdfast_cipher::VolumeKey;
 use serde_json::{Value, json};
 
-use crate::args::{Changes, ClusterOptions, Format, Volume};
+use crate::args::{Changes, ClusterOptions, Format, Volume, WrappingKeys};
 use crate::client::{self, Cluster, block_on};
 use crate::output::{bytes, print_json, print_result, print_table};
-use crate::show;
+use crate::{keys, show};
 
 pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
     let cluster = client::open(cluster)?;
     match verb {
-        Volume::Create { name, size, from_snapshot, from_volume, replicas, block, format } => {
+        Volume::Create { name, size, from_snapshot, from_volume, replicas, block, encrypt, keys, format } => {
+            let wrapped = encrypt.then(|| block_on(keys::wrap(&keys, &VolumeKey::generate()))).transpose()?;
             let request = v1::CreateVolumeRequest {
                 name,
                 size_bytes: size.unwrap_or(0),
@@ -24,6 +26,7 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
                 replicas,
                 from_snapshot: from_snapshot.unwrap_or_default(),
                 from_volume: from_volume.unwrap_or_default(),
+                wrapped_key: wrapped.map(|key| key.to_string()).unwrap_or_default(),
                 ..v1::CreateVolumeRequest::default()
             };
             print_changed(&block_on(create(&cluster, request))?, format)
@@ -47,6 +50,11 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
         Volume::Usage { name, format } => print_usage(&block_on(usage(&cluster, &name))?, format),
         Volume::Resize { name, size, format } => print_changed(&block_on(resize(&cluster, name, size))?, format),
         Volume::Set { name, changes, format } => print_changed(&block_on(set(&cluster, &name, &changes))?, format),
+        Volume::Rewrap { name, keys, format } => {
+            let key = block_on(rewrap(&cluster, &name, &keys))?;
+            let message = format!("the key of {name} is wrapped with the key {}", key.escape_debug());
+            print_result(format, &message, &json!({ "wrappingKey": key }))
+        }
         Volume::Fence { name, format } => {
             let holder = block_on(fence(&cluster, &name))?;
             let message = match &holder {
@@ -110,7 +118,33 @@ pub async fn create(cluster: &Cluster, request: v1::CreateVolumeRequest) -> Resu
         let request = request.clone();
         async move { client.create_volume(request).await }
     });
-    response.await?.volume.context("the answer of the cluster contains no volume")
+    let volume = response.await?.volume.context("the answer of the cluster contains no volume")?;
+    ensure!(
+        request.wrapped_key.is_empty() || !volume.wrapped_key.is_empty(),
+        "volume {} was created without encryption, by a storage node of a former version; delete it, and update the \
+         storage nodes",
+        volume.name
+    );
+    Ok(volume)
+}
+
+/// Returns the name of the new wrapping key.
+async fn rewrap(cluster: &Cluster, name: &str, options: &WrappingKeys) -> Result<String> {
+    let volume = get(cluster, name).await?;
+    let key = keys::unwrap(options, &volume).await?.with_context(|| format!("volume {name} is not encrypted"))?;
+    let wrapped = keys::wrap(options, &key).await?;
+    let request =
+        v1::UpdateVolumeRequest { volume: volume.volume_id, wrapped_key: wrapped.to_string(), ..Default::default() };
+    let response = cluster.call(|mut client| {
+        let request = request.clone();
+        async move { client.update_volume(request).await }
+    });
+    ensure!(
+        response.await?.volume.is_some_and(|volume| volume.recorded),
+        "the replicas of volume {name} have not recorded its new wrapped key; keep the former wrapping key, and try again \
+         once the volume has a leader"
+    );
+    Ok(wrapped.key_id)
 }
 
 pub async fn get(cluster: &Cluster, name: &str) -> Result<v1::Volume> {

@@ -18,9 +18,12 @@ pub struct Run {
     /// The image under test with this program added
     #[arg(long)]
     pub tests_image: String,
-    /// The image of the lane `postgres`
+    /// The image of the lanes `postgres` and `backup`
     #[arg(long)]
     pub postgres_image: Option<String>,
+    /// The program versitygw, for the lane `backup`
+    #[arg(long)]
+    pub s3_server: Option<PathBuf>,
     /// How many times the lane `failover` kills a Kubernetes node
     #[arg(long, default_value_t = 10)]
     pub failovers: u32,
@@ -75,13 +78,15 @@ pub enum Lane {
     Startup,
     /// Snapshots and clones of volumes in use, restored before and after their origin is deleted
     Snapshots,
+    /// Backups to S3 and encrypted volumes, with faults; ends with a restore in a new installation
+    Backup,
     /// Objects, node disks and the installation are deleted and recovered without data loss
     Recovery,
     /// Idle connections to every port while a pod writes
     Strangers,
     /// Prometheus scrapes the cluster while a pod writes, and each query of the dashboard must have an answer
     Monitoring,
-    /// The conformance tests of Kubernetes for storage drivers; takes hours and runs only if selected
+    /// The conformance tests of Kubernetes for storage drivers; takes half an hour and runs only if selected
     Conformance,
 }
 

@@ -20,6 +20,7 @@ mod leftovers;
 mod objects;
 mod progress;
 mod released;
+mod servers;
 mod specs;
 mod strangers;
 mod wait;
@@ -46,6 +47,10 @@ enum Verb {
     Write(writer::Options),
     /// Open connections and send nothing
     Strangers(strangers::Options),
+    /// Run an S3 server behind a proxy that injects faults
+    S3,
+    /// Run a KMS plugin
+    Kms,
     /// Ask a Prometheus server each query of the chart's dashboard
     Dashboard(dashboard::Options),
     /// Replace all processes of a local cluster with those of another program, while a volume is written
@@ -60,6 +65,8 @@ fn main() -> Result<()> {
         Verb::Run(run) => runtime()?.block_on(lanes::run(&run)),
         Verb::Write(options) => writer::run(&options),
         Verb::Strangers(options) => runtime()?.block_on(strangers::run(&options)),
+        Verb::S3 => servers::s3(),
+        Verb::Kms => servers::kms(),
         Verb::Dashboard(options) => runtime()?.block_on(dashboard::run(&options)),
         Verb::Update(options) => runtime()?.block_on(update::run(&options)),
         Verb::Keep(options) => runtime()?.block_on(keep::run(&options)),

@@ -165,6 +165,18 @@ pub fn check(device: &Path, kind: FileSystem) -> Result<(), FileSystemError> {
     Ok(())
 }
 
+/// Checks all of a file system whose journal is replayed, and changes nothing. Returns the checker's report if it has
+/// errors.
+pub fn find_errors(device: &Path, kind: FileSystem) -> Result<Option<String>, FileSystemError> {
+    let (program, options, has_errors): (_, &[&str], _) = match kind {
+        FileSystem::Ext4 => ("e2fsck", &["-f", "-n"], 4),
+        FileSystem::Xfs => ("xfs_repair", &["-n"], 1),
+    };
+    let (code, report) =
+        command::run_coded(Command::new(program).args(options).arg(device), FSCK_WITHIN, &[0, has_errors])?;
+    Ok((code == has_errors).then(|| format!("{program} finds errors: {report:.600}")))
+}
+
 /// Grows a file system that is not mounted to the size of its device, if that is necessary and possible.
 pub fn grow_unmounted(device: &Path, kind: FileSystem) -> Result<(), FileSystemError> {
     match kind {

@@ -12,5 +12,6 @@
 pub mod command;
 pub mod content;
 pub mod file_system;
+pub mod freeze;
 pub mod mounting;
 pub mod mounts;

@@ -114,6 +114,20 @@ where
     }
 }
 
+/// Applies the status of an object, if that still exists and is the same one.
+///
+/// # Errors
+/// The API server refused the request.
+pub async fn status<K>(api: &Api<K>, object: &K, status: &impl serde::Serialize) -> Result<(), kube::Error>
+where
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
+{
+    let metadata = json!({ "name": object.name_any(), "uid": object.uid() });
+    let patch =
+        json!({ "apiVersion": K::api_version(&()), "kind": K::kind(&()), "metadata": metadata, "status": status });
+    ignore_missing(api.patch_status(&object.name_any(), &params(), &Patch::Apply(&patch)).await.map(drop))
+}
+
 /// Message of an error that a retry cannot resolve: the request is invalid, or the operator has no permission for it.
 pub fn refusal(error: &kube::Error) -> Option<String> {
     match error {

@@ -1,7 +1,7 @@
 //! Conditions as values: what is true now is merged with the conditions of the previous status.
 
 use holdfast_crds::names::condition;
-use holdfast_types::reason::{Reason, ReasonCode};
+use holdfast_types::reason::{Place, Reason, ReasonCode};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
@@ -14,6 +14,24 @@ const REASON_BYTES_MAX: usize = 64;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
     entries: Vec<Entry>,
+}
+
+/// Why an object is not ready.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Obstacle {
+    pub reason: Reason,
+    pub message: String,
+}
+
+impl Obstacle {
+    pub fn new(reason: Reason, message: impl ToString) -> Obstacle {
+        Obstacle { reason, message: message.to_string() }
+    }
+
+    /// Gives any error this reason.
+    pub fn of<E: ToString>(reason: Reason) -> impl Fn(E) -> Obstacle {
+        move |error| Obstacle::new(reason, error)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +68,12 @@ impl Conditions {
         let (reason, message) = (reason.into(), message.into());
         self.set(condition::READY, false, reason.clone(), message.clone());
         self.set(condition::STALLED, true, reason, message);
+    }
+
+    /// Stalled or reconciling, as the table of reasons has it for this kind of object.
+    pub fn hindered(&mut self, place: fn(&'static str) -> Place, Obstacle { reason, message }: Obstacle) {
+        let is_stalled = reason.meanings().iter().any(|meaning| meaning.places.contains(&place(condition::STALLED)));
+        if is_stalled { self.stalled(reason, message) } else { self.reconciling(reason, message) }
     }
 
     pub fn holds(&self, kind: &str) -> bool {
@@ -103,6 +127,16 @@ pub fn changed<'a>(before: &[Condition], after: &'a [Condition]) -> Vec<&'a Cond
             !before.iter().any(|old| old.type_ == new.type_ && old.status == new.status && old.reason == new.reason)
         })
         .collect()
+}
+
+/// Whether conditions with the same reasons differ in more than the numbers in their messages. A message of a server may
+/// have another time or request identifier in each attempt, and writing it would cause the next attempt at once.
+pub fn is_outdated(before: &[Condition], after: &[Condition]) -> bool {
+    let words = |condition: &Condition| -> Vec<String> {
+        let words = condition.message.split_whitespace().filter(|word| !word.contains(|c: char| c.is_ascii_digit()));
+        words.map(str::to_owned).collect()
+    };
+    before.len() != after.len() || before.iter().zip(after).any(|(old, new)| words(old) != words(new))
 }
 
 /// Converts a code that another process sent to the format that the API server requires.

@@ -4,16 +4,18 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use holdfast_api::cluster_client::Client as ClusterClient;
+use holdfast_api::v1::mover_client::MoverClient;
 use holdfast_crds::names::condition;
-use holdfast_crds::{ClusterRef, Volume};
+use holdfast_crds::{BackupStore, ClusterRef, KeyProvider, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule};
 use holdfast_transport::pki::Identity;
 use holdfast_types::reason::Reason;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
-use kube::runtime::reflector::Store;
+use kube::runtime::reflector::{Lookup, ObjectRef, Store};
 use tokio::time::Instant;
+use tonic::transport::Channel;
 
 use crate::cluster::subscription::{Subscription, Triggers};
 use crate::metrics::Metrics;
@@ -31,6 +33,11 @@ pub struct Context {
     pub metrics: Metrics,
     /// Every Volume as last reported by the API server. Set once this process leads.
     pub volumes: OnceLock<Store<Volume>>,
+    /// Like `volumes`.
+    pub clusters: OnceLock<Store<StorageCluster>>,
+    pub stores: OnceLock<Store<BackupStore>>,
+    pub backups: OnceLock<Store<VolumeBackup>>,
+    pub schedules: OnceLock<Store<VolumeBackupSchedule>>,
     /// Receives the hints of storage nodes, which trigger reconciles.
     pub triggers: Triggers,
     recorder: Recorder,
@@ -50,6 +57,20 @@ pub struct Shared {
     pub versions: BTreeMap<(ClusterRef, String), (String, String)>,
     /// The last list of pods, by namespace.
     pub claim_users: BTreeMap<String, ClaimUsers>,
+    /// The last answer about the key that wraps now.
+    pub wrapping_keys: BTreeMap<(ClusterRef, KeyProvider), (Instant, Result<String, String>)>,
+    /// The movers of the BackupStores that are ready, by the name of the store.
+    pub movers: BTreeMap<String, Mover>,
+}
+
+/// Access to a BackupStore.
+#[derive(Clone)]
+pub struct Mover {
+    pub client: MoverClient<Channel>,
+    pub store_id: String,
+    pub cluster: ClusterRef,
+    /// Its name as the holder of volumes that it restores.
+    pub holder: String,
 }
 
 pub struct ClaimUsers {
@@ -84,6 +105,10 @@ impl Context {
             settings,
             metrics: Metrics::default(),
             volumes: OnceLock::new(),
+            clusters: OnceLock::new(),
+            stores: OnceLock::new(),
+            backups: OnceLock::new(),
+            schedules: OnceLock::new(),
             triggers,
             recorder,
             shared: Mutex::default(),
@@ -97,6 +122,14 @@ impl Context {
 
     pub fn running(&self, cluster: &ClusterRef) -> Option<Running> {
         self.shared().running.get(cluster).cloned()
+    }
+
+    pub fn cluster(&self, cluster: &ClusterRef) -> Option<Arc<StorageCluster>> {
+        self.clusters.get()?.get(&ObjectRef::new(&cluster.name).within(&cluster.namespace))
+    }
+
+    pub fn store(&self, name: &str) -> Option<Arc<BackupStore>> {
+        self.stores.get()?.get(&ObjectRef::new(name))
     }
 
     /// Records an event for each changed condition that deserves one, with the condition's message.
@@ -122,6 +155,11 @@ impl Context {
     }
 }
 
+/// All objects of a cache; none before this process leads.
+pub fn cached<K: Lookup<DynamicType = ()> + Clone>(cache: &OnceLock<Store<K>>) -> Vec<Arc<K>> {
+    cache.get().map(Store::state).unwrap_or_default()
+}
+
 /// The type of the event about a changed condition. `None`: progress, and what another condition reports at the same
 /// time, deserves no event.
 fn event_type(condition: &Condition) -> Option<EventType> {
@@ -135,6 +173,7 @@ fn event_type(condition: &Condition) -> Option<EventType> {
     );
     match (condition.type_.as_str(), condition.status.as_str()) {
         (condition::READY, "True") => Some(EventType::Normal),
+        (condition::PROTECTED | condition::RESTORE_TESTED, "False") => Some(EventType::Warning),
         // Before the bootstrap, this is normal.
         (condition::AVAILABLE, "False") if condition.reason != Reason::NotBootstrapped.code() => {
             Some(EventType::Warning)

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use futures::{StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use holdfast_crds::names::CSI_DRIVER;
 use holdfast_crds::{StorageCluster, Volume};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
@@ -18,6 +18,7 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use tokio::sync::watch;
 
+use crate::backup;
 use crate::cluster::context::ClusterContext;
 use crate::cluster::reconcile as cluster;
 use crate::cluster::subscription::TriggerReceivers;
@@ -45,6 +46,8 @@ pub async fn run(context: Arc<Context>, receivers: TriggerReceivers, stop: watch
         .watches(Api::<VolumeAttachment>::all(client.clone()), attachments, |attachment| attached(&attachment))
         .graceful_shutdown_on(stopped(stop.clone()));
     let clusters = Controller::new(Api::<StorageCluster>::all(client.clone()), watcher::Config::default());
+    context.clusters.get_or_init(|| clusters.store());
+    let backups = backup::run(Arc::clone(&context), stopped(stop.clone()).boxed().shared());
     let ours = || watcher::Config::default().labels(MANAGED);
     let cluster_context = Arc::new(ClusterContext {
         context: Arc::clone(&context),
@@ -68,7 +71,7 @@ pub async fn run(context: Arc<Context>, receivers: TriggerReceivers, stop: watch
             log(&error);
         }
     });
-    futures::join!(clusters, volumes);
+    futures::join!(clusters, volumes, backups);
 }
 
 fn log<E: std::error::Error, Q: std::error::Error>(error: &controller::Error<E, Q>) {

@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_api::http::{Labels, Page, Source};
 use holdfast_crds::Volume;
+use k8s_openapi::jiff::Timestamp;
 use kube::runtime::reflector::Store;
 
-use crate::context::Context;
+use crate::backup;
+use crate::context::{Context, cached};
 use crate::metrics::Metrics;
 use crate::volume::health::{self, Health, STATES};
 
@@ -17,7 +19,9 @@ impl Source for Context {
     }
 
     async fn metrics(&self) -> Page {
-        page(&self.metrics, self.volumes.get().map(Store::state).as_deref())
+        let mut page = page(&self.metrics, self.volumes.get().map(Store::state).as_deref());
+        backup::metrics::add(&mut page, &cached(&self.stores), &cached(&self.schedules), Timestamp::now());
+        page
     }
 }
 
@@ -36,6 +40,7 @@ fn page<V: AsRef<Volume>>(metrics: &Metrics, known: Option<&[V]>) -> Page {
     let reconciles = by_kind(&metrics.cluster_reconciles, &metrics.volume_reconciles);
     page.counter("holdfast_operator_reconciles", "Reconciles of objects, by kind", reconciles);
     let errors = by_kind(&metrics.cluster_errors, &metrics.volume_errors);
+    let errors = errors.into_iter().chain([(labels("kind", "VolumeBackup"), read(&metrics.backup_errors))]);
     let help = "Reconciles that failed and are retried, by kind";
     page.counter("holdfast_operator_reconcile_errors", help, errors);
     let enrolments = [

@@ -1,8 +1,10 @@
 //! The Kubernetes operator of Holdfast.
 //!
 //! It brings StorageClusters and Volumes into the state that their specs request: workloads, certificates and the
-//! bootstrap of a storage cluster ([`cluster`]), requests to the metadata plane ([`volume`]), and certificates of
-//! agents and storage nodes ([`enroll`]). It is not in the data path and is not the source of any truth: it reads all
+//! bootstrap of a storage cluster ([`cluster`]), requests to the metadata plane ([`volume`]), backups
+//! ([`backup`]), and certificates of agents and storage nodes ([`enroll`]).
+//!
+//! It is not in the data path and is not the source of any truth: it reads all
 //! state from the API server and from the storage clusters, and keeps what must survive in Secrets and a ConfigMap.
 //! Volumes serve without it.
 //!
@@ -13,6 +15,8 @@
 #![forbid(unsafe_code)]
 
 mod apply;
+mod backup;
+mod calls;
 mod cluster;
 mod conditions;
 mod context;
@@ -20,7 +24,9 @@ mod controllers;
 mod default_cluster;
 mod enroll;
 mod failover;
+mod hosts;
 mod http;
+mod keys;
 mod lease;
 mod metrics;
 mod object;

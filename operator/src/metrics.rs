@@ -9,6 +9,8 @@ pub struct Metrics {
     pub cluster_errors: AtomicU64,
     pub volume_reconciles: AtomicU64,
     pub volume_errors: AtomicU64,
+    /// Of BackupStores, VolumeBackups and their schedules.
+    pub backup_errors: AtomicU64,
     /// Number of volumes in all storage clusters. Set by the reconciles of StorageClusters.
     pub volumes: AtomicU64,
     pub enrolments: AtomicU64,

@@ -15,6 +15,7 @@
 
 pub mod act;
 pub mod adopt;
+mod content;
 pub mod error;
 pub mod health;
 pub mod observe;

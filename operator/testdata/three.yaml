@@ -952,7 +952,7 @@ spec:
         app.kubernetes.io/managed-by: holdfast-operator
         app.kubernetes.io/name: holdfast
         holdfast.dev/cluster: main
-        holdfast.dev/template: 81f2c6af22ede798
+        holdfast.dev/template: 0c9e0df8a70a3720
     spec:
       automountServiceAccountToken: false
       containers:
@@ -962,6 +962,8 @@ spec:
         - --kubelet-dir=/var/lib/kubelet
         - --agent-socket=/var/lib/holdfast/storage.main/agent/control.sock
         - --http=[::]:7742
+        - --host-api=[::]:7743
+        - --agent-pki=/var/lib/holdfast/storage.main/agent/pki
         command:
         - /usr/bin/holdfast-csi
         env:
@@ -982,6 +984,9 @@ spec:
         ports:
         - containerPort: 7742
           name: http
+          protocol: TCP
+        - containerPort: 7743
+          name: host-api
           protocol: TCP
         resources:
           requests:

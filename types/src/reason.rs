@@ -20,6 +20,12 @@ pub enum Place {
     Node(&'static str),
     /// A condition of a StorageDisk.
     Disk(&'static str),
+    /// A condition of a BackupStore.
+    Store(&'static str),
+    /// A condition of a VolumeBackup.
+    Backup(&'static str),
+    /// A condition of a VolumeBackupSchedule.
+    Schedule(&'static str),
     /// An event that no condition expresses.
     Event,
     /// A request that a storage node refused; also `status.lastError` of a Volume.

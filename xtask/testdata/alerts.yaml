@@ -326,3 +326,71 @@ tests:
     alert_rule_test:
       - {eval_time: 3m, alertname: HoldfastOperatorAway, exp_alerts: []}
       - {eval_time: 30m, alertname: HoldfastOperatorAway, exp_alerts: []}
+
+  - name: one claim misses its backups
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_backup_overdue{claim="shop/data", schedule="nightly"}', values: "0x4 1x20"}
+      - {series: 'holdfast_backup_overdue{claim="shop/logs", schedule="nightly"}', values: "0x25"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: HoldfastBackupOld, exp_alerts: []}
+      - eval_time: 6m
+        alertname: HoldfastBackupOld
+        exp_alerts:
+          - exp_labels: {severity: critical, claim: shop/data, schedule: nightly}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfastbackupold
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastbackupold
+              summary: The claim shop/data has missed two backups of the schedule nightly
+              description: Run kubectl get volumebackups --output wide in its namespace to see the cause.
+
+  - name: one store stays away, and the mover of another restarts
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_backup_store_ready{store="s3"}', values: "1 0x30"}
+      - {series: 'holdfast_backup_store_ready{store="nfs"}', values: "1 0x3 1x30"}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: HoldfastBackupStoreUnusable, exp_alerts: []}
+      - eval_time: 16m
+        alertname: HoldfastBackupStoreUnusable
+        exp_alerts:
+          - exp_labels: {severity: warning, store: s3}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfastbackupstoreunusable
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastbackupstoreunusable
+              summary: The BackupStore s3 cannot be used
+              description: No backups are made or restored. Run kubectl get backupstores --output wide to see the cause.
+
+  - name: one store has lost data
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_backup_store_degraded{store="s3"}', values: "0 1x30"}
+      - {series: 'holdfast_backup_store_degraded{store="nfs"}', values: "0x30"}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: HoldfastBackupStoreDegraded, exp_alerts: []}
+      - eval_time: 16m
+        alertname: HoldfastBackupStoreDegraded
+        exp_alerts:
+          - exp_labels: {severity: warning, store: s3}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfastbackupstoredegraded
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastbackupstoredegraded
+              summary: The BackupStore s3 has damaged backups, or its daily check fails
+              description: Run kubectl describe backupstore to see which.
+
+  - name: one restore test fails
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_backup_restore_test_failed{claim="shop/data", schedule="nightly"}', values: "0x4 1x20"}
+      - {series: 'holdfast_backup_restore_test_failed{claim="shop/logs", schedule="nightly"}', values: "0x25"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: HoldfastRestoreTestFailed, exp_alerts: []}
+      - eval_time: 5m
+        alertname: HoldfastRestoreTestFailed
+        exp_alerts:
+          - exp_labels: {severity: critical, claim: shop/data, schedule: nightly}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfastrestoretestfailed
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastrestoretestfailed
+              summary: The last restore test of the claim shop/data has failed
+              description: Run kubectl describe volumebackupschedule nightly in its namespace to see the cause.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use holdfast_cipher::VolumeKey;
 use holdfast_types::id::{ClusterId, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
@@ -78,6 +79,10 @@ pub struct VolumeSpec {
     /// Fail a request that has waited this long; without it, requests wait indefinitely.
     #[serde(default)]
     pub unavailable_after_ms: Option<u64>,
+    /// The key of an encrypted volume. It stays in the memory of the agent and of the keeper, so that the next agent
+    /// needs no wrapping key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<VolumeKey>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -97,11 +97,17 @@ impl Devices {
     }
 
     /// How the unanswered requests of a new device reach the next agent. Checks the host first, until it is suitable.
-    pub fn recovery(&mut self) -> Result<Recovery, DeviceError> {
-        let offered = match self.recovery {
+    ///
+    /// An encrypted volume needs FUSE: the nbd driver has no keeper, and the key would have to be in a file.
+    pub fn recovery(&mut self, is_encrypted: bool) -> Result<Recovery, DeviceError> {
+        let mut offered = match self.recovery {
             Some(recovery) => recovery,
             None => *self.recovery.insert(support::check_host(self.prefers_nbd).map_err(DeviceError::Unsupported)?),
         };
+        if is_encrypted && offered == Recovery::Nbd {
+            let needs_fuse = || DeviceError::Unsupported("encrypted volumes need /dev/fuse and loop devices".into());
+            offered = support::check_host(false).ok().filter(|way| *way != Recovery::Nbd).ok_or_else(needs_fuse)?;
+        }
         Ok(if self.keeps_requests && offered == Recovery::Kernel { Recovery::Memory } else { offered })
     }
 
@@ -201,13 +207,13 @@ impl Device {
         volume: VolumeId,
         epoch: u64,
         geometry: Geometry,
-        note: serde_json::Value,
+        (note, is_encrypted): (serde_json::Value, bool),
         devices: &mut Devices,
         (registry, token): (&Registry, Token),
     ) -> Result<Device, OpenError> {
         let io = |step| move |source| OpenError::Io { step, source };
         let name = loop_device::name(volume, epoch);
-        let unanswered = match devices.recovery()? {
+        let unanswered = match devices.recovery(is_encrypted)? {
             Recovery::Kernel => None,
             Recovery::Memory => Some(Unanswered::create().map_err(io("create a memory file for unanswered requests"))?),
             Recovery::Nbd => {

@@ -133,7 +133,7 @@ impl Volume {
     /// Continues to serve a device that an earlier agent created.
     pub fn adopt(&mut self, device: Device, geometry: Geometry, registry: &Registry) -> std::io::Result<()> {
         self.device.adopt(device, registry)?;
-        self.geometry = Some(geometry);
+        self.set_geometry(geometry);
         Ok(())
     }
 
@@ -245,7 +245,7 @@ impl Volume {
                     self.attachment.forget(context.recorder);
                 }
                 ClientEffect::Resized(geometry) => {
-                    self.geometry = Some(geometry);
+                    self.set_geometry(geometry);
                     self.nbd.on_resized(geometry);
                     if let Some(device) = self.device.device_mut() {
                         device.on_resized(geometry);
@@ -269,6 +269,14 @@ impl Volume {
         if let Some(device) = self.device.device_mut().filter(|_| self.geometry != Some(geometry)) {
             device.on_resized(geometry);
         }
+        self.set_geometry(geometry);
+    }
+
+    /// No request is accepted before this.
+    fn set_geometry(&mut self, geometry: Geometry) {
         self.geometry = Some(geometry);
+        if let Some(key) = &self.attachment.spec.key {
+            self.requests.encrypt_with(key, geometry);
+        }
     }
 }

@@ -12,7 +12,7 @@ pub enum FormatError {
     Malformed,
     #[error("its content does not have the recorded hash")]
     WrongHash,
-    #[error("it is no backup key: a key begins with HOLDFAST-KEY-, and `holdfast backup key new` prints one")]
+    #[error("it is no key of Holdfast: a key begins with HOLDFAST-KEY-, and `holdfast backup key new` prints one")]
     NoKey,
     #[error("the key is incomplete or mistyped: its check digits do not match")]
     MistypedKey,

@@ -8,6 +8,8 @@ use crate::wire::{HEADER_BYTES, Kind};
 const FORMAT: Kind = Kind { magic: *b"HFBS", name: "the description of a backup store" };
 const WRAPPED: Kind = Kind { magic: *b"HFBK", name: "a wrapped key" };
 const KEY_PREFIX: &str = "HOLDFAST-KEY-";
+/// Associated data, so that no other sealed message passes as the key of a volume.
+const VOLUME_KEY: &[u8] = b"volume key";
 const NAME_BYTES: usize = 8;
 const STORE_ID_BYTES: usize = 16;
 const WRAPPED_AT: usize = HEADER_BYTES + STORE_ID_BYTES + SALT_BYTES;
@@ -69,6 +71,19 @@ impl UserKey {
     /// The name of the key in a store. It is not secret.
     pub fn name(&self) -> String {
         hex(&seal::derive(&self.0, &[], &[b"name"])[..NAME_BYTES])
+    }
+
+    /// Seals the key of a volume: a random salt, then the ciphertext with its tag.
+    pub fn wrap_volume_key(&self, key: &[u8]) -> Vec<u8> {
+        let salt: [u8; SALT_BYTES] = random();
+        let mut wrapped = salt.to_vec();
+        self.cipher(&salt).append(&mut wrapped, VOLUME_KEY, key);
+        wrapped
+    }
+
+    pub fn unwrap_volume_key(&self, wrapped: &[u8]) -> Result<Vec<u8>, FormatError> {
+        let (salt, sealed) = wrapped.split_at_checked(SALT_BYTES).ok_or(FormatError::Malformed)?;
+        self.cipher(salt).open(SALT_BYTES, VOLUME_KEY, sealed)
     }
 
     fn cipher(&self, salt: &[u8]) -> Cipher {

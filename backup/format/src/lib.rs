@@ -19,7 +19,7 @@ mod wire;
 
 pub use error::FormatError;
 pub use key::{MasterKey, StoreId, UserKey};
-pub use manifest::{Manifest, SUMMARY_PREFIX_BYTES, Summary, Usage};
+pub use manifest::{Claim, Manifest, SUMMARY_PREFIX_BYTES, Summary, Usage};
 pub use pack::{Compressed, PACK_BYTES_MAX, PackReader, PackWriter, TAIL_BYTES_MAX};
 pub use seal::random;
 pub use table::{Entry, Hash, Table};

@@ -30,6 +30,29 @@ pub struct Summary {
     pub logical_block_bytes: u32,
     pub replicas: u32,
     pub labels: BTreeMap<String, String>,
+    /// The volume was encrypted. The backup has its plaintext, like any other.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<Claim>,
+}
+
+/// The PersistentVolumeClaim of the volume. Texts are empty where it has no such thing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Claim {
+    /// The storage cluster. Its schedules delete only backups that name it.
+    pub cluster_id: String,
+    pub namespace: String,
+    pub name: String,
+    pub storage_class: String,
+    pub access_modes: Vec<String>,
+    pub volume_mode: String,
+    pub labels: BTreeMap<String, String>,
+    pub schedule: String,
+    /// Backups with this name show the same instant; there are `group_size` of them.
+    pub group: String,
+    pub group_size: u32,
 }
 
 /// A pack that a backup names.
@@ -49,6 +72,11 @@ pub struct Manifest {
 }
 
 impl Summary {
+    /// Whether a manifest has space for it.
+    pub fn fits(&self) -> bool {
+        serde_json::to_vec(self).is_ok_and(|json| SUMMARY_AT + json.len() + TAG_BYTES <= SUMMARY_PREFIX_BYTES)
+    }
+
     /// `prefix`: the manifest, or its first [`SUMMARY_PREFIX_BYTES`]. `object`: its name in the store.
     pub fn decode(key: &MasterKey, object: &str, prefix: &[u8]) -> Result<Summary, FormatError> {
         open(key, object, prefix).map(|(summary, ..)| summary)
@@ -62,7 +90,7 @@ impl Manifest {
     }
 
     /// # Panics
-    /// If the summary is too long. The limits of names and labels keep it far shorter.
+    /// Unless [`Summary::fits`].
     pub fn encode(&self, key: &MasterKey, object: &str) -> Vec<u8> {
         let salt: [u8; SALT_BYTES] = random();
         let cipher = key.cipher(object, &salt);

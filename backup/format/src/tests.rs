@@ -26,6 +26,8 @@ fn manifest(entry: Entry) -> Manifest {
         size_bytes: 1 << 20,
         logical_block_bytes: 512,
         replicas: 3,
+        encrypted: false,
+        claim: None,
         labels: [("a".to_owned(), "\"ü\"".to_owned())].into(),
     };
     let packs = BTreeMap::from([(entry.pack, Usage { pack_bytes: 100, used_bytes: 50 })]);

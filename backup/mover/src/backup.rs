@@ -7,8 +7,8 @@ mod slots;
 mod writer;
 
 use std::num::NonZeroU64;
-use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_format::{Manifest, Summary};
@@ -20,6 +20,7 @@ use self::resume::Resumed;
 use self::writer::Writer;
 use crate::error::joined;
 use crate::pace::Pace;
+use crate::snapshot::PAGE;
 use crate::store::REQUESTS_MAX;
 use crate::{BackupStore, Error, Snapshot};
 
@@ -38,6 +39,8 @@ pub struct Run<S> {
     pub snapshot: Arc<S>,
     /// Bytes per second from the snapshot, on average.
     pub read_limit: Option<NonZeroU64>,
+    /// Is set to the offset below which the snapshot was read.
+    pub done_bytes: Arc<AtomicU64>,
 }
 
 /// What one attempt did.
@@ -105,8 +108,10 @@ async fn copy<S: Snapshot>(
     let mut writer = Writer::new(store, pass, run.backup, own);
     let pace = Arc::new(Pace::new(run.read_limit));
 
-    let pages = stream::try_unfold(planner, async |mut planner| Ok(planner.next().await?.map(|page| (page, planner))));
-    let reads = pages
+    let pages =
+        stream::try_unfold(planner, |mut planner| async move { Ok(planner.next().await?.map(|page| (page, planner))) });
+    // Without the box, the compiler cannot prove that a future with these closures is `Send`.
+    let mut reads = pages
         .map_ok(|page| pass.with_parent(store, page))
         .try_buffered(REQUESTS_MAX)
         .map_ok(|page| stream::iter(slots::reads(page)).map(Ok::<_, Stop>))
@@ -115,10 +120,11 @@ async fn copy<S: Snapshot>(
             let task = tokio::spawn(read.run(Arc::clone(store), Arc::clone(&run.snapshot), Arc::clone(&pace)));
             async { joined(task.await) }
         })
-        .try_buffered(READS_MAX);
-    let mut reads = pin!(reads);
+        .try_buffered(READS_MAX)
+        .boxed();
     while let Some(read) = reads.try_next().await? {
         copied.read_bytes += read.bytes;
+        run.done_bytes.store(u64::from(read.page.number) * PAGE, Ordering::Relaxed);
         writer.add(read).await?;
     }
     let (manifest, sent_bytes) = writer.finish().await?;

@@ -26,9 +26,15 @@ pub enum Error {
     WrongKey { location: String, key: String, keys: Vec<String> },
     #[error(
         "{location} is refused: {accepted} of {tried} concurrent writes created the same object; use a store that \
-         supports `If-None-Match: *` atomically"
+         supports `If-None-Match: *` atomically, or declare a single writer"
     )]
     NotAtomic { location: String, accepted: usize, tried: usize },
+    #[error("{location} had the backup store {expected}, and has {found} now; nothing is written there")]
+    OtherStore { location: String, expected: String, found: String },
+    #[error("cannot {action} {object}: the backup store is opened read-only")]
+    ReadOnly { action: &'static str, object: String },
+    #[error("the restored volume differs from the backup at offset {offset}")]
+    Differs { offset: u64 },
     #[error("the key {key} is in use by this command; remove it with another key of the store")]
     KeyInUse { key: String },
     #[error("the store has no key {key:?}; `holdfast backup key list` shows them")]

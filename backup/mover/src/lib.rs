@@ -14,6 +14,7 @@
 mod backup;
 mod error;
 mod location;
+mod lock;
 mod objects;
 mod pace;
 mod restore;
@@ -23,9 +24,10 @@ mod verify;
 
 pub use backup::{Copied, Run, back_up};
 pub use error::Error;
-pub use location::Location;
-pub use objects::Limits;
-pub use restore::{OnDamage, Restored, Target, restore};
+pub use location::{Location, Service};
+pub use lock::{Lock, LockMode};
+pub use objects::Options;
+pub use restore::{OnDamage, Restored, Target, compare, restore};
 pub use snapshot::{Ranges, Snapshot};
 pub use store::{BackupState, BackupStore, ListedBackup};
 pub use verify::{Damage, Depth, Verified, verify};

@@ -1,72 +1,155 @@
 //! The address of a backup store, and the client for it.
+//!
+//! Endpoints and credentials are those of the environment variables `AWS_*`, `AZURE_*` and `GOOGLE_*`. Some credentials
+//! must be named: otherwise a client would wait for the metadata service of a cloud that may not be there.
 
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::client::{HttpConnector as _, ReqwestConnector};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
+use object_store::{ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
 
-use crate::Error;
+use crate::lock::Locker;
+use crate::{Error, Options};
 
-/// One of these must be set. Otherwise the client would wait for the metadata service of a cloud that may not be there.
-const CREDENTIALS: [AmazonS3ConfigKey; 5] = [
-    AmazonS3ConfigKey::AccessKeyId,
-    AmazonS3ConfigKey::WebIdentityTokenFile,
-    AmazonS3ConfigKey::ContainerCredentialsRelativeUri,
-    AmazonS3ConfigKey::ContainerCredentialsFullUri,
-    AmazonS3ConfigKey::MetadataEndpoint,
-];
+const FORMS: &str = "write a directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX; the address of \
+                     an S3 server belongs in AWS_ENDPOINT_URL";
+/// `Objects` has time limits that depend on the size of an operation.
+const NO_TIMEOUT: &str = "1day";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
     Directory(PathBuf),
-    /// Endpoint, region and credentials are those of the `AWS_*` environment variables.
-    S3 {
-        bucket: String,
-        prefix: Path,
-    },
+    Bucket { service: Service, bucket: String, prefix: Path },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Service {
+    S3,
+    Azure,
+    Gcs,
+}
+
+pub(crate) struct Client {
+    pub(crate) objects: Arc<dyn ObjectStore>,
+    /// Set if objects are to be locked.
+    pub(crate) locker: Option<Locker>,
 }
 
 impl Location {
-    pub(crate) fn connect(&self) -> Result<Arc<dyn ObjectStore>, Error> {
+    pub(crate) fn connect(&self, options: &Options) -> Result<Client, Error> {
         let invalid = |why: String| Error::Location { location: self.to_string(), why };
+        if options.lock.is_some() && !matches!(self, Location::Bucket { service: Service::S3, .. }) {
+            return Err(invalid("objects can be locked only in S3".into()));
+        }
+        // It is installed already if another store was opened before.
+        _ = rustls::crypto::ring::default_provider().install_default();
+        let objects: Result<Arc<dyn ObjectStore>, String> = match self {
+            Location::Directory(path) if !path.is_dir() => return Err(Error::NoStore { location: self.to_string() }),
+            Location::Directory(path) => match LocalFileSystem::new_with_prefix(path) {
+                Ok(directory) => Ok(Arc::new(directory.with_fsync(true))),
+                Err(error) => Err(error.to_string()),
+            },
+            Location::Bucket { service: Service::S3, bucket, prefix } => {
+                let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+                return s3(builder, prefix, options.lock.is_some()).map_err(invalid);
+            }
+            Location::Bucket { service: Service::Azure, bucket, prefix } => {
+                azure(MicrosoftAzureBuilder::from_env().with_container_name(bucket)).map(|store| below(store, prefix))
+            }
+            Location::Bucket { service: Service::Gcs, bucket, prefix } => {
+                gcs(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket)).map(|store| below(store, prefix))
+            }
+        };
+        Ok(Client { objects: objects.map_err(invalid)?, locker: None })
+    }
+}
+
+impl Service {
+    fn scheme(self) -> &'static str {
         match self {
-            Location::Directory(path) if !path.is_dir() => Err(Error::NoStore { location: self.to_string() }),
-            Location::Directory(path) => {
-                let directory = LocalFileSystem::new_with_prefix(path).map_err(|error| invalid(error.to_string()))?;
-                Ok(Arc::new(directory.with_fsync(true)))
-            }
-            Location::S3 { bucket, prefix } => {
-                let client = s3(AmazonS3Builder::from_env().with_bucket_name(bucket)).map_err(invalid)?;
-                Ok(Arc::new(PrefixStore::new(client, prefix.clone())))
-            }
+            Service::S3 => "s3",
+            Service::Azure => "az",
+            Service::Gcs => "gs",
         }
     }
 }
 
-fn s3(builder: AmazonS3Builder) -> Result<impl ObjectStore, String> {
-    if CREDENTIALS.iter().all(|key| builder.get_config_value(key).is_none()) {
-        return Err("there are no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".into());
+fn below(store: impl ObjectStore, prefix: &Path) -> Arc<dyn ObjectStore> {
+    Arc::new(PrefixStore::new(store, prefix.clone()))
+}
+
+/// `Objects` repeats operations.
+fn no_retries() -> RetryConfig {
+    RetryConfig { max_retries: 0, ..RetryConfig::default() }
+}
+
+/// Whether the endpoint has no TLS.
+fn is_plain(endpoint: Option<String>) -> Result<bool, String> {
+    match endpoint {
+        Some(endpoint) if endpoint.starts_with("http://") => Ok(true),
+        Some(endpoint) if !endpoint.starts_with("https://") => {
+            Err(format!("the endpoint {endpoint:?} must begin with https:// or http://"))
+        }
+        _ => Ok(false),
     }
-    let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
-    let endpoint = endpoint.iter().find_map(|key| builder.get_config_value(key));
-    let is_plain = endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
-    if let Some(endpoint) = endpoint.filter(|endpoint| !is_plain && !endpoint.starts_with("https://")) {
-        return Err(format!("the endpoint {endpoint:?} in AWS_ENDPOINT_URL must begin with https:// or http://"));
+}
+
+fn s3(mut builder: AmazonS3Builder, prefix: &Path, locks: bool) -> Result<Client, String> {
+    use AmazonS3ConfigKey as Key;
+    let credentials = [
+        Key::AccessKeyId,
+        Key::WebIdentityTokenFile,
+        Key::ContainerCredentialsRelativeUri,
+        Key::ContainerCredentialsFullUri,
+        Key::MetadataEndpoint,
+    ];
+    let first = |keys: &[Key]| keys.iter().find_map(|key| builder.get_config_value(key));
+    first(&credentials).ok_or("there are no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
+    let is_plain = is_plain(first(&[Key::S3Endpoint, Key::Endpoint]))?;
+    let region = first(&[Key::Region, Key::DefaultRegion]).unwrap_or_else(|| "us-east-1".into());
+    if locks {
+        // A bucket with a default retention refuses writes without a checksum.
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
-    // It is installed already if another store was opened before.
-    _ = rustls::crypto::ring::default_provider().install_default();
-    // `Objects` repeats operations, and has time limits that depend on their size.
-    let builder = builder
-        .with_allow_http(is_plain)
-        .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
-        .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "1day");
-    builder.build().map_err(|error| error.to_string())
+    let builder = builder.with_allow_http(is_plain).with_retry(no_retries());
+    let bucket = builder.with_config(Key::Client(ClientConfigKey::Timeout), NO_TIMEOUT).build();
+    let bucket = bucket.map_err(|error| error.to_string())?;
+    let http = locks.then(|| ReqwestConnector::default().connect(&ClientOptions::new().with_allow_http(is_plain)));
+    let http = http.transpose().map_err(|error| error.to_string())?;
+    let locker = http.map(|http| Locker { bucket: bucket.clone(), http, prefix: prefix.clone(), region });
+    Ok(Client { objects: below(bucket, prefix), locker })
+}
+
+fn azure(builder: MicrosoftAzureBuilder) -> Result<impl ObjectStore, String> {
+    use AzureConfigKey as Key;
+    let credentials = [Key::AccessKey, Key::SasKey, Key::ClientSecret, Key::FederatedTokenFile, Key::MsiEndpoint];
+    let is_set = |key: &Key| builder.get_config_value(key).is_some();
+    if !is_set(&Key::AccountName) || !credentials.iter().any(is_set) {
+        return Err("there are no credentials; set AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY".into());
+    }
+    let is_plain = is_plain(builder.get_config_value(&Key::Endpoint))?;
+    let builder = builder.with_allow_http(is_plain).with_retry(no_retries());
+    builder.with_config(Key::Client(ClientConfigKey::Timeout), NO_TIMEOUT).build().map_err(|error| error.to_string())
+}
+
+fn gcs(builder: GoogleCloudStorageBuilder) -> Result<impl ObjectStore, String> {
+    use GoogleConfigKey as Key;
+    let credentials = [Key::ServiceAccount, Key::ServiceAccountKey, Key::ApplicationCredentials];
+    let is_named = credentials.iter().any(|key| builder.get_config_value(key).is_some());
+    if !is_named && std::env::var_os("GCE_METADATA_HOST").is_none() {
+        return Err("there are no credentials; set GOOGLE_SERVICE_ACCOUNT_KEY, or GCE_METADATA_HOST".into());
+    }
+    let builder = builder.with_retry(no_retries());
+    builder.with_config(Key::Client(ClientConfigKey::Timeout), NO_TIMEOUT).build().map_err(|error| error.to_string())
 }
 
 impl FromStr for Location {
@@ -75,20 +158,17 @@ impl FromStr for Location {
     fn from_str(text: &str) -> Result<Location, Error> {
         let invalid = |why: &str| Error::Location { location: text.to_owned(), why: why.to_owned() };
         let (scheme, rest) = text.trim().split_once("://").unwrap_or(("file", text));
-        match scheme.to_ascii_lowercase().as_str() {
-            "file" if !rest.is_empty() => Ok(Location::Directory(rest.into())),
-            "s3" => {
-                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-                if bucket.is_empty()
-                    || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
-                {
-                    return Err(invalid("write s3://BUCKET/PREFIX, and the server's address in AWS_ENDPOINT_URL"));
-                }
-                let prefix = Path::parse(prefix).map_err(|error| invalid(&error.to_string()))?;
-                Ok(Location::S3 { bucket: bucket.to_owned(), prefix })
-            }
-            _ => Err(invalid("write a directory, or s3://BUCKET/PREFIX with the server's address in AWS_ENDPOINT_URL")),
+        if scheme.eq_ignore_ascii_case("file") && !rest.is_empty() {
+            return Ok(Location::Directory(rest.into()));
         }
+        let mut services = [Service::S3, Service::Azure, Service::Gcs].into_iter();
+        let service = services.find(|service| scheme.eq_ignore_ascii_case(service.scheme())).ok_or(invalid(FORMS))?;
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
+            return Err(invalid(FORMS));
+        }
+        let prefix = Path::parse(prefix).map_err(|error| invalid(&error.to_string()))?;
+        Ok(Location::Bucket { service, bucket: bucket.to_owned(), prefix })
     }
 }
 
@@ -96,7 +176,7 @@ impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Location::Directory(path) => write!(f, "{}", path.display()),
-            Location::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+            Location::Bucket { service, bucket, prefix } => write!(f, "{}://{bucket}/{prefix}", service.scheme()),
         }
     }
 }
@@ -113,16 +193,20 @@ mod tests {
             ("file:///mnt/b", "/mnt/b"),
             (" S3://shop/eu/1/\n", "s3://shop/eu/1"),
             ("s3://shop", "s3://shop/"),
+            ("az://shop/a", "az://shop/a"),
+            ("GS://shop/a", "gs://shop/a"),
         ] {
             assert_eq!(parse(text).as_deref(), Some(parsed));
         }
-        for text in ["", "s3://", "s3://host:9000/shop", "s3://shop/a/../b", "https://host/shop", "gs://shop"] {
+        for text in ["", "s3://", "s3://host:9000/shop", "s3://shop/a/../b", "https://host/shop", "nfs://shop"] {
             assert_eq!(parse(text), None, "{text}");
         }
     }
 
     #[test]
     fn missing_credentials_and_an_endpoint_without_a_scheme_are_refused_by_name() {
+        assert!(azure(MicrosoftAzureBuilder::new()).unwrap_err().contains("AZURE_STORAGE_ACCOUNT_KEY"));
+        let s3 = |builder| s3(builder, &Path::default(), false).map(drop);
         let builder = AmazonS3Builder::new().with_bucket_name("shop");
         assert!(s3(builder.clone()).unwrap_err().contains("AWS_ACCESS_KEY_ID"));
         let builder = builder.with_access_key_id("a").with_secret_access_key("b").with_endpoint("127.0.0.1:9000");

@@ -1,5 +1,6 @@
 //! Operations on an object store, with time limits, repetition and limits of bandwidth.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +10,11 @@ use futures::StreamExt as _;
 use holdfast_repository::{Created, Listed, Store};
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, PutMode};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::Error;
 use crate::pace::Pace;
+use crate::{Error, Lock};
 
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -22,7 +24,7 @@ const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct Options {
     /// Bytes per second to and from the store, on average.
     pub upload: Option<NonZeroU64>,
     pub download: Option<NonZeroU64>,
@@ -30,24 +32,39 @@ pub struct Limits {
     pub answer_within: Duration,
     /// How long an operation is repeated while it fails for a reason that may pass.
     pub repeat_for: Duration,
+    pub read_only: bool,
+    /// The user promises that no other process writes to the store. The server then need not create objects atomically.
+    pub single_writer: bool,
+    /// Only for S3.
+    pub lock: Option<Lock>,
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
+impl Default for Options {
+    fn default() -> Options {
         let (answer_within, repeat_for) = (Duration::from_secs(30), Duration::from_secs(300));
-        Limits { upload: None, download: None, answer_within, repeat_for }
+        Options {
+            upload: None,
+            download: None,
+            answer_within,
+            repeat_for,
+            read_only: false,
+            single_writer: false,
+            lock: None,
+        }
     }
 }
 
 pub(crate) struct Objects {
     client: Arc<dyn ObjectStore>,
-    pub(crate) limits: Limits,
+    pub(crate) options: Options,
     upload: Pace,
     download: Pace,
+    /// With a single writer, held from the check that an object is absent to its creation. Chosen by a hash of the name.
+    creating: [Mutex<()>; 64],
 }
 
 /// Why one attempt failed.
-enum Failure {
+pub(crate) enum Failure {
     Client(object_store::Error),
     TimedOut(Duration),
     /// S3 answers a create with a conflict while another one is under way, which may fail.
@@ -62,8 +79,14 @@ impl From<object_store::Error> for Failure {
 }
 
 impl Objects {
-    pub(crate) fn new(client: Arc<dyn ObjectStore>, limits: Limits) -> Objects {
-        Objects { client, limits, upload: Pace::new(limits.upload), download: Pace::new(limits.download) }
+    pub(crate) fn new(client: Arc<dyn ObjectStore>, options: Options) -> Objects {
+        Objects {
+            client,
+            options,
+            upload: Pace::new(options.upload),
+            download: Pace::new(options.download),
+            creating: [const { Mutex::const_new(()) }; 64],
+        }
     }
 
     /// The length of the object, if it exists.
@@ -92,6 +115,21 @@ impl Objects {
         Ok(listed.common_prefixes.iter().filter_map(|prefix| prefix.filename().map(str::to_owned)).collect())
     }
 
+    /// Replaces a conditional write, for a single writer.
+    async fn create_alone(&self, key: &str, content: &Bytes) -> Result<Created, Failure> {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
+        let _creating = self.creating[hash as usize % self.creating.len()].lock().await;
+        if self.head(key).await?.is_some() {
+            return Ok(Created::Before);
+        }
+        self.within(content.len() as u64, self.client.put(&Path::from(key), content.clone().into())).await?;
+        Ok(Created::Now)
+    }
+
+    fn check_writable(&self, action: &'static str, key: &str) -> Result<(), Error> {
+        if self.options.read_only { Err(Error::ReadOnly { action, object: key.to_owned() }) } else { Ok(()) }
+    }
+
     async fn head(&self, key: &str) -> Result<Option<u64>, Failure> {
         Ok(found(self.within(0, self.client.head(&Path::from(key))).await)?.map(|object| object.size))
     }
@@ -108,16 +146,25 @@ impl Objects {
         Ok(Some(content))
     }
 
-    async fn within<T>(&self, bytes: u64, call: impl Future<Output = object_store::Result<T>>) -> Result<T, Failure> {
-        let limit = self.limits.answer_within + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+    pub(crate) async fn within<T>(
+        &self,
+        bytes: u64,
+        call: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T, Failure> {
+        let limit = self.options.answer_within + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
         Ok(timeout(limit, call).await.map_err(|_| Failure::TimedOut(limit))??)
     }
 
-    async fn repeat<T, F>(&self, action: &'static str, object: &str, attempt: impl Fn() -> F) -> Result<T, Error>
+    pub(crate) async fn repeat<T, F>(
+        &self,
+        action: &'static str,
+        object: &str,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        let (until, mut pause) = (Instant::now() + self.limits.repeat_for, PAUSE_MIN);
+        let (until, mut pause) = (Instant::now() + self.options.repeat_for, PAUSE_MIN);
         loop {
             let (may_pass, error) = match attempt().await {
                 Ok(answer) => return Ok(answer),
@@ -139,9 +186,13 @@ impl Store for Objects {
     type Error = Error;
 
     async fn create(&self, key: &str, content: Bytes) -> Result<Created, Error> {
+        self.check_writable("create", key)?;
         let (path, length) = (Path::from(key), content.len() as u64);
         let attempt = || async {
             self.upload.wait(length).await;
+            if self.options.single_writer {
+                return self.create_alone(key, &content).await;
+            }
             let put = self.client.put_opts(&path, content.clone().into(), PutMode::Create.into());
             match self.within(length, put).await {
                 Err(Failure::Client(object_store::Error::AlreadyExists { .. })) => {
@@ -158,6 +209,7 @@ impl Store for Objects {
     }
 
     async fn delete(&self, key: &str) -> Result<(), Error> {
+        self.check_writable("delete", key)?;
         let path = Path::from(key);
         self.repeat("delete", key, || async { found(self.within(0, self.client.delete(&path)).await).map(drop) }).await
     }
@@ -182,7 +234,9 @@ impl Failure {
     /// A file system has repeated what can be repeated before it reports an error.
     fn may_pass(&self) -> bool {
         match self {
-            Failure::Client(object_store::Error::Generic { store, .. }) => *store != "LocalFileSystem",
+            Failure::Client(object_store::Error::Generic { store, source }) => {
+                *store != "LocalFileSystem" && !is_full(&source.to_string())
+            }
             Failure::TimedOut(_) | Failure::Conflict => true,
             Failure::Client(_) | Failure::TooLarge(_) => false,
         }
@@ -195,6 +249,9 @@ impl Failure {
             Failure::Client(PermissionDenied { source, .. } | Unauthenticated { source, .. }) => {
                 return Error::Denied { action, object, cause: source.to_string() };
             }
+            Failure::Client(error) if is_full(&error.to_string()) => {
+                format!("it is full; give it more space, or delete backups and sweep: {error}")
+            }
             Failure::Client(error) => with_innermost(&error),
             Failure::TimedOut(limit) => format!("no answer within {limit:?}"),
             Failure::Conflict => "another process is creating it".to_owned(),
@@ -202,6 +259,11 @@ impl Failure {
         };
         Error::Store { action, object, cause }
     }
+}
+
+/// The library has no error of its own for it.
+fn is_full(error: &str) -> bool {
+    ["507 Insufficient Storage", "No space left on device"].iter().any(|sign| error.contains(sign))
 }
 
 /// If a connection fails, only the innermost cause says why.

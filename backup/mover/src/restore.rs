@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -54,27 +55,33 @@ enum Part {
     Lost(Range<u64>),
 }
 
+/// Begins at `done_bytes`, and raises it to the offset below which everything is written.
 pub async fn restore<T: Target>(
     store: &Arc<BackupStore>,
     line: VolumeId,
     manifest: &Manifest,
     target: Arc<T>,
     on_damage: OnDamage,
+    done_bytes: &AtomicU64,
 ) -> Result<Restored, Error> {
     let job =
         Arc::new(Job { store: Arc::clone(store), line, target, size_bytes: manifest.summary.size_bytes, on_damage });
-    let parts = stream::iter(&manifest.pages.entries)
-        .map(|(number, entry)| job.parts(*number, *entry))
+    let first = u32::try_from(done_bytes.load(Ordering::Relaxed) / PAGE).unwrap_or(u32::MAX);
+    let pages: Vec<(u32, Entry)> =
+        manifest.pages.entries.range(first..).map(|(number, entry)| (*number, *entry)).collect();
+    let parts = stream::iter(pages)
+        .map(|(number, entry)| job.parts(number, entry))
         .buffered(REQUESTS_MAX)
         .map_ok(|parts| stream::iter(parts).map(Ok::<_, Error>))
         .try_flatten()
         .map_ok(|part| {
-            let task = tokio::spawn(Arc::clone(&job).restore(part));
-            async { joined(task.await) }
+            let (offset, task) = (part.offset(), tokio::spawn(Arc::clone(&job).restore(part)));
+            async move { joined(task.await).map(|restored| (offset, restored)) }
         })
         .try_buffered(REQUESTS_MAX);
     let (mut parts, mut all) = (pin!(parts), Restored::default());
-    while let Some(part) = parts.try_next().await? {
+    while let Some((offset, part)) = parts.try_next().await? {
+        done_bytes.store(offset, Ordering::Relaxed);
         all.written_bytes += part.written_bytes;
         for lost in part.lost {
             match all.lost.last_mut().filter(|last| last.end == lost.start) {
@@ -84,6 +91,48 @@ pub async fn restore<T: Target>(
         }
     }
     Ok(all)
+}
+
+/// Reads the slots of a backup from its restored copy, and compares them with their hashes. `read` gets ranges of up to
+/// 1 MiB, and may block.
+pub async fn compare(
+    store: &Arc<BackupStore>,
+    line: VolumeId,
+    manifest: &Manifest,
+    read: impl Fn(Range<u64>) -> std::io::Result<Vec<u8>> + Clone + Send + 'static,
+) -> Result<(), Error> {
+    for (number, entry) in &manifest.pages.entries {
+        let slots: Vec<(u32, Entry)> = store.page(line, *number, *entry).await?.entries.into_iter().collect();
+        let (store, read, size_bytes) = (Arc::clone(store), read.clone(), manifest.summary.size_bytes);
+        let compare = move || {
+            for run in adjacent(&slots) {
+                let start = u64::from(run[0].0) * SLOT;
+                let mut data = read(start..size_bytes.min(start + run.len() as u64 * SLOT)).map_err(Error::Target)?;
+                data.resize(run.len() * SLOT_BYTES, 0);
+                let mut slots = run.iter().zip(data.chunks(SLOT_BYTES));
+                if let Some(((slot, _), _)) = slots.find(|((_, entry), data)| store.key.hash_slot(data) != entry.hash) {
+                    return Err(Error::Differs { offset: u64::from(*slot) * SLOT });
+                }
+            }
+            Ok(())
+        };
+        joined(tokio::task::spawn_blocking(compare).await)?;
+    }
+    Ok(())
+}
+
+/// Splits slots into those that one request to a volume covers.
+fn adjacent(slots: &[(u32, Entry)]) -> impl Iterator<Item = &[(u32, Entry)]> {
+    slots.chunk_by(|(a, _), (b, _)| a + 1 == *b).flat_map(|run| run.chunks(WRITE_SLOTS_MAX))
+}
+
+impl Part {
+    fn offset(&self) -> u64 {
+        match self {
+            Part::Slots(slots) => u64::from(slots[0].0) * SLOT,
+            Part::Lost(range) => range.start,
+        }
+    }
 }
 
 impl<T: Target> Job<T> {
@@ -118,7 +167,7 @@ impl<T: Target> Job<T> {
     ) -> Result<Restored, Error> {
         let mut restored = Restored::default();
         let mut data = Vec::with_capacity(REQUEST_BYTES_MAX as usize);
-        for run in slots.chunk_by(|(a, _), (b, _)| a + 1 == *b).flat_map(|run| run.chunks(WRITE_SLOTS_MAX)) {
+        for run in adjacent(slots) {
             data.clear();
             for (slot, entry) in run {
                 let item = sealed.split_to(sealed.len().min(entry.length as usize));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,10 +13,11 @@ use holdfast_format::{
 };
 use holdfast_repository::{BackupId, Created, Deletion, Line, PackId, State, Store as _, Swept};
 use holdfast_types::id::VolumeId;
-use object_store::ObjectStore;
 
+use crate::error::joined;
+use crate::location::Client;
 use crate::objects::Objects;
-use crate::{Error, Limits, Location};
+use crate::{Error, Location, Options};
 
 const FORMAT: &str = "format";
 const KEYS: &str = "keys";
@@ -26,12 +28,15 @@ pub(crate) const REQUESTS_MAX: usize = 8;
 const OPEN_REPEAT_FOR: Duration = Duration::from_secs(4);
 /// How often the test of atomic creation is repeated, each time with [`REQUESTS_MAX`] writes.
 const RACES: usize = 4;
+const PARTIAL_FILE_AGE_MAX: Duration = Duration::from_hours(24);
 
 pub struct BackupStore {
     pub(crate) objects: Objects,
     pub(crate) key: MasterKey,
     /// The name of the key that opened it.
     key_name: String,
+    location: Location,
+    client: Client,
 }
 
 #[derive(Debug)]
@@ -43,7 +48,7 @@ pub struct ListedBackup {
 
 #[derive(Debug)]
 pub enum BackupState {
-    Complete(Summary),
+    Complete(Box<Summary>),
     /// The run has not ended. Its process may have.
     Unfinished,
     Unreadable(Error),
@@ -51,27 +56,14 @@ pub enum BackupState {
 
 impl BackupStore {
     /// Opens the store, after creating it if it does not exist. Returns whether it existed.
-    pub async fn create(location: &Location, key: &UserKey, limits: Limits) -> Result<(BackupStore, bool), Error> {
+    pub async fn create(location: &Location, key: &UserKey, options: Options) -> Result<(BackupStore, bool), Error> {
         if let Location::Directory(path) = location {
             let failed =
                 |error: std::io::Error| Error::Location { location: location.to_string(), why: error.to_string() };
             std::fs::create_dir_all(path).map_err(failed)?;
         }
-        BackupStore::create_in(location.connect()?, &location.to_string(), key, limits).await
-    }
-
-    pub async fn open(location: &Location, key: &UserKey, limits: Limits) -> Result<BackupStore, Error> {
-        BackupStore::open_in(location.connect()?, &location.to_string(), key, limits).await
-    }
-
-    /// As [`BackupStore::create`], with any client. `location` is for messages.
-    pub async fn create_in(
-        client: Arc<dyn ObjectStore>,
-        location: &str,
-        key: &UserKey,
-        limits: Limits,
-    ) -> Result<(BackupStore, bool), Error> {
-        let objects = impatient(Arc::clone(&client), limits);
+        let client = location.connect(&options)?;
+        let objects = impatient(&client, options);
         let existed = objects.get(FORMAT).await?.is_some();
         if !existed {
             check_atomic(&objects, location).await?;
@@ -81,36 +73,51 @@ impl BackupStore {
                 objects.create(&name, MasterKey::generate().wrap_with(key).into()).await?;
             }
             let wrapped =
-                objects.get(&name).await?.ok_or_else(|| Error::FormatMissing { location: location.into() })?;
+                objects.get(&name).await?.ok_or_else(|| Error::FormatMissing { location: location.to_string() })?;
             let master = MasterKey::unwrap_with(key, &wrapped).map_err(Error::damaged(&name))?;
             objects.create(FORMAT, master.store().encode().into()).await?;
         }
-        Ok((BackupStore::open_in(client, location, key, limits).await?, existed))
+        Ok((BackupStore::open(location, key, options).await?, existed))
     }
 
-    /// As [`BackupStore::open`], with any client. `location` is for messages.
-    pub async fn open_in(
-        client: Arc<dyn ObjectStore>,
-        location: &str,
-        key: &UserKey,
-        limits: Limits,
-    ) -> Result<BackupStore, Error> {
-        let objects = impatient(Arc::clone(&client), limits);
-        let format = objects.get(FORMAT).await?.ok_or_else(|| Error::NoStore { location: location.into() })?;
-        let id = StoreId::decode(&format).map_err(Error::damaged(FORMAT))?;
+    pub async fn open(location: &Location, key: &UserKey, options: Options) -> Result<BackupStore, Error> {
+        let client = location.connect(&options)?;
+        let objects = impatient(&client, options);
+        let id = read_id(&objects, location).await?;
         let name = key_object(&key.name());
         let master = objects.get(&name).await?.map(|wrapped| MasterKey::unwrap_with(key, &wrapped));
         // A key of another store is left if two processes have created the store at the same time.
         match master.transpose().map_err(Error::damaged(&name))?.filter(|master| master.store() == id) {
             Some(master) => {
-                Ok(BackupStore { objects: Objects::new(client, limits), key: master, key_name: key.name() })
+                let objects = Objects::new(Arc::clone(&client.objects), options);
+                Ok(BackupStore { objects, key: master, key_name: key.name(), location: location.clone(), client })
             }
-            None => Err(Error::WrongKey { location: location.into(), key: key.name(), keys: keys(&objects).await? }),
+            None => {
+                Err(Error::WrongKey { location: location.to_string(), key: key.name(), keys: keys(&objects).await? })
+            }
         }
     }
 
     pub fn id(&self) -> StoreId {
         self.key.store()
+    }
+
+    /// Checks that the server answers, and that the location still has the store with this identifier.
+    pub async fn check_identity(&self, expected: &str) -> Result<(), Error> {
+        let found = read_id(&impatient(&self.client, self.objects.options), &self.location).await?;
+        if found == self.id() && found.to_string() == expected {
+            return Ok(());
+        }
+        Err(Error::OtherStore {
+            location: self.location.to_string(),
+            expected: expected.into(),
+            found: found.to_string(),
+        })
+    }
+
+    /// Checks that the server creates objects atomically, unless the options make that unnecessary.
+    pub async fn check_atomic(&self) -> Result<(), Error> {
+        check_atomic(&impatient(&self.client, self.objects.options), &self.location).await
     }
 
     /// The names of the keys that open the store.
@@ -181,6 +188,18 @@ impl BackupStore {
         }
     }
 
+    /// As [`BackupStore::manifest`], without reading the map.
+    pub async fn summary(&self, line: VolumeId, backup: BackupId) -> Result<Summary, Error> {
+        let listed = self.listed(line, backup).await?;
+        match listed.map(|listed| listed.state) {
+            _ if self.line(line).is_deleted(backup).await? => Err(Error::Cancelled { backup }),
+            None => Err(Error::Cancelled { backup }),
+            Some(BackupState::Complete(summary)) => Ok(*summary),
+            Some(BackupState::Unfinished) => Err(Error::Unfinished { backup }),
+            Some(BackupState::Unreadable(error)) => Err(error),
+        }
+    }
+
     pub fn root_hash(&self, manifest: &Manifest) -> String {
         manifest.root_hash(&self.key)
     }
@@ -192,7 +211,40 @@ impl BackupStore {
     /// See [`Line::sweep`].
     pub async fn sweep(&self, line: VolumeId, unix_ms: u64, grace: Duration) -> Result<Swept, Error> {
         let packs_of = |backup, content: Bytes| Ok(self.decode(line, backup, &content)?.packs.into_keys().collect());
-        Ok(self.line(line).sweep(unix_ms, grace, packs_of).await?)
+        let swept = self.line(line).sweep(unix_ms, grace, packs_of).await?;
+        if let Location::Directory(root) = &self.location {
+            let packs = root.join(format!("{LINES}/{line}/p"));
+            joined(tokio::task::spawn_blocking(move || delete_partial_files(&packs)).await);
+        }
+        Ok(swept)
+    }
+
+    /// Ends a run without a backup, unless it is complete.
+    pub async fn cancel(&self, line: VolumeId, backup: BackupId) -> Result<(), Error> {
+        self.line(line).cancel(backup).await.map(drop)
+    }
+
+    /// Extends the object locks of all backups of the line, or of what one backup has added. Does nothing unless the
+    /// options ask for locks.
+    pub async fn lock(&self, id: VolumeId, only: Option<BackupId>, unix_ms: u64) -> Result<(), Error> {
+        let (Some(lock), Some(locker)) = (self.objects.options.lock, &self.client.locker) else { return Ok(()) };
+        let mut names: BTreeSet<String> = self.keys().await?.iter().map(|name| key_object(name)).collect();
+        names.insert(FORMAT.into());
+        let line = self.line(id);
+        for backup in line.ended().await?.into_iter().filter(|backup| only.is_none_or(|only| only == *backup)) {
+            let packs = match self.manifest(id, backup).await {
+                Ok(manifest) => manifest.packs.into_keys(),
+                Err(error) if error.is_damage() || matches!(error, Error::Cancelled { .. }) => continue,
+                Err(error) => return Err(error),
+            };
+            names.extend(packs.filter(|pack| only.is_none() || pack.run == backup).map(|pack| line.pack_key(pack)));
+            names.insert(line.manifest_key(backup));
+        }
+        let (objects, until) = (&self.objects, lock.until(unix_ms));
+        let extend = |name: String| async move {
+            objects.repeat("lock", &name, || objects.within(0, locker.extend(&name, lock.mode, until))).await
+        };
+        stream::iter(names).map(extend).buffer_unordered(REQUESTS_MAX).try_collect().await
     }
 
     pub(crate) fn line(&self, id: VolumeId) -> Line<'_, Objects> {
@@ -231,14 +283,38 @@ impl BackupStore {
             Some(prefix) if Line::<Objects>::is_cancel_mark(&prefix) => return Ok(None),
             Some(prefix) => Summary::decode(&self.key, &name, &prefix)
                 .map_err(Error::damaged(&name))
-                .map_or_else(BackupState::Unreadable, BackupState::Complete),
+                .map_or_else(BackupState::Unreadable, |summary| BackupState::Complete(Box::new(summary))),
         };
         Ok(Some(ListedBackup { line, id, state }))
     }
 }
 
-fn impatient(client: Arc<dyn ObjectStore>, limits: Limits) -> Objects {
-    Objects::new(client, Limits { repeat_for: limits.repeat_for.min(OPEN_REPEAT_FOR), ..limits })
+async fn read_id(objects: &Objects, location: &Location) -> Result<StoreId, Error> {
+    let format = objects.get(FORMAT).await?.ok_or_else(|| Error::NoStore { location: location.to_string() })?;
+    StoreId::decode(&format).map_err(Error::damaged(FORMAT))
+}
+
+/// A process that is killed leaves the file that it was writing, which has a number sign in its name. If a write is
+/// still under way, it fails.
+fn delete_partial_files(directory: &Path) {
+    for file in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        let age = file.metadata().and_then(|metadata| metadata.modified()).ok().and_then(|time| time.elapsed().ok());
+        let is_partial =
+            file.file_name().to_string_lossy().split_once('#').is_some_and(|(pack, _)| pack.parse::<PackId>().is_ok());
+        if is_partial
+            && age.is_some_and(|age| age > PARTIAL_FILE_AGE_MAX)
+            && let Err(error) = std::fs::remove_file(file.path())
+        {
+            tracing::warn!(%error, file = %file.path().display(), "failed to delete a partial pack");
+        }
+    }
+}
+
+fn impatient(client: &Client, options: Options) -> Objects {
+    Objects::new(
+        Arc::clone(&client.objects),
+        Options { repeat_for: options.repeat_for.min(OPEN_REPEAT_FOR), ..options },
+    )
 }
 
 fn key_object(name: &str) -> String {
@@ -253,7 +329,10 @@ async fn keys(objects: &Objects) -> Result<Vec<String>, Error> {
 
 /// Lets writes race for one name. This finds a store that ignores the condition, and usually one that checks it first
 /// and writes later.
-async fn check_atomic(objects: &Objects, location: &str) -> Result<(), Error> {
+async fn check_atomic(objects: &Objects, location: &Location) -> Result<(), Error> {
+    if objects.options.single_writer || objects.options.read_only {
+        return Ok(());
+    }
     for _ in 0..RACES {
         let name = format!("probe-{:016x}", objects.random());
         let writes = (0..REQUESTS_MAX).map(|_| objects.create(&name, vec![0; 256 << 10].into()));
@@ -261,7 +340,7 @@ async fn check_atomic(objects: &Objects, location: &str) -> Result<(), Error> {
         let deleted = objects.delete(&name).await;
         let accepted = answers?.into_iter().filter(|answer| *answer == Created::Now).count();
         if accepted > 1 {
-            return Err(Error::NotAtomic { location: location.into(), accepted, tried: REQUESTS_MAX });
+            return Err(Error::NotAtomic { location: location.to_string(), accepted, tried: REQUESTS_MAX });
         }
         deleted?;
     }

@@ -54,10 +54,12 @@ pub async fn verify(store: &Arc<BackupStore>, id: VolumeId, depth: Depth) -> Res
         }
         verified.backups += 1;
     }
-    let listed = &line.packs().await?;
+    let (listed, marked) = (&line.packs().await?, &line.damaged().await?);
     let check = |(pack, (bytes, backups)): (PackId, (u64, Vec<BackupId>))| async move {
         let name = store.line(id).pack_key(pack);
         let result = match depth {
+            // Only its data shows whether a pack that was found damaged still is.
+            Depth::Lengths if marked.contains(&pack) => check_data(store, name).await,
             Depth::Lengths if listed.get(&pack) == Some(&bytes) => Ok(()),
             // The listing may be outdated.
             Depth::Lengths => check_length(store, &name, bytes).await,

@@ -143,7 +143,7 @@ impl<S: Store> Line<'_, S> {
     pub async fn begin(&self, backup: BackupId, parent: Option<BackupId>) -> Result<Option<Bytes>, S::Error> {
         let Some(parent) = parent else { return self.mark(&self.key(RUNS, backup)).await.map(|()| None) };
         assert!(parent < backup, "a parent sorts before its child");
-        self.mark(&self.key(RUNS, format_args!("{backup}.{parent}"))).await?;
+        self.mark(&self.key(RUNS, format!("{backup}.{parent}"))).await?;
         if holdfast_planted::is(Bug::DeletedParentUsed) {
             return Ok(self.store.get(&self.manifest_key(parent)).await?.filter(|content| *content != MARK));
         }
@@ -223,7 +223,7 @@ impl<S: Store> Line<'_, S> {
         Err(Error::StaleListing { directory })
     }
 
-    pub(crate) async fn is_deleted(&self, backup: BackupId) -> Result<bool, S::Error> {
+    pub async fn is_deleted(&self, backup: BackupId) -> Result<bool, S::Error> {
         Ok(self.store.get(&self.key(DELETED, backup)).await?.is_some())
     }
 

@@ -21,6 +21,10 @@ rules:
   - apiGroups: [holdfast.dev]
     resources: [storagenodes]
     verbs: [list]
+  # To restore claims from VolumeBackups, and for snapshots of a class with holdfast.dev/store.
+  - apiGroups: [holdfast.dev]
+    resources: [volumebackups]
+    verbs: [get, list, create, delete]
   # For the sidecars.
   - apiGroups: [""]
     resources: [persistentvolumes]

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use holdfast_crds::{StorageCluster, StorageDisk, StorageNode, Volume, describe};
+use holdfast_crds::{
+    BackupStore, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup, VolumeBackupSchedule, describe,
+};
 use holdfast_reference::{Table, check};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::JSONSchemaProps;
 use kube::CustomResourceExt as _;
@@ -10,21 +12,28 @@ use kube::CustomResourceExt as _;
 use crate::types::{items, with_limits};
 
 /// Fields that have a type of the Kubernetes API, which Kubernetes documents.
-const OF_KUBERNETES: [(&str, &str); 3] =
-    [("conditions", "list of Condition"), ("resources", "ResourceRequirements"), ("tolerations", "list of Toleration")];
+const OF_KUBERNETES: [(&str, &str); 4] = [
+    ("selector", "LabelSelector"),
+    ("conditions", "list of Condition"),
+    ("resources", "ResourceRequirements"),
+    ("tolerations", "list of Toleration"),
+];
 
 type Fields = BTreeMap<String, JSONSchemaProps>;
 
 #[test]
 fn the_reference_describes_every_field() {
-    for definition in [StorageCluster::crd(), Volume::crd(), StorageNode::crd(), StorageDisk::crd()] {
+    let of_storage = [StorageCluster::crd(), Volume::crd(), StorageNode::crd(), StorageDisk::crd()];
+    let of_backups = [BackupStore::crd(), VolumeBackup::crd(), VolumeBackupSchedule::crd()];
+    let of_storage = of_storage.into_iter().map(|definition| ("storagecluster.md", definition));
+    for (page, definition) in of_storage.chain(of_backups.map(|definition| ("backups.md", definition))) {
         let kind = &definition.spec.names.kind;
         let schema = definition.spec.versions[0].schema.as_ref().unwrap().open_api_v3_schema.as_ref().unwrap();
         let fields = schema.properties.as_ref().unwrap();
         // The rules of the whole object are about its name.
         let of_name = messages(schema).map(|message| ("metadata.name".to_owned(), message)).collect();
-        check("storagecluster.md", &format!("{kind} spec"), &spec(&fields["spec"], of_name));
-        check("storagecluster.md", &format!("{kind} status"), &status(&fields["status"]));
+        check(page, &format!("{kind} spec"), &spec(&fields["spec"], of_name));
+        check(page, &format!("{kind} status"), &status(&fields["status"]));
     }
 }
 

@@ -13,6 +13,7 @@ spec:
   source:
     snapshot: 10112233-4455-6677-8899-aabbccddeeff@30112233-4455-6677-8899-aabbccddeeff
 status:
+  encryption: {provider: secret, wrappingKey: 0123456789abcdef}
   observedGeneration: 1
   volumeId: 00112233-4455-6677-8899-aabbccddeeff
   state: Attached

@@ -1,8 +1,8 @@
-//! Keeps the addresses of replicas up to date in the VolumeAttachments of Kubernetes.
+//! Keeps the addresses of replicas and the wrapped keys up to date in the VolumeAttachments of Kubernetes.
 //!
 //! Kubernetes stores what the driver returned when the volume was attached, and passes it to the node whenever the
 //! volume is mounted there, even months later. All replicas may be on other storage nodes by then, and a host that
-//! has restarted knows no others.
+//! has restarted knows no others. The key that wrapped the volume's key may be gone too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,9 +14,10 @@ use kube::ResourceExt as _;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
+use super::Inner;
 use super::error::ControllerError;
 use super::objects::{is_not_found, within};
-use super::{Inner, addresses};
+use super::publishing::publish_context;
 use crate::{context, rpc};
 
 /// A volume moves to other storage nodes within minutes at the earliest.
@@ -42,10 +43,10 @@ async fn update(inner: &Inner) -> Result<(), ControllerError> {
     let volumes = inner.cluster.attached().await?;
     for attachment in ours {
         let metadata = attachment.status.as_ref().and_then(|status| status.attachment_metadata.as_ref());
-        let Some(nodes) = metadata.and_then(|metadata| outdated(metadata, &volumes)) else { continue };
+        let Some(changed) = metadata.and_then(|metadata| outdated(metadata, &volumes)) else { continue };
         let name = attachment.name_any();
-        tracing::info!(attachment = name, nodes, "the replicas have moved: updating their addresses in Kubernetes");
-        let patch = Patch::Merge(json!({ "status": { "attachmentMetadata": { context::NODES: nodes } } }));
+        tracing::info!(attachment = name, fields = ?changed.keys(), "updating a VolumeAttachment whose volume has changed");
+        let patch = Patch::Merge(json!({ "status": { "attachmentMetadata": changed } }));
         match within(attachments.patch_status(&name, &PatchParams::default(), &patch)).await {
             // The volume was detached in the meantime.
             Err(ControllerError::Kubernetes(error)) if is_not_found(&error) => {}
@@ -55,19 +56,23 @@ async fn update(inner: &Inner) -> Result<(), ControllerError> {
     Ok(())
 }
 
-/// The present addresses of the replicas, if the attachment has others. `None` also if the attachment has ended.
-fn outdated(metadata: &BTreeMap<String, String>, volumes: &BTreeMap<String, v1::Volume>) -> Option<String> {
-    let volume = volumes.get(metadata.get(context::VOLUME_ID)?)?;
+/// The fields that differ from those of the attachment, if any. `None` also if the attachment has ended.
+fn outdated(
+    metadata: &BTreeMap<String, String>,
+    volumes: &BTreeMap<String, v1::Volume>,
+) -> Option<BTreeMap<String, String>> {
+    let volume = volumes.get(metadata.get(context::VOLUME_ID).or(metadata.get(context::ENCRYPTED_VOLUME_ID))?)?;
     if volume.replicas.is_empty() || metadata.get(context::EPOCH)?.parse() != Ok(volume.epoch) {
         return None;
     }
-    Some(addresses(volume)).filter(|nodes| metadata.get(context::NODES) != Some(nodes))
+    let mut changed = publish_context(volume, volume.epoch);
+    changed.retain(|field, value| metadata.get(field) != Some(value));
+    Some(changed).filter(|changed| !changed.is_empty())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::publish_context;
 
     fn volume(nodes: &[&str]) -> v1::Volume {
         let replica = |node: &&str| v1::ReplicaStatus {
@@ -80,12 +85,21 @@ mod tests {
     }
 
     #[test]
+    fn an_attachment_gets_a_key_that_was_wrapped_anew_and_former_plugins_cannot_use_it() {
+        let encrypted = |key: &str| v1::Volume { wrapped_key: key.into(), ..volume(&["a"]) };
+        let metadata = publish_context(&encrypted("old"), 3);
+        assert!(!metadata.contains_key(context::VOLUME_ID));
+        let changed = outdated(&metadata, &BTreeMap::from([("v".to_owned(), encrypted("new"))]));
+        assert_eq!(changed, Some([(context::WRAPPED_KEY.to_owned(), "new".to_owned())].into()));
+    }
+
+    #[test]
     fn an_attachment_gets_the_addresses_of_replicas_that_have_moved() {
         let metadata = publish_context(&volume(&["a", "b", "c"]), 3);
         let now = |volume: v1::Volume| outdated(&metadata, &BTreeMap::from([(volume.volume_id.clone(), volume)]));
         assert_eq!(now(volume(&["c", "a", "b"])), None, "in another order they are the same");
         let moved = now(volume(&["d", "e", "f"])).unwrap();
-        assert_eq!(moved, publish_context(&volume(&["d", "e", "f"]), 3)[context::NODES]);
+        assert_eq!(moved[context::NODES], publish_context(&volume(&["d", "e", "f"]), 3)[context::NODES]);
         assert_eq!(now(v1::Volume { epoch: 4, ..volume(&["d"]) }), None, "another attachment has replaced it");
         assert_eq!(now(volume(&[])), None, "the replicas are not known");
         assert_eq!(outdated(&metadata, &BTreeMap::new()), None);

@@ -39,8 +39,10 @@ pub enum ControllerError {
     UnknownGroup(String),
     #[error("snapshot {snapshot} is in use: volume {volume} is still being created from it")]
     SnapshotUsed { snapshot: String, volume: String },
-    #[error("the VolumeSnapshotClass parameter {0} is not known: this driver has none")]
+    #[error("the VolumeSnapshotClass parameter {0} is not known; there is only holdfast.dev/store, and not for groups")]
     SnapshotParameter(String),
+    #[error("backup {name}: {why}")]
+    Backup { name: String, why: String },
     #[error("Kubernetes node {0:?} does not exist")]
     UnknownNode(String),
     #[error("volume {name} already exists, but {how}")]
@@ -105,9 +107,10 @@ impl ControllerError {
             ControllerError::Differs { .. } | ControllerError::OtherSource { .. } => Code::AlreadyExists,
             ControllerError::Refused { code, .. } => *code,
             ControllerError::Pending { .. } | ControllerError::Silent(_) => Code::DeadlineExceeded,
-            ControllerError::Attached { .. } | ControllerError::SnapshotUsed { .. } | ControllerError::Deleting(_) => {
-                Code::FailedPrecondition
-            }
+            ControllerError::Attached { .. }
+            | ControllerError::Backup { .. }
+            | ControllerError::SnapshotUsed { .. }
+            | ControllerError::Deleting(_) => Code::FailedPrecondition,
             ControllerError::NotLed(_) | ControllerError::NotCreated(_) | ControllerError::NoObject(_) => {
                 Code::Unavailable
             }

@@ -18,12 +18,12 @@ const KNOWN: [(&str, &str, &str); 16] = [
     ("linstor.csi.linbit.com/placementcount", "LINSTOR", "holdfast.dev/replicas"),
     ("iops", "cloud drivers", "holdfast.dev/maxReadIops and holdfast.dev/maxWriteIops"),
     ("throughput", "cloud drivers", "holdfast.dev/maxReadBps and holdfast.dev/maxWriteBps"),
-    ("encrypted", "other drivers", NO_ENCRYPTION),
-    ("encryption", "other drivers", NO_ENCRYPTION),
-    ("kmskeyid", "cloud drivers", NO_ENCRYPTION),
-    ("encryptionkmsid", "Ceph", NO_ENCRYPTION),
+    ("encrypted", "other drivers", ENCRYPTION),
+    ("encryption", "other drivers", ENCRYPTION),
+    ("kmskeyid", "cloud drivers", ENCRYPTION),
+    ("encryptionkmsid", "Ceph", ENCRYPTION),
 ];
-const NO_ENCRYPTION: &str = "nothing, since volumes are not encrypted; give the storage nodes encrypted disks";
+const ENCRYPTION: &str = "holdfast.dev/encryption, with secret or kms";
 
 /// Whose the parameter is, and what to use instead.
 pub fn known(key: &str) -> Option<(&'static str, &'static str)> {

@@ -5,6 +5,7 @@
 
 mod accessible;
 pub mod attachments;
+mod backups;
 mod blocks;
 pub mod capacity;
 pub mod capacity_objects;
@@ -12,12 +13,15 @@ pub mod cluster;
 mod error;
 mod foreign;
 mod groups;
+mod handle;
 pub mod health;
 mod holders;
 mod modify;
 mod objects;
 pub mod outcome;
 pub mod page;
+mod publishing;
+pub mod restores;
 mod snapshots;
 pub mod spec;
 
@@ -28,7 +32,6 @@ use std::time::Duration;
 
 use holdfast_api::v1;
 use holdfast_crds::{ClusterRef, Volume, VolumeSpec, quantity};
-use kube::ResourceExt as _;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
@@ -45,7 +48,7 @@ use crate::csi::{self, controller_get_volume_response, list_volumes_response, va
 use crate::identity::Ready;
 use crate::locks::Locks;
 use crate::metrics::Metrics;
-use crate::{context, names, rpc};
+use crate::{names, rpc};
 
 /// Timeout of a readiness probe; a leader may just be being elected.
 const PROBE_WITHIN: Duration = Duration::from_secs(5);
@@ -142,7 +145,14 @@ impl Controller {
 
 impl Inner {
     async fn create(&self, request: csi::CreateVolumeRequest) -> Result<csi::CreateVolumeResponse, ControllerError> {
-        let mut desired = DesiredVolume::of(&request, &self.ours)?;
+        self.create_as(DesiredVolume::of(&request, &self.ours)?, request).await
+    }
+
+    async fn create_as(
+        &self,
+        mut desired: DesiredVolume,
+        request: csi::CreateVolumeRequest,
+    ) -> Result<csi::CreateVolumeResponse, ControllerError> {
         let name = desired.object.clone();
         let volume = match self.objects.volume(&name).await? {
             Some(volume) => volume,
@@ -200,70 +210,6 @@ impl Inner {
         }
         self.objects.delete(volume).await?;
         self.objects.wait_until_deleted(name).await
-    }
-
-    async fn publish(
-        &self,
-        request: csi::ControllerPublishVolumeRequest,
-    ) -> Result<csi::ControllerPublishVolumeResponse, ControllerError> {
-        present("volume_id", &request.volume_id)?;
-        present("node_id", &request.node_id)?;
-        Access::of(request.volume_capability.as_ref())?;
-        let volume = self.must_volume(&request.volume_id).await?;
-        let Some(node_host) = self.objects.node_host(&request.node_id).await? else {
-            return Err(ControllerError::UnknownNode(request.node_id));
-        };
-        let cluster_volume = self.of_cluster(&volume).await?;
-        let cluster_volume = cluster_volume.ok_or_else(|| ControllerError::NotCreated(request.volume_id.clone()))?;
-        let obstacle = holders::obstacle(&self.objects, &volume, &cluster_volume, &request.node_id, &node_host).await?;
-        // A holder may repeat its request even while the volume is being deleted.
-        let leaves =
-            volume.metadata.deletion_timestamp.is_some() || cluster_volume.state() == v1::VolumeState::Deleting;
-        if leaves && cluster_volume.attached_to.is_empty() {
-            return Err(ControllerError::Deleting(request.volume_id));
-        }
-        if let Some(why) = obstacle {
-            self.fence(&cluster_volume, &why).await?;
-        }
-        let beside = self.objects.storage_nodes_on(&self.ours, &request.node_id).await;
-        // If no such node is known, the volume works the same with a leader on another node, only with a longer way.
-        let lead =
-            beside.unwrap_or_default().into_iter().find(|id| cluster_volume.replicas.iter().any(|r| r.node_id == *id));
-        let epoch = self.cluster.attach(&cluster_volume.volume_id, &request.node_id, lead).await?;
-        let note = holders::note(epoch, &node_host);
-        if volume.annotations().get(holders::ATTACHED_HOST) != Some(&note) {
-            self.objects.annotate(&request.volume_id, holders::ATTACHED_HOST, &note).await?;
-        }
-        Ok(csi::ControllerPublishVolumeResponse { publish_context: publish_context(&cluster_volume, epoch) })
-    }
-
-    /// Ends an attachment that its holder did not release.
-    async fn fence(&self, cluster_volume: &v1::Volume, why: &str) -> Result<(), ControllerError> {
-        tracing::warn!(
-            volume = cluster_volume.name,
-            holder = cluster_volume.attached_to,
-            epoch = cluster_volume.epoch,
-            why,
-            "fencing the volume's holder"
-        );
-        Ok(self.cluster.detach(&cluster_volume.volume_id, cluster_volume.epoch).await?)
-    }
-
-    async fn unpublish(&self, name: &str, node: &str) -> Result<(), ControllerError> {
-        let id = self.objects.volume(name).await?.and_then(|volume| volume_id(&volume).map(str::to_owned));
-        // The object may be missing because it was deleted, or because a restored backup of Kubernetes did not contain
-        // it.
-        let cluster_volume = self.cluster.volume(id.as_deref().unwrap_or(name)).await?;
-        // A volume that does not exist is not attached.
-        let Some(cluster_volume) = cluster_volume else { return Ok(()) };
-        if cluster_volume.leader_node_id.is_empty() {
-            return Err(ControllerError::NotLed(name.to_owned()));
-        }
-        // Without a node name, the volume is detached from any node.
-        if !cluster_volume.attached_to.is_empty() && (node.is_empty() || cluster_volume.attached_to == node) {
-            self.cluster.detach(&cluster_volume.volume_id, cluster_volume.epoch).await?;
-        }
-        Ok(())
     }
 
     async fn validate(
@@ -642,25 +588,6 @@ impl csi::controller_server::Controller for Controller {
 
 fn present(what: &'static str, text: &str) -> Result<(), ControllerError> {
     if text.is_empty() { Err(ControllerError::Missing(what)) } else { Ok(()) }
-}
-
-/// Where the replicas of the volume are, as in [`context::NODES`].
-fn addresses(volume: &v1::Volume) -> String {
-    let node =
-        |replica: &v1::ReplicaStatus| serde_json::json!({ "node": replica.node_id, "address": replica.peer_address });
-    // A node that lost its replica is listed twice while a new one is created on it.
-    let replicas: BTreeMap<&str, _> =
-        volume.replicas.iter().map(|replica| (replica.node_id.as_str(), replica)).collect();
-    serde_json::Value::Array(replicas.into_values().map(node).collect()).to_string()
-}
-
-fn publish_context(volume: &v1::Volume, epoch: u64) -> BTreeMap<String, String> {
-    [
-        (context::VOLUME_ID.to_owned(), volume.volume_id.clone()),
-        (context::EPOCH.to_owned(), epoch.to_string()),
-        (context::NODES.to_owned(), addresses(volume)),
-    ]
-    .into()
 }
 
 fn csi_volume(name: String, bytes: u64, spec: &VolumeSpec, volume_context: BTreeMap<String, String>) -> csi::Volume {

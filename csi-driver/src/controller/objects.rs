@@ -39,7 +39,7 @@ pub struct Objects {
     volumes: Api<Volume>,
     nodes: Api<Node>,
     /// How long the operator and the cluster may take to carry out a change of an object.
-    patience: Duration,
+    pub(super) patience: Duration,
 }
 
 impl Objects {
@@ -119,6 +119,20 @@ impl Objects {
         Ok(disk.and_then(|disk| Some(disk.spec?.csi?.volume_handle)))
     }
 
+    /// Namespace and name of the claim that the volume is bound to.
+    pub async fn claim_of(&self, volume: &str) -> Result<Option<(String, String)>, ControllerError> {
+        let disks: Api<PersistentVolume> = Api::all(self.client.clone());
+        // A PersistentVolume of the provisioner has the volume's name, one that was created manually has any.
+        let found = match within(disks.get_opt(volume)).await? {
+            Some(disk) => vec![disk],
+            None => within(disks.list(&ListParams::default())).await?.items,
+        };
+        let mut specs = found.into_iter().filter_map(|disk| disk.spec);
+        let ours = specs
+            .find(|spec| spec.csi.as_ref().is_some_and(|csi| csi.driver == CSI_DRIVER && csi.volume_handle == volume));
+        Ok(ours.and_then(|spec| spec.claim_ref).and_then(|claim| claim.namespace.zip(claim.name)))
+    }
+
     pub async fn annotate(&self, name: &str, key: &str, value: &str) -> Result<(), ControllerError> {
         let patch = Patch::Merge(json!({ "metadata": { "annotations": { key: value } } }));
         within(self.volumes.patch_metadata(name, &PatchParams::default(), &patch)).await.map(drop)
@@ -149,6 +163,7 @@ impl Objects {
         let mut volume = Volume::new(&desired.object, desired.spec.clone());
         volume.metadata = ObjectMeta {
             annotations: Some(desired.annotations.clone()),
+            labels: Some(desired.labels.clone()).filter(|labels| !labels.is_empty()),
             // Otherwise the operator would first add the finalizer, and start only with the next event.
             finalizers: Some(vec![VOLUME_FINALIZER.to_owned()]),
             ..volume.metadata
@@ -173,24 +188,28 @@ impl Objects {
             "the StorageClass parameters {} are unknown to {CSI_DRIVER} and were ignored",
             desired.unknown.join(", ")
         );
+        let claim = ObjectReference {
+            api_version: Some("v1".into()),
+            kind: Some("PersistentVolumeClaim".into()),
+            name: Some(name),
+            namespace: Some(namespace),
+            // `kubectl describe` finds events by this.
+            uid: desired.object.strip_prefix("pvc-").map(str::to_owned),
+            ..ObjectReference::default()
+        };
+        self.report(claim, Reason::UnknownParameters, message).await;
+    }
+
+    /// Records an event on a claim.
+    pub async fn report(&self, claim: ObjectReference, reason: Reason, message: String) {
+        let (namespace, name) = (claim.namespace.clone().unwrap_or_default(), claim.name.clone().unwrap_or_default());
+        let is_normal = matches!(reason, Reason::Restoring | Reason::Restored);
         let now = Some(Time(Timestamp::now()));
         let event = Event {
-            metadata: ObjectMeta {
-                generate_name: Some(format!("{name}.")),
-                namespace: Some(namespace.clone()),
-                ..ObjectMeta::default()
-            },
-            involved_object: ObjectReference {
-                api_version: Some("v1".into()),
-                kind: Some("PersistentVolumeClaim".into()),
-                name: Some(name),
-                namespace: Some(namespace.clone()),
-                // `kubectl describe` finds events by this.
-                uid: desired.object.strip_prefix("pvc-").map(str::to_owned),
-                ..ObjectReference::default()
-            },
-            type_: Some("Warning".into()),
-            reason: Some(Reason::UnknownParameters.to_string()),
+            metadata: ObjectMeta { generate_name: Some(format!("{name}.")), ..ObjectMeta::default() },
+            involved_object: claim,
+            type_: Some(if is_normal { "Normal" } else { "Warning" }.into()),
+            reason: Some(reason.to_string()),
             message: Some(message),
             source: Some(EventSource { component: Some(CSI_DRIVER.into()), host: None }),
             count: Some(1),
@@ -200,10 +219,7 @@ impl Objects {
         };
         let events: Api<Event> = Api::namespaced(self.client.clone(), &namespace);
         if let Err(error) = within(events.create(&PostParams::default(), &event)).await {
-            tracing::warn!(
-                %error, volume = desired.object,
-                "failed to record an event about unknown StorageClass parameters"
-            );
+            tracing::warn!(%error, namespace, claim = name, %reason, "failed to record an event");
         }
     }
 
@@ -314,7 +330,7 @@ pub(super) async fn within<T>(call: impl Future<Output = Result<T, kube::Error>>
     }
 }
 
-fn is_conflict(error: &kube::Error) -> bool {
+pub(super) fn is_conflict(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 409)
 }
 

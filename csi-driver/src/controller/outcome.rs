@@ -65,7 +65,11 @@ fn judge(volume: &Volume, done: impl Fn(&VolumeStatus) -> bool) -> Outcome {
     let stalled = status.conditions.iter().find(|c| c.type_ == condition::STALLED && c.status == "True");
     let error = status.last_error.as_ref().map(|error| (error.code.as_str(), error.message.as_str()));
     let reported = error.or(stalled.map(|condition| (condition.reason.as_str(), condition.message.as_str())));
-    let Some((reason, message)) = reported else { return waiting("the cluster is creating its replicas") };
+    let Some((reason, message)) = reported else {
+        let reconciling = condition::holding(&status.conditions, condition::RECONCILING);
+        let waits_for_more = reconciling.filter(|found| found.reason != Reason::Creating.code());
+        return waiting(waits_for_more.map_or("the cluster is creating its replicas", |found| &found.message));
+    };
     match (code_of(reason), stalled) {
         (Some(code), _) => Outcome::Refused { code, message: format!("{message} ({reason})") },
         (None, Some(_)) => Outcome::Refused { code: Code::Internal, message: format!("{message} ({reason})") },
@@ -139,6 +143,7 @@ mod tests {
             placement: Default::default(),
             qos: None,
             source: None,
+            encryption: None,
         };
         let mut volume = Volume::new("v", spec);
         volume.metadata.generation = Some(2);

@@ -8,21 +8,28 @@ use holdfast_types::id::{SnapshotId, VolumeId};
 
 use super::error::ControllerError;
 use super::spec::{DesiredVolume, PREFIX};
-use super::{Inner, bytes_of, page, present, signed};
+use super::{Inner, bytes_of, handle, page, present, signed};
 use crate::csi::{self, list_snapshots_response};
+
+/// The parameter of a VolumeSnapshotClass whose snapshots are backups.
+const STORE: &str = "holdfast.dev/store";
 
 impl Inner {
     pub(super) async fn create_snapshot(
         &self,
         request: csi::CreateSnapshotRequest,
     ) -> Result<csi::CreateSnapshotResponse, ControllerError> {
-        let (name, source) = (request.name, request.source_volume_id);
-        check_class(&request.parameters)?;
+        let (name, source, mut parameters) = (request.name, request.source_volume_id, request.parameters);
+        let store = parameters.remove(STORE);
+        check_class(&parameters)?;
         let volume = self.objects.volume(&source).await?;
         let volume = volume.ok_or_else(|| ControllerError::UnknownVolume(source.clone()))?;
         let cluster_volume =
             self.of_cluster(&volume).await?.ok_or_else(|| ControllerError::NotCreated(source.clone()))?;
         let answer = |snapshot| Ok(csi::CreateSnapshotResponse { snapshot: Some(csi_snapshot(snapshot)) });
+        if let Some(store) = store {
+            return answer(self.back_up(&name, &volume, &store).await?);
+        }
         if let Some(taken) = cluster_volume.snapshots.into_iter().find(|snapshot| snapshot.name == name) {
             return answer(taken);
         }
@@ -38,6 +45,9 @@ impl Inner {
     }
 
     pub(super) async fn delete_snapshot(&self, id: &str) -> Result<(), ControllerError> {
+        if let Some(backup) = handle::parse(id) {
+            return self.forget_backup(&backup).await;
+        }
         // An identifier that is not one of this driver's cannot belong to an existing snapshot.
         let Some(volume) = volume_of(id) else { return Ok(()) };
         if let Some(volume) = self.cluster.created_from(id).await? {
@@ -86,7 +96,9 @@ impl Inner {
     /// reported to the user any more.
     pub(super) async fn check_source(&self, desired: &mut DesiredVolume) -> Result<(), ControllerError> {
         let Some(source) = desired.spec.source.clone() else { return Ok(()) };
-        let bytes = match (&source.snapshot, &source.volume) {
+        let snapshot = source.snapshot.or(source.backup.as_ref().map(handle::of));
+        let bytes = match (&snapshot, &source.volume) {
+            _ if let Some(bytes) = desired.source_bytes => bytes,
             (Some(id), _) => {
                 let snapshot = self.snapshot(id).await?;
                 snapshot.ok_or_else(|| ControllerError::UnknownSnapshot(id.clone()))?.size_bytes
@@ -102,6 +114,9 @@ impl Inner {
 
     /// `None`: the snapshot does not exist.
     pub(super) async fn snapshot(&self, id: &str) -> Result<Option<v1::Snapshot>, ControllerError> {
+        if let Some(backup) = handle::parse(id) {
+            return self.backup(&backup).await;
+        }
         let Some(volume) = volume_of(id) else { return Ok(None) };
         let request = v1::ListSnapshotsRequest { volume: volume.to_owned(), ..v1::ListSnapshotsRequest::default() };
         let snapshots = self.cluster.snapshots(request).await?.snapshots;
@@ -116,7 +131,7 @@ pub(super) fn volume_of(id: &str) -> Option<&str> {
     is_ours.then_some(volume)
 }
 
-/// This driver has no VolumeSnapshotClass parameters, so one with its prefix is a mistake.
+/// Any further parameter with the prefix of this driver is a mistake.
 pub(super) fn check_class(parameters: &BTreeMap<String, String>) -> Result<(), ControllerError> {
     match parameters.keys().find(|key| key.starts_with(PREFIX)) {
         Some(key) => Err(ControllerError::SnapshotParameter(key.clone())),

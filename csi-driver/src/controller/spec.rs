@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use holdfast_crds::names::ADOPTED;
-use holdfast_crds::{ClusterRef, Placement, Qos, Spread, Volume, VolumeSource, VolumeSpec, quantity};
+use holdfast_crds::{ClusterRef, KeyProvider, Placement, Qos, Spread, Volume, VolumeSource, VolumeSpec, quantity};
 use holdfast_host::file_system::FileSystem;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::foreign;
+use super::{foreign, handle};
 use crate::capability::{Access, CapabilityError, Kind};
 use crate::csi::volume_content_source::{self, SnapshotSource, Type};
 use crate::csi::{CapacityRange, CreateVolumeRequest, TopologyRequirement, VolumeContentSource};
@@ -19,17 +19,18 @@ const REPLICAS: &str = "holdfast.dev/replicas";
 const BLOCK: &str = "holdfast.dev/logicalBlockSize";
 const SPREAD: &str = "holdfast.dev/spread";
 const CLUSTER: &str = "holdfast.dev/cluster";
+const ENCRYPTION: &str = "holdfast.dev/encryption";
 const MAX_READ_IOPS: &str = "holdfast.dev/maxReadIops";
 const MAX_WRITE_IOPS: &str = "holdfast.dev/maxWriteIops";
 const MAX_READ_BPS: &str = "holdfast.dev/maxReadBps";
 const MAX_WRITE_BPS: &str = "holdfast.dev/maxWriteBps";
 const MKFS_OPTIONS: &str = "holdfast.dev/mkfsOptions";
 /// The provisioner moves this parameter into the capability; other COs leave it in the class.
-const FILE_SYSTEM: &str = "csi.storage.k8s.io/fstype";
+pub(super) const FILE_SYSTEM: &str = "csi.storage.k8s.io/fstype";
 /// Prefix of parameters that sidecars add, which describe the claim.
 const METADATA_PREFIX: &str = "csi.storage.k8s.io/";
 /// Parameters that the provisioner adds with `--extra-create-metadata`, and the annotations that store them.
-const METADATA: [(&str, &str); 3] = [
+pub(super) const METADATA: [(&str, &str); 3] = [
     ("csi.storage.k8s.io/pv/name", "holdfast.dev/pv"),
     ("csi.storage.k8s.io/pvc/name", "holdfast.dev/pvc"),
     ("csi.storage.k8s.io/pvc/namespace", "holdfast.dev/pvc-namespace"),
@@ -54,7 +55,7 @@ pub enum SpecError {
     Parameter { key: String, value: String, expected: &'static str },
     #[error(
         "the StorageClass parameter {0} is not known; known ones: replicas, logicalBlockSize, spread, cluster, \
-         mkfsOptions, maxReadIops, maxWriteIops, maxReadBps and maxWriteBps"
+         encryption, mkfsOptions, maxReadIops, maxWriteIops, maxReadBps and maxWriteBps"
     )]
     UnknownParameter(String),
     #[error("the StorageClass parameter {key} belongs to {whose} and is not supported; use instead: {ours}")]
@@ -82,6 +83,7 @@ pub struct Class {
     pub replicas: Option<i32>,
     pub logical_block_size: Option<i32>,
     pub spread: Spread,
+    pub encryption: Option<KeyProvider>,
     pub limits: Limits,
     pub volume_context: BTreeMap<String, String>,
     /// Parameters that are unknown to this driver, and ignored.
@@ -111,6 +113,9 @@ pub struct DesiredVolume {
     pub object: String,
     pub spec: VolumeSpec,
     pub annotations: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
+    /// The size of the source, if the caller knows it.
+    pub source_bytes: Option<u64>,
     pub volume_context: BTreeMap<String, String>,
     /// The same as in [`Class`].
     pub unknown: Vec<String>,
@@ -158,7 +163,10 @@ impl DesiredVolume {
                 },
                 qos: limits.fold(None, |qos, limits| Some(limits.change(qos.unwrap_or_default()))),
                 source,
+                encryption: class.encryption,
             },
+            labels: BTreeMap::new(),
+            source_bytes: None,
             annotations: METADATA.into_iter().filter_map(annotation).collect(),
             volume_context: class.volume_context,
             unknown: class.unknown,
@@ -195,6 +203,9 @@ impl DesiredVolume {
         if ours.source != theirs.source {
             return Some("it was created from another source".into());
         }
+        if ours.encryption != theirs.encryption {
+            return Some("its encryption differs".into());
+        }
         if ours.replicas != theirs.replicas {
             return Some("it has another number of replicas".into());
         }
@@ -224,6 +235,14 @@ impl Class {
                         "node" => Spread::Node,
                         "zone" => Spread::Zone,
                         _ => return Err(refuse("node and zone are allowed")),
+                    };
+                }
+                ENCRYPTION => {
+                    class.encryption = match value.trim().to_ascii_lowercase().as_str() {
+                        "secret" => Some(KeyProvider::Secret),
+                        "kms" => Some(KeyProvider::Kms),
+                        "none" => None,
+                        _ => return Err(refuse("secret, kms and none are allowed")),
                     };
                 }
                 _ if class.limits.set(key, value)? => {}
@@ -350,14 +369,18 @@ fn replicas(value: &str) -> Option<i32> {
 
 fn source(source: &VolumeContentSource) -> Result<VolumeSource, SpecError> {
     match source.r#type.as_ref().ok_or(SpecError::Source)? {
-        Type::Snapshot(from) => Ok(VolumeSource { snapshot: Some(from.snapshot_id.clone()), volume: None }),
-        Type::Volume(from) => Ok(VolumeSource { volume: Some(from.volume_id.clone()), snapshot: None }),
+        Type::Snapshot(from) => Ok(match handle::parse(&from.snapshot_id) {
+            Some(backup) => VolumeSource { backup: Some(backup), ..VolumeSource::default() },
+            None => VolumeSource { snapshot: Some(from.snapshot_id.clone()), ..VolumeSource::default() },
+        }),
+        Type::Volume(from) => Ok(VolumeSource { volume: Some(from.volume_id.clone()), ..VolumeSource::default() }),
     }
 }
 
 /// The source of a volume, as CSI represents it.
 pub fn content_source(spec: &VolumeSpec) -> Option<VolumeContentSource> {
-    let VolumeSource { snapshot, volume } = spec.source.clone()?;
+    let VolumeSource { snapshot, volume, backup } = spec.source.clone()?;
+    let snapshot = snapshot.or(backup.as_ref().map(handle::of));
     let of_snapshot = |snapshot_id| Type::Snapshot(SnapshotSource { snapshot_id });
     let of_volume = |volume_id| Type::Volume(volume_content_source::VolumeSource { volume_id });
     Some(VolumeContentSource { r#type: snapshot.map(of_snapshot).or(volume.map(of_volume)) })
@@ -445,7 +468,7 @@ mod tests {
             ("numberOfReplicas", REPLICAS),
             ("replicas", REPLICAS),
             ("mkfsParams", MKFS_OPTIONS),
-            ("encrypted", "encrypted disks"),
+            ("encrypted", "holdfast.dev/encryption"),
         ] {
             let error = Class::of(&map(&[(key, "2")]), &ours()).expect_err(key).to_string();
             assert!(error.contains(key) && error.contains(ours_is), "{error}");

@@ -7,6 +7,7 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use holdfast_agent::{AttachMode, CONTROL_VERSION, Code, FormattedState, NodeAddress, VolumeSpec, VolumeStatus};
+use holdfast_cipher::VolumeKey;
 use holdfast_types::id::VolumeId;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -76,7 +77,13 @@ impl Agent {
     }
 
     /// Serves the volume as a loop device in an epoch that was granted to this node.
-    pub fn attach(&self, volume: VolumeId, epoch: u64, nodes: Vec<NodeAddress>) -> Result<VolumeStatus, AgentError> {
+    pub fn attach(
+        &self,
+        volume: VolumeId,
+        epoch: u64,
+        nodes: Vec<NodeAddress>,
+        key: Option<VolumeKey>,
+    ) -> Result<VolumeStatus, AgentError> {
         let spec = VolumeSpec {
             volume,
             nodes,
@@ -84,6 +91,7 @@ impl Agent {
             nbd_socket: None,
             device: true,
             unavailable_after_ms: None,
+            key,
         };
         self.call(json!({ "command": "attach", "volume": spec, "wait_ms": WAIT.as_millis() as u64 }))
     }

@@ -53,6 +53,8 @@ pub enum NodeError {
     DeviceChanging,
     #[error(transparent)]
     Agent(#[from] AgentError),
+    #[error("cannot get the key of the volume; check spec.encryption of the StorageCluster")]
+    Key(#[from] holdfast_keyring::KeyError),
     #[error(transparent)]
     Record(#[from] RecordError),
     #[error(transparent)]
@@ -89,7 +91,7 @@ impl NodeError {
             | NodeError::PublishedElsewhere { .. }
             | NodeError::Refused(Refusal::Fenced { .. } | Refusal::Stale { .. }) => Code::FailedPrecondition,
             NodeError::Path { .. } | NodeError::Record(_) => Code::Internal,
-            NodeError::NotGrown { .. } => Code::Unavailable,
+            NodeError::NotGrown { .. } | NodeError::Key(_) => Code::Unavailable,
             NodeError::TooLarge { .. } => Code::OutOfRange,
             NodeError::Agent(error) => agent_code(error),
             NodeError::Mounts(MountsError::Read(_)) => Code::Internal,

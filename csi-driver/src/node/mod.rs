@@ -3,6 +3,8 @@
 pub mod agent;
 mod error;
 mod health;
+pub mod host;
+pub mod keys;
 mod plan;
 pub mod record;
 mod request;
@@ -33,7 +35,6 @@ pub const WORKERS_MAX: usize = 48;
 pub struct Node {
     name: String,
     volumes: Arc<Volumes>,
-    locks: Locks,
     workers: Arc<Semaphore>,
     metrics: Arc<Metrics>,
 }
@@ -53,7 +54,7 @@ impl Node {
     /// `name`: the name of this node in Kubernetes.
     pub fn service(name: String, volumes: Arc<Volumes>, metrics: Arc<Metrics>) -> NodeServer<Node> {
         let workers = Arc::new(Semaphore::new(WORKERS_MAX));
-        NodeServer::new(Node { name, volumes, locks: Locks::default(), workers, metrics })
+        NodeServer::new(Node { name, volumes, workers, metrics })
     }
 
     /// Changes one volume, on a thread. Refused while another request changes it.
@@ -63,7 +64,7 @@ impl Node {
         volume: &str,
         work: impl FnOnce(&Volumes) -> Result<T, NodeError> + Send + 'static,
     ) -> Result<Response<T>, Status> {
-        let (volumes, locks, workers) = (self.volumes.clone(), self.locks.clone(), self.workers.clone());
+        let (volumes, locks, workers) = (self.volumes.clone(), self.volumes.locks.clone(), self.workers.clone());
         let name = volume.to_owned();
         let run = async move {
             let _turn = workers.acquire_owned().await.expect("the semaphore is never closed");
@@ -293,9 +294,13 @@ fn signed(bytes: u64) -> i64 {
 }
 
 /// Opens the volumes of this node: the agent's control socket and the directory of records.
-pub fn open(agent_socket: &Path, records: PathBuf) -> Result<Arc<Volumes>, record::RecordError> {
+pub fn open(
+    agent_socket: &Path,
+    records: PathBuf,
+    keys: keys::WrappingKeys,
+) -> Result<Arc<Volumes>, record::RecordError> {
     let agent = agent::Agent::new(agent_socket.to_owned());
-    Ok(Arc::new(Volumes { agent, records: record::Records::open(records)? }))
+    Ok(Arc::new(Volumes { agent, records: record::Records::open(records)?, keys, locks: Locks::default() }))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use holdfast_agent::NodeAddress;
 use holdfast_host::file_system::FileSystem;
+use holdfast_keyring::WrappedKey;
 use holdfast_types::id::VolumeId;
 
 use super::error::NodeError;
@@ -20,6 +21,7 @@ pub struct Grant {
     pub volume: VolumeId,
     pub epoch: u64,
     pub nodes: Vec<NodeAddress>,
+    pub key: Option<WrappedKey>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,11 +76,13 @@ impl Publish {
 impl Grant {
     fn of(publish_context: &BTreeMap<String, String>) -> Result<Grant, NodeError> {
         let get = |key| publish_context.get(key).ok_or(NodeError::Missing("publish_context"));
-        let volume = parse("publish_context.volumeId", get(context::VOLUME_ID)?)?;
+        let encrypted = publish_context.get(context::ENCRYPTED_VOLUME_ID);
+        let volume = parse("publish_context.volumeId", encrypted.map_or_else(|| get(context::VOLUME_ID), Ok)?)?;
+        let key = encrypted.map(|_| parse("publish_context.wrappedKey", get(context::WRAPPED_KEY)?)).transpose()?;
         let epoch = parse("publish_context.epoch", get(context::EPOCH)?)?;
         let nodes = serde_json::from_str(get(context::NODES)?)
             .map_err(|error| NodeError::Malformed { what: "publish_context.nodes", detail: error.to_string() })?;
-        Ok(Grant { volume, epoch, nodes })
+        Ok(Grant { volume, epoch, nodes, key })
     }
 }
 

@@ -11,17 +11,21 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use holdfast_agent::{Code as AgentCode, FormattedState, VolumeStatus};
+use holdfast_cipher::VolumeKey;
 use holdfast_host::content::{Content, Note};
 use holdfast_host::file_system::{self, FileSystem, Usage};
 use holdfast_host::mounting::Mounting;
 use holdfast_host::mounts::{self, Mount};
+use tokio::runtime::Handle;
 
 use super::agent::{Agent, AgentError};
 use super::error::NodeError;
+use super::keys::WrappingKeys;
 use super::plan::{self, Served, Step};
 use super::record::{Record, Records};
 use super::request::{Publish, Stage};
 use crate::capability::Kind;
+use crate::locks::Locks;
 
 /// Attempts to get the device. Each one removes an obstacle or finds the device: obstacles are a device of an earlier
 /// epoch, one that failed, and a change in the meantime.
@@ -33,6 +37,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Volumes {
     pub agent: Agent,
     pub records: Records,
+    pub keys: WrappingKeys,
+    /// Of the volumes that a request is changing.
+    pub locks: Locks,
 }
 
 impl Volumes {
@@ -218,7 +225,7 @@ impl Volumes {
             match plan::device(status.as_ref(), epoch) {
                 Step::Use(served) => return Ok(served),
                 Step::Refuse(refusal) => return Err(refusal.into()),
-                Step::Attach => match self.agent.attach(volume, epoch, stage.grant.nodes.clone()) {
+                Step::Attach => match self.agent.attach(volume, epoch, stage.grant.nodes.clone(), self.key(stage)?) {
                     // The state changed in the meantime: the next attempt reads it again.
                     Ok(_) | Err(AgentError::Refused { code: AgentCode::Exists | AgentCode::Fenced, .. }) => {}
                     Err(error) => return Err(error.into()),
@@ -238,6 +245,12 @@ impl Volumes {
             }
         }
         Err(NodeError::DeviceChanging)
+    }
+
+    /// Only a new device needs the key. The agent and the keeper have that of an existing one.
+    fn key(&self, stage: &Stage) -> Result<Option<VolumeKey>, NodeError> {
+        let Some(wrapped) = &stage.grant.key else { return Ok(None) };
+        Ok(Some(Handle::current().block_on(async { self.keys.keyring()?.unwrap(wrapped).await })?))
     }
 
     fn mount(
@@ -361,6 +374,8 @@ pub struct Paths {
     pub endpoint: PathBuf,
     pub registration: PathBuf,
     pub records: PathBuf,
+    /// Notes of what the next plugin must undo.
+    pub notes: PathBuf,
 }
 
 impl Paths {
@@ -370,6 +385,7 @@ impl Paths {
             endpoint: plugin.join("csi.sock"),
             registration: kubelet.join("plugins_registry").join(format!("{}-reg.sock", crate::DRIVER)),
             records: plugin.join("volumes"),
+            notes: plugin.join("notes"),
         }
     }
 }

@@ -1,12 +1,15 @@
 //! The arguments of `holdfast backup`.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use chrono::DateTime;
+use clap::{Args, Subcommand, ValueEnum};
 use holdfast_mover::Location;
 use holdfast_repository::BackupId;
 
 use super::format::Format;
+use super::keys::WrappingKeys;
 use super::quantity::rate;
 
 #[derive(Args)]
@@ -20,7 +23,9 @@ pub struct Backup {
 #[derive(Args)]
 #[command(next_help_heading = "Backup store")]
 pub struct BackupOptions {
-    /// The backup store: a directory, or s3://BUCKET/PREFIX with the AWS_* environment variables
+    /// The backup store: a directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX
+    ///
+    /// Credentials are those of the environment variables AWS_*, AZURE_* or GOOGLE_*.
     #[arg(long, global = true, env = "HOLDFAST_BACKUP_STORE", value_name = "LOCATION")]
     pub store: Option<Location>,
     /// File with a key of the store, from `holdfast backup key new`
@@ -32,6 +37,44 @@ pub struct BackupOptions {
     /// Bytes per second from the store, on average
     #[arg(long, global = true, value_parser = rate, value_name = "BYTES")]
     pub max_download_bps: Option<u64>,
+    /// Never write to the store
+    #[arg(long, global = true, env = "HOLDFAST_BACKUP_READ_ONLY")]
+    pub read_only: bool,
+    /// Accept a server without atomic creation of objects; no two processes may then write at the same time
+    #[arg(long, global = true, env = "HOLDFAST_BACKUP_SINGLE_WRITER")]
+    pub single_writer: bool,
+    /// Keep the objects of backups locked for this many days, with S3 Object Lock; a daily sweep extends the locks
+    #[arg(long, global = true, env = "HOLDFAST_BACKUP_LOCK_DAYS", value_name = "DAYS")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=3650))]
+    pub lock_days: Option<u16>,
+    /// Who can delete locked objects: users with a special permission, or nobody
+    #[arg(long, global = true, env = "HOLDFAST_BACKUP_LOCK_MODE", value_name = "MODE")]
+    #[arg(default_value = "governance", ignore_case = true)]
+    pub lock_mode: LockMode,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub enum LockMode {
+    Governance,
+    Compliance,
+}
+
+#[derive(Args)]
+pub struct Mover {
+    /// Address on which the operator reaches it
+    #[arg(long, value_name = "ADDRESS")]
+    pub listen: SocketAddr,
+    /// Directory with ca.pem, with tls.pem and tls.key of role mover, and with agent.pem and agent.key for restores
+    #[arg(long, value_name = "DIR")]
+    pub pki: PathBuf,
+    /// Serve /healthz and /metrics here
+    #[arg(long, value_name = "ADDRESS")]
+    pub http: Option<SocketAddr>,
+    /// Bytes per second from the storage nodes for each backup, on average
+    #[arg(long, value_parser = rate, value_name = "BYTES")]
+    pub max_read_bps: Option<u64>,
+    #[command(flatten)]
+    pub store: BackupOptions,
 }
 
 #[derive(Subcommand)]
@@ -48,12 +91,12 @@ pub enum BackupVerb {
     Create(CreateBackup),
     /// List the backups in the store; needs no cluster
     List {
-        /// List only backups of the volumes with this name or identifier
+        /// List only backups of the volumes with this name or identifier, or of the claim NAMESPACE/NAME
         volume: Option<String>,
         #[command(flatten)]
         format: Format,
     },
-    /// Restore a backup to a new volume, or to a new file
+    /// Restore a backup to a new volume or to a new file, or all claims of a namespace
     Restore(RestoreBackup),
     /// Read all backups, and mark what is damaged, so that the next backup replaces it; needs no cluster
     Verify {
@@ -121,6 +164,8 @@ pub struct CreateBackup {
     #[arg(long, value_parser = rate, value_name = "BYTES")]
     pub max_read_bps: Option<u64>,
     #[command(flatten)]
+    pub keys: WrappingKeys,
+    #[command(flatten)]
     pub format: Format,
 }
 
@@ -128,8 +173,8 @@ pub struct CreateBackup {
 #[command(group = clap::ArgGroup::new("target").required(true))]
 pub struct RestoreBackup {
     /// Identifier of the backup
-    #[arg(value_parser = backup_id)]
-    pub backup: BackupId,
+    #[arg(value_parser = backup_id, required_unless_present = "all", conflicts_with = "all")]
+    pub backup: Option<BackupId>,
     /// Name of the new volume; it exists only once it is complete
     #[arg(long, group = "target", value_name = "NAME")]
     pub volume: Option<String>,
@@ -142,8 +187,42 @@ pub struct RestoreBackup {
     /// Leave zeroes where the store has lost data, and list these ranges, instead of failing
     #[arg(long)]
     pub skip_damaged: bool,
+    /// Whether the new volume is encrypted (default: if the original was)
+    #[arg(long, conflicts_with = "to", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(require_equals = true)]
+    pub encrypt: Option<bool>,
+    #[command(flatten)]
+    pub keys: WrappingKeys,
+    #[command(flatten)]
+    pub claims: RestoreAll,
     #[command(flatten)]
     pub format: Format,
+}
+
+#[derive(Args)]
+pub struct RestoreAll {
+    /// Print the Kubernetes objects that restore the newest backup of each claim of a namespace
+    ///
+    /// `kubectl holdfast` also creates them.
+    #[arg(long, group = "target", requires_all = ["namespace", "store_name"])]
+    pub all: bool,
+    /// The namespace of the claims
+    #[arg(long, short, requires = "all")]
+    pub namespace: Option<String>,
+    /// Name of the BackupStore in these objects
+    #[arg(long, env = "HOLDFAST_BACKUP_STORE_NAME", value_name = "NAME")]
+    pub store_name: Option<String>,
+    /// Use only backups that were taken before this time, such as 2026-05-01T14:00:00Z
+    #[arg(long, requires = "all", value_name = "TIME", value_parser = unix_ms)]
+    pub before: Option<u64>,
+    /// StorageClass of the new claims (default: that of each original)
+    #[arg(long, requires = "all", value_name = "NAME")]
+    pub storage_class: Option<String>,
+}
+
+fn unix_ms(text: &str) -> Result<u64, String> {
+    let time = DateTime::parse_from_rfc3339(text.trim()).ok().and_then(|time| time.timestamp_millis().try_into().ok());
+    time.ok_or_else(|| "write a time with its zone, such as 2026-05-01T14:00:00Z or 2026-05-01T16:00:00+02:00".into())
 }
 
 fn backup_id(text: &str) -> Result<BackupId, String> {

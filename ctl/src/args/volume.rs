@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use holdfast_host::file_system::FileSystem;
 
 use super::format::Format;
+use super::keys::WrappingKeys;
 use super::quantity::{limit, rate, size};
 
 #[derive(Subcommand)]
@@ -31,6 +32,11 @@ pub enum Volume {
         /// Logical block size in bytes, 512 or 4096 (default: 512, or that of the source)
         #[arg(long)]
         block: Option<u32>,
+        /// Encrypt the volume; a clone is encrypted exactly if its source is
+        #[arg(long, conflicts_with_all = ["from_snapshot", "from_volume"])]
+        encrypt: bool,
+        #[command(flatten)]
+        keys: WrappingKeys,
         #[command(flatten)]
         format: Format,
     },
@@ -69,6 +75,17 @@ pub enum Volume {
         name: String,
         #[command(flatten)]
         changes: Changes,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Wrap the key of an encrypted volume with the current wrapping key, also while it is in use
+    ///
+    /// Give the new wrapping key first, then the former one.
+    Rewrap {
+        /// Name or identifier of the volume
+        name: String,
+        #[command(flatten)]
+        keys: WrappingKeys,
         #[command(flatten)]
         format: Format,
     },
@@ -190,6 +207,8 @@ pub struct Attach {
     /// Agent of this host that attaches the volume; each agent has its own attachments
     #[arg(long, default_value = "local")]
     pub agent: String,
+    #[command(flatten)]
+    pub keys: WrappingKeys,
     #[command(flatten)]
     pub format: Format,
 }

@@ -8,7 +8,9 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
+use holdfast_api::labels::{LINE_LABEL, RESTORE_LABEL, line_of};
 use holdfast_api::v1;
+use holdfast_cipher::{Cipher, VolumeKey};
 use holdfast_format::{Manifest, Summary};
 use holdfast_mover::{BackupStore, Copied, Run};
 use holdfast_repository::{BackupId, State};
@@ -16,16 +18,17 @@ use holdfast_types::id::VolumeId;
 use serde_json::json;
 
 use super::source::Source;
-use super::{LINE_LABEL, unix_ms};
+use super::unix_ms;
 use crate::args::CreateBackup;
 use crate::client::Cluster;
 use crate::output::{bytes, print_result};
-use crate::{snapshot, volume};
+use crate::{keys, snapshot, volume};
 
 struct Job<'a> {
-    cluster: Arc<Cluster>,
+    cluster: Cluster,
     store: &'a Arc<BackupStore>,
     volume: v1::Volume,
+    key: Option<VolumeKey>,
     line: VolumeId,
     /// Begins the names of the snapshots for this store.
     prefix: String,
@@ -39,9 +42,11 @@ pub async fn run(cluster: Cluster, store: &Arc<BackupStore>, options: &CreateBac
         !volume.leader_node_id.is_empty(),
         "cannot back up volume {name}, because it has no leader; `holdfast explain volume {name}` says what to do"
     );
-    let (line, prefix) = (line_of(&volume)?, format!("backup-{:.8}-", store.id().to_string()));
+    ensure!(!volume.labels.contains_key(RESTORE_LABEL), "cannot back up volume {name}, which is still being restored");
+    let line = line_of(&volume).parse().with_context(|| format!("invalid label {LINE_LABEL} of volume {name}"))?;
+    let (key, prefix) = (keys::unwrap(&options.keys, &volume).await?, format!("backup-{:.8}-", store.id().to_string()));
     let read_limit = options.max_read_bps.and_then(NonZeroU64::new);
-    let job = Job { cluster: Arc::new(cluster), store, volume, line, prefix, read_limit };
+    let job = Job { cluster, store, volume, key, line, prefix, read_limit };
 
     let former = job.own_snapshots(&job.volume);
     let mut parent = None;
@@ -85,13 +90,6 @@ pub async fn run(cluster: Cluster, store: &Arc<BackupStore>, options: &CreateBac
     )
 }
 
-/// A clone is in the line named after its origin, and a restored volume in that of its backup.
-fn line_of(volume: &v1::Volume) -> Result<VolumeId> {
-    let origin = volume.origin_snapshot_id.split_once('@').map(|(origin, _)| origin);
-    let line = volume.labels.get(LINE_LABEL).map(String::as_str).or(origin).unwrap_or(&volume.volume_id);
-    line.parse().with_context(|| format!("invalid label {LINE_LABEL} of volume {}", volume.name))
-}
-
 fn describe(copied: &Copied) -> String {
     format!("read {}, sent {}", bytes(copied.read_bytes), bytes(copied.sent_bytes))
 }
@@ -121,17 +119,28 @@ impl Job<'_> {
             logical_block_bytes: volume.logical_block_bytes,
             replicas: volume.replicas_wanted,
             labels: volume.labels.clone().into_iter().collect(),
+            encrypted: self.key.is_some(),
+            claim: None,
         };
         let parent = if parent.is_some() { parent } else { store.newest(*line, Some(backup)).await? };
-        let snapshot = Arc::new(Source::new(Arc::clone(&self.cluster), volume, &snapshot.snapshot_id).await?);
-        let run = Run { line: *line, backup, parent, is_resumed, summary, snapshot, read_limit: self.read_limit };
-        match holdfast_mover::back_up(store, run).await {
+        let (client, id) = (self.cluster.client().clone(), snapshot.snapshot_id.clone());
+        let replicas = client.nodes_of(volume).await?.into_iter().map(|node| (node.name, node.api_address));
+        let bases =
+            volume.snapshots.iter().map(|other| other.snapshot_id.clone()).filter(|other| *other != id).collect();
+        let cipher = self.key.clone().map(|key| Cipher::new(key, volume.logical_block_bytes));
+        let snapshot = Arc::new(Source::new(client, replicas, (id, bases), cipher));
+        let (read_limit, done_bytes) = (self.read_limit, Arc::default());
+        let run = Run { line: *line, backup, parent, is_resumed, summary, snapshot, read_limit, done_bytes };
+        let made = match holdfast_mover::back_up(store, run).await {
             // Another process may have completed the backup, and then deleted the snapshots.
             Err(error @ holdfast_mover::Error::Snapshot(_)) => {
-                Ok((store.manifest(*line, backup).await.map_err(|_| error)?, Copied::default()))
+                (store.manifest(*line, backup).await.map_err(|_| error)?, Copied::default())
             }
-            result => Ok(result?),
-        }
+            result => result?,
+        };
+        let locked = store.lock(*line, Some(backup), unix_ms()).await;
+        locked.with_context(|| format!("backup {backup} is complete, but not locked"))?;
+        Ok(made)
     }
 
     async fn delete_snapshots_before(&self, backup: BackupId) -> Result<()> {

@@ -1,27 +1,18 @@
 //! `holdfast backup key …`.
 
 use std::fs::File;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use holdfast_format::UserKey;
+use holdfast_keyring::Keys;
 use holdfast_mover::BackupStore;
 use serde_json::json;
 
 use crate::args::Format;
 use crate::output::print_result;
-
-/// Far more than a key with comments. The path may be that of a device.
-const FILE_BYTES_MAX: u64 = 64 << 10;
-
-pub fn read(path: &Path) -> Result<UserKey> {
-    let context = || format!("cannot use the key file {}", path.display());
-    let mut content = Vec::new();
-    File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut content)).with_context(context)?;
-    UserKey::parse(&content).with_context(context)
-}
 
 pub fn new(output: Option<&Path>) -> Result<()> {
     let key = UserKey::generate();
@@ -33,12 +24,15 @@ pub fn new(output: Option<&Path>) -> Result<()> {
                 .with_context(|| format!("cannot create the key file {}", path.display()))?;
         }
     }
-    eprintln!("Keep a copy of the key {} outside the cluster. Without a key, no backup can be restored.", key.name());
+    eprintln!(
+        "Keep a copy of the key {} outside the cluster. Without it, nobody can read the backups or volumes that it protects.",
+        key.name()
+    );
     Ok(())
 }
 
 pub async fn add(store: &BackupStore, file: &Path, format: Format) -> Result<()> {
-    let key = read(file)?;
+    let key = Keys::read(file)?;
     store.add_key(&key).await?;
     print_result(format, &format!("the key {} opens the store", key.name()), &json!({ "added": key.name() }))
 }

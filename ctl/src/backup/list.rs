@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use chrono::{DateTime, SecondsFormat};
+use holdfast_format::Summary;
 use holdfast_mover::{BackupState, BackupStore, ListedBackup};
 use serde_json::{Value, json};
 
@@ -14,7 +15,9 @@ pub async fn run(store: &BackupStore, volume: Option<&str>, format: Format) -> R
         let listed = store.list(line).await?;
         let is_meant = |backup: &ListedBackup| match (&backup.state, volume) {
             (_, None) => true,
-            (BackupState::Complete(of), Some(volume)) => of.volume_name == volume || volume.parse() == Ok(of.volume_id),
+            (BackupState::Complete(of), Some(volume)) => {
+                of.volume_name == volume || name(of) == volume || volume.parse() == Ok(of.volume_id)
+            }
             (_, Some(volume)) => volume.parse() == Ok(line),
         };
         // The volume of the others is unknown.
@@ -35,17 +38,23 @@ pub async fn run(store: &BackupStore, volume: Option<&str>, format: Format) -> R
 fn row(backup: &ListedBackup) -> Vec<String> {
     let unknown = |state: String| ("-".to_owned(), backup.id.unix_ms(), "-".to_owned(), state);
     let (volume, taken, size, state) = match &backup.state {
-        BackupState::Complete(of) => {
-            (of.volume_name.clone(), of.snapshot_unix_ms, bytes(of.size_bytes), "complete".into())
-        }
+        BackupState::Complete(of) => (name(of), of.snapshot_unix_ms, bytes(of.size_bytes), "complete".into()),
         BackupState::Unfinished => unknown("unfinished".into()),
         BackupState::Unreadable(error) => unknown(format!("unreadable: {error}")),
     };
     vec![backup.id.to_string(), volume, time(taken), size, state]
 }
 
+/// `NAMESPACE/CLAIM`, or the name of a volume without a claim.
+fn name(summary: &Summary) -> String {
+    summary
+        .claim
+        .as_ref()
+        .map_or_else(|| summary.volume_name.clone(), |claim| format!("{}/{}", claim.namespace, claim.name))
+}
+
 /// In UTC, because a backup is chosen by the time of an incident.
-fn time(unix_ms: u64) -> String {
+pub fn time(unix_ms: u64) -> String {
     let time = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis);
     time.map_or("-".into(), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
 }
@@ -59,6 +68,8 @@ fn json_of(backup: &ListedBackup) -> Value {
             "takenUnixMs": of.snapshot_unix_ms,
             "sizeBytes": of.size_bytes,
             "labels": of.labels,
+            "encrypted": of.encrypted,
+            "claim": of.claim.as_ref().map(|claim| json!({ "namespace": claim.namespace, "name": claim.name })),
         }),
         BackupState::Unfinished => json!({ "state": "unfinished" }),
         BackupState::Unreadable(error) => json!({ "state": "unreadable", "problem": error.to_string() }),

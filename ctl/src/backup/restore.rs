@@ -5,29 +5,27 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
+use holdfast_api::labels::LINE_LABEL;
 use holdfast_api::v1;
+use holdfast_cipher::VolumeKey;
 use holdfast_format::Manifest;
 use holdfast_mover::{BackupStore, OnDamage, Restored, Target};
 use holdfast_types::id::VolumeId;
 use serde_json::{Value, json};
 
-use super::LINE_LABEL;
-use crate::args::{Attach, AttachHow, ClusterOptions, Format, RestoreBackup};
+use super::attached::{Attached, UNAVAILABLE_AFTER_SECONDS};
+use crate::args::{Attach, AttachHow, ClusterOptions, Format, RestoreBackup, WrappingKeys};
 use crate::client::{self, Cluster};
-use crate::nbd_client::NbdClient;
 use crate::output::{bytes, print_result};
 use crate::volume::attaching::{attach_here, detach_here};
-use crate::{show, volume};
+use crate::{keys, show, volume};
 
 /// The label of a temporary volume, with the name of the volume that it is for.
 const RESTORING_LABEL: &str = "holdfast.dev/restoring";
 const AGENT: &str = "restore";
-/// A write fails if the volume has no quorum for this long.
-const UNAVAILABLE_AFTER_SECONDS: u32 = 120;
 
 struct Job<'a> {
     store: &'a Arc<BackupStore>,
@@ -38,21 +36,15 @@ struct Job<'a> {
 
 struct Image(File);
 
-/// A volume that an agent serves over NBD.
-struct Attached {
-    socket: PathBuf,
-    /// Connections without a request.
-    idle: Mutex<Vec<NbdClient>>,
-}
-
 pub async fn run(cluster: ClusterOptions, store: &Arc<BackupStore>, options: &RestoreBackup) -> Result<()> {
-    let line = store.find(options.backup).await?;
+    let backup = options.backup.expect("the command line requires it without --all");
+    let line = store.find(backup).await?;
     let on_damage = if options.skip_damaged { OnDamage::Skip } else { OnDamage::Fail };
-    let job = Job { store, line, manifest: store.manifest(line, options.backup).await?, on_damage };
+    let job = Job { store, line, manifest: store.manifest(line, backup).await?, on_damage };
     let (restored, target) = match (&options.to, &options.volume) {
         (Some(path), _) => (job.restore_file(path).await?, path.display().to_string()),
         (None, Some(name)) => {
-            (job.restore_volume(&client::open(cluster)?, name, options.replicas).await?, format!("volume {name}"))
+            (job.restore_volume(&client::open(cluster)?, name, options).await?, format!("volume {name}"))
         }
         (None, None) => unreachable!("the command line requires one"),
     };
@@ -67,7 +59,7 @@ pub async fn run(cluster: ClusterOptions, store: &Arc<BackupStore>, options: &Re
 
 impl Job<'_> {
     async fn restore(&self, target: Arc<impl Target>) -> Result<Restored> {
-        match holdfast_mover::restore(self.store, self.line, &self.manifest, target, self.on_damage).await {
+        match holdfast_mover::restore(self.store, self.line, &self.manifest, target, self.on_damage, &0.into()).await {
             Err(error) if error.is_damage() => {
                 Err(error).context("the backup is damaged; restore another one, or the rest of it with --skip-damaged")
             }
@@ -90,7 +82,7 @@ impl Job<'_> {
         Ok(restored)
     }
 
-    async fn restore_volume(&self, cluster: &Cluster, name: &str, replicas: Option<u32>) -> Result<Restored> {
+    async fn restore_volume(&self, cluster: &Cluster, name: &str, options: &RestoreBackup) -> Result<Restored> {
         let dir = cluster.home()?.1.canonicalize()?;
         // A name that the cluster refuses must not be noticed only after the data is copied.
         holdfast_metadata::spec::Name::new(name)?;
@@ -103,18 +95,26 @@ impl Job<'_> {
             "volume {name} exists, and is not overwritten; name a new one"
         );
         let summary = &self.manifest.summary;
+        let wrapped_key = match options.encrypt.unwrap_or(summary.encrypted) {
+            true => keys::wrap(&options.keys, &VolumeKey::generate())
+                .await
+                .context("cannot encrypt the new volume")?
+                .to_string(),
+            false => String::new(),
+        };
         let request = v1::CreateVolumeRequest {
             name: format!("restoring-{:08x}", u32::from_le_bytes(holdfast_format::random())),
             size_bytes: summary.size_bytes,
             logical_block_bytes: summary.logical_block_bytes,
-            replicas: replicas.unwrap_or(summary.replicas),
+            wrapped_key,
+            replicas: options.replicas.unwrap_or(summary.replicas),
             labels: [(RESTORING_LABEL.to_owned(), name.to_owned())].into(),
             ..v1::CreateVolumeRequest::default()
         };
         let sockets = tempfile::tempdir().context("create a directory for a socket")?;
         let temporary = create(cluster, request.clone()).await?;
         let restored = async {
-            let restored = self.fill(&dir, &temporary.volume_id, sockets.path().join("nbd")).await?;
+            let restored = self.fill(&dir, &temporary.volume_id, sockets.path().join("nbd"), &options.keys).await?;
             let labels = [(LINE_LABEL.to_owned(), self.line.to_string())].into();
             let from_volume = temporary.volume_id.clone();
             create(cluster, v1::CreateVolumeRequest { name: name.into(), labels, from_volume, ..request }).await?;
@@ -127,7 +127,7 @@ impl Job<'_> {
         restored
     }
 
-    async fn fill(&self, dir: &Path, volume: &str, socket: PathBuf) -> Result<Restored> {
+    async fn fill(&self, dir: &Path, volume: &str, socket: PathBuf, keys: &WrappingKeys) -> Result<Restored> {
         let attach = Attach {
             volume: volume.to_owned(),
             how: AttachHow { nbd_socket: Some(socket.clone()), device: false, mount: None },
@@ -136,11 +136,12 @@ impl Job<'_> {
             take_over: false,
             unavailable_after: Some(UNAVAILABLE_AFTER_SECONDS),
             agent: AGENT.to_owned(),
+            keys: keys.clone(),
             format: Format { json: false },
         };
         let dir = dir.to_owned();
         tokio::task::spawn_blocking(move || attach_here(&dir, &attach)).await??;
-        self.restore(Arc::new(Attached { socket, idle: Mutex::default() })).await
+        self.restore(Arc::new(Attached::new(socket))).await
     }
 }
 
@@ -165,18 +166,5 @@ async fn remove(cluster: &Cluster, dir: &Path, temporary: &v1::Volume) -> Result
 impl Target for Image {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.0.write_all_at(data, offset)
-    }
-}
-
-impl Target for Attached {
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        let connect =
-            || NbdClient::connect(&self.socket, "", Duration::from_secs((2 * UNAVAILABLE_AFTER_SECONDS).into()));
-        let taken = idle().pop();
-        let mut connection = taken.map_or_else(connect, Ok).map_err(io::Error::other)?;
-        connection.write(offset, data).map_err(io::Error::other)?;
-        idle().push(connection);
-        Ok(())
     }
 }

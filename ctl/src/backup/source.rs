@@ -1,17 +1,17 @@
 //! Reads a snapshot from its replicas: from a follower if one answers, so that the leader serves only the volume's user.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
-use bytes::Bytes;
+use anyhow::anyhow;
+use bytes::{Bytes, BytesMut};
+use holdfast_api::cluster_client::Client;
 use holdfast_api::v1::{self, node_client::NodeClient};
+use holdfast_cipher::Cipher;
 use holdfast_mover::{Error, Ranges, Snapshot};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
-
-use crate::client::Cluster;
 
 /// A storage node itself answers within ten seconds, even if its disk hangs.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
@@ -23,12 +23,14 @@ const REST_FACTOR: u32 = 10;
 const REST_MIN: Duration = Duration::from_millis(100);
 
 pub struct Source {
-    cluster: Arc<Cluster>,
+    client: Client,
     snapshot_id: String,
-    /// The other snapshots of the volume.
+    /// Older snapshots of the volume.
     bases: Vec<String>,
     /// The leader is the last one.
     replicas: Vec<Replica>,
+    /// Of an encrypted volume. A backup has the plaintext, which can be compressed and shared.
+    cipher: Option<Cipher>,
 }
 
 struct Replica {
@@ -39,25 +41,17 @@ struct Replica {
 }
 
 impl Source {
-    pub async fn new(cluster: Arc<Cluster>, volume: &v1::Volume, snapshot_id: &str) -> Result<Source> {
-        let listed = cluster.call(|mut client| async move { client.list_nodes(v1::ListNodesRequest {}).await });
-        let mut nodes = listed.await?.nodes;
-        nodes.retain(|node| volume.replicas.iter().any(|replica| replica.node_id == node.node_id));
-        nodes.sort_by_key(|node| (!node.connected, node.node_id == volume.leader_node_id));
-        let replica = |node: v1::ClusterNode| Replica {
-            node: node.name,
-            address: node.api_address,
-            connection: None.into(),
-            rests_until: Instant::now().into(),
-        };
-        let mut bases: Vec<String> = volume.snapshots.iter().map(|snapshot| snapshot.snapshot_id.clone()).collect();
-        bases.retain(|base| base != snapshot_id);
-        Ok(Source {
-            cluster,
-            snapshot_id: snapshot_id.into(),
-            bases,
-            replicas: nodes.into_iter().map(replica).collect(),
-        })
+    /// `replicas`: the names and API addresses of their nodes, in the order in which they are asked. `bases`: older
+    /// snapshots of the volume.
+    pub fn new(
+        client: Client,
+        replicas: impl IntoIterator<Item = (String, String)>,
+        (snapshot_id, bases): (String, Vec<String>),
+        cipher: Option<Cipher>,
+    ) -> Source {
+        let replica =
+            |(node, address)| Replica { node, address, connection: None.into(), rests_until: Instant::now().into() };
+        Source { client, snapshot_id, bases, replicas: replicas.into_iter().map(replica).collect(), cipher }
     }
 
     /// Asks one replica after the other, until one answers, all have refused for good, or the time is over.
@@ -74,7 +68,7 @@ impl Source {
                 continue;
             };
             let (replica, begun) = (candidates[index], Instant::now());
-            let attempt = async { call(replica.connect(&self.cluster).await?).await };
+            let attempt = async { call(replica.connect(&self.client).await?).await };
             let status = match tokio::time::timeout(ANSWER_WITHIN, attempt).await {
                 Ok(Ok(answer)) => return Ok(answer.into_inner()),
                 Ok(Err(status)) => status,
@@ -108,7 +102,7 @@ impl Replica {
     }
 
     /// A channel that was connected once connects again by itself.
-    async fn connect(&self, cluster: &Cluster) -> Result<NodeClient<Channel>, Status> {
+    async fn connect(&self, cluster: &Client) -> Result<NodeClient<Channel>, Status> {
         let mut connection = self.connection.lock().await;
         if let Some(client) = &*connection {
             return Ok(client.clone());
@@ -141,6 +135,11 @@ impl Snapshot for Source {
             let request = v1::ReadSnapshotRequest { snapshot_id: self.snapshot_id.clone(), offset, length };
             async move { node.read_snapshot(request).await }
         });
-        Ok(answer.await?.data)
+        let data = answer.await?.data;
+        // The caller refuses an answer of another length.
+        let Some(cipher) = self.cipher.as_ref().filter(|_| data.len() == length as usize) else { return Ok(data) };
+        let mut data = BytesMut::from(data);
+        cipher.decrypt(offset, &mut data);
+        Ok(data.freeze())
     }
 }

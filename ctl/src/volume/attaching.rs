@@ -3,15 +3,17 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use holdfast_agent::{AttachMode, NodeAddress, VolumeSpec};
+use holdfast_api::labels::RESTORE_LABEL;
 use holdfast_api::v1;
+use holdfast_cipher::VolumeKey;
 use serde_json::{Value, json};
 
 use super::local_agent::{agent_dir, call_agent, ensure_agent, status_of};
 use crate::args::{Attach, ClusterOptions, Detach};
 use crate::client::{Cluster, block_on};
-use crate::{device, output, volume};
+use crate::{device, keys, output, volume};
 
 pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
     let dir =
@@ -30,6 +32,12 @@ pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
 pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
     let cluster = Cluster::open(dir)?;
     let volume = block_on(volume::get_unless_deleting(&cluster, &options.volume))?;
+    ensure!(
+        !volume.labels.contains_key(RESTORE_LABEL),
+        "volume {} is still being restored from a backup; wait until that is complete",
+        volume.name
+    );
+    let key = block_on(keys::unwrap(&options.keys, &volume))?;
     let directory = options
         .how
         .mount
@@ -39,7 +47,7 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
     let call = |command| call_agent(dir, &options.agent, command);
     let attach = || {
         ensure_agent(dir, &options.agent)?;
-        call(json!({ "command": "attach", "volume": spec(&volume, options)? }))
+        call(json!({ "command": "attach", "volume": spec(&volume, key.clone(), options)? }))
     };
     let status = match attach() {
         // An agent without volumes shuts down after a minute, which may just have happened. Start another one.
@@ -64,7 +72,7 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
 }
 
 /// The agent serves the volume on the NBD socket if there is one, and as a device otherwise.
-fn spec(volume: &v1::Volume, options: &Attach) -> Result<VolumeSpec> {
+fn spec(volume: &v1::Volume, key: Option<VolumeKey>, options: &Attach) -> Result<VolumeSpec> {
     let mut nodes = Vec::new();
     for replica in &volume.replicas {
         nodes.push(NodeAddress { node: replica.node_id.parse()?, address: replica.peer_address.parse()? });
@@ -77,6 +85,7 @@ fn spec(volume: &v1::Volume, options: &Attach) -> Result<VolumeSpec> {
         device: nbd_socket.is_none(),
         nbd_socket,
         unavailable_after_ms: options.unavailable_after.map(|seconds| u64::from(seconds) * 1000),
+        key,
     })
 }
 

@@ -1,5 +1,6 @@
 //! Backups of real volumes, to a directory and to an S3 server, and their restores.
 
+mod encrypted;
 mod s3;
 
 use std::fs;
@@ -10,7 +11,9 @@ use holdfast_random::Prng;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use self::s3::{Fault, Server};
+use holdfast_servers::proxy::Fault;
+
+use self::s3::Server;
 use crate::harness::{Cluster, Process, holdfast, wait_for};
 use crate::nbd;
 use crate::refusals::refused;
@@ -225,10 +228,10 @@ fn wrong_stores_keys_and_identifiers_are_refused_by_name() {
     for (arguments, expected) in [
         (&["list", "--key-file", &key][..], "does not open the backup store"),
         (&["store", "create", "--key-file", &key], "does not open the backup store"),
-        (&["list", "--key-file", "/dev/zero"], "it is no backup key"),
+        (&["list", "--key-file", "/dev/zero"], "it is no key of Holdfast"),
         (&["list", "--key-file", "missing"], "No such file"),
         (&["list", "--store", "."], "there is no backup store at ."),
-        (&["list", "--store", "ftp://backups"], "write a directory, or s3://"),
+        (&["list", "--store", "ftp://backups"], "write a directory, s3://"),
         (&["key", "new", "--output", "key"], "File exists"),
         (&["key", "remove", "../format"], "the store has no key"),
         (&["delete", "latest"], "`holdfast backup list` shows"),
@@ -270,6 +273,50 @@ fn backups_outlast_the_faults_of_a_server_needs_s3() {
     refused(&store.run(Some(&cluster), &["create", "v"]), "no answer within");
     server.inject(|_, _| None);
     assert_eq!(store.json(None, &["verify"])["backups"], 1);
+}
+
+#[test]
+fn a_store_without_atomic_creation_needs_a_single_writer_and_a_full_one_can_be_read_needs_s3() {
+    let (cluster, server) = (Cluster::start(&[]), Server::start());
+    let store = Store::new(|_| "s3://shop".into(), server.environment());
+    let mut volume = Volume::create(&cluster, 4 * MIB);
+    volume.write(0, MIB);
+    server.inject(|_, _| Some(Fault::IgnoresCondition));
+    store.json(None, &["store", "create", "--single-writer"]);
+    let first = id(&store.json(Some(&cluster), &["create", "v", "--single-writer"]));
+    let before = server.objects();
+    refused(&store.run(None, &["delete", &first, "--read-only"]), "read-only");
+    server.inject(|_, request| request.starts_with("PUT").then_some(Fault::Full));
+    refused(&store.run(Some(&cluster), &["create", "v"]), "it is full");
+    assert!(store.image(&first) == volume.content && server.objects() == before);
+}
+
+#[test]
+fn the_objects_of_a_backup_are_locked_needs_s3() {
+    let (cluster, server) = (Cluster::start(&[]), Server::start());
+    let store = Store::new(|_| "s3://shop/eu west".into(), server.environment());
+    let mut volume = Volume::create(&cluster, 4 * MIB);
+    volume.write(0, MIB);
+    store.json(None, &["store", "create"]);
+    refused(&store.run(Some(&cluster), &["create", "v", "--lock-days", "3"]), "the bucket needs Object Lock");
+
+    server.create_bucket_with_locks("vault");
+    let mut store = Store::new(|_| "s3://vault/eu west".into(), server.environment());
+    store.json(None, &["store", "create"]);
+    store.environment.push(("HOLDFAST_BACKUP_LOCK_MODE", "compliance".into()));
+    let backup = id(&store.json(Some(&cluster), &["create", "v", "--lock-days", "30"]));
+    // A shorter time does not shorten the locks.
+    store.json(None, &["sweep", "--lock-days", "3"]);
+    let mut objects = server.objects_of("vault");
+    // These are the marks of deleted objects.
+    objects.retain(|key| !key.contains("/probe-"));
+    let needed = objects.iter().filter(|key| ["/p/", "/b/", "/format"].iter().any(|part| key.contains(part)));
+    assert!(needed.clone().count() >= 3, "{objects:?}");
+    for key in needed {
+        let retention = server.request("GET", &format!("vault/{}?retention=", key.replace(' ', "%20")), &[]);
+        assert!(retention.contains("COMPLIANCE"), "{key}: {retention}");
+    }
+    assert!(store.image(&backup) == volume.content);
 }
 
 /// Returns the image and the root hash.

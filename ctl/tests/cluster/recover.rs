@@ -12,7 +12,7 @@ const BLOCK: usize = 4096;
 const HEADERS: usize = 8192;
 
 /// Overwrites both copies of the metadata plane's header, the only one that contains the identifier of the cluster.
-fn lose_catalogue(disk: &Path) {
+pub fn lose_catalogue(disk: &Path) {
     let file = OpenOptions::new().read(true).write(true).open(disk).expect("the disk is a file");
     let mut cluster = [0; 16];
     file.read_exact_at(&mut cluster, 32).expect("the superblock");

@@ -63,15 +63,15 @@ async fn security_md_lists_the_permissions_of_every_role() {
     let silent: Vec<TcpStream> = (0..SILENT).map(|_| TcpStream::connect(&address).expect("it listens")).collect();
     cluster.must(&["node", "list"]);
     let mut roles = Vec::new();
-    for role in [PeerRole::Admin, PeerRole::Node, PeerRole::NodeAgent, PeerRole::Agent] {
+    for role in [PeerRole::Admin, PeerRole::Node, PeerRole::Mover, PeerRole::NodeAgent, PeerRole::Agent] {
         let files = issue(&pki, role);
         let tls = tls_from_files(&files.with_extension("pem"), &files.with_extension("key"), &pki.join("ca.pem"));
         // Connections of agents are rejected before they can call a method.
         let connected = channel::connect(&address, &tls.expect("credentials"), Duration::from_secs(30)).await;
-        assert_eq!(connected.is_ok(), matches!(role, PeerRole::Admin | PeerRole::Node), "{role}");
+        assert_eq!(connected.is_ok(), matches!(role, PeerRole::Admin | PeerRole::Node | PeerRole::Mover), "{role}");
         roles.push((role, connected.ok()));
     }
-    let mut table = String::from("| Method | admin | node | node-agent | agent |\n|---|---|---|---|---|\n");
+    let mut table = String::from("| Method | admin | node | mover | node-agent | agent |\n|---|---|---|---|---|---|\n");
     for (service, text) in PROTOS {
         for method in text.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next()) {
             write!(table, "| `{service}.{method}` |").expect("writing to a string cannot fail");

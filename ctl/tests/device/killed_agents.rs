@@ -105,3 +105,33 @@ fn a_device_survives_the_end_of_its_keeper_and_its_agent_needs_root_needs_fuse()
 fn a_device_survives_the_end_of_its_keeper_and_its_agent_that_keeps_requests_needs_root_needs_fuse() {
     device_survives_keeper_and_agent(&World::keeping_requests());
 }
+
+#[test]
+fn an_encrypted_device_pauses_while_its_agent_is_killed_and_the_kms_is_away_needs_root_needs_fuse() {
+    let world = World::new();
+    let (socket, names) = (world.directory.path().join("kms.sock"), world.directory.path().join("names"));
+    fs::write(&names, "first").unwrap();
+    let plugin = holdfast_servers::kms::Plugin::start(&socket, &names).unwrap();
+    let kms = ["--kms-socket", socket.to_str().unwrap()];
+    world.run(&[&["volume", "create", "sealed", "--size", "512Mi", "--encrypt"][..], &kms].concat());
+    let mount = [&["attach", "sealed", "--mount", world.mount.to_str().unwrap()][..], &kms].concat();
+    world.run(&mount);
+    drop(plugin);
+    let (writer, written) = write_files(world.mount.clone(), FILES / 2);
+    let reached = |mark| while written.recv_timeout(HANG).expect("the writer continues") < mark {};
+    for mark in [1000, 3000] {
+        reached(mark);
+        world.kill("agent", "-KILL");
+        // Attaching another volume starts the next agent, which gets no key but that from the keeper.
+        world.run(&["attach", "v", "--device"]);
+        reached(mark + 500);
+        world.kill_keeper();
+    }
+    writer.join().unwrap().expect("no I/O error");
+    world.run(&["detach", "sealed"]);
+    let _plugin = holdfast_servers::kms::Plugin::start(&socket, &names).unwrap();
+    world.run(&mount);
+    verify(&world.mount, FILES / 2);
+    world.run(&["detach", "sealed"]);
+    world.run(&["detach", "v"]);
+}

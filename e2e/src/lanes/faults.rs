@@ -72,7 +72,11 @@ async fn struck(environment: &Environment<'_>, strike: impl AsyncFnOnce() -> Res
 }
 
 /// Kills the process with this command line on a node. There must be exactly one.
-async fn kill(node: &str, command_line: &str) -> Result<()> {
+pub async fn kill(node: &str, command_line: &str) -> Result<()> {
+    on_node(node, &format!("kill -9 {}", process(node, command_line).await?)).await.map(drop)
+}
+
+pub async fn process(node: &str, command_line: &str) -> Result<String> {
     // The anchor prevents that the shell finds its own command line.
     let find = format!(
         r"for process in /proc/[0-9]*; do
@@ -82,7 +86,7 @@ async fn kill(node: &str, command_line: &str) -> Result<()> {
     let found = on_node(node, &find).await?;
     let processes: Vec<&str> = found.split_whitespace().collect();
     ensure!(processes.len() == 1, "{node}: found not one process `{command_line}` but {processes:?}");
-    on_node(node, &format!("kill -9 {}", processes[0])).await.map(drop)
+    Ok(processes[0].to_owned())
 }
 
 async fn kill_storage_node(environment: &Environment<'_>, leader: bool) -> Result<()> {

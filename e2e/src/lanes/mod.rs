@@ -1,5 +1,6 @@
 //! The lanes. Each lane creates the objects it needs on an installed Holdfast, tests one aspect, and cleans up.
 
+mod backup;
 mod churn;
 mod conformance;
 mod disks;
@@ -52,6 +53,7 @@ pub async fn run(run: &Run) -> Result<()> {
                 Lane::Disks => disks::run(&mut cases).await,
                 Lane::Startup => startup::run(&mut cases).await,
                 Lane::Snapshots => snapshots::run(&mut cases).await,
+                Lane::Backup => backup::run(&mut cases).await,
                 Lane::Recovery => recovery::run(&mut cases).await,
                 Lane::Strangers => strangers::run(&mut cases).await,
                 Lane::Monitoring => monitoring::run(&mut cases).await,
@@ -79,7 +81,7 @@ pub struct Cases<'a> {
 impl Cases<'_> {
     /// Runs a case. Returns true if it passed or was excluded by the filter.
     pub async fn case(&mut self, name: &str, test: impl AsyncFnOnce() -> Result<()>) -> bool {
-        let always = ["install", "uninstall"].contains(&name);
+        let always = ["install", "uninstall", "backup begin", "backup end"].contains(&name);
         if !always && self.filter.is_some_and(|filter| !name.contains(filter)) {
             return true;
         }

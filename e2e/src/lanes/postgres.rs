@@ -15,7 +15,7 @@ use crate::lanes::{Cases, faults};
 use crate::objects::{self, Mode, WORK};
 use crate::wait::{Seen, until};
 
-const CLAIM: &str = "postgres";
+pub const CLAIM: &str = "postgres";
 const POD: &str = "postgres-0";
 /// Scale factor of pgbench. Each unit has a hundred thousand accounts, about 15 MiB.
 const SCALE: &str = "20";
@@ -28,12 +28,8 @@ pub async fn run(cases: &mut Cases<'_>) {
 }
 
 async fn under_load(environment: &Environment<'_>) -> Result<()> {
-    let image = environment.run.postgres_image.as_deref().context("--postgres-image")?;
     environment.create_claim(CLAIM, Mode::Ext4, "2Gi").await?;
-    let sets: Api<StatefulSet> = environment.work();
-    sets.create(&PostParams::default(), &objects::postgres(CLAIM, image)?).await?;
-    environment.writer_runs(CLAIM).await?;
-    until("PostgreSQL answers", LATE, async || Ok(Seen::Done(in_pod(&["pg_isready"], SOON).await?))).await?;
+    start(environment).await?;
     in_pod(&["pgbench", "--initialize", "--quiet", "--scale", SCALE, "postgres"], LATE).await?;
 
     let seconds = LOAD.as_secs().to_string();
@@ -57,8 +53,17 @@ async fn under_load(environment: &Environment<'_>) -> Result<()> {
     environment.delete_claims(&[CLAIM]).await
 }
 
+/// Starts PostgreSQL on its claim, and waits until it answers.
+pub async fn start(environment: &Environment<'_>) -> Result<()> {
+    let image = environment.run.postgres_image.as_deref().context("--postgres-image")?;
+    let sets: Api<StatefulSet> = environment.work();
+    sets.create(&PostParams::default(), &objects::postgres(CLAIM, image)?).await?;
+    environment.writer_runs(CLAIM).await?;
+    until("PostgreSQL answers", LATE, async || Ok(Seen::Done(in_pod(&["pg_isready"], SOON).await?))).await.map(drop)
+}
+
 /// Checks every table against its indexes, and the sums that pgbench keeps equal.
-async fn checked() -> Result<()> {
+pub async fn checked() -> Result<()> {
     in_pod(&["pg_amcheck", "--install-missing", "--heapallindexed", "--parent-check", "postgres"], LATE).await?;
     let sums = "select (select sum(abalance) from pgbench_accounts) = (select sum(bbalance) from pgbench_branches) \
                 and (select sum(tbalance) from pgbench_tellers) = (select coalesce(sum(delta), 0) from \
@@ -85,7 +90,7 @@ async fn kill_leaders(environment: &Environment<'_>) -> u32 {
     kills
 }
 
-async fn in_pod(words: &[&str], limit: Duration) -> Result<String> {
+pub async fn in_pod(words: &[&str], limit: Duration) -> Result<String> {
     let exec = ["exec", "--namespace", WORK, POD, "--"];
     command("kubectl", &[&exec[..], words].concat(), limit).await
 }

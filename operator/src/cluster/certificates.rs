@@ -146,6 +146,41 @@ pub fn issue(
     Ok(Issued { nodes, csi_controller, ca_pem, node_ids: ids.clone(), renewed })
 }
 
+/// Returns the files of a mover: its own certificate, and one with which it may write to volumes that are attached to
+/// `holder`. `stored`: its present files.
+///
+/// # Errors
+/// The authority is incomplete, or there are no random numbers.
+pub fn of_mover(
+    authority_files: &Files,
+    stored: &Files,
+    holder: &str,
+    life_days: u32,
+    now: SystemTime,
+) -> Result<Files, CertificateError> {
+    let authority = authority::signer(authority_files)?;
+    let signer = Roots::from_pem(authority.certificate_pem()).map_err(CertificateError::Authority)?;
+    let issuer = Issuer { authority: &authority, signer: &signer, days: life_days, now };
+    let own =
+        issuer.keep_or_issue(read(stored, "tls.pem", "tls.key"), PeerRole::Mover, mint()?, holder, &mut Vec::new())?;
+    let is_good =
+        |agent: &Identity| agent.check(PeerRole::NodeAgent, &signer, now).is_ok() && !is_due(agent.validity(), now);
+    let agent = match read(stored, "agent.pem", "agent.key").filter(is_good) {
+        Some(agent) => agent,
+        None => authority
+            .issue_node_agent(mint()?.as_u128(), holder, validity(now, life_days))
+            .map_err(CertificateError::Issue)?,
+    };
+    let files = [
+        (CA_FILE, authority::bundle(authority_files)),
+        ("tls.pem", own.certificate_pem().to_owned()),
+        ("tls.key", own.key_pem().to_owned()),
+        ("agent.pem", agent.certificate_pem().to_owned()),
+        ("agent.key", agent.key_pem().to_owned()),
+    ];
+    Ok(files.map(|(name, text)| (name.to_owned(), text)).into())
+}
+
 struct Issuer<'a> {
     authority: &'a Authority,
     /// Trusts only `authority`: certificates that another one signed are replaced.

@@ -15,7 +15,11 @@ pub const AGENT_HTTP_PORT: u16 = 7712;
 pub const ENROLL_PORT: u16 = 7723;
 pub const CSI_CONTROLLER_HTTP_PORT: u16 = 7732;
 pub const CSI_NODE_HTTP_PORT: u16 = 7742;
+/// Port for the gRPC service `Host` of the CSI plugin.
+pub const HOST_API_PORT: u16 = 7743;
 pub const KEEPER_HTTP_PORT: u16 = 7752;
+pub const MOVER_HTTP_PORT: u16 = 7762;
+pub const MOVER_API_PORT: u16 = 7763;
 
 pub const SNAPSHOT_API: &str = "snapshot.storage.k8s.io/v1";
 pub const GROUP_SNAPSHOT_API: &str = "groupsnapshot.storage.k8s.io/v1";

@@ -38,6 +38,7 @@ pub struct ValidCluster {
     pub require_healthy_volumes: bool,
     pub manage_budget: bool,
     pub prefer_nbd: bool,
+    pub encryption: holdfast_crds::Encryption,
     pub node_loss_timeout: Duration,
     pub deletion_policy: DeletionPolicy,
 }
@@ -152,6 +153,7 @@ pub fn validate(cluster: &StorageCluster) -> Result<ValidCluster, Vec<Problem>> 
         require_healthy_volumes: spec.update.require_healthy_volumes,
         manage_budget: spec.disruption.manage_budget,
         prefer_nbd: spec.prefer_nbd,
+        encryption: spec.encryption.clone().unwrap_or_default(),
         node_loss_timeout: spec.disruption.node_loss_timeout.into(),
         deletion_policy: spec.deletion_policy,
     })

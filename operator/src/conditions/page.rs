@@ -14,7 +14,7 @@ struct Kind {
     note: &'static str,
 }
 
-const KINDS: [Kind; 4] = [
+const KINDS: [Kind; 7] = [
     Kind {
         name: "StorageCluster",
         place: Place::Cluster,
@@ -69,6 +69,39 @@ const KINDS: [Kind; 4] = [
         conditions: &[
             (condition::READY, "the disk works"),
             (condition::SCHEDULABLE, "new replicas can be created on it"),
+        ],
+        note: "",
+    },
+    Kind {
+        name: "BackupStore",
+        place: Place::Store,
+        conditions: &[
+            (condition::READY, "backups can be made and restored"),
+            (condition::RECONCILING, "it waits for its mover or for its server"),
+            (condition::STALLED, "it is unusable until somebody acts"),
+            (condition::DEGRADED, "it works, but has lost data or was not maintained"),
+        ],
+        note: "",
+    },
+    Kind {
+        name: "VolumeBackup",
+        place: Place::Backup,
+        conditions: &[
+            (condition::READY, "the backup can be restored"),
+            (condition::RECONCILING, "it is being made, or waits for something"),
+            (condition::STALLED, "it makes no progress until somebody acts"),
+        ],
+        note: "",
+    },
+    Kind {
+        name: "VolumeBackupSchedule",
+        place: Place::Schedule,
+        conditions: &[
+            (condition::READY, "it creates backups"),
+            (condition::RECONCILING, "it waits for its store"),
+            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::PROTECTED, "every selected claim has a recent backup"),
+            (condition::RESTORE_TESTED, "the last restore test of every claim has passed"),
         ],
         note: "",
     },
@@ -145,7 +178,7 @@ kubectl get stc,volumes --all-namespaces --output wide     # the column Message 
 const COMMON: &str = "`Ready`, `Reconciling` and `Stalled` mean the same for every kind of object, and `kubectl wait` \
                       and Helm understand them. `Ready` is `Unknown` while the state cannot be determined. While \
                       `Reconciling` or `Stalled` is true, `Ready` has the same reason. All other conditions except \
-                      `Available`, `CSIReady` and `Schedulable` exist only while they are true.\n\nIn Kubernetes, \
+                      `Available`, `CSIReady`, `Schedulable`, `Protected` and `RestoreTested` exist only while they are true.\n\nIn Kubernetes, \
                       run `kubectl holdfast` instead of `holdfast`.";
 
 fn page() -> String {

@@ -8,12 +8,13 @@ use holdfast_types::reason::Reason;
 use kube::api::{Api, PostParams};
 use kube::{Resource as _, ResourceExt as _};
 
+use super::content;
 use super::error::VolumeError;
 use super::observe::get;
 use super::plan::{self, DesiredVolume, Observed, Step, Trouble};
 use super::status::Seen;
-use crate::apply;
 use crate::context::{Context, Running};
+use crate::{apply, calls};
 
 /// Returns `None` if the object changed or does not concern us any more: its next change triggers the next reconcile.
 ///
@@ -45,7 +46,7 @@ pub async fn act(
     let found = observed.found.ok().flatten();
     let mut seen = Seen { volume: found.filter(|found| step.is_about(found)), step: Some(step), ..Seen::default() };
     let (Some(desired), Some(running)) = (desired, running) else { return Ok(Some(seen)) };
-    match change(object, &desired, &running, &mut seen).await {
+    match change(context, object, &desired, &running, &mut seen).await {
         Ok(()) => {}
         // The storage cluster finishes that change first; the volume's status shows its progress.
         Err(error) if error.reason() == Some(Reason::ChangeUnderWay) => {}
@@ -59,10 +60,25 @@ pub async fn act(
 }
 
 /// Sends the requests of the step to the storage cluster.
-async fn change(object: &Volume, desired: &DesiredVolume, running: &Running, seen: &mut Seen) -> Result<(), CallError> {
+async fn change(
+    context: &Context,
+    object: &Volume,
+    desired: &DesiredVolume,
+    running: &Running,
+    seen: &mut Seen,
+) -> Result<(), CallError> {
     let client = &running.client;
     match seen.step.clone() {
-        Some(Step::Create) => create(client, desired, running, object).await?,
+        Some(Step::Create) => {
+            let mut request = create_request(desired, running, object);
+            seen.obstacle = content::prepare(context, object, &mut request).await.err();
+            if seen.obstacle.is_some() {
+                return Ok(());
+            }
+            create(client, &request).await?;
+        }
+        Some(Step::Idle) if content::tend(context, object, client, seen).await => {}
+        Some(Step::Detach { volume_id, epoch }) => calls::detach(client, &volume_id, epoch).await?,
         Some(Step::Grow { volume_id, size_bytes }) => grow(client, &volume_id, size_bytes).await?,
         Some(Step::SetReplicas { volume_id, replicas }) => set_replicas(client, &volume_id, replicas).await?,
         Some(Step::SetLimits { volume_id, limits }) => set_limits(client, &volume_id, limits).await?,
@@ -107,7 +123,7 @@ async fn finalize(context: &Context, volume: &Volume, add: bool) -> Result<(), V
     Ok(apply::finalize(&volumes, volume, VOLUME_FINALIZER, add).await?)
 }
 
-async fn create(client: &Client, desired: &DesiredVolume, running: &Running, object: &Volume) -> Result<(), CallError> {
+fn create_request(desired: &DesiredVolume, running: &Running, object: &Volume) -> v1::CreateVolumeRequest {
     let preferred = &object.spec.placement.preferred_nodes;
     let nodes = preferred.iter().filter_map(|kube_node| running.nodes_by_kube_node.get(kube_node).cloned());
     let annotations = object.metadata.annotations.iter().flatten();
@@ -115,7 +131,7 @@ async fn create(client: &Client, desired: &DesiredVolume, running: &Running, obj
         .filter(|(key, value)| key.starts_with("holdfast.dev/pv") && !value.is_empty() && value.len() <= 256)
         .map(|(key, value)| (key.clone(), value.clone()));
     let source = desired.source.clone().unwrap_or_default();
-    let request = v1::CreateVolumeRequest {
+    v1::CreateVolumeRequest {
         name: desired.name.clone(),
         size_bytes: desired.size_bytes,
         logical_block_bytes: desired.block_bytes,
@@ -126,7 +142,11 @@ async fn create(client: &Client, desired: &DesiredVolume, running: &Running, obj
         labels: labels.collect(),
         from_snapshot: source.snapshot.unwrap_or_default(),
         from_volume: source.volume.unwrap_or_default(),
-    };
+        wrapped_key: String::new(),
+    }
+}
+
+async fn create(client: &Client, request: &v1::CreateVolumeRequest) -> Result<(), CallError> {
     // Creating replicas takes longer than other requests, so this one has the default time limit, not a shorter one.
     let patient = client.clone().with_times(Times { call: Times::default().call, ..client.times() });
     patient

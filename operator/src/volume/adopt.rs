@@ -43,7 +43,8 @@ fn object(cluster: &ClusterRef, volume: &v1::Volume) -> Volume {
         qos: volume.limits.map(status::qos),
         source: Some(&volume.origin_snapshot_id)
             .filter(|id| !id.is_empty())
-            .map(|id| VolumeSource { snapshot: Some(id.clone()), volume: None }),
+            .map(|id| VolumeSource { snapshot: Some(id.clone()), ..VolumeSource::default() }),
+        encryption: volume.wrapped_key.parse().ok().as_ref().map(crate::keys::provider_of),
     };
     let mut object = Volume::new(&volume.name, spec);
     let mut annotations = std::collections::BTreeMap::from([(ADOPTED.to_owned(), volume.volume_id.clone())]);

@@ -7,11 +7,11 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
-use tonic::Code;
 
 use super::error::VolumeError;
 use super::plan::{self, Cluster, DesiredVolume, Observed};
 use super::status::{self, Seen};
+use crate::calls;
 use crate::context::{Context, Running};
 
 /// The storage cluster is asked only if the object may have a volume there.
@@ -54,17 +54,8 @@ async fn needed_by(context: &Context, volume: &Volume) -> Result<Option<String>,
 /// name.
 pub async fn get(client: &Client, desired: &DesiredVolume) -> Result<Option<v1::Volume>, CallError> {
     for volume in desired.known_id.iter().chain([&desired.name]) {
-        let request = v1::GetVolumeRequest { volume: volume.clone() };
-        let answer = client
-            .call(|mut cluster| {
-                let request = request.clone();
-                async move { cluster.get_volume(request).await }
-            })
-            .await;
-        match answer {
-            Ok(answer) => return Ok(answer.volume),
-            Err(error) if error.code() == Code::NotFound => {}
-            Err(error) => return Err(error),
+        if let Some(found) = calls::volume(client, volume).await? {
+            return Ok(Some(found));
         }
     }
     Ok(None)

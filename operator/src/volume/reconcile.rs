@@ -72,6 +72,10 @@ fn again(object: &Volume, seen: &Seen, unready_since: Option<Timestamp>, context
     Action::requeue(match &seen.step {
         Some(Step::Refuse { .. }) => return Action::await_change(),
         _ if seen.trouble.is_some() => LATER,
+        // The mover answers after two seconds, or at the end of the restore.
+        _ if seen.obstacle.as_ref().is_some_and(|obstacle| obstacle.reason == Reason::Restoring) => SOON,
+        _ if seen.obstacle.is_some() => LATER,
+        _ if seen.volume.as_ref().is_some_and(status::is_restoring) => SOON,
         // People may keep snapshots for a long time, and the deletion of the last one is reported.
         Some(Step::Blocked { reason: Reason::HasSnapshots, .. }) => idle(),
         Some(Step::Stuck { .. } | Step::Blocked { .. } | Step::Wait(_)) => LATER,

@@ -1,16 +1,21 @@
 //! Computes the status of a Volume. Pure.
 
+use holdfast_api::labels::RESTORE_LABEL;
 use holdfast_api::v1;
 use holdfast_crds::names::condition;
 use holdfast_crds::{
-    Attachment, KubernetesUse, LastError, Qos, Volume, VolumeReplica, VolumeSnapshot, VolumeStatus, VolumeUsage,
+    Attachment, KubernetesUse, LastError, Qos, Volume, VolumeEncryption, VolumeReplica, VolumeSnapshot, VolumeStatus,
+    VolumeUsage,
 };
-use holdfast_types::reason::Reason;
+use holdfast_keyring::WrappedKey;
+use holdfast_types::reason::{Place, Reason};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::plan::{self, Step, Trouble};
-use crate::conditions::Conditions;
+use crate::backup::mover::HOLDER_PREFIX;
+use crate::conditions::{Conditions, Obstacle};
+use crate::keys::provider_of;
 use holdfast_crds::quantity;
 
 /// Annotations that the CSI driver writes.
@@ -34,6 +39,12 @@ pub struct Seen {
     pub pods: Option<Vec<String>>,
     /// Disk usage, if it was measured.
     pub usage: Option<v1::GetVolumeUsageResponse>,
+    /// What the key or the data of a new volume waits for.
+    pub obstacle: Option<Obstacle>,
+    /// Why the key of a volume that works is not wrapped with the current key.
+    pub key_obstacle: Option<Obstacle>,
+    /// How far its restore is.
+    pub restored_bytes: Option<u64>,
 }
 
 impl Seen {
@@ -64,7 +75,9 @@ pub fn status(object: &Volume, seen: &Seen, now: Timestamp) -> VolumeStatus {
     if seen.step.as_ref().is_some_and(plan::is_anothers) {
         // The volume belongs to another object, so nothing of it may enter this status, least of all its identifier.
     } else if let Some(volume) = &seen.volume {
-        learn(&mut status, volume, deleting, object.spec.source.is_some());
+        learn(&mut status, volume, deleting, is_clone(object));
+        let restored = seen.restored_bytes.map(u64::cast_signed).max(status.restored_bytes);
+        status.restored_bytes = restored.filter(|_| is_restoring(volume));
     } else if deleting {
         status.state = Some("Deleting".to_owned());
     } else if before.state.is_none() {
@@ -83,17 +96,37 @@ pub fn status(object: &Volume, seen: &Seen, now: Timestamp) -> VolumeStatus {
         }),
     };
     let mut conditions = Conditions::default();
-    judge(seen, deleting, &mut conditions);
+    judge(seen, (deleting, status.state.as_deref()), &mut conditions);
+    if let Some(Obstacle { reason, message }) =
+        seen.key_obstacle.clone().filter(|_| !conditions.holds(condition::DEGRADED))
+    {
+        conditions.set(condition::DEGRADED, true, reason, message);
+    }
     status.conditions = conditions.merge(&before.conditions, generation, now);
     status
+}
+
+fn is_clone(object: &Volume) -> bool {
+    object.spec.source.as_ref().is_some_and(|source| source.backup.is_none())
+}
+
+pub fn is_restoring(volume: &v1::Volume) -> bool {
+    volume.labels.contains_key(RESTORE_LABEL) || volume.attached_to.starts_with(HOLDER_PREFIX)
 }
 
 /// `shares`: the volume was cloned and may share space with its source.
 fn learn(status: &mut VolumeStatus, volume: &v1::Volume, deleting: bool, shares: bool) {
     status.volume_id = Some(volume.volume_id.clone());
+    // Until the replicas have a wrapped key, the volume needs the former wrapping key, or could lose its key altogether.
+    let key = WrappedKey::from_field(&volume.wrapped_key).ok().flatten();
+    if let Some(key) = key.as_ref().filter(|_| volume.recorded) {
+        status.encryption = Some(VolumeEncryption { provider: provider_of(key), wrapping_key: key.key_id.clone() });
+    }
     let state = match volume.state() {
         _ if deleting => "Deleting",
         v1::VolumeState::Deleting => "Deleting",
+        v1::VolumeState::Ready if is_restoring(volume) => "Restoring",
+        v1::VolumeState::Ready if key.is_some() && status.encryption.is_none() && volume.epoch == 0 => "Creating",
         v1::VolumeState::Ready if !volume.attached_to.is_empty() => "Attached",
         v1::VolumeState::Ready => "Detached",
         v1::VolumeState::Creating | v1::VolumeState::Unspecified => "Creating",
@@ -145,7 +178,7 @@ pub fn lacks_usage(object: &Volume, volume: &v1::Volume) -> bool {
     let before = object.status.clone().unwrap_or_default();
     let snapshots = snapshots(&before.snapshots, volume);
     let known = snapshots.iter().zip(&volume.snapshots).all(|(known, found)| known.exclusive.is_some() || !found.ready);
-    let shares = object.spec.source.is_some() || !snapshots.is_empty();
+    let shares = is_clone(object) || !snapshots.is_empty();
     shares && !volume.leader_node_id.is_empty() && (before.usage.is_none() || !known)
 }
 
@@ -227,7 +260,7 @@ fn kubernetes(object: &Volume, before: &VolumeStatus, pods: Option<Vec<String>>)
     (used != KubernetesUse::default()).then_some(used)
 }
 
-fn judge(seen: &Seen, deleting: bool, conditions: &mut Conditions) {
+fn judge(seen: &Seen, (deleting, state): (bool, Option<&str>), conditions: &mut Conditions) {
     let trouble = seen.trouble();
     if let Some(Trouble::Unreachable { reason, message }) = &trouble {
         // Nothing was learned about the volume: it may serve as well as before.
@@ -252,6 +285,15 @@ fn judge(seen: &Seen, deleting: bool, conditions: &mut Conditions) {
         _ if deleting => return conditions.reconciling(Reason::Deleting, "the data is being deleted"),
         _ => {}
     }
+    if let Some(obstacle) = &seen.obstacle {
+        return match obstacle.reason {
+            Reason::InvalidSpec => conditions.stalled(obstacle.reason, obstacle.message.clone()),
+            _ => conditions.hindered(Place::Volume, obstacle.clone()),
+        };
+    }
+    if state == Some("Restoring") {
+        return conditions.reconciling(Reason::Restoring, "the data of its backup is being written");
+    }
     let Some(volume) = &seen.volume else {
         return conditions.reconciling(Reason::Creating, "its replicas are being created");
     };
@@ -271,7 +313,7 @@ fn judge(seen: &Seen, deleting: bool, conditions: &mut Conditions) {
         );
         conditions.set(condition::NO_REDUNDANCY, true, Reason::TooFewReplicas, message);
     }
-    if volume.state() == v1::VolumeState::Creating {
+    if state == Some("Creating") {
         return conditions.reconciling(Reason::Creating, or(why(), "its replicas are being created"));
     }
     match volume.health() {

@@ -107,7 +107,7 @@ impl World {
         };
         let grant = self.controller.controller_publish_volume(request).await.unwrap().into_inner().publish_context;
         let (volume, epoch) = (grant["volumeId"].parse().unwrap(), grant["epoch"].parse().unwrap());
-        let status = self.agent.attach(volume, epoch, serde_json::from_str(&grant["nodes"]).unwrap()).unwrap();
+        let status = self.agent.attach(volume, epoch, serde_json::from_str(&grant["nodes"]).unwrap(), None).unwrap();
         let result = work(&status.device.unwrap());
         self.agent.release(volume, false).unwrap();
         let request = csi::ControllerUnpublishVolumeRequest {

@@ -9,8 +9,8 @@ use crate::catalogue::{
 };
 use crate::command::{
     Command, CreateVolume, DeleteVolume, ForgetVolume, RegisterDisk, RegisterNode, ResizeVolume, SetNodeState,
-    SetOvercommit, SetVolumeLimits, UpdateDisk, VolumeDescribed, VolumeReplicaCreated, VolumeReplicaDeleted,
-    VolumeReplicaRefused, VolumeResized,
+    SetOvercommit, SetVolumeLimits, UpdateDisk, UpdateVolume, VolumeDescribed, VolumeReplicaCreated,
+    VolumeReplicaDeleted, VolumeReplicaRefused, VolumeResized,
 };
 use crate::error::ApplyError;
 use crate::lint::{self, Finding};
@@ -155,6 +155,7 @@ impl Catalogue {
             Command::ReplicaReplaced(command) => self.replica_replaced(command),
             Command::SetOvercommit(command) => self.set_overcommit(command),
             Command::ForgetVolume(command) => self.forget_volume(index, command),
+            Command::UpdateVolume(command) => self.update_volume(command),
         }
     }
 
@@ -296,6 +297,9 @@ impl Catalogue {
             return Err(Refusal::Limit { what: "volumes", max: VOLUMES_MAX });
         }
         safe(self)?;
+        // The key may have been wrapped anew since the command was planned.
+        let of_origin = command.origin.and_then(|origin| self.volumes.get(&origin.volume)?.key.clone());
+        let key = of_origin.or_else(|| command.key.clone());
         let members = planned.into_iter().map(|member| VolumeMember { member, created: false, obstacle: None });
         let volume = Volume {
             name: command.name.clone(),
@@ -310,9 +314,42 @@ impl Catalogue {
             generation: 1,
             limits: Limits::default(),
             noted: None,
+            key,
+            updates: 0,
         };
-        self.volumes.insert(command.volume, volume);
-        Ok(Outcome::Applied)
+        self.put_volume(command.volume, volume)
+    }
+
+    /// Keys count against the limit of volumes, so that the encoded catalogue stays within its own.
+    fn put_volume(&mut self, id: VolumeId, volume: Volume) -> Applied {
+        let former = self.volumes.insert(id, volume);
+        if self.taken_volumes() <= VOLUMES_MAX {
+            return Ok(Outcome::Applied);
+        }
+        match former {
+            Some(former) => self.volumes.insert(id, former),
+            None => self.volumes.remove(&id),
+        };
+        Err(Refusal::Limit { what: "volumes", max: VOLUMES_MAX })
+    }
+
+    fn update_volume(&mut self, command: &UpdateVolume) -> Applied {
+        let former = self.volumes.get(&command.volume).ok_or(Refusal::UnknownVolume { volume: command.volume })?;
+        if former.state == VolumeState::Deleting {
+            return Err(Refusal::Deleting { name: former.name.clone() });
+        }
+        let mut volume = former.clone();
+        if let Some(key) = &command.key {
+            volume.key.replace(key.clone()).ok_or(SpecError::NotEncrypted)?;
+        }
+        volume.labels.retain(|label, _| Some(label) != command.remove_label.as_ref());
+        if volume == *former {
+            return Ok(Outcome::Unchanged);
+        }
+        check_generation(former, command.expected_generation)?;
+        (volume.noted, volume.updates) = (None, volume.updates.saturating_add(1));
+        volume.generation += 1;
+        self.put_volume(command.volume, volume)
     }
 
     fn volume_replica_created(&mut self, command: &VolumeReplicaCreated) -> Applied {
@@ -385,8 +422,9 @@ impl Catalogue {
     fn volume_described(&mut self, command: &VolumeDescribed) -> Applied {
         let unknown = Refusal::UnknownVolume { volume: command.volume };
         let volume = self.volumes.get_mut(&command.volume).ok_or(unknown)?;
-        // An answer about former limits is late.
-        let waits = volume.state == VolumeState::Ready && volume.limits == command.limits;
+        // An answer about former limits, labels or keys is late.
+        let is_current = (volume.limits, volume.updates) == (command.limits, command.updates);
+        let waits = volume.state == VolumeState::Ready && is_current;
         Ok(changed(waits && volume.noted.replace(command.replicas) != Some(command.replicas)))
     }
 
@@ -416,6 +454,7 @@ impl Catalogue {
         check_generation(volume, command.expected_generation)?;
         volume.state = VolumeState::Deleting;
         volume.labels.clear();
+        (volume.key, volume.updates) = (None, 0);
         volume.limits = Limits::default();
         volume.origin = None;
         volume.noted = None;

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::ApplyError;
 use crate::spec::{
-    Description, Labels, Limits, Name, OVERCOMMIT_PERCENT_MIN, SpecError, Spread, VolumeSpec, check_address, check_zone,
+    Description, Labels, Limits, Name, OVERCOMMIT_PERCENT_MIN, SpecError, Spread, VolumeSpec, WrappedKey,
+    check_address, check_zone, is_default,
 };
 
 /// Limits of one cluster. Together they keep an encoded state below [`crate::state::STATE_BYTES_MAX`]. Removed nodes
@@ -22,6 +23,10 @@ pub const REPLACED_MAX: usize = 8192;
 pub const LEFT_BEHIND_MAX: usize = 2048;
 /// This many of them count as one volume against [`VOLUMES_MAX`].
 const LEFT_BEHIND_PER_VOLUME: usize = 8;
+/// Keys and counts of updates with this many bytes together count as one volume against [`VOLUMES_MAX`].
+const EXTRA_BYTES_PER_VOLUME: usize = 2048;
+/// The names of these two fields, and the longest count.
+const EXTRA_FIELD_BYTES: usize = 32;
 /// Initial members of the metadata group.
 pub const INITIAL_MEMBERS_MAX: usize = 5;
 
@@ -227,6 +232,12 @@ pub struct Volume {
     /// [`crate::spec::Description`]. `None` if another part of the description has changed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub noted: Option<u8>,
+    /// `None`: the volume is not encrypted, or is being deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<WrappedKey>,
+    /// How often the key or the labels have changed. It identifies them in the answer to a description.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub updates: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -559,7 +570,9 @@ impl Catalogue {
 
     /// How much of [`VOLUMES_MAX`] is used.
     pub(crate) fn taken_volumes(&self) -> usize {
-        self.volumes.len() + self.left_behind() / LEFT_BEHIND_PER_VOLUME
+        let extra = self.volumes.values().filter(|volume| volume.key.is_some() || volume.updates > 0);
+        let extra = extra.map(|volume| EXTRA_FIELD_BYTES + volume.key.as_ref().map_or(0, |key| key.as_str().len()));
+        self.volumes.len() + self.left_behind() / LEFT_BEHIND_PER_VOLUME + extra.sum::<usize>() / EXTRA_BYTES_PER_VOLUME
     }
 
     /// Whether the node has replicas, or replicas that it must still delete.
@@ -655,7 +668,7 @@ impl Volume {
     pub fn description(&self) -> Description {
         let VolumeSpec { replicas, spread, .. } = self.spec;
         let (labels, limits, founding_bytes) = (self.labels.clone(), self.limits, self.founding_bytes);
-        Description { replicas, spread, labels, limits, founding_bytes }
+        Description { replicas, spread, labels, limits, founding_bytes, key: self.key.clone(), updates: self.updates }
     }
 
     /// The replica that is being added.

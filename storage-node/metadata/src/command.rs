@@ -13,19 +13,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalogue::{DiskState, Member, NodeState, Obstacle, Origin, is_zero};
 use crate::error::DecodeError;
-use crate::spec::{Labels, Limits, Name, VolumeSpec};
+use crate::spec::{Labels, Limits, Name, VolumeSpec, WrappedKey, is_default};
 
 /// Version of the commands that this build writes, and the newest that it can apply.
 pub const COMMAND_VERSION: u32 = 1;
-/// Longer commands are refused before they are proposed. The largest is a volume with five members and labels, about 2
-/// KiB.
+/// Longer commands are refused before they are proposed. The largest is a volume with five members, labels and a key,
+/// about 4 KiB.
 pub const COMMAND_BYTES_MAX: usize = 16 << 10;
 
 /// The first version of log entries, and so of nodes, that knows nodes with several disks.
 pub const SEVERAL_DISKS_VERSION: u16 = 4;
+/// The first one that knows encrypted volumes and updates.
+pub const KEYS_VERSION: u16 = 5;
 
 /// The kinds of `COMMAND_VERSION`, to distinguish a newer command from a damaged one.
-const KINDS: [&str; 19] = [
+const KINDS: [&str; 20] = [
     "register_node",
     "set_node_state",
     "register_disk",
@@ -45,6 +47,7 @@ const KINDS: [&str; 19] = [
     "replica_replaced",
     "set_overcommit",
     "forget_volume",
+    "update_volume",
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +88,8 @@ pub enum Command {
     /// Removes a volume that is being deleted, and frees its name, although nodes that are away still have replicas of
     /// it. They delete these when they are back.
     ForgetVolume(ForgetVolume),
+    /// Replaces the wrapped key of a volume, or removes a label.
+    UpdateVolume(UpdateVolume),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -189,6 +194,9 @@ pub struct CreateVolume {
     /// fewer members than replicas: the others are added later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
+    /// A clone has the present key of its origin instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<WrappedKey>,
     pub members: Vec<Member>,
     /// The catalogue's revision for which the members were planned.
     pub planned_at: u64,
@@ -233,6 +241,19 @@ pub struct VolumeDescribed {
     pub replicas: u8,
     #[serde(default, skip_serializing_if = "Limits::are_none")]
     pub limits: Limits,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub updates: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UpdateVolume {
+    pub volume: VolumeId,
+    /// Only for a volume that has a key.
+    pub key: Option<WrappedKey>,
+    pub remove_label: Option<String>,
+    /// `None`: any generation.
+    pub expected_generation: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -298,10 +319,18 @@ impl Command {
     /// The first version of log entries that has the kind and its fields, starting at 1. For bytes that are not a
     /// command, 1.
     pub fn version(bytes: &[u8]) -> u16 {
-        match Self::decode(bytes) {
-            Ok(Command::VolumeDescribed(_) | Command::SetOvercommit(_) | Command::SetVolumeLimits(_)) => 2,
-            Ok(Command::RegisterDisk(RegisterDisk { number: 1.., .. })) => SEVERAL_DISKS_VERSION,
-            Ok(Command::ForgetVolume(_) | Command::ReplaceReplica(ReplaceReplica { instead_of: Some(_), .. })) => 3,
+        Self::decode(bytes).map_or(1, |command| command.first_version())
+    }
+
+    /// See [`Command::version`].
+    pub fn first_version(&self) -> u16 {
+        match self {
+            Command::UpdateVolume(_)
+            | Command::CreateVolume(CreateVolume { key: Some(_), .. })
+            | Command::VolumeDescribed(VolumeDescribed { updates: 1.., .. }) => KEYS_VERSION,
+            Command::VolumeDescribed(_) | Command::SetOvercommit(_) | Command::SetVolumeLimits(_) => 2,
+            Command::RegisterDisk(RegisterDisk { number: 1.., .. }) => SEVERAL_DISKS_VERSION,
+            Command::ForgetVolume(_) | Command::ReplaceReplica(ReplaceReplica { instead_of: Some(_), .. }) => 3,
             _ => 1,
         }
     }

@@ -179,12 +179,13 @@ pub fn on_reply(catalogue: &Catalogue, from: NodeId, reply: &IntentReply) -> Opt
         }
         (Action::DescribeGroup(describe), IntentResult::Done) => {
             let volume = describe.group.volume;
-            let Description { replicas, limits, .. } = describe.description;
+            let Description { replicas, limits, updates, .. } = describe.description;
             let found = catalogue.volumes().get(&volume)?;
             let member = is_member(catalogue, found, from);
-            let awaited = found.noted != Some(replicas) && (found.spec.replicas, found.limits) == (replicas, limits);
+            let is_current = (found.spec.replicas, found.limits, found.updates) == (replicas, limits, updates);
+            let awaited = found.noted != Some(replicas) && is_current;
             (member && awaited && describe.group == Volume::group(volume))
-                .then_some(Command::VolumeDescribed(VolumeDescribed { volume, replicas, limits }))
+                .then_some(Command::VolumeDescribed(VolumeDescribed { volume, replicas, limits, updates }))
         }
         // The cause is in the node's log. The catalogue keeps waiting, and reports for which node.
         (

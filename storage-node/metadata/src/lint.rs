@@ -100,6 +100,7 @@ pub fn check(catalogue: &Catalogue, command: &Command) -> Result<(), Vec<Finding
         | Command::VolumeResized(_)
         | Command::VolumeDescribed(_)
         | Command::SetVolumeLimits(_)
+        | Command::UpdateVolume(_)
         | Command::DeleteVolume(_)
         | Command::VolumeReplicaDeleted(_)
         | Command::ReplicaReplaced(_)

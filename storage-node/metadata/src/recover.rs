@@ -414,6 +414,8 @@ impl Catalogue {
             generation: 1,
             limits: described.map(|described| described.limits).unwrap_or_default(),
             noted: described.map(|described| described.replicas),
+            key: described.and_then(|described| described.key.clone()),
+            updates: described.map_or(0, |described| described.updates),
         })
     }
 

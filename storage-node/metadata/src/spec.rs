@@ -33,6 +33,9 @@ pub const BYTES_PER_SECOND_MAX: u64 = 1_000_000_000_000;
 pub const LABELS_MAX: usize = 8;
 pub const LABELS_BYTES_MAX: usize = 640;
 
+/// Longest wrapped key of a volume. Those of the KMS plugins of clouds have some hundred bytes.
+pub const WRAPPED_KEY_BYTES_MAX: usize = 2048;
+
 /// Why a request is invalid, independent of the catalogue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
@@ -66,9 +69,16 @@ pub enum SpecError {
     LabelBytes { bytes: usize },
     #[error("invalid label key or value {text:?}: use printable ASCII characters without quotes and backslashes")]
     Label { text: String },
+    #[error("invalid wrapped key: use at most 2048 printable ASCII characters without spaces, quotes and backslashes")]
+    WrappedKey,
+    #[error(
+        "the volume is not encrypted, and cannot be encrypted later; restore a backup of it to an encrypted volume"
+    )]
+    NotEncrypted,
 }
 
-const _: () = assert!(LABELS_MAX == 8 && LABELS_BYTES_MAX == 640, "the texts of SpecError name both");
+const _: () =
+    assert!(LABELS_MAX == 8 && LABELS_BYTES_MAX == 640 && WRAPPED_KEY_BYTES_MAX == 2048, "SpecError names them");
 
 /// A DNS label: the name of a volume or a node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -154,6 +164,36 @@ pub fn check_labels(labels: &Labels) -> Result<(), SpecError> {
     bad.map_or(Ok(()), |text| Err(SpecError::Label { text: text.chars().take(80).collect() }))
 }
 
+/// The key of an encrypted volume, wrapped by a key that no storage node has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct WrappedKey(String);
+
+impl WrappedKey {
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for WrappedKey {
+    type Error = SpecError;
+    fn try_from(text: String) -> Result<WrappedKey, SpecError> {
+        let is_plain = text.bytes().all(|b| b.is_ascii_graphic() && b != b'"' && b != b'\\');
+        let fits = is_plain && (1..=WRAPPED_KEY_BYTES_MAX).contains(&text.len());
+        if fits { Ok(WrappedKey(text)) } else { Err(SpecError::WrappedKey) }
+    }
+}
+
+impl From<WrappedKey> for String {
+    fn from(key: WrappedKey) -> String {
+        key.0
+    }
+}
+
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// Limits for I/O by the host that has the volume attached, per second; 0: unlimited. Reads and writes are limited
 /// separately, each by requests and by bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -225,10 +265,15 @@ pub struct Description {
     pub limits: Limits,
     /// The size at creation. A replica that starts at the beginning of the log starts with it.
     pub founding_bytes: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<WrappedKey>,
+    /// See [`crate::catalogue::Volume::updates`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub updates: u32,
 }
 
 impl Description {
-    /// `{"replicas":3,...}`, shorter than one KiB because of the limits for labels.
+    /// `{"replicas":3,...}`, shorter than one KiB without the key because of the limits for labels.
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a description is a plain structure with textual keys")
     }

@@ -75,6 +75,7 @@ impl Plane {
         let ids: Vec<ReplicaId> = (0..3).map(|n| replica(number * 10 + n)).collect();
         let members = planner::plan_volume(&self.catalogue, &spec(3), &[], &ids).expect("there is space");
         self.apply(&Command::CreateVolume(CreateVolume {
+            key: None,
             volume: volume(number),
             name: name("v", number),
             spec: spec(3),

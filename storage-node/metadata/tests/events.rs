@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use holdfast_metadata::catalogue::{InitialMember, Member, NodeState, Obstacle, Origin, VolumeState};
 use holdfast_metadata::command::*;
 use holdfast_metadata::intent::{Action, IntentReply, IntentResult};
-use holdfast_metadata::spec::{Labels, Name, Spread, VolumeSpec};
+use holdfast_metadata::spec::{Labels, Name, Spread, VolumeSpec, WrappedKey};
 use holdfast_metadata::upkeep::{self, Observations};
 use holdfast_metadata::{Catalogue, Command, Outcome, executor, planner};
 #[cfg(debug_assertions)]
@@ -97,6 +97,7 @@ impl Plane {
             spread: Spread::Node,
         };
         self.must(Command::CreateVolume(CreateVolume {
+            key: None,
             volume: volume(number),
             name: name(&format!("v{number}")),
             spec,
@@ -270,6 +271,7 @@ fn a_clone_is_created_from_the_replicas_that_still_have_the_snapshot() {
     let members: Vec<Member> =
         (0..3).map(|n| Member { replica: replica(900 + n), node: node(n), disk: disk(n) }).collect();
     plane.must(Command::CreateVolume(CreateVolume {
+        key: None,
         volume: volume(2),
         name: name("clone"),
         spec: VolumeSpec { size_bytes: GIB, logical_block_bytes: 4096, replicas: 3, spread: Spread::Node },
@@ -424,4 +426,66 @@ fn planted_bugs_are_found() {
     for (bug, test) in tests {
         holdfast_planted::must_find(bug, test);
     }
+}
+
+fn encrypted(plane: &Plane, number: u64, key: &WrappedKey) -> Command {
+    let on = number % 3;
+    Command::CreateVolume(CreateVolume {
+        volume: volume(number),
+        name: name(&format!("v{number}")),
+        spec: VolumeSpec { size_bytes: 1 << 20, logical_block_bytes: 4096, replicas: 1, spread: Spread::Node },
+        labels: Labels::new(),
+        origin: None,
+        key: Some(key.clone()),
+        members: vec![Member { replica: replica(number), node: node(on), disk: disk(on) }],
+        planned_at: plane.catalogue.revision(),
+    })
+}
+
+fn key(text: &str) -> WrappedKey {
+    text.to_owned().try_into().unwrap()
+}
+
+fn rewrap(number: u64, key: WrappedKey) -> Command {
+    Command::UpdateVolume(UpdateVolume {
+        volume: volume(number),
+        key: Some(key),
+        remove_label: None,
+        expected_generation: None,
+    })
+}
+
+#[test]
+fn a_late_answer_does_not_count_as_the_record_of_a_new_key() {
+    let mut plane = Plane::new(3);
+    let create = encrypted(&plane, 1, &key("first"));
+    assert_eq!([&create, &rewrap(1, key("second"))].map(Command::first_version), [5, 5]);
+    plane.must(create);
+    plane.run(&[]);
+    plane.must(rewrap(1, key("second")));
+    let (limits, noted) =
+        (plane.catalogue.volumes()[&volume(1)].limits, |plane: &Plane| plane.catalogue.volumes()[&volume(1)].noted);
+    plane.must(Command::VolumeDescribed(VolumeDescribed { volume: volume(1), replicas: 1, limits, updates: 0 }));
+    assert_eq!(noted(&plane), None);
+    plane.run(&[]);
+    assert_eq!(noted(&plane), Some(1));
+    assert_eq!(plane.apply(rewrap(1, key("second"))), Outcome::Unchanged);
+    plane.create(2, &[0]);
+    assert!(matches!(plane.apply(rewrap(2, key("second"))), Outcome::Refused(_)), "it is not encrypted");
+}
+
+#[test]
+fn long_keys_count_against_the_limit_of_volumes() {
+    let (mut plane, long) = (Plane::new(3), key(&"k".repeat(2048)));
+    let mut create = |number: u64, key: &WrappedKey| {
+        plane.index += 1;
+        let command = encrypted(&plane, number, key).encode();
+        plane.catalogue.apply(plane.index, &command).unwrap() == Outcome::Applied
+    };
+    assert!(create(1, &key("short")));
+    let count = (2..6000).take_while(|number| create(*number, &long)).count() as u64;
+    assert_eq!(count, 2976);
+    assert!((count + 2..count + 5).any(|number| !create(number, &key("short"))));
+    assert!(matches!(plane.apply(rewrap(1, long)), Outcome::Refused(_)));
+    assert_eq!(plane.catalogue.volumes()[&volume(1)].key, Some(key("short")));
 }

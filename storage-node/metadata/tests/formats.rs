@@ -64,6 +64,7 @@ fn create_replica() -> Control {
 fn a_clone_is_created_by_these_bytes() {
     let snapshot = SnapshotId::from_bytes([0x55; 16]).expect("not zero");
     let create = Command::CreateVolume(CreateVolume {
+        key: None,
         volume: volume(),
         name: Name::new("v").expect("a name"),
         spec: VolumeSpec { size_bytes: 1 << 30, logical_block_bytes: 512, replicas: 3, spread: Spread::Node },
@@ -88,6 +89,7 @@ fn a_clone_is_created_by_these_bytes() {
 #[test]
 fn commands_are_these_bytes() {
     let create = Command::CreateVolume(CreateVolume {
+        key: None,
         volume: volume(),
         name: Name::new("v").expect("a name"),
         spec: VolumeSpec { size_bytes: 1 << 30, logical_block_bytes: 512, replicas: 1, spread: Spread::Node },
@@ -106,6 +108,7 @@ fn commands_are_these_bytes() {
     assert_eq!(String::from_utf8(create.encode()).expect("text"), bytes);
     assert_eq!(Command::decode(bytes.as_bytes()), Ok(create));
     let labelled = Command::CreateVolume(CreateVolume {
+        key: None,
         volume: volume(),
         name: Name::new("v").expect("a name"),
         spec: VolumeSpec { size_bytes: 1 << 30, logical_block_bytes: 512, replicas: 1, spread: Spread::Zone },

@@ -8,7 +8,7 @@ use holdfast_consensus::{Member, Standing};
 use holdfast_metadata::catalogue::{BootstrapError, InitialMember, Origin};
 use holdfast_metadata::command::Command;
 use holdfast_metadata::planner::PlanError;
-use holdfast_metadata::spec::{Labels, Name, VolumeSpec};
+use holdfast_metadata::spec::{Labels, Name, VolumeSpec, WrappedKey};
 use holdfast_metadata::{Catalogue, Outcome};
 use holdfast_protocol::session::{Epoch, Instance};
 use holdfast_replica::rebuild::RebuildProgress;
@@ -106,6 +106,7 @@ pub struct NewVolume {
     /// Names of nodes that get a replica if possible.
     pub preferred: Vec<String>,
     pub labels: Labels,
+    pub key: Option<WrappedKey>,
     pub origin: Option<NewOrigin>,
 }
 

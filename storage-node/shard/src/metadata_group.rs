@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_consensus::{Options as RaftOptions, Refusal};
-use holdfast_metadata::command::{Command, CreateVolume, RegisterDisk, ReplaceReplica, SEVERAL_DISKS_VERSION};
+use holdfast_metadata::command::{Command, CreateVolume, ReplaceReplica, SEVERAL_DISKS_VERSION};
 use holdfast_metadata::intent::{Action, Control, Intent, IntentReply};
 use holdfast_metadata::upkeep::{self, Observations};
 use holdfast_metadata::{Catalogue, Outcome, executor, planner};
@@ -142,10 +142,7 @@ impl MetadataGroup {
             return self.refuse(core, token);
         }
         match request {
-            AdminRequest::Change(command) => match outdated_for(core, &command) {
-                Some(node) => core.effects.admin.push((token, AdminReply::Failed(AdminError::Outdated { node }))),
-                None => self.propose(core, &command, Proposal::Admin(token)),
-            },
+            AdminRequest::Change(command) => self.change(core, token, &command),
             AdminRequest::CreateVolume(new) => self.read(core, Read::Create { token, new: Box::new(new) }),
             AdminRequest::Catalogue => self.read(core, Read::Admin(token)),
             AdminRequest::Bootstrap { .. }
@@ -239,10 +236,20 @@ impl MetadataGroup {
         }
     }
 
+    fn change(&mut self, core: &mut Core, token: u64, command: &Command) {
+        match outdated_for(core, command) {
+            Some(node) => core.effects.admin.push((token, AdminReply::Failed(AdminError::Outdated { node }))),
+            None => self.propose(core, command, Proposal::Admin(token)),
+        }
+    }
+
     fn create(&mut self, core: &mut Core, token: u64, new: NewVolume) {
         let catalogue = self.catalogue();
         if let Some((volume, existing)) = catalogue.volume_named(new.name.as_str()) {
-            let same = existing.spec == new.spec && existing.origin == new.origin.map(|new| new.origin);
+            // Each attempt brings another random key. That of the first one stays.
+            let is_as_encrypted = new.origin.is_some() || existing.key.is_some() == new.key.is_some();
+            let same =
+                existing.spec == new.spec && is_as_encrypted && existing.origin == new.origin.map(|new| new.origin);
             let reply = match catalogue.name_being_deleted(&new.name) {
                 Some(refusal) => AdminReply::Changed(Outcome::Refused(refusal)),
                 None => AdminReply::Exists { volume, same },
@@ -259,10 +266,10 @@ impl MetadataGroup {
         match planned {
             Ok(members) => {
                 let planned_at = catalogue.revision();
-                let NewVolume { volume, name, spec, labels, origin, .. } = new;
+                let NewVolume { volume, name, spec, labels, key, origin, .. } = new;
                 let origin = origin.map(|new| new.origin);
-                let command = CreateVolume { volume, name, spec, labels, origin, members, planned_at };
-                self.propose(core, &Command::CreateVolume(command), Proposal::Admin(token));
+                let command = CreateVolume { volume, name, spec, labels, origin, key, members, planned_at };
+                self.change(core, token, &Command::CreateVolume(command));
             }
             Err(error) => core.effects.admin.push((token, AdminReply::NotPlaced(error))),
         }
@@ -440,10 +447,11 @@ impl MetadataGroup {
     }
 }
 
-/// A connected node that cannot reach the further disks of others. None of them is registered before it is upgraded.
+/// A connected node that must be upgraded before this command, even if it has no replica of the catalogue: it could not
+/// reach the further disks of others, or not record the key of a volume.
 fn outdated_for(core: &Core, command: &Command) -> Option<NodeId> {
-    let Command::RegisterDisk(RegisterDisk { number: 1.., .. }) = command else { return None };
-    let is_outdated = |node: &&NodeId| core.versions.get(node).is_some_and(|found| *found < SEVERAL_DISKS_VERSION);
+    let version = Some(command.first_version()).filter(|version| *version >= SEVERAL_DISKS_VERSION)?;
+    let is_outdated = |node: &&NodeId| core.versions.get(node).is_some_and(|found| *found < version);
     core.connected.iter().find(is_outdated).copied()
 }
 

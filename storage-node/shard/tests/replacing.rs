@@ -264,6 +264,7 @@ impl World {
     fn create_with(&mut self, number: u8, replicas: u8) -> GroupId {
         let volume = id(4, number, VolumeId::from_bytes);
         let new = NewVolume {
+            key: None,
             volume,
             replicas: (0..3).map(|n| id(5, number * 8 + n, ReplicaId::from_bytes)).collect(),
             name: name(&format!("v{number}")),

@@ -24,9 +24,12 @@ pub const PAYLOAD_BYTES_MAX: usize = WRITE_BLOCKS_MAX as usize * BLOCK;
 /// The most whole blocks of one write-zeroes or discard request.
 pub const ZERO_BLOCKS_MAX: u64 = ZEROES_BYTES_MAX / BLOCK_U64;
 /// The longest description, in bytes.
-pub const DESCRIPTION_BYTES_MAX: usize = 1024;
-/// The longest header, in bytes: that of the longest write.
-pub const HEADER_BYTES_MAX: usize = 4 + 32 + 12 + 4 * WRITE_BLOCKS_MAX as usize;
+pub const DESCRIPTION_BYTES_MAX: usize = 4096;
+/// The longest header of a description before entry version 5, which added space for a wrapped key.
+const SHORT_DESCRIBE_BYTES_MAX: usize = 4 + 2 + 1024;
+/// The longest header, in bytes: that of the longest description.
+pub const HEADER_BYTES_MAX: usize = 4 + 2 + DESCRIPTION_BYTES_MAX;
+const _: () = assert!(4 + 32 + 12 + 4 * WRITE_BLOCKS_MAX as usize <= HEADER_BYTES_MAX, "the longest write fits");
 const _: () = assert!(HEADER_BYTES_MAX <= 64 << 10, "a log record's header has at most 64 KiB");
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,6 +147,7 @@ impl Command {
     /// The first entry version that has this kind of command, from 1; 1 where the header is not a known command.
     pub fn version(header: &[u8]) -> u16 {
         match header.first() {
+            Some(&kind::DESCRIBE) if header.len() > SHORT_DESCRIBE_BYTES_MAX => 5,
             Some(&(kind::TAKE_SNAPSHOT | kind::DELETE_SNAPSHOT | kind::DESCRIBE)) => 2,
             _ => 1,
         }

@@ -144,7 +144,9 @@ fn the_longest_state_and_header_are_as_long_as_stated() {
     assert_eq!(volume.encode_state().len(), STATE_BYTES_MAX);
     let checksums = vec![0; WRITE_BLOCKS_MAX as usize].into();
     let write = Command::Write { stamp: STAMP, first_block: 0, checksums };
-    assert_eq!(write.encode().len(), HEADER_BYTES_MAX);
+    let describe = |bytes| Command::Describe { description: vec![b'd'; bytes].into() }.encode();
+    assert_eq!((write.encode().len(), describe(DESCRIPTION_BYTES_MAX).len()), (1076, HEADER_BYTES_MAX));
+    assert_eq!([1024, 1025].map(|bytes| Command::version(&describe(bytes))), [2, 5], "older nodes stop at a long one");
     assert!(Name::new("").is_err() && Name::new("n".repeat(NAME_BYTES_MAX + 1)).is_err());
 }
 

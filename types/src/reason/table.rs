@@ -2,7 +2,7 @@
 //! order for conditions and sorts the others.
 
 use super::Meaning;
-use super::Place::{Cluster, Disk, Event, Explain, Health, Node, Refusal, Volume};
+use super::Place::{Backup, Cluster, Disk, Event, Explain, Health, Node, Refusal, Schedule, Store, Volume};
 
 reasons! {
     // Conditions of a StorageCluster.
@@ -905,5 +905,146 @@ reasons! {
         [Health]
             "the Kubernetes node has no connection to some storage nodes of its volumes"
             => "start these storage nodes, or repair the network";
+    }
+
+    // Backups and encryption.
+
+    StoreOpen "StoreOpen" {
+        [Store("Ready")] "the store answers, and the key opens it" => "nothing";
+    }
+    Complete "Complete" {
+        [Backup("Ready")] "the backup is in the store, and can be restored" => "nothing";
+    }
+    Scheduled "Scheduled" {
+        [Schedule("Ready")] "backups are made at the times of the schedule" => "nothing";
+    }
+    Suspended "Suspended" {
+        [Schedule("Ready")] "`spec.suspend` is set" => "remove it to continue";
+    }
+    MoverNotReady "MoverNotReady" {
+        [Store("Reconciling"), Backup("Reconciling"), Volume("Reconciling")]
+            "the pod that copies backups is starting or does not answer, or its StorageCluster is not ready"
+            => "wait; if it stays, check the pod that the message names";
+    }
+    InvalidStore "InvalidStore" {
+        [Store("Stalled")]
+            "an address, a limit or a Secret of the store is missing or invalid"
+            => "correct what the message names";
+    }
+    WrongKey "WrongKey" {
+        [Store("Stalled")]
+            "the key in `spec.keySecret` does not open the store"
+            => "put one of the keys that the message names into the Secret";
+    }
+    OtherStore "OtherStore" {
+        [Store("Stalled")]
+            "the location has no store, or another one than before; nothing is written there"
+            => "repair the bucket; to begin a new store there, create the BackupStore again";
+    }
+    NotAtomic "NotAtomic" {
+        [Store("Stalled")]
+            "the server lets two writers create the same object"
+            => "use another server, or set `spec.singleWriter` if nothing else writes to the store";
+    }
+    StoreDenied "StoreDenied" {
+        [Store("Stalled"), Backup("Reconciling"), Volume("Reconciling")]
+            "the server refuses the credentials"
+            => "check `spec.credentialsSecret`, the region, and the clock of the Kubernetes node";
+    }
+    StoreFailing "StoreFailing" {
+        [Store("Reconciling"), Backup("Reconciling"), Volume("Reconciling")]
+            "the server does not answer, is full, or reports errors"
+            => "repair it; the work continues by itself";
+    }
+    StoreNotReady "StoreNotReady" {
+        [Backup("Reconciling"), Schedule("Reconciling"), Volume("Reconciling")]
+            "the BackupStore does not exist, or is not ready"
+            => "see `kubectl get backupstores --output wide`";
+    }
+    StoreForbidden "StoreForbidden" {
+        [Backup("Stalled"), Schedule("Stalled")]
+            "the BackupStore is read-only, or does not allow this to the namespace"
+            => "change the field of the BackupStore that the message names";
+    }
+    BackupDamaged "BackupDamaged" {
+        [Store("Degraded"), Backup("Stalled"), Volume("Stalled")]
+            "the store has lost or changed data of the backups that the message names"
+            => "make new backups, which do not depend on that data; restore another one";
+    }
+    CheckFailed "CheckFailed" {
+        [Store("Degraded")]
+            "the daily check did not finish, so space is not freed and object locks are not extended"
+            => "repair what the message names; the check is repeated";
+    }
+    SourceNotReady "SourceNotReady" {
+        [Backup("Reconciling")]
+            "the claim is not bound, the VolumeSnapshot is not ready, or the volume has no quorum"
+            => "wait; `kubectl holdfast explain pvc` says what is missing";
+    }
+    InvalidSource "InvalidSource" {
+        [Backup("Stalled")]
+            "the source does not exist, or is no volume of the StorageCluster of this store"
+            => "create the source, or a VolumeBackup of another one";
+    }
+    Copying "Copying" {
+        [Backup("Reconciling")] "the snapshot is taken, and is copied or waits for other backups" => "wait";
+    }
+    SnapshotUnreadable "SnapshotUnreadable" {
+        [Backup("Reconciling")]
+            "no replica delivers the snapshot"
+            => "start the storage nodes of the volume; the backup continues by itself";
+    }
+    BackupGone "BackupGone" {
+        [Backup("Stalled"), Volume("Stalled")]
+            "the backup is not in the store: it was deleted or cancelled, or its snapshot was deleted before it was \
+             complete"
+            => "delete this object; `kubectl holdfast backup list` shows the backups";
+    }
+    Restoring "Restoring" {
+        [Volume("Reconciling")] "the data of a backup is being written to the volume" => "wait";
+    }
+    RestoreFailed "RestoreFailed" {
+        [Volume("Reconciling")]
+            "the volume did not accept the data of the backup"
+            => "check its storage nodes and their free space; the restore continues by itself";
+        [Event] "a claim cannot be restored from its VolumeBackup now" => "do what the message says";
+    }
+    Restored "Restored" {
+        [Event] "a claim was restored from its VolumeBackup" => "nothing";
+    }
+    NotFlushed "NotFlushed" {
+        [Event]
+            "the file system was not flushed or frozen for a backup, which therefore has the state after a loss of power"
+            => "check the pod of the CSI plugin on the Kubernetes node of the volume";
+    }
+    InvalidSchedule "InvalidSchedule" {
+        [Schedule("Stalled")] "a cron expression, the time zone or the selector is invalid" => "correct it";
+    }
+    BackedUp "BackedUp" {
+        [Schedule("Protected")] "every selected claim has a recent backup" => "nothing";
+    }
+    FirstBackup "FirstBackup" {
+        [Schedule("Protected"), Schedule("RestoreTested")] "the first backup or test of a claim is not complete yet" => "wait";
+    }
+    NoClaims "NoClaims" {
+        [Schedule("Protected")] "the selector matches no bound claim of Holdfast" => "correct `spec.selector`";
+    }
+    BackupOld "BackupOld" {
+        [Schedule("Protected")]
+            "the last backup of a claim is older than two intervals of the schedule"
+            => "see `kubectl get volumebackups --output wide`";
+    }
+    RestoreTestPassed "RestoreTestPassed" {
+        [Schedule("RestoreTested")] "the last restore test of every claim has passed" => "nothing";
+    }
+    RestoreTestFailed "RestoreTestFailed" {
+        [Schedule("RestoreTested")]
+            "a backup was not restored, or its file system has errors"
+            => "read the message; check the store with `kubectl holdfast backup verify`";
+    }
+    KeyUnavailable "KeyUnavailable" {
+        [Volume("Reconciling"), Volume("Degraded"), Backup("Reconciling")]
+            "the key of an encrypted volume cannot be wrapped or unwrapped; attached volumes continue to work"
+            => "repair the Secret or the KMS plugin of `spec.encryption` in the StorageCluster";
     }
 }

@@ -54,6 +54,19 @@ pub async fn connect(address: &str, tls: &TlsConfigs, deadline: Duration) -> Res
     connect_to(address, NO_NAME, PeerRole::Node, tls.client(), deadline).await
 }
 
+/// Connects to a mover, or with [`PeerRole::NodeAgent`] to the CSI plugin of a host.
+///
+/// # Errors
+/// No server listens at the address, or it has no certificate of this role from a trusted authority.
+pub async fn connect_to_role(
+    address: &str,
+    role: PeerRole,
+    tls: &TlsConfigs,
+    deadline: Duration,
+) -> Result<Channel, ConnectError> {
+    connect_to(address, NO_NAME, role, tls.client_of_any_role(), deadline).await
+}
+
 /// Connects to the enrollment service at `address`, without a client certificate. `cluster` selects the storage
 /// cluster, as returned by [`enrollment_name`]; `None` selects the server's default. `deadline` limits every call on
 /// the channel.
@@ -208,7 +221,23 @@ pub fn incoming(
     listener: TcpListener,
     tls: watch::Receiver<TlsConfigs>,
 ) -> ReceiverStream<io::Result<Accepted<PeerIdentity>>> {
-    accept(listener, move || tls.borrow().server(), judge)
+    accept(listener, move || Some(tls.borrow().server()), judge)
+}
+
+/// Like [`incoming`], for a service that only the role admin may use. `tls` is asked for each connection, so that it
+/// can read files that were replaced; while it returns `None`, connections are closed.
+pub fn incoming_of_admins(
+    listener: TcpListener,
+    tls: impl Fn() -> Option<TlsConfigs> + Send + 'static,
+) -> ReceiverStream<io::Result<Accepted<PeerIdentity>>> {
+    accept(
+        listener,
+        move || Some(tls()?.server()),
+        |certificates| {
+            let peer = Some(identity(certificates)?).filter(|peer| peer.role == PeerRole::Admin);
+            peer.ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, "only the role admin uses this service"))
+        },
+    )
 }
 
 /// Like [`incoming`], for callers that have no certificate and must prove their identity in another way. `tls` comes
@@ -217,7 +246,7 @@ pub fn incoming_to_enroll(
     listener: TcpListener,
     tls: watch::Receiver<enrollment::Server>,
 ) -> ReceiverStream<io::Result<Accepted<()>>> {
-    accept(listener, move || Arc::clone(&tls.borrow()), |_| Ok(()))
+    accept(listener, move || Some(Arc::clone(&tls.borrow())), |_| Ok(()))
 }
 
 type Certificates<'a> = Option<&'a [CertificateDer<'a>]>;
@@ -225,7 +254,7 @@ type Certificates<'a> = Option<&'a [CertificateDer<'a>]>;
 fn judge(certificates: Certificates<'_>) -> io::Result<PeerIdentity> {
     let peer = identity(certificates)?;
     match peer.role {
-        PeerRole::Node | PeerRole::Admin => Ok(peer),
+        PeerRole::Node | PeerRole::Admin | PeerRole::Mover => Ok(peer),
         PeerRole::Agent | PeerRole::NodeAgent => {
             Err(io::Error::new(io::ErrorKind::PermissionDenied, "agents do not use the control API"))
         }
@@ -234,7 +263,7 @@ fn judge(certificates: Certificates<'_>) -> io::Result<PeerIdentity> {
 
 fn accept<P: Send + 'static>(
     listener: TcpListener,
-    tls: impl Fn() -> Arc<ServerConfig> + Send + 'static,
+    tls: impl Fn() -> Option<Arc<ServerConfig>> + Send + 'static,
     judge: fn(Certificates<'_>) -> io::Result<P>,
 ) -> ReceiverStream<io::Result<Accepted<P>>> {
     let (sender, receiver) = mpsc::channel(HANDSHAKES_MAX);
@@ -250,7 +279,8 @@ fn accept<P: Send + 'static>(
                     continue;
                 }
             };
-            let (acceptor, sender) = (TlsAcceptor::from(tls()), sender.clone());
+            let Some(tls) = tls() else { continue };
+            let (acceptor, sender) = (TlsAcceptor::from(tls), sender.clone());
             let handshake = tokio::spawn(async move {
                 let accepted_tls = tokio::time::timeout(HANDSHAKE_WITHIN, accept_tls(acceptor, stream)).await;
                 if let Ok(Ok(stream)) = accepted_tls

@@ -10,10 +10,17 @@
 pub mod channel;
 pub mod cluster_client;
 pub mod http;
+pub mod labels;
 pub mod refusal;
 
 /// Package `holdfast.v1`. Included and not declared as a module, so that rustfmt does not change generated code.
 #[allow(clippy::all)]
 pub mod v1 {
     include!("generated/holdfast.v1.rs");
+}
+
+/// The KMS v2 API of Kubernetes.
+#[allow(clippy::all)]
+pub mod kms {
+    include!("generated/v2.rs");
 }

@@ -74,6 +74,7 @@ serve! { Cluster {
     resize_volume(ResizeVolumeRequest) -> ResizeVolumeResponse,
     set_volume_replicas(SetVolumeReplicasRequest) -> SetVolumeReplicasResponse,
     set_volume_limits(SetVolumeLimitsRequest) -> SetVolumeLimitsResponse,
+    update_volume(UpdateVolumeRequest) -> UpdateVolumeResponse,
     list_snapshots(ListSnapshotsRequest) -> ListSnapshotsResponse,
     explain(ExplainRequest) -> ExplainResponse,
     create_group_snapshot(CreateGroupSnapshotRequest) -> CreateGroupSnapshotResponse,

@@ -2,11 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-const FILES: [&str; 4] =
-    ["holdfast/v1/common.proto", "holdfast/v1/node.proto", "holdfast/v1/cluster.proto", "holdfast/v1/enrollment.proto"];
-const GENERATED: &str = "holdfast.v1.rs";
+const FILES: [&str; 7] = [
+    "holdfast/v1/common.proto",
+    "holdfast/v1/node.proto",
+    "holdfast/v1/cluster.proto",
+    "holdfast/v1/enrollment.proto",
+    "holdfast/v1/mover.proto",
+    "holdfast/v1/host.proto",
+    "kms/v2/api.proto",
+];
+const GENERATED: [&str; 2] = ["holdfast.v1.rs", "v2.rs"];
 
-fn generate(root: &Path, out: &Path) -> String {
+fn generate(root: &Path, out: &Path) {
     let descriptors = protox::compile(FILES, [root.join("proto")]).expect("the proto files compile");
     tonic_prost_build::configure()
         .build_client(true)
@@ -16,27 +23,29 @@ fn generate(root: &Path, out: &Path) -> String {
         .out_dir(out)
         .compile_fds(descriptors)
         .expect("code is generated");
-    std::fs::read_to_string(out.join(GENERATED)).expect("the package was generated")
 }
 
 #[test]
 fn checked_in_code_is_what_the_proto_files_generate() {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     let out = tempfile::tempdir().expect("a directory for the output");
-    let generated = generate(&root, out.path());
-    let path = root.join("src/generated").join(GENERATED);
-    if std::env::var_os("HOLDFAST_REGENERATE").is_some() {
-        std::fs::write(&path, &generated).expect("the checked-in file can be written");
-        return;
+    generate(&root, out.path());
+    for file in GENERATED {
+        let generated = std::fs::read_to_string(out.path().join(file)).expect("the package was generated");
+        let path = root.join("src/generated").join(file);
+        let checked_in = std::fs::read_to_string(&path).unwrap_or_default();
+        if checked_in != generated && std::env::var_os("HOLDFAST_REGENERATE").is_some() {
+            std::fs::write(&path, &generated).expect("the checked-in file can be written");
+            continue;
+        }
+        let differs = checked_in.lines().zip(generated.lines()).position(|(old, new)| old != new);
+        assert!(
+            checked_in == generated,
+            "{} differs from proto/ at line {}; run HOLDFAST_REGENERATE=1 cargo test -p holdfast-api --test generated",
+            path.display(),
+            differs.unwrap_or_else(|| checked_in.lines().count().min(generated.lines().count())) + 1,
+        );
     }
-    let checked_in = std::fs::read_to_string(&path).expect("the checked-in file is there");
-    let differs = checked_in.lines().zip(generated.lines()).position(|(old, new)| old != new);
-    assert!(
-        checked_in == generated,
-        "{} differs from proto/ at line {}; run HOLDFAST_REGENERATE=1 cargo test -p holdfast-api --test generated",
-        path.display(),
-        differs.unwrap_or_else(|| checked_in.lines().count().min(generated.lines().count())) + 1,
-    );
 }
 
 /// The proto files are the reference manual of the API: units, and what zero or absence means, stand there.

@@ -18,10 +18,13 @@ pub enum PeerRole {
     /// The agent of one Kubernetes node, which cannot attach volumes itself; only connects. Its holder's name is part
     /// of its identity.
     NodeAgent,
+    /// The process that copies backups. It may read snapshots through the control API, and has no part in this
+    /// transport.
+    Mover,
 }
 
 impl PeerRole {
-    const ALL: [PeerRole; 4] = [PeerRole::Node, PeerRole::Agent, PeerRole::Admin, PeerRole::NodeAgent];
+    const ALL: [PeerRole; 5] = [PeerRole::Node, PeerRole::Agent, PeerRole::Admin, PeerRole::NodeAgent, PeerRole::Mover];
 
     pub(crate) fn code(self) -> u8 {
         match self {
@@ -29,11 +32,13 @@ impl PeerRole {
             PeerRole::Agent => 1,
             PeerRole::Admin => 2,
             PeerRole::NodeAgent => 3,
+            PeerRole::Mover => 4,
         }
     }
 
+    /// The role in a hello. A mover is refused, because storage nodes let every client without a holder attach volumes.
     pub(crate) fn from_code(code: u8) -> Option<PeerRole> {
-        Self::ALL.into_iter().find(|role| role.code() == code)
+        Self::ALL.into_iter().find(|role| role.code() == code && *role != PeerRole::Mover)
     }
 
     fn label(self) -> &'static str {
@@ -42,6 +47,7 @@ impl PeerRole {
             PeerRole::Agent => "agent",
             PeerRole::Admin => "admin",
             PeerRole::NodeAgent => "node-agent",
+            PeerRole::Mover => "mover",
         }
     }
 }
@@ -97,7 +103,9 @@ impl fmt::Debug for PeerIdentity {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not an identity: holdfast://<node|agent|admin|node-agent>/<32 hexadecimal digits> is expected")]
+#[error(
+    "{text:?} is not an identity: holdfast://<node|agent|admin|node-agent|mover>/<32 hexadecimal digits> is expected"
+)]
 pub struct ParseIdentityError {
     pub text: String,
 }
@@ -132,7 +140,7 @@ mod tests {
         for role in PeerRole::ALL {
             let identity = PeerIdentity { role, id: 0x0123_4567_89ab_cdef_0011_2233_4455_6677 };
             assert_eq!(PeerIdentity::from_uri(&identity.uri()), Ok(identity));
-            assert_eq!(PeerRole::from_code(role.code()), Some(role));
+            assert_eq!(PeerRole::from_code(role.code()), (role != PeerRole::Mover).then_some(role));
         }
         let identity = PeerIdentity { role: PeerRole::Node, id: 1 };
         assert_eq!(identity.uri(), "holdfast://node/00000000-0000-0000-0000-000000000001");

@@ -13,6 +13,7 @@ use rustls::client::{
 };
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, UnbufferedServerConnection, WebPkiClientVerifier};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncodeTlsData, EncryptError, InsufficientSizeError, UnbufferedStatus, WriteTraffic,
@@ -37,6 +38,7 @@ const HANDSHAKE_BYTES: usize = 4 << 10;
 #[derive(Clone)]
 pub struct TlsConfigs {
     client: Arc<ClientConfig>,
+    client_of_any_role: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
 }
 
@@ -48,16 +50,30 @@ impl TlsConfigs {
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.store(), Arc::clone(&provider))
             .build()
             .map_err(|error| Error::General(error.to_string()))?;
+        let any_role = Some(Arc::clone(&verifier));
+        let any_role =
+            verifying(AuthorityVerifier { roots: roots.store(), provider: Arc::clone(&provider), any_role })?
+                .with_client_auth_cert(identity.chain().to_vec(), identity.key())?;
         let server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(verifier)
             .with_single_cert(identity.chain().to_vec(), identity.key())?;
-        Ok(TlsConfigs { client: Arc::new(client), server: Arc::new(without_resumption(server)) })
+        Ok(TlsConfigs {
+            client: Arc::new(client),
+            client_of_any_role: Arc::new(without_names(any_role)),
+            server: Arc::new(without_resumption(server)),
+        })
     }
 
     /// For other protocols with the same trust, such as the control API.
     pub fn client(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.client)
+    }
+
+    /// Like [`TlsConfigs::client`], for a server whose certificate was issued for a client: a mover, or the CSI plugin
+    /// with the certificate of its host's agent. The caller must check the role.
+    pub fn client_of_any_role(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.client_of_any_role)
     }
 
     /// Like [`TlsConfigs::client`], for the side that accepts.
@@ -77,9 +93,11 @@ impl TlsConfigs {
 }
 
 pub(crate) fn trusting(roots: &Roots) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
-    let provider = provider();
-    let verifier = AuthorityVerifier { roots: roots.store(), provider: Arc::clone(&provider) };
-    Ok(ClientConfig::builder_with_provider(provider)
+    verifying(AuthorityVerifier { roots: roots.store(), provider: provider(), any_role: None })
+}
+
+fn verifying(verifier: AuthorityVerifier) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
+    Ok(ClientConfig::builder_with_provider(Arc::clone(&verifier.provider))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier)))
@@ -102,6 +120,8 @@ pub(crate) fn without_names(mut client: ClientConfig) -> ClientConfig {
 struct AuthorityVerifier {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
+    /// If set, it decides instead. The certificates of all roles are valid for clients.
+    any_role: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 impl ServerCertVerifier for AuthorityVerifier {
@@ -113,6 +133,11 @@ impl ServerCertVerifier for AuthorityVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if let Some(verifier) = &self.any_role {
+            return verifier
+                .verify_client_cert(end_entity, intermediates, now)
+                .map(|_| ServerCertVerified::assertion());
+        }
         let certificate = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&certificate, &self.roots, intermediates, now, algorithms)?;

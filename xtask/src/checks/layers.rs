@@ -24,7 +24,7 @@ enum Kind {
     Impure,
 }
 
-const LAYERS: [Layer; 33] = [
+const LAYERS: [Layer; 36] = [
     Layer { name: "holdfast-types", knows: &[], kind: Kind::Closed(&["bytes", "serde", "thiserror", "twox-hash"]) },
     Layer { name: "holdfast-planted", knows: &[], kind: Kind::Closed(&[]) },
     Layer { name: "holdfast-random", knows: &[], kind: Kind::Closed(&[]) },
@@ -59,6 +59,7 @@ const LAYERS: [Layer; 33] = [
         kind: Kind::Impure,
     },
     Layer { name: "holdfast-host", knows: &[], kind: Kind::Impure },
+    Layer { name: "holdfast-cipher", knows: &["holdfast-types"], kind: Kind::Impure },
     Layer { name: "holdfast-transport", knows: &["holdfast-types"], kind: Kind::Impure },
     Layer { name: "holdfast-client", knows: &["holdfast-protocol", "holdfast-types"], kind: Kind::Pure },
     Layer {
@@ -100,6 +101,12 @@ const LAYERS: [Layer; 33] = [
     },
     Layer { name: "holdfast-api", knows: &["holdfast-transport", "holdfast-types"], kind: Kind::Impure },
     Layer {
+        name: "holdfast-keyring",
+        knows: &["holdfast-api", "holdfast-cipher", "holdfast-format"],
+        kind: Kind::Impure,
+    },
+    Layer { name: "holdfast-servers", knows: &["holdfast-api"], kind: Kind::Impure },
+    Layer {
         name: "holdfast-node",
         knows: &[
             "holdfast-api",
@@ -119,6 +126,7 @@ const LAYERS: [Layer; 33] = [
     Layer {
         name: "holdfast-agent",
         knows: &[
+            "holdfast-cipher",
             "holdfast-client",
             "holdfast-fuse",
             "holdfast-nbd",
@@ -133,9 +141,11 @@ const LAYERS: [Layer; 33] = [
         knows: &[
             "holdfast-agent",
             "holdfast-api",
+            "holdfast-cipher",
             "holdfast-disk",
             "holdfast-format",
             "holdfast-host",
+            "holdfast-keyring",
             "holdfast-metadata",
             "holdfast-mover",
             "holdfast-node",
@@ -151,7 +161,16 @@ const LAYERS: [Layer; 33] = [
     Layer { name: "holdfast-crds", knows: &[], kind: Kind::Impure },
     Layer {
         name: "holdfast-operator",
-        knows: &["holdfast-api", "holdfast-crds", "holdfast-planted", "holdfast-transport", "holdfast-types"],
+        knows: &[
+            "holdfast-api",
+            "holdfast-cipher",
+            "holdfast-crds",
+            "holdfast-keyring",
+            "holdfast-planted",
+            "holdfast-repository",
+            "holdfast-transport",
+            "holdfast-types",
+        ],
         kind: Kind::Impure,
     },
     Layer {
@@ -159,8 +178,10 @@ const LAYERS: [Layer; 33] = [
         knows: &[
             "holdfast-agent",
             "holdfast-api",
+            "holdfast-cipher",
             "holdfast-crds",
             "holdfast-host",
+            "holdfast-keyring",
             "holdfast-planted",
             "holdfast-types",
         ],
@@ -168,7 +189,7 @@ const LAYERS: [Layer; 33] = [
     },
     Layer {
         name: "holdfast-e2e",
-        knows: &["holdfast-crds", "holdfast-oracle", "holdfast-random", "holdfast-types"],
+        knows: &["holdfast-crds", "holdfast-oracle", "holdfast-random", "holdfast-servers", "holdfast-types"],
         kind: Kind::Impure,
     },
     Layer { name: "holdfast-bench", knows: &[], kind: Kind::Impure },

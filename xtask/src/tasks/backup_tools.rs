@@ -15,6 +15,16 @@ const S3_PACKAGE: &str = "github.com/versity/versitygw/cmd/versitygw@v1.8.0";
 pub const PYTHON: &str = "holdfast-reader-python";
 const REQUIREMENTS: &str = "backup/format/reader/requirements.txt";
 
+/// Returns the path of the S3 server.
+pub fn s3_server(workspace: &Workspace) -> Result<String> {
+    install(workspace)?;
+    let mut paths =
+        std::env::split_paths(&run::path_with_tools(workspace)).map(|path| path.join(S3_SERVER)).collect::<Vec<_>>();
+    paths.retain(|path| path.is_file());
+    Ok(utf8(paths.first().with_context(|| format!("{S3_SERVER} is built with Go, which is not installed"))?)?
+        .to_owned())
+}
+
 /// Without Go or Python, the tests that need them are skipped with a message.
 pub fn install(workspace: &Workspace) -> Result<()> {
     let tools = run::tools_directory(workspace);

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 
+use crate::tasks::backup_tools;
 use crate::tasks::cluster::{Cluster, Options};
 use crate::tasks::image::{self, Build};
 use crate::tasks::kernels;
@@ -14,6 +15,8 @@ use crate::workspace::Workspace;
 
 /// The lane that has its own image, and the directory of its Dockerfile.
 const POSTGRES: &str = "postgres";
+/// The lane that needs an S3 server, and the image of `postgres`.
+const BACKUP: &str = "backup";
 /// The lane on emulators with other kernels.
 const KERNELS: &str = "kernels";
 /// The lane that needs Prometheus.
@@ -59,7 +62,9 @@ pub fn run(
         &if arguments.dist { load_dist(workspace)? } else { (image.clone(), workspace.root.join("charts/holdfast")) };
     cluster.up()?;
     let is_selected = |lane: &str| arguments.lane.is_empty() || arguments.lane.iter().any(|selected| selected == lane);
-    let postgres = is_selected(POSTGRES).then(|| image::run_foreign(workspace, POSTGRES)).transpose()?;
+    let postgres =
+        (is_selected(POSTGRES) || is_selected(BACKUP)).then(|| image::run_foreign(workspace, POSTGRES)).transpose()?;
+    let s3_server = is_selected(BACKUP).then(|| backup_tools::s3_server(workspace)).transpose()?;
     let prometheus = if is_selected(MONITORING) { prometheus::programs(workspace)? } else { None };
     let release = is_selected(UPGRADE).then(|| released::build(workspace, how)).transpose()?;
     let release_image = release.as_ref().map(|release| &release.image);
@@ -84,6 +89,7 @@ pub fn run(
         &artifacts,
     ];
     command_line.extend(postgres.iter().flat_map(|image| ["--postgres-image", image]));
+    command_line.extend(s3_server.iter().flat_map(|program| ["--s3-server", program]));
     command_line.extend(prometheus.iter().flat_map(|directory| ["--prometheus", directory]));
     let release = release.map(|release| (release.image, release.chart.display().to_string()));
     command_line

@@ -12,7 +12,8 @@ use crate::tasks::test;
 use crate::workspace::Workspace;
 
 /// Programs, each with the package that contains it.
-const PACKAGES: [(&str, &str); 4] = [
+const PACKAGES: [(&str, &str); 5] = [
+    ("curl", "curl"),
     ("mkfs.ext4", "e2fsprogs"),
     ("mkfs.xfs", "xfsprogs"),
     ("blkid", "util-linux"),

@@ -22,7 +22,7 @@ impl Agent {
         spec.check().map_err(|detail| AgentError::Volume { volume: id, detail })?;
         if spec.device {
             let detail = match &mut self.devices {
-                Some(devices) => devices.recovery().err().map(|error| error.text()),
+                Some(devices) => devices.recovery(spec.key.is_some()).err().map(|error| error.text()),
                 None => Some("this agent runs without a keeper and cannot serve loop devices".into()),
             };
             if let Some(detail) = detail {
@@ -117,6 +117,9 @@ impl Agent {
 
 /// Whether the volume is already attached as `requested`.
 fn check_same(attached: &VolumeSpec, requested: &VolumeSpec) -> Result<(), Failure> {
+    if attached.key != requested.key {
+        return Err(Failure { code: Code::Exists, message: "it is attached with another key: detach it first".into() });
+    }
     let same_device = attached.nbd_socket == requested.nbd_socket && attached.device == requested.device;
     let limit = requested.unavailable_after_ms;
     if same_device && (limit.is_none() || limit == attached.unavailable_after_ms) {

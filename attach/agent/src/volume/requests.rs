@@ -1,12 +1,17 @@
 //! [`Requests`]: the way of a request from a user of the volume to the client, and back.
 //!
 //! A request is submitted at once, or waits until the volume's rate limits allow it. The client knows it by an
-//! identifier of this module, because users choose theirs independently of each other.
+//! identifier of this module, because users choose theirs independently of each other. The client has only ciphertext
+//! of an encrypted volume.
 
 use std::collections::BTreeMap;
 
+use bytes::{Bytes, BytesMut};
+use holdfast_cipher::{Cipher, VolumeKey};
 use holdfast_client::Client;
-use holdfast_types::block::{Completion, Error, Latencies, Limits, Operation, Request, RequestId};
+use holdfast_types::block::{
+    Completion, Error, Geometry, Latencies, Limits, Operation, Request, RequestId, VOLUME_BYTES_MAX,
+};
 use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
 
@@ -32,6 +37,8 @@ struct Route {
     submitted_at: Timestamp,
     /// The request is a write, write-zeroes or discard.
     writes: bool,
+    /// Where the request reads, if it does.
+    reads_at: Option<u64>,
 }
 
 /// Requests accepted from users since the agent started. The numbers only rise.
@@ -65,6 +72,9 @@ pub(super) struct Requests {
     latencies: Latencies,
     /// The last write, write-zeroes or discard that completed failed because the disks of the storage nodes are full.
     lacks_space: bool,
+    /// Of an encrypted volume, with the geometry of the largest volume that has its block size. Set before the first
+    /// request.
+    cipher: Option<Box<(Cipher, Geometry)>>,
 }
 
 impl Requests {
@@ -104,6 +114,11 @@ impl Requests {
         self.throttle.deadline()
     }
 
+    pub fn encrypt_with(&mut self, key: &VolumeKey, geometry: Geometry) {
+        let largest = Geometry { size_bytes: VOLUME_BYTES_MAX, ..geometry };
+        self.cipher.get_or_insert_with(|| Box::new((Cipher::new(key.clone(), geometry.logical_block_bytes), largest)));
+    }
+
     pub fn set_limits(&mut self, limits: Limits, now: Timestamp) {
         self.throttle.limit(limits, now);
     }
@@ -127,7 +142,16 @@ impl Requests {
         }
         let writes = !matches!(request.operation, Operation::Read { .. } | Operation::Flush);
         self.route_last += 1;
-        self.routes.insert(self.route_last, Route { origin, id: request.id, bytes, submitted_at: now, writes });
+        let reads_at = if let Operation::Read { offset, .. } = request.operation { Some(offset) } else { None };
+        self.routes
+            .insert(self.route_last, Route { origin, id: request.id, bytes, submitted_at: now, writes, reads_at });
+        if let Some((cipher, largest)) = self.cipher.as_deref() {
+            let is_valid = largest.check(&request.operation).is_ok();
+            if let Operation::Write { offset, data } = &mut request.operation {
+                // The leader refuses an invalid write, but must not get its plaintext either.
+                change(data, |data| if is_valid { cipher.encrypt(*offset, data) } else { data.fill(0) });
+            }
+        }
         self.stall.on_submit(now);
         request.id = RequestId(self.route_last);
         client.submit(now, request);
@@ -148,7 +172,12 @@ impl Requests {
     }
 
     /// A request is completed. Returns the user that gets the completion, with the identifier that the user knows.
-    pub fn on_completion(&mut self, now: Timestamp, volume: VolumeId, completion: Completion) -> (Origin, Completion) {
+    pub fn on_completion(
+        &mut self,
+        now: Timestamp,
+        volume: VolumeId,
+        mut completion: Completion,
+    ) -> (Origin, Completion) {
         let route = self.routes.remove(&completion.id.0).expect("the client completes each submitted request once");
         self.bytes_outstanding -= route.bytes;
         self.stall.on_complete(now);
@@ -160,6 +189,22 @@ impl Requests {
             }
             self.lacks_space = lacks_space;
         }
+        if let (Some((cipher, _)), Some(offset), Ok(data)) =
+            (self.cipher.as_deref(), route.reads_at, &mut completion.result)
+        {
+            if data.len() as u64 == route.bytes {
+                change(data, |data| cipher.decrypt(offset, data));
+            } else {
+                completion.result = Err(Error::Corrupt);
+            }
+        }
         (route.origin, Completion { id: route.id, result: completion.result })
     }
+}
+
+/// Copies the bytes first if something else refers to them.
+fn change(bytes: &mut Bytes, change: impl FnOnce(&mut [u8])) {
+    let mut owned = BytesMut::from(std::mem::take(bytes));
+    change(&mut owned);
+    *bytes = owned.freeze();
 }

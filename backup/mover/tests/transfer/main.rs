@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 
 use holdfast_format::{SLOT_BYTES, UserKey};
-use holdfast_mover::{BackupStore, Depth, Error, Limits, Location, OnDamage, verify};
+use holdfast_mover::{BackupStore, Depth, Error, Location, OnDamage, Options, verify};
 use holdfast_random::Prng;
 
 use crate::volume::{Backups, DAY_MS, LINE, SLOT, Volume};
@@ -179,20 +179,20 @@ async fn an_interrupted_backup_continues_with_the_packs_that_it_has() {
 #[tokio::test]
 async fn a_store_opens_only_with_its_keys() {
     let (backups, other) = (Backups::new().await, UserKey::generate());
-    let (location, limits) = (Location::Directory(backups.directory.path().into()), Limits::default());
+    let (location, options) = (Location::Directory(backups.directory.path().into()), Options::default());
     let mut volume = Volume::new(1 << 20);
     volume.set(0, Some(b"plaintext".repeat(SLOT_BYTES)));
     backups.create(&mut volume).await;
-    assert!(matches!(BackupStore::create(&location, &other, limits).await, Err(Error::WrongKey { .. })));
+    assert!(matches!(BackupStore::create(&location, &other, options).await, Err(Error::WrongKey { .. })));
     assert!(matches!(backups.store.remove_key(&backups.key.name()).await, Err(Error::KeyInUse { .. })));
     backups.store.add_key(&other).await.unwrap();
-    let store = BackupStore::open(&location, &other, limits).await.unwrap();
+    let store = BackupStore::open(&location, &other, options).await.unwrap();
     store.remove_key(&backups.key.name()).await.unwrap();
-    assert!(matches!(BackupStore::open(&location, &backups.key, limits).await, Err(Error::WrongKey { .. })));
+    assert!(matches!(BackupStore::open(&location, &backups.key, options).await, Err(Error::WrongKey { .. })));
 
     fs::remove_file(backups.directory.path().join("format")).unwrap();
-    assert!(matches!(BackupStore::open(&location, &other, limits).await, Err(Error::NoStore { .. })));
-    assert!(matches!(BackupStore::create(&location, &backups.key, limits).await, Err(Error::FormatMissing { .. })));
-    let (store, _) = BackupStore::create(&location, &other, limits).await.unwrap();
+    assert!(matches!(BackupStore::open(&location, &other, options).await, Err(Error::NoStore { .. })));
+    assert!(matches!(BackupStore::create(&location, &backups.key, options).await, Err(Error::FormatMissing { .. })));
+    let (store, _) = BackupStore::create(&location, &other, options).await.unwrap();
     assert_eq!((store.id(), store.list(LINE).await.unwrap().len()), (backups.store.id(), 1));
 }

@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use holdfast_format::{Manifest, SLOT_BYTES, Summary, UserKey};
-use holdfast_mover::{BackupStore, Copied, Error, Limits, Location, OnDamage, Ranges, Restored, Run, Snapshot, Target};
+use holdfast_mover::{
+    BackupStore, Copied, Error, Location, OnDamage, Options, Ranges, Restored, Run, Snapshot, Target,
+};
 use holdfast_random::Prng;
 use holdfast_repository::BackupId;
 use holdfast_types::id::VolumeId;
@@ -121,7 +123,7 @@ impl Backups {
     pub async fn new() -> Backups {
         let (directory, key) = (tempfile::tempdir().unwrap(), UserKey::generate());
         let location = Location::Directory(directory.path().into());
-        let store = Arc::new(BackupStore::create(&location, &key, Limits::default()).await.unwrap().0);
+        let store = Arc::new(BackupStore::create(&location, &key, Options::default()).await.unwrap().0);
         Backups { directory, key, store, clock: 0.into() }
     }
 
@@ -143,10 +145,21 @@ impl Backups {
             size_bytes: snapshot.size_bytes,
             logical_block_bytes: 4096,
             replicas: 3,
+            encrypted: false,
+            claim: None,
             labels: BTreeMap::new(),
         };
         let (parent, snapshot) = (self.store.newest(LINE, Some(backup)).await?, Arc::new(snapshot));
-        let run = Run { line: LINE, backup, parent, is_resumed, summary, snapshot, read_limit: None };
+        let run = Run {
+            line: LINE,
+            backup,
+            parent,
+            is_resumed,
+            summary,
+            snapshot,
+            read_limit: None,
+            done_bytes: Arc::default(),
+        };
         holdfast_mover::back_up(&self.store, run).await
     }
 
@@ -169,7 +182,8 @@ impl Backups {
     ) -> Result<(BTreeMap<u64, Bytes>, Restored), Error> {
         let manifest = self.store.manifest(LINE, backup).await?;
         let image = Arc::new(Image { size_bytes: manifest.summary.size_bytes, slots: Mutex::default() });
-        let restored = holdfast_mover::restore(&self.store, LINE, &manifest, Arc::clone(&image), on_damage).await?;
+        let restored =
+            holdfast_mover::restore(&self.store, LINE, &manifest, Arc::clone(&image), on_damage, &0.into()).await?;
         Ok((image.slots.lock().unwrap().clone(), restored))
     }
 

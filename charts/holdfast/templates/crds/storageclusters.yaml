@@ -134,6 +134,29 @@ spec:
                           rule: self.matches('^([0-9]{1,6}[smh])+$') && duration(self) >= duration('12s')
                     type: object
                 type: object
+              encryption:
+                description: >-
+                  What wraps the keys of encrypted volumes. A StorageClass asks for encryption
+                  with `holdfast.dev/encryption`.
+                nullable: true
+                properties:
+                  kmsSocket:
+                    description: |-
+                      Path of the Unix socket of a plugin with the KMS v2 API of Kubernetes, for volumes with `kms`. The plugin must run
+                      on every Kubernetes node that uses such volumes. Allowed: at most 253 characters.
+                    maxLength: 253
+                    nullable: true
+                    pattern: ^(/[-_.a-zA-Z0-9]+){2,}$
+                    type: string
+                  secretName:
+                    description: |-
+                      Name of a Secret in this namespace, for volumes with `secret`. Its entry `key` wraps, and all its entries unwrap.
+                      Without that key nobody can read the volumes. Allowed: at most 253 characters.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    type: string
+                type: object
               image:
                 description: "Container image of all processes of this cluster. Default: the image of the operator."
                 nullable: true

@@ -39,6 +39,10 @@ spec:
       name: PVC
       priority: 1
       type: string
+    - jsonPath: .status.encryption.wrappingKey
+      name: Wrapping key
+      priority: 1
+      type: string
     - jsonPath: .status.conditions[?(@.type=="Ready")].message
       name: Message
       priority: 1
@@ -73,6 +77,16 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - message: a volume cannot be moved to another cluster
+                  rule: self == oldSelf
+              encryption:
+                description: What wraps the key of a volume.
+                enum:
+                - secret
+                - kms
+                nullable: true
+                type: string
+                x-kubernetes-validations:
+                - message: "the encryption of a volume cannot be changed: restore a backup of it to another volume"
                   rule: self == oldSelf
               logicalBlockSize:
                 description: "Smallest write in bytes: 512 or 4096; immutable. Default: 4096, for clones the value of their source."
@@ -156,10 +170,37 @@ spec:
                   rule: quantity(string(self)).isGreaterThan(quantity('0'))
               source:
                 description: |-
-                  The snapshot or volume that this volume is cloned from; immutable. `size` must be at least the size of the
+                  The snapshot, volume or backup that this volume begins with; immutable. `size` must be at least the size of the
                   source. Default: the volume begins empty.
                 nullable: true
                 properties:
+                  backup:
+                    description: A backup. The volume is ready once all of it is written.
+                    nullable: true
+                    properties:
+                      id:
+                        description: "`status.backupId` of that VolumeBackup. Allowed: at most 24 characters."
+                        maxLength: 24
+                        minLength: 24
+                        type: string
+                      line:
+                        description: "`status.line` of a VolumeBackup. Allowed: at most 36 characters."
+                        maxLength: 36
+                        minLength: 36
+                        type: string
+                      readBack:
+                        description: Also read the volume afterwards, and compare it with the hashes of the backup.
+                        type: boolean
+                      store:
+                        description: "Name of the BackupStore. Allowed: at most 40 characters."
+                        maxLength: 40
+                        minLength: 1
+                        type: string
+                    required:
+                    - id
+                    - line
+                    - store
+                    type: object
                   snapshot:
                     description: |-
                       A snapshot, either by names as `VOLUME@SNAPSHOT` or by its identifier in `status.snapshots`. The volume that it
@@ -178,8 +219,8 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-validations:
-                - message: "a volume has one source: give exactly one of snapshot and volume"
-                  rule: has(self.snapshot) != has(self.volume)
+                - message: "a volume has one source: give exactly one of snapshot, volume and backup"
+                  rule: "[has(self.snapshot), has(self.volume), has(self.backup)].exists_one(x, x)"
                 - message: the source of a volume cannot be changed
                   rule: self == oldSelf
             required:
@@ -191,6 +232,8 @@ spec:
               rule: has(self.logicalBlockSize) == has(oldSelf.logicalBlockSize)
             - message: the source of a volume cannot be changed
               rule: has(self.source) == has(oldSelf.source)
+            - message: "the encryption of a volume cannot be changed: restore a backup of it to another volume"
+              rule: has(self.encryption) == has(oldSelf.encryption)
           status:
             description: Observed state of the volume.
             nullable: true
@@ -265,6 +308,23 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              encryption:
+                description: Absent if the volume is not encrypted.
+                nullable: true
+                properties:
+                  provider:
+                    description: What wraps it.
+                    enum:
+                    - secret
+                    - kms
+                    type: string
+                  wrappingKey:
+                    description: Name of the wrapping key. The volume needs no former one.
+                    type: string
+                required:
+                - provider
+                - wrappingKey
+                type: object
               health:
                 description: Healthy, Degraded, Unavailable or Unknown.
                 nullable: true
@@ -374,6 +434,11 @@ spec:
                   - state
                   type: object
                 type: array
+              restoredBytes:
+                description: "While a backup is restored: the offset in bytes below which it is written."
+                format: int64
+                nullable: true
+                type: integer
               size:
                 description: The current size in the storage cluster.
                 nullable: true
@@ -409,7 +474,7 @@ spec:
                   type: object
                 type: array
               state:
-                description: Creating, Detached, Attached or Deleting.
+                description: Creating, Restoring, Detached, Attached or Deleting.
                 nullable: true
                 type: string
               usage:

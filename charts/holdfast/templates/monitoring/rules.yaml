@@ -88,6 +88,37 @@ spec:
             {{- include "holdfast.runbook" (list . "holdfastmetadatawithoutleader") | nindent 12 }}
             summary: The metadata plane has no leader
             description: Volumes stay available, but none can be created, deleted or resized. Start the storage nodes that are missing.
+        - alert: HoldfastBackupOld
+          expr: max by (claim, schedule) (holdfast_backup_overdue) > 0
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfastbackupold") | nindent 12 }}
+            summary: The claim {{ `{{ $labels.claim }}` }} has missed two backups of the schedule {{ `{{ $labels.schedule }}` }}
+            description: Run kubectl get volumebackups --output wide in its namespace to see the cause.
+        - alert: HoldfastBackupStoreUnusable
+          expr: max by (store) (holdfast_backup_store_ready) == 0
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfastbackupstoreunusable") | nindent 12 }}
+            summary: The BackupStore {{ `{{ $labels.store }}` }} cannot be used
+            description: No backups are made or restored. Run kubectl get backupstores --output wide to see the cause.
+        - alert: HoldfastBackupStoreDegraded
+          expr: max by (store) (holdfast_backup_store_degraded) > 0
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfastbackupstoredegraded") | nindent 12 }}
+            summary: The BackupStore {{ `{{ $labels.store }}` }} has damaged backups, or its daily check fails
+            description: Run kubectl describe backupstore to see which.
+        - alert: HoldfastRestoreTestFailed
+          expr: max by (claim, schedule) (holdfast_backup_restore_test_failed) > 0
+          labels: { severity: critical }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfastrestoretestfailed") | nindent 12 }}
+            summary: The last restore test of the claim {{ `{{ $labels.claim }}` }} has failed
+            description: Run kubectl describe volumebackupschedule {{ `{{ $labels.schedule }}` }} in its namespace to see the cause.
         - alert: HoldfastOperatorErrors
           expr: increase(holdfast_operator_reconcile_errors_total[15m]) > 10
           for: 15m

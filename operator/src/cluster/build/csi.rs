@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::hosts::{daemon_set, host_path, with_nbd};
 use super::{Inputs, merge, probe};
 use crate::cluster::layout::{
-    CSI_CONTROLLER_HTTP_PORT, CSI_NODE_HTTP_PORT, GROUP_SNAPSHOT_API, SNAPSHOT_API, SNAPSHOT_CLASS,
+    CSI_CONTROLLER_HTTP_PORT, CSI_NODE_HTTP_PORT, GROUP_SNAPSHOT_API, HOST_API_PORT, SNAPSHOT_API, SNAPSHOT_CLASS,
 };
 use crate::cluster::observed::Snapshots;
 use crate::object::{Object, labels, selector};
@@ -300,5 +300,35 @@ fn node(inputs: &Inputs<'_>) -> Object {
             selinux_configuration(),
         ],
     });
-    daemon_set(inputs, "csi-node", "RollingUpdate", with_nbd(inputs, spec))
+    daemon_set(inputs, "csi-node", "RollingUpdate", with_nbd(inputs, with_host_api(inputs, spec)))
+}
+
+/// Adds what the plugin needs for backups and for encrypted volumes.
+fn with_host_api(inputs: &Inputs<'_>, mut spec: Value) -> Value {
+    if !inputs.has_own_version() {
+        return spec;
+    }
+    let mut add = |list: &str, item: Value| {
+        spec.pointer_mut(list).and_then(Value::as_array_mut).expect("it is a list").push(item)
+    };
+    let [arguments, mounts] = ["/containers/0/args", "/containers/0/volumeMounts"];
+    add(arguments, json!(format!("--host-api=[::]:{HOST_API_PORT}")));
+    add(arguments, json!(format!("--agent-pki={}/pki", inputs.layout().agent_dir())));
+    add("/containers/0/ports", json!({ "name": "host-api", "containerPort": HOST_API_PORT, "protocol": "TCP" }));
+    let encryption = &inputs.cluster.encryption;
+    if let Some(secret) = &encryption.secret_name {
+        // Optional, so that volumes without encryption do not depend on it.
+        add(
+            "/volumes",
+            json!({ "name": "keys", "secret": { "secretName": secret, "optional": true, "defaultMode": 0o400 } }),
+        );
+        add(mounts, json!({ "name": "keys", "mountPath": "/keys", "readOnly": true }));
+        add(arguments, json!("--wrapping-keys=/keys"));
+    }
+    if let Some((directory, socket)) = encryption.kms_socket.as_ref().and_then(|path| path.rsplit_once('/')) {
+        add("/volumes", host_path("kms", directory, "DirectoryOrCreate"));
+        add(mounts, json!({ "name": "kms", "mountPath": "/kms" }));
+        add(arguments, json!(format!("--kms-socket=/kms/{socket}")));
+    }
+    spec
 }

@@ -55,7 +55,7 @@ impl Script {
         if case.directive == "create" {
             self.next_replica += REPLICAS_PLANNED;
             let name = Name::new(&name).expect("a name");
-            let create = CreateVolume { volume, name, spec, labels, origin: None, members, planned_at };
+            let create = CreateVolume { key: None, volume, name, spec, labels, origin: None, members, planned_at };
             out += &self.apply(Command::CreateVolume(create));
         }
         out

@@ -174,6 +174,14 @@ impl Cluster for Services {
         Ok(Response::new(v1::SetVolumeLimitsResponse { volume }))
     }
 
+    async fn update_volume(
+        &self,
+        request: Request<v1::UpdateVolumeRequest>,
+    ) -> Result<Response<v1::UpdateVolumeResponse>, Status> {
+        let volume = Some(create::update(self, request.into_inner()).await?);
+        Ok(Response::new(v1::UpdateVolumeResponse { volume }))
+    }
+
     async fn list_snapshots(
         &self,
         request: Request<v1::ListSnapshotsRequest>,

@@ -213,6 +213,8 @@ pub(crate) fn volume(catalogue: &Catalogue, id: VolumeId, volume: &Volume) -> v1
         generation: volume.generation,
         replicas: replicas.collect(),
         labels: volume.labels.clone().into_iter().collect(),
+        wrapped_key: volume.key.clone().map(String::from).unwrap_or_default(),
+        recorded: volume.noted.is_some(),
         limits: (volume.limits != Limits::default()).then(|| limits(volume.limits)),
         origin_snapshot_id: volume.origin.map_or_else(String::new, |from| snapshot_id(from.volume, from.snapshot)),
         ..v1::Volume::default()

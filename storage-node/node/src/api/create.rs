@@ -1,11 +1,12 @@
-//! Creates volumes, empty or from a snapshot. Runs at the metadata leader.
+//! Creates volumes, empty or from a snapshot, and changes what their replicas record. Runs at the metadata leader.
 
 use std::time::Duration;
 
 use holdfast_api::refusal::refuse;
 use holdfast_api::v1;
 use holdfast_metadata::catalogue::VolumeState;
-use holdfast_metadata::spec::{Name, VolumeSpec, check_labels};
+use holdfast_metadata::command::{Command, UpdateVolume};
+use holdfast_metadata::spec::{LABELS_BYTES_MAX, Name, SpecError, VolumeSpec, WrappedKey, check_labels};
 use holdfast_shard::{AdminReply, AdminRequest, NewOrigin, NewVolume};
 use holdfast_types::reason::Reason;
 use tokio::time::Instant;
@@ -42,7 +43,9 @@ pub(super) async fn create(
         // Another client may have deleted the volume meanwhile.
         convert::must_stay(volume)?;
         let is_made = volume.state != VolumeState::Creating;
-        let waits = (request.wait_ready || temporary.is_some()) && (!is_made || volume.is_resizing());
+        // Nothing should be written before the key would survive the loss of the catalogue.
+        let lacks_key = volume.key.is_some() && volume.noted.is_none();
+        let waits = (request.wait_ready || temporary.is_some()) && (!is_made || volume.is_resizing() || lacks_key);
         if !waits || Instant::now() >= until {
             if let Some(origin) = temporary.filter(|_| is_made) {
                 origin::forget(services, origin).await;
@@ -52,6 +55,31 @@ pub(super) async fn create(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+pub(super) async fn update(services: &Services, request: v1::UpdateVolumeRequest) -> Result<v1::Volume, Status> {
+    let (id, _) = lookup::volume(&*services.catalogue().await?, &request.volume)?;
+    let update = UpdateVolume {
+        volume: id,
+        key: wrapped_key(&request.wrapped_key)?,
+        remove_label: Some(request.remove_label).filter(|label| (1..=LABELS_BYTES_MAX).contains(&label.len())),
+        expected_generation: Some(request.expected_generation).filter(|generation| *generation != 0),
+    };
+    services.change(Command::UpdateVolume(update)).await?;
+    let until = Instant::now() + READY_WITHIN;
+    loop {
+        let catalogue = services.catalogue().await?;
+        let (id, volume) = lookup::volume(&catalogue, &id.to_string())?;
+        if volume.noted.is_some() || Instant::now() >= until {
+            return Ok(convert::volume(&catalogue, id, volume));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn wrapped_key(text: &str) -> Result<Option<WrappedKey>, Status> {
+    let key = (!text.is_empty()).then(|| WrappedKey::try_from(text.to_owned())).transpose();
+    key.map_err(|error| refuse(Code::InvalidArgument, Reason::InvalidSpec, &error.to_string()))
 }
 
 /// Whether a refusal is final: no command that is still on its way can create the volume afterwards.
@@ -92,17 +120,37 @@ async fn record(
     if block.is_some_and(|block| block != spec.logical_block_bytes) {
         return Err(invalid("a volume must have the logical block size of the snapshot it is created from"));
     }
+    let mut key = wrapped_key(&request.wrapped_key)?;
+    if let Some(began) = began {
+        let catalogue = services.catalogue().await?;
+        // In a repeated request the origin may be deleted already.
+        let made = catalogue.volume_named(name.as_str()).map(|(_, made)| made);
+        let Some(source) = made.or(catalogue.volumes().get(&began.volume)) else {
+            return Err(refuse(Code::NotFound, Reason::UnknownVolume, "the source of the volume was deleted"));
+        };
+        convert::must_stay(source)?;
+        if key.is_some() && source.key.is_none() {
+            return Err(invalid(&format!(
+                "cannot create an encrypted clone of {}: {}",
+                source.name,
+                SpecError::NotEncrypted
+            )));
+        }
+        key.clone_from(&source.key);
+    }
     let preferred = request.preferred_nodes.clone();
     if preferred.len() > usize::from(spec.replicas) {
         return Err(invalid("more nodes are preferred than there are replicas"));
     }
     let replicas = (0..spec.replicas).map(|_| new_replica_id()).collect::<Result<Vec<_>, Status>>()?;
-    let new = NewVolume { volume: new_volume_id()?, replicas, name: name.clone(), spec, preferred, labels, origin };
+    let new =
+        NewVolume { volume: new_volume_id()?, replicas, name: name.clone(), spec, preferred, labels, key, origin };
     match services.admin(AdminRequest::CreateVolume(new)).await? {
         AdminReply::Exists { same: true, .. } => Ok(true),
         AdminReply::Exists { same: false, .. } => {
-            let message =
-                format!("a volume {name} exists with another size, block size, origin, number or spread of replicas");
+            let message = format!(
+                "a volume {name} exists with another size, block size, origin, encryption, number or spread of replicas"
+            );
             Err(refuse(Code::AlreadyExists, Reason::VolumeDiffers, &message))
         }
         reply => Ok(!convert::changed(reply)?),

@@ -16,6 +16,7 @@ const ADMIN: &[PeerRole] = &[PeerRole::Admin];
 const NODE: &[PeerRole] = &[PeerRole::Node];
 /// The metadata leader asks other nodes for states that it reports, and for snapshots that new volumes begin with.
 const BOTH: &[PeerRole] = &[PeerRole::Admin, PeerRole::Node];
+const READERS: &[PeerRole] = &[PeerRole::Admin, PeerRole::Mover];
 
 /// Every method by its path, with the roles that may call it.
 pub const RIGHTS: &[(&str, &[PeerRole])] = &[
@@ -27,6 +28,7 @@ pub const RIGHTS: &[(&str, &[PeerRole])] = &[
     ("/holdfast.v1.Cluster/ResizeVolume", ADMIN),
     ("/holdfast.v1.Cluster/SetVolumeReplicas", ADMIN),
     ("/holdfast.v1.Cluster/SetVolumeLimits", ADMIN),
+    ("/holdfast.v1.Cluster/UpdateVolume", ADMIN),
     ("/holdfast.v1.Cluster/ListSnapshots", ADMIN),
     ("/holdfast.v1.Cluster/CreateGroupSnapshot", ADMIN),
     ("/holdfast.v1.Cluster/Explain", ADMIN),
@@ -44,8 +46,8 @@ pub const RIGHTS: &[(&str, &[PeerRole])] = &[
     ("/holdfast.v1.Node/CreateSnapshot", BOTH),
     ("/holdfast.v1.Node/HoldWrites", BOTH),
     ("/holdfast.v1.Node/DeleteSnapshot", BOTH),
-    ("/holdfast.v1.Node/ListSnapshotBlocks", ADMIN),
-    ("/holdfast.v1.Node/ReadSnapshot", ADMIN),
+    ("/holdfast.v1.Node/ListSnapshotBlocks", READERS),
+    ("/holdfast.v1.Node/ReadSnapshot", READERS),
     ("/holdfast.v1.Node/GetVolumeUsage", ADMIN),
     ("/holdfast.v1.Node/Watch", ADMIN),
 ];

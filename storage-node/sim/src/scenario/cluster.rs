@@ -66,6 +66,7 @@ impl Scenario {
         for (number, VolumeChoice { size_bytes, replicas }) in self.volumes.clone().into_iter().enumerate() {
             let volume = identifier(&mut prng, VolumeId::from_bytes);
             let new = NewVolume {
+                key: None,
                 volume,
                 replicas: (0..replicas).map(|_| identifier(&mut prng, ReplicaId::from_bytes)).collect(),
                 name: name(format!("volume-{number}")),

@@ -41,7 +41,7 @@ pub const STATE_BYTES_MAX: usize = FIXED_BYTES
     + 2
     + DESCRIPTION_BYTES_MAX;
 const SNAPSHOTS_BYTES_MAX: usize = 1 + SNAPSHOTS_MAX * (ID_BYTES + 8 + 8 + NAME_FIELD_BYTES_MAX);
-const _: () = assert!(STATE_BYTES_MAX == 20372, "the bound stated in docs/internals/formats/volume-log.md");
+const _: () = assert!(STATE_BYTES_MAX == 23444, "the bound stated in docs/internals/formats/volume-log.md");
 
 impl Volume {
     pub fn encode_state(&self) -> Bytes {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::v1::cluster_client::ClusterClient;
 use crate::v1::node_client::NodeClient;
 use crate::{channel, refusal, v1};
-use holdfast_transport::TlsConfigs;
+use holdfast_transport::{PeerRole, TlsConfigs};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
@@ -118,6 +118,19 @@ impl Client {
         }
     }
 
+    /// Connects to a process of this cluster that is no storage node; see [`channel::connect_to_role`].
+    ///
+    /// # Errors
+    /// The process is unreachable, or one end rejects the certificate of the other.
+    pub async fn process(&self, address: &str, role: PeerRole, deadline: Duration) -> Result<Channel, CallError> {
+        match &self.connections {
+            Connections::Tls(tls) => channel::connect_to_role(address, role, tls, deadline)
+                .await
+                .map_err(|error| unreachable(address, &error)),
+            Connections::Shared(channel) => Ok(channel.clone()),
+        }
+    }
+
     /// Calls the leader of the metadata plane, after searching for it.
     ///
     /// # Errors
@@ -149,6 +162,19 @@ impl Client {
         .await
     }
 
+    /// The nodes with replicas of the volume, in the order for reading its snapshots: followers first, so that the leader
+    /// serves only the volume's user.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub async fn nodes_of(&self, volume: &v1::Volume) -> Result<Vec<v1::ClusterNode>, CallError> {
+        let listed = self.call(|mut client| async move { client.list_nodes(v1::ListNodesRequest {}).await });
+        let mut nodes = listed.await?.nodes;
+        nodes.retain(|node| volume.replicas.iter().any(|replica| replica.node_id == node.node_id));
+        nodes.sort_by_key(|node| (!node.connected, node.node_id == volume.leader_node_id));
+        Ok(nodes)
+    }
+
     /// Calls the leader of the volume, after searching for it.
     ///
     /// # Errors
@@ -164,12 +190,9 @@ impl Client {
             async move { client.get_volume(request).await }
         });
         let volume = volume.await?.volume.unwrap_or_default();
-        let nodes =
-            self.call(|mut client| async move { client.list_nodes(v1::ListNodesRequest {}).await }).await?.nodes;
-        let mut holders: Vec<&v1::ClusterNode> =
-            nodes.iter().filter(|node| volume.replicas.iter().any(|r| r.node_id == node.node_id)).collect();
+        let mut holders = self.nodes_of(&volume).await?;
         holders.sort_by_key(|node| node.node_id != volume.leader_node_id);
-        let addresses = holders.into_iter().map(|node| node.api_address.clone()).collect();
+        let addresses = holders.into_iter().map(|node| node.api_address).collect();
         self.call_leader(&format!("volume {volume_id}"), addresses, |channel| {
             let (client, call) = (NodeClient::new(channel), &call);
             async move { attempt(call(client).await) }

@@ -194,6 +194,22 @@ pub struct HostDevice {
     #[prost(message, optional, tag = "7")]
     pub reason: ::core::option::Option<Reason>,
 }
+/// An attachment that was made for another process, with all that it needs to use the volume.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeGrant {
+    /// Identifier of the volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Epoch of the attachment.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// The nodes with its replicas.
+    #[prost(message, repeated, tag = "3")]
+    pub replicas: ::prost::alloc::vec::Vec<NodeAddress>,
+    /// The key of the volume, 32 bytes; empty if it is not encrypted.
+    #[prost(bytes = "vec", tag = "4")]
+    pub volume_key: ::prost::alloc::vec::Vec<u8>,
+}
 /// Whether a disk can be used, and why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1224,7 +1240,8 @@ pub mod node_client {
             self.inner.unary(req, path, codec).await
         }
         /// Lists where a snapshot contains data, or where it differs from an older one of its volume. It reads only their
-        /// maps, not the data. Only for role admin; answered like AttachVolume, or by another replica that has the snapshots.
+        /// maps, not the data. Only for roles admin and mover; answered like AttachVolume, or by another replica that has the
+        /// snapshots.
         pub async fn list_snapshot_blocks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSnapshotBlocksRequest>,
@@ -1277,7 +1294,7 @@ pub mod node_client {
         }
         /// Returns how much disk space of one replica a volume and its snapshots use, and how much deleting each of them alone
         /// would free. It reads the maps of everything that differs, so call it on request of a person and not for regular
-        /// monitoring. Answered like ListSnapshotBlocks.
+        /// monitoring. Only for role admin; answered like ListSnapshotBlocks.
         pub async fn get_volume_usage(
             &mut self,
             request: impl tonic::IntoRequest<super::GetVolumeUsageRequest>,
@@ -1428,7 +1445,8 @@ pub mod node_server {
             tonic::Status,
         >;
         /// Lists where a snapshot contains data, or where it differs from an older one of its volume. It reads only their
-        /// maps, not the data. Only for role admin; answered like AttachVolume, or by another replica that has the snapshots.
+        /// maps, not the data. Only for roles admin and mover; answered like AttachVolume, or by another replica that has the
+        /// snapshots.
         async fn list_snapshot_blocks(
             &self,
             request: tonic::Request<super::ListSnapshotBlocksRequest>,
@@ -1447,7 +1465,7 @@ pub mod node_server {
         >;
         /// Returns how much disk space of one replica a volume and its snapshots use, and how much deleting each of them alone
         /// would free. It reads the maps of everything that differs, so call it on request of a person and not for regular
-        /// monitoring. Answered like ListSnapshotBlocks.
+        /// monitoring. Only for role admin; answered like ListSnapshotBlocks.
         async fn get_volume_usage(
             &self,
             request: tonic::Request<super::GetVolumeUsageRequest>,
@@ -2359,6 +2377,14 @@ pub struct Volume {
     /// Rate limits; absent: no limits.
     #[prost(message, optional, tag = "17")]
     pub limits: ::core::option::Option<VolumeLimits>,
+    /// The key with which agents encrypt the volume, wrapped by a key that the cluster does not have. Empty: the volume is
+    /// not encrypted.
+    #[prost(string, tag = "18")]
+    pub wrapped_key: ::prost::alloc::string::String,
+    /// The replicas of the volume have recorded its labels and its wrapped key, so both would survive the loss of the
+    /// catalogue.
+    #[prost(bool, tag = "19")]
+    pub recorded: bool,
 }
 /// Rate limits of a volume, enforced on the host that has it attached. Each limit applies independently of the others;
 /// zero means no limit.
@@ -2472,6 +2498,10 @@ pub struct CreateVolumeRequest {
     /// Like `from_snapshot`, but clones the current content of this volume, given by name or volume id.
     #[prost(string, tag = "10")]
     pub from_volume: ::prost::alloc::string::String,
+    /// See Volume; at most 2048 bytes. A clone always has the key of its source, so there this only requires that the
+    /// source is encrypted. A node of a former version ignores the field: check it in the answer.
+    #[prost(string, tag = "11")]
+    pub wrapped_key: ::prost::alloc::string::String,
 }
 /// The volume was recorded.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2602,6 +2632,29 @@ pub struct SetVolumeLimitsRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetVolumeLimitsResponse {
     /// The volume. The host that has it attached receives the new limits shortly after.
+    #[prost(message, optional, tag = "1")]
+    pub volume: ::core::option::Option<Volume>,
+}
+/// The volume to change, and the changes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateVolumeRequest {
+    /// Name or volume id.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// The same volume key as before, wrapped anew. With any other the data cannot be read. Empty: no change.
+    #[prost(string, tag = "2")]
+    pub wrapped_key: ::prost::alloc::string::String,
+    /// Key of a label to remove; empty: none.
+    #[prost(string, tag = "3")]
+    pub remove_label: ::prost::alloc::string::String,
+    /// Refuse the change if the volume's generation is not this one; zero: any.
+    #[prost(uint64, tag = "4")]
+    pub expected_generation: u64,
+}
+/// The change is in the catalogue.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateVolumeResponse {
+    /// The volume.
     #[prost(message, optional, tag = "1")]
     pub volume: ::core::option::Option<Volume>,
 }
@@ -3336,6 +3389,32 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("holdfast.v1.Cluster", "SetVolumeLimits"));
             self.inner.unary(req, path, codec).await
         }
+        /// Replaces the wrapped key of an encrypted volume, or removes a label. Returns once the replicas of the volume have
+        /// recorded the change too, or after thirty seconds; `recorded` of the volume says which.
+        pub async fn update_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/UpdateVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "UpdateVolume"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists snapshots in the order of their identifiers: by volume, and by time within each volume. Node.CreateSnapshot
         /// creates them.
         pub async fn list_snapshots(
@@ -3596,6 +3675,15 @@ pub mod cluster_server {
             request: tonic::Request<super::SetVolumeLimitsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::SetVolumeLimitsResponse>,
+            tonic::Status,
+        >;
+        /// Replaces the wrapped key of an encrypted volume, or removes a label. Returns once the replicas of the volume have
+        /// recorded the change too, or after thirty seconds; `recorded` of the volume says which.
+        async fn update_volume(
+            &self,
+            request: tonic::Request<super::UpdateVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateVolumeResponse>,
             tonic::Status,
         >;
         /// Lists snapshots in the order of their identifiers: by volume, and by time within each volume. Node.CreateSnapshot
@@ -4079,6 +4167,51 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetVolumeLimitsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Cluster/UpdateVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateVolumeSvc<T: Cluster>(pub Arc<T>);
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::UpdateVolumeRequest>
+                    for UpdateVolumeSvc<T> {
+                        type Response = super::UpdateVolumeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::update_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateVolumeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -4764,6 +4897,1629 @@ pub mod enrollment_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "holdfast.v1.Enrollment";
     impl<T> tonic::server::NamedService for EnrollmentServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// The store that the caller expects.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenStoreRequest {
+    /// As returned before. Any other store is refused with `OtherStore`. Empty: any store.
+    #[prost(string, tag = "1")]
+    pub store_id: ::prost::alloc::string::String,
+}
+/// The store is open.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenStoreResponse {
+    /// Generated when the store was created.
+    #[prost(string, tag = "1")]
+    pub store_id: ::prost::alloc::string::String,
+}
+/// The line to list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListBackupsRequest {
+    /// As in OpenStoreRequest, but required.
+    #[prost(string, tag = "1")]
+    pub store_id: ::prost::alloc::string::String,
+    /// Identifier of the first volume of the line.
+    #[prost(string, tag = "2")]
+    pub line: ::prost::alloc::string::String,
+}
+/// The backups of the line.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListBackupsResponse {
+    /// Oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub backups: ::prost::alloc::vec::Vec<Backup>,
+}
+/// The backup to return.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetBackupRequest {
+    /// As in OpenStoreRequest, but required.
+    #[prost(string, tag = "1")]
+    pub store_id: ::prost::alloc::string::String,
+    /// Its line; empty: all lines are searched.
+    #[prost(string, tag = "2")]
+    pub line: ::prost::alloc::string::String,
+    /// 24 hexadecimal digits.
+    #[prost(string, tag = "3")]
+    pub backup_id: ::prost::alloc::string::String,
+}
+/// The backup.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetBackupResponse {
+    /// Never absent.
+    #[prost(message, optional, tag = "1")]
+    pub backup: ::core::option::Option<Backup>,
+}
+/// The backup to delete.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteBackupRequest {
+    /// As in OpenStoreRequest, but required.
+    #[prost(string, tag = "1")]
+    pub store_id: ::prost::alloc::string::String,
+    /// Its line.
+    #[prost(string, tag = "2")]
+    pub line: ::prost::alloc::string::String,
+    /// 24 hexadecimal digits.
+    #[prost(string, tag = "3")]
+    pub backup_id: ::prost::alloc::string::String,
+}
+/// The backup is not listed any more. A later check frees its space.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteBackupResponse {}
+/// A backup, and the volume that it was made of.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Backup {
+    /// Identifier of the first volume of its line.
+    #[prost(string, tag = "1")]
+    pub line: ::prost::alloc::string::String,
+    /// 24 hexadecimal digits. It sorts after that of its parent.
+    #[prost(string, tag = "2")]
+    pub backup_id: ::prost::alloc::string::String,
+    /// Identifier of the volume.
+    #[prost(string, tag = "3")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Name of the volume.
+    #[prost(string, tag = "4")]
+    pub volume_name: ::prost::alloc::string::String,
+    /// The snapshot that was copied.
+    #[prost(string, tag = "5")]
+    pub snapshot_id: ::prost::alloc::string::String,
+    /// When that was taken, in milliseconds since 1970.
+    #[prost(uint64, tag = "6")]
+    pub snapshot_unix_ms: u64,
+    /// Size of the snapshot.
+    #[prost(uint64, tag = "7")]
+    pub size_bytes: u64,
+    /// 512 or 4096.
+    #[prost(uint32, tag = "8")]
+    pub logical_block_bytes: u32,
+    /// Desired number of replicas of the volume.
+    #[prost(uint32, tag = "9")]
+    pub replicas: u32,
+    /// Labels of the volume.
+    #[prost(map = "string, string", tag = "10")]
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The volume was encrypted. The backup has its plaintext, sealed with the key of the store.
+    #[prost(bool, tag = "11")]
+    pub encrypted: bool,
+    /// The claim of the volume; absent if the backup was not made by the operator.
+    #[prost(message, optional, tag = "12")]
+    pub claim: ::core::option::Option<BackupClaim>,
+}
+/// What is needed to create a claim again, and to apply the retention of a schedule.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupClaim {
+    /// Identifier of the storage cluster.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// Namespace of the claim.
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Name of the claim.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// Its StorageClass; empty: none.
+    #[prost(string, tag = "4")]
+    pub storage_class: ::prost::alloc::string::String,
+    /// Its access modes.
+    #[prost(string, repeated, tag = "5")]
+    pub access_modes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// `Filesystem` or `Block`.
+    #[prost(string, tag = "6")]
+    pub volume_mode: ::prost::alloc::string::String,
+    /// Its labels.
+    #[prost(map = "string, string", tag = "7")]
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Name of the schedule that made the backup; empty: none.
+    #[prost(string, tag = "8")]
+    pub schedule: ::prost::alloc::string::String,
+    /// Name of the backups that show the same instant; empty: the backup has no group.
+    #[prost(string, tag = "9")]
+    pub group: ::prost::alloc::string::String,
+    /// Number of backups in that group.
+    #[prost(uint32, tag = "10")]
+    pub group_size: u32,
+}
+/// A job.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RunJobRequest {
+    /// As in OpenStoreRequest, but required.
+    #[prost(string, tag = "1")]
+    pub store_id: ::prost::alloc::string::String,
+    /// Chosen by the caller. While a job with this name is known, its description in further requests is used only to
+    /// start it again after a failure.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// What the job does. Absent: only ask for its state, which is refused with NOT_FOUND if it is not known.
+    #[prost(oneof = "run_job_request::Work", tags = "3, 4, 5")]
+    pub work: ::core::option::Option<run_job_request::Work>,
+}
+/// Nested message and enum types in `RunJobRequest`.
+pub mod run_job_request {
+    /// What the job does. Absent: only ask for its state, which is refused with NOT_FOUND if it is not known.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Work {
+        /// Makes a backup.
+        #[prost(message, tag = "3")]
+        Backup(super::BackupJob),
+        /// Restores a backup.
+        #[prost(message, tag = "4")]
+        Restore(super::RestoreJob),
+        /// Checks the store.
+        #[prost(message, tag = "5")]
+        Check(super::CheckJob),
+    }
+}
+/// Copies a snapshot to the store.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupJob {
+    /// The backup to make. All attempts with one identifier must name the same snapshot.
+    #[prost(message, optional, tag = "1")]
+    pub backup: ::core::option::Option<Backup>,
+    /// The nodes with replicas of the volume, in the order in which they are asked.
+    #[prost(message, repeated, tag = "2")]
+    pub replicas: ::prost::alloc::vec::Vec<NodeAddress>,
+    /// Older snapshots of the volume. If one of them has a backup, only what changed since then is read.
+    #[prost(string, repeated, tag = "3")]
+    pub base_snapshot_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The key of the volume, 32 bytes; empty if it is not encrypted.
+    #[prost(bytes = "vec", tag = "4")]
+    pub volume_key: ::prost::alloc::vec::Vec<u8>,
+}
+/// Writes a backup to a volume that was never written, except by former attempts of this job.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreJob {
+    /// Line of the backup.
+    #[prost(string, tag = "1")]
+    pub line: ::prost::alloc::string::String,
+    /// Identifier of the backup.
+    #[prost(string, tag = "2")]
+    pub backup_id: ::prost::alloc::string::String,
+    /// Absent: the backup is only read and compared with its hashes.
+    #[prost(message, optional, tag = "3")]
+    pub target: ::core::option::Option<VolumeGrant>,
+    /// `done_bytes` of a former attempt.
+    #[prost(uint64, tag = "4")]
+    pub offset: u64,
+    /// Afterwards, read the volume and compare it with the hashes of the backup.
+    #[prost(bool, tag = "5")]
+    pub read_back: bool,
+}
+/// Verifies the backups. Unless the store is read-only, it also cancels runs that were abandoned a week ago, frees
+/// unused space and extends object locks.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckJob {
+    /// Read and authenticate all data. Otherwise only the lengths of objects are checked.
+    #[prost(bool, tag = "1")]
+    pub read_data: bool,
+}
+/// The state of a job.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RunJobResponse {
+    /// The job has succeeded.
+    #[prost(bool, tag = "1")]
+    pub done: bool,
+    /// Why the last attempt failed; absent if there was none, and while the next one makes progress. Of a check that is
+    /// done: what it had to leave out.
+    #[prost(message, optional, tag = "2")]
+    pub failure: ::core::option::Option<Reason>,
+    /// The volume is copied below this offset. Stays zero for a check.
+    #[prost(uint64, tag = "3")]
+    pub done_bytes: u64,
+    /// Bytes that the last attempt of a backup has read from the volume. Set at its end.
+    #[prost(uint64, tag = "4")]
+    pub read_bytes: u64,
+    /// Bytes that the last attempt of a backup has sent to the store. Set at its end.
+    #[prost(uint64, tag = "5")]
+    pub sent_bytes: u64,
+    /// Of a backup or a restore that is done: equal for backups of one store with equal data.
+    #[prost(string, tag = "6")]
+    pub root_hash: ::prost::alloc::string::String,
+    /// Of a check that is done: the number of backups.
+    #[prost(uint64, tag = "7")]
+    pub backups: u64,
+    /// Of a check that is done: the space that they use.
+    #[prost(uint64, tag = "8")]
+    pub stored_bytes: u64,
+    /// Of a check that is done: up to 100 backups that cannot be restored completely.
+    #[prost(string, repeated, tag = "9")]
+    pub damaged_backup_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Generated client implementations.
+pub mod mover_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Copies between the volumes of one cluster and one backup store. Only for role admin. It keeps no state: after its
+    /// restart, the caller's next RunJob continues the work. Refusals have the metadata `holdfast-reason`.
+    #[derive(Debug, Clone)]
+    pub struct MoverClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl MoverClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> MoverClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> MoverClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            MoverClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Checks that the store answers. Creates it if the location is empty and no `store_id` is given.
+        pub async fn open_store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OpenStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenStoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Mover/OpenStore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Mover", "OpenStore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the complete backups of a line.
+        pub async fn list_backups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Mover/ListBackups",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Mover", "ListBackups"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a complete backup. Refused with NOT_FOUND and `BackupGone` if there is none.
+        pub async fn get_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Mover/GetBackup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Mover", "GetBackup"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a backup, or cancels it if it is not complete. Safe to repeat.
+        pub async fn delete_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteBackupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Mover/DeleteBackup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Mover", "DeleteBackup"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts a job unless it runs or has succeeded, and returns its state when it ends, or after two seconds. A job that
+        /// has failed is started again after a pause that grows. One that is not asked for during five minutes is stopped.
+        pub async fn run_job(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RunJobRequest>,
+        ) -> std::result::Result<tonic::Response<super::RunJobResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Mover/RunJob");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Mover", "RunJob"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod mover_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with MoverServer.
+    #[async_trait]
+    pub trait Mover: std::marker::Send + std::marker::Sync + 'static {
+        /// Checks that the store answers. Creates it if the location is empty and no `store_id` is given.
+        async fn open_store(
+            &self,
+            request: tonic::Request<super::OpenStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenStoreResponse>,
+            tonic::Status,
+        >;
+        /// Lists the complete backups of a line.
+        async fn list_backups(
+            &self,
+            request: tonic::Request<super::ListBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupsResponse>,
+            tonic::Status,
+        >;
+        /// Returns a complete backup. Refused with NOT_FOUND and `BackupGone` if there is none.
+        async fn get_backup(
+            &self,
+            request: tonic::Request<super::GetBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a backup, or cancels it if it is not complete. Safe to repeat.
+        async fn delete_backup(
+            &self,
+            request: tonic::Request<super::DeleteBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteBackupResponse>,
+            tonic::Status,
+        >;
+        /// Starts a job unless it runs or has succeeded, and returns its state when it ends, or after two seconds. A job that
+        /// has failed is started again after a pause that grows. One that is not asked for during five minutes is stopped.
+        async fn run_job(
+            &self,
+            request: tonic::Request<super::RunJobRequest>,
+        ) -> std::result::Result<tonic::Response<super::RunJobResponse>, tonic::Status>;
+    }
+    /// Copies between the volumes of one cluster and one backup store. Only for role admin. It keeps no state: after its
+    /// restart, the caller's next RunJob continues the work. Refusals have the metadata `holdfast-reason`.
+    #[derive(Debug)]
+    pub struct MoverServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> MoverServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for MoverServer<T>
+    where
+        T: Mover,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.Mover/OpenStore" => {
+                    #[allow(non_camel_case_types)]
+                    struct OpenStoreSvc<T: Mover>(pub Arc<T>);
+                    impl<T: Mover> tonic::server::UnaryService<super::OpenStoreRequest>
+                    for OpenStoreSvc<T> {
+                        type Response = super::OpenStoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OpenStoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mover>::open_store(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OpenStoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Mover/ListBackups" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListBackupsSvc<T: Mover>(pub Arc<T>);
+                    impl<T: Mover> tonic::server::UnaryService<super::ListBackupsRequest>
+                    for ListBackupsSvc<T> {
+                        type Response = super::ListBackupsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListBackupsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mover>::list_backups(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListBackupsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Mover/GetBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetBackupSvc<T: Mover>(pub Arc<T>);
+                    impl<T: Mover> tonic::server::UnaryService<super::GetBackupRequest>
+                    for GetBackupSvc<T> {
+                        type Response = super::GetBackupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mover>::get_backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Mover/DeleteBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteBackupSvc<T: Mover>(pub Arc<T>);
+                    impl<
+                        T: Mover,
+                    > tonic::server::UnaryService<super::DeleteBackupRequest>
+                    for DeleteBackupSvc<T> {
+                        type Response = super::DeleteBackupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mover>::delete_backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Mover/RunJob" => {
+                    #[allow(non_camel_case_types)]
+                    struct RunJobSvc<T: Mover>(pub Arc<T>);
+                    impl<T: Mover> tonic::server::UnaryService<super::RunJobRequest>
+                    for RunJobSvc<T> {
+                        type Response = super::RunJobResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RunJobRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mover>::run_job(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RunJobSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for MoverServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.Mover";
+    impl<T> tonic::server::NamedService for MoverServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// The volume to flush.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FlushVolumeRequest {
+    /// Name of the volume.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// Also freeze its file system.
+    #[prost(bool, tag = "2")]
+    pub freeze: bool,
+}
+/// The volume is flushed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FlushVolumeResponse {
+    /// Identifies the freeze. Zero: none was requested, or the volume is a raw device.
+    #[prost(uint64, tag = "1")]
+    pub freeze_id: u64,
+}
+/// The freeze to end.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ThawVolumeRequest {
+    /// Name of the volume.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// As returned by FlushVolume.
+    #[prost(uint64, tag = "2")]
+    pub freeze_id: u64,
+}
+/// The file system accepts writes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ThawVolumeResponse {
+    /// It was frozen until this call.
+    #[prost(bool, tag = "1")]
+    pub was_frozen: bool,
+}
+/// The volume to check.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckFileSystemRequest {
+    /// An attachment to this host.
+    #[prost(message, optional, tag = "1")]
+    pub volume: ::core::option::Option<VolumeGrant>,
+}
+/// No errors were found.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckFileSystemResponse {
+    /// `ext4` or `xfs`. Empty: the volume has neither, and nothing was checked.
+    #[prost(string, tag = "1")]
+    pub file_system: ::prost::alloc::string::String,
+}
+/// Has no parameters.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetWrappingKeyRequest {}
+/// The current key of the KMS.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetWrappingKeyResponse {
+    /// It changes when the key is rotated.
+    #[prost(string, tag = "1")]
+    pub key_id: ::prost::alloc::string::String,
+}
+/// The key to wrap.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WrapKeyRequest {
+    /// 32 bytes.
+    #[prost(bytes = "vec", tag = "1")]
+    pub volume_key: ::prost::alloc::vec::Vec<u8>,
+}
+/// The wrapped key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WrapKeyResponse {
+    /// As in Volume.
+    #[prost(string, tag = "1")]
+    pub wrapped_key: ::prost::alloc::string::String,
+}
+/// The key to unwrap.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnwrapKeyRequest {
+    /// As in Volume.
+    #[prost(string, tag = "1")]
+    pub wrapped_key: ::prost::alloc::string::String,
+}
+/// The key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnwrapKeyResponse {
+    /// 32 bytes.
+    #[prost(bytes = "vec", tag = "1")]
+    pub volume_key: ::prost::alloc::vec::Vec<u8>,
+}
+/// Generated client implementations.
+pub mod host_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// What the CSI plugin of a Kubernetes node does for the operator. Only for role admin.
+    #[derive(Debug, Clone)]
+    pub struct HostClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl HostClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> HostClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> HostClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            HostClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Writes to a staged volume what this host has cached for it. With `freeze`, its file system then accepts no writes
+        /// until ThawVolume, for ten seconds at most, or until the plugin starts again.
+        pub async fn flush_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FlushVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FlushVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Host/FlushVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Host", "FlushVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends a freeze. Succeeds if there is none.
+        pub async fn thaw_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ThawVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ThawVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Host/ThawVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Host", "ThawVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Checks the file system of a volume that is deleted afterwards: replays its journal, and runs the checker without
+        /// repairs. Refused with DATA_LOSS if it has errors.
+        pub async fn check_file_system(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckFileSystemRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckFileSystemResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Host/CheckFileSystem",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Host", "CheckFileSystem"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the identifier of the key with which the KMS plugin of this host wraps now.
+        pub async fn get_wrapping_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetWrappingKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetWrappingKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Host/GetWrappingKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Host", "GetWrappingKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Wraps the key of a volume with the KMS plugin of this host.
+        pub async fn wrap_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WrapKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WrapKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Host/WrapKey");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Host", "WrapKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Unwraps the key of a volume.
+        pub async fn unwrap_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UnwrapKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UnwrapKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Host/UnwrapKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Host", "UnwrapKey"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod host_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with HostServer.
+    #[async_trait]
+    pub trait Host: std::marker::Send + std::marker::Sync + 'static {
+        /// Writes to a staged volume what this host has cached for it. With `freeze`, its file system then accepts no writes
+        /// until ThawVolume, for ten seconds at most, or until the plugin starts again.
+        async fn flush_volume(
+            &self,
+            request: tonic::Request<super::FlushVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FlushVolumeResponse>,
+            tonic::Status,
+        >;
+        /// Ends a freeze. Succeeds if there is none.
+        async fn thaw_volume(
+            &self,
+            request: tonic::Request<super::ThawVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ThawVolumeResponse>,
+            tonic::Status,
+        >;
+        /// Checks the file system of a volume that is deleted afterwards: replays its journal, and runs the checker without
+        /// repairs. Refused with DATA_LOSS if it has errors.
+        async fn check_file_system(
+            &self,
+            request: tonic::Request<super::CheckFileSystemRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckFileSystemResponse>,
+            tonic::Status,
+        >;
+        /// Returns the identifier of the key with which the KMS plugin of this host wraps now.
+        async fn get_wrapping_key(
+            &self,
+            request: tonic::Request<super::GetWrappingKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetWrappingKeyResponse>,
+            tonic::Status,
+        >;
+        /// Wraps the key of a volume with the KMS plugin of this host.
+        async fn wrap_key(
+            &self,
+            request: tonic::Request<super::WrapKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::WrapKeyResponse>, tonic::Status>;
+        /// Unwraps the key of a volume.
+        async fn unwrap_key(
+            &self,
+            request: tonic::Request<super::UnwrapKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UnwrapKeyResponse>,
+            tonic::Status,
+        >;
+    }
+    /// What the CSI plugin of a Kubernetes node does for the operator. Only for role admin.
+    #[derive(Debug)]
+    pub struct HostServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> HostServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for HostServer<T>
+    where
+        T: Host,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.Host/FlushVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct FlushVolumeSvc<T: Host>(pub Arc<T>);
+                    impl<T: Host> tonic::server::UnaryService<super::FlushVolumeRequest>
+                    for FlushVolumeSvc<T> {
+                        type Response = super::FlushVolumeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FlushVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Host>::flush_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FlushVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Host/ThawVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ThawVolumeSvc<T: Host>(pub Arc<T>);
+                    impl<T: Host> tonic::server::UnaryService<super::ThawVolumeRequest>
+                    for ThawVolumeSvc<T> {
+                        type Response = super::ThawVolumeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ThawVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Host>::thaw_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ThawVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Host/CheckFileSystem" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckFileSystemSvc<T: Host>(pub Arc<T>);
+                    impl<
+                        T: Host,
+                    > tonic::server::UnaryService<super::CheckFileSystemRequest>
+                    for CheckFileSystemSvc<T> {
+                        type Response = super::CheckFileSystemResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckFileSystemRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Host>::check_file_system(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckFileSystemSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Host/GetWrappingKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetWrappingKeySvc<T: Host>(pub Arc<T>);
+                    impl<
+                        T: Host,
+                    > tonic::server::UnaryService<super::GetWrappingKeyRequest>
+                    for GetWrappingKeySvc<T> {
+                        type Response = super::GetWrappingKeyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetWrappingKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Host>::get_wrapping_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetWrappingKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Host/WrapKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct WrapKeySvc<T: Host>(pub Arc<T>);
+                    impl<T: Host> tonic::server::UnaryService<super::WrapKeyRequest>
+                    for WrapKeySvc<T> {
+                        type Response = super::WrapKeyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WrapKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Host>::wrap_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WrapKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Host/UnwrapKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct UnwrapKeySvc<T: Host>(pub Arc<T>);
+                    impl<T: Host> tonic::server::UnaryService<super::UnwrapKeyRequest>
+                    for UnwrapKeySvc<T> {
+                        type Response = super::UnwrapKeyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UnwrapKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Host>::unwrap_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UnwrapKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for HostServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.Host";
+    impl<T> tonic::server::NamedService for HostServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

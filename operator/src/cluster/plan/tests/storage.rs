@@ -280,6 +280,7 @@ impl Storage {
         let ids: Vec<ReplicaId> = (0..replicas).map(|_| self.mint(ReplicaId::from_bytes)).collect();
         let members: Vec<Member> = planner::plan_volume(self.known(), &spec, &[], &ids).unwrap();
         let create = CreateVolume {
+            key: None,
             volume: self.mint(VolumeId::from_bytes),
             name: name(volume),
             spec,

@@ -52,6 +52,7 @@ impl World {
             places.push(Member { replica: ReplicaId::from_bytes([n + 11; 16]).unwrap(), node, disk });
         }
         world.apply(&Command::CreateVolume(CreateVolume {
+            key: None,
             volume: VolumeId::from_bytes([9; 16]).unwrap(),
             name: Name::new("v").unwrap(),
             spec: VolumeSpec { size_bytes: GIB, logical_block_bytes: 4096, replicas: 3, spread: Spread::Node },

@@ -1,0 +1,95 @@
+//! [`Checks`]: checks the file system of a volume that was restored for a test.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_agent::NodeAddress;
+use holdfast_api::v1;
+use holdfast_cipher::VolumeKey;
+use holdfast_host::command::CommandError;
+use holdfast_host::content::Content;
+use holdfast_host::file_system::{self, FileSystem};
+use holdfast_host::mounts::{self, MountsError};
+use holdfast_types::id::VolumeId;
+use tonic::Status;
+
+use super::super::error::NodeError;
+use super::super::volumes::Volumes;
+use super::notes::Notes;
+use crate::rpc;
+
+/// The agent may start after the plugin.
+const RELEASE_AGAIN_AFTER: Duration = Duration::from_secs(5);
+
+pub struct Checks {
+    volumes: Arc<Volumes>,
+    /// The volumes that the agent may have for a check.
+    notes: Notes,
+}
+
+impl Checks {
+    pub fn open(volumes: Arc<Volumes>, notes: Notes) -> Arc<Checks> {
+        let checks = Arc::new(Checks { volumes, notes });
+        for volume in checks.notes.names().iter().filter_map(|name| name.parse::<VolumeId>().ok()) {
+            let (lock, checks) = (checks.volumes.locks.lock(&volume.to_string()), Arc::clone(&checks));
+            std::thread::spawn(move || {
+                while !checks.release(volume) {
+                    std::thread::sleep(RELEASE_AGAIN_AFTER);
+                }
+                drop(lock);
+            });
+        }
+        checks
+    }
+
+    /// Returns the file system that was checked, if the volume has one.
+    pub fn run(&self, grant: &v1::VolumeGrant) -> Result<Option<FileSystem>, Status> {
+        let invalid = || Status::invalid_argument("the attachment of the volume is invalid");
+        let volume: VolumeId = grant.volume_id.parse().map_err(|_| invalid())?;
+        let node = |of: &v1::NodeAddress| {
+            Some(NodeAddress { node: of.node_id.parse().ok()?, address: of.peer_address.parse().ok()? })
+        };
+        let nodes = grant.replicas.iter().map(node).collect::<Option<_>>().ok_or_else(invalid)?;
+        let key = VolumeKey::from_field(&grant.volume_key).map_err(|_| invalid())?;
+        let _lock = self.volumes.locks.lock(&volume.to_string()).map_err(NodeError::from)?;
+        self.notes.add(&volume.to_string())?;
+        let attached = self.volumes.agent.attach(volume, grant.epoch, nodes, key).map_err(NodeError::from);
+        let device = attached.and_then(|status| status.device.ok_or(NodeError::DeviceChanging));
+        let checked = device.map_err(Status::from).and_then(|device| check(&device));
+        self.release(volume);
+        checked
+    }
+
+    fn release(&self, volume: VolumeId) -> bool {
+        match self.volumes.agent.release(volume, true) {
+            Ok(()) => self.notes.remove(&volume.to_string()),
+            Err(error) => {
+                tracing::warn!(%volume, error = rpc::text(&error), "failed to release the volume of a restore test");
+                return false;
+            }
+        }
+        true
+    }
+}
+
+fn check(device: &Path) -> Result<Option<FileSystem>, Status> {
+    let Some(kind) = Content::of(device).map_err(NodeError::from)?.file_system() else { return Ok(None) };
+    // A backup of a mounted file system has a journal and open files that were deleted. A mount resolves both. The
+    // directory is not removed with its content, in case it is still mounted.
+    let target =
+        tempfile::tempdir().map_err(|error| Status::internal(format!("cannot create a directory: {error}")))?.keep();
+    let options: Vec<String> = kind.mount_options().iter().map(|option| (*option).to_owned()).collect();
+    let replayed = mounts::mount(kind.name(), device, &target, &options).and_then(|()| mounts::unmount(&target));
+    _ = std::fs::remove_dir(&target);
+    match replayed {
+        Err(MountsError::Command(error @ CommandError::Failed { .. })) => {
+            return Err(Status::data_loss(rpc::text(&error)));
+        }
+        replayed => replayed.map_err(NodeError::from)?,
+    }
+    match file_system::find_errors(device, kind).map_err(NodeError::from)? {
+        Some(report) => Err(Status::data_loss(report)),
+        None => Ok(Some(kind)),
+    }
+}

@@ -1,0 +1,17 @@
+//! The arguments of commands that need the key of an encrypted volume.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+#[derive(Args, Clone, Default)]
+pub struct WrappingKeys {
+    /// File with a key that wraps the keys of encrypted volumes, from `holdfast backup key new`
+    ///
+    /// It can be given several times. The first key wraps, and each one unwraps.
+    #[arg(long, env = "HOLDFAST_WRAPPING_KEY", value_name = "FILE")]
+    pub wrapping_key: Vec<PathBuf>,
+    /// Unix socket of a plugin with the KMS v2 API of Kubernetes, which wraps instead
+    #[arg(long, env = "HOLDFAST_KMS_SOCKET", value_name = "PATH")]
+    pub kms_socket: Option<PathBuf>,
+}

@@ -1,0 +1,33 @@
+//! The keys of encrypted volumes, with the wrapping keys that the command line names.
+
+use anyhow::{Context, Result, ensure};
+use holdfast_api::v1;
+use holdfast_cipher::VolumeKey;
+use holdfast_keyring::{Keyring, Keys, Kms, Provider, WrappedKey};
+
+use crate::args::WrappingKeys;
+
+const HOW: &str = "add --wrapping-key FILE or --kms-socket PATH";
+
+/// Wraps with the KMS if there is one, and with the first file otherwise.
+pub async fn wrap(options: &WrappingKeys, key: &VolumeKey) -> Result<WrappedKey> {
+    ensure!(is_given(options), "an encrypted volume needs a wrapping key: {HOW}");
+    let provider = if options.kms_socket.is_some() { Provider::Kms } else { Provider::Secret };
+    Ok(keyring(options)?.wrap(provider, key).await?)
+}
+
+/// `None`: the volume is not encrypted.
+pub async fn unwrap(options: &WrappingKeys, volume: &v1::Volume) -> Result<Option<VolumeKey>> {
+    let context = || format!("cannot unwrap the key of volume {}", volume.name);
+    let Some(wrapped) = WrappedKey::from_field(&volume.wrapped_key).with_context(context)? else { return Ok(None) };
+    ensure!(is_given(options), "volume {} is encrypted, with the wrapping key {}: {HOW}", volume.name, wrapped.key_id);
+    keyring(options)?.unwrap(&wrapped).await.map(Some).with_context(context)
+}
+
+fn is_given(options: &WrappingKeys) -> bool {
+    options.kms_socket.is_some() || !options.wrapping_key.is_empty()
+}
+
+fn keyring(options: &WrappingKeys) -> Result<Keyring> {
+    Ok(Keyring { keys: Keys::from_files(&options.wrapping_key)?, kms: options.kms_socket.clone().map(Kms::new) })
+}

@@ -1,0 +1,63 @@
+//! Deletes what backups leave behind: the kept snapshots of volumes that are being deleted, and the volumes of restore
+//! tests that have ended.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use holdfast_crds::Volume;
+use kube::ResourceExt as _;
+use kube::api::{Api, DeleteParams};
+
+use super::restore_test::{self, Tests};
+use super::snapshot;
+use crate::context::{Context, cached};
+use crate::{apply, calls};
+
+/// It reads only caches unless there is something to delete.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+pub async fn run(context: &Context, tests: &Tests) -> Infallible {
+    // With an empty cache, no snapshot would be needed.
+    if let Some(backups) = context.backups.get() {
+        _ = backups.wait_until_ready().await;
+    }
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let schedules = cached(&context.schedules);
+        tests.retain(|uid| schedules.iter().any(|schedule| schedule.metadata.uid.as_deref() == Some(uid)));
+        for volume in cached(&context.volumes) {
+            if let Err(error) = clean(context, tests, &volume).await {
+                tracing::warn!(volume = volume.name_any(), "failed to clean up after backups, retrying: {error:#}");
+            }
+        }
+    }
+}
+
+async fn clean(context: &Context, tests: &Tests, volume: &Volume) -> anyhow::Result<()> {
+    let is_of_test = volume.labels().contains_key(restore_test::LABEL);
+    if volume.metadata.deletion_timestamp.is_none() {
+        if is_of_test && !tests.has_volume(&volume.name_any()) {
+            let volumes: Api<Volume> = Api::all(context.client.clone());
+            apply::ignore_missing(volumes.delete(&volume.name_any(), &DeleteParams::default()).await.map(drop))?;
+        }
+        return Ok(());
+    }
+    let running = context.running(&volume.spec.cluster_ref).filter(|running| !running.paused);
+    let (Some(running), Some(status)) = (running, &volume.status) else { return Ok(()) };
+    let Some(id) = &status.volume_id else { return Ok(()) };
+    if let Some(attachment) = status.attachment.as_ref().filter(|_| is_of_test) {
+        calls::detach(&running.client, id, attachment.epoch.unsigned_abs()).await?;
+    }
+    // Only then is it decided that the volume is not kept for a PersistentVolume.
+    let mut blocked = status.conditions.iter();
+    if blocked.any(|found| found.reason == holdfast_types::reason::Reason::HasSnapshots.code()) {
+        for kept in status
+            .snapshots
+            .iter()
+            .filter(|kept| snapshot::is_for_backup(&kept.name) && !snapshot::is_needed(context, &kept.name))
+        {
+            calls::delete_snapshot(&running.client, id, &kept.id).await?;
+        }
+    }
+    Ok(())
+}

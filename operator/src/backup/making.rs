@@ -1,0 +1,270 @@
+//! Reconciles one VolumeBackup: takes its snapshot, has it copied, and later checks that the backup still exists.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_api::labels::line_of;
+use holdfast_api::v1;
+use holdfast_api::v1::run_job_request::Work;
+use holdfast_crds::names::{LABEL_SCHEDULE, condition};
+use holdfast_crds::{VolumeBackup, VolumeBackupStatus, quantity};
+use holdfast_repository::BackupId;
+use holdfast_types::reason::{Place, Reason};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use kube::runtime::controller::Action;
+use kube::{Api, Resource as _, ResourceExt as _};
+
+use super::snapshot::{self, Locks};
+use super::source::{Sources, not_ready};
+use super::{RETRY_INTERVAL, mover, store};
+use crate::cluster::build::fingerprint;
+use crate::conditions::{self, Conditions, Obstacle};
+use crate::context::{Context, Mover, cached};
+use crate::keys::Wrapping;
+use crate::{apply, calls};
+
+/// A complete backup may be deleted by a command, or be found damaged.
+const CHECK_EVERY: Duration = Duration::from_secs(3600);
+const STALLED_AGAIN_AFTER: Duration = Duration::from_secs(30);
+const COPYING_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+struct Making<'a> {
+    backup: &'a VolumeBackup,
+    sources: Sources<'a>,
+    mover: &'a Mover,
+    status: &'a mut VolumeBackupStatus,
+}
+
+/// # Errors
+/// The API server refused a request about the object itself.
+pub async fn reconcile(cached: Arc<VolumeBackup>, context: Arc<Context>, locks: Locks) -> Result<Action, kube::Error> {
+    let backups: Api<VolumeBackup> = Api::namespaced(context.client.clone(), &cached.namespace().unwrap_or_default());
+    // The cache may lack the identifier that the last reconcile has written.
+    let Some(backup) = backups.get_opt(&cached.name_any()).await? else { return Ok(Action::await_change()) };
+    let before = backup.status.clone().unwrap_or_default();
+    let mut status = VolumeBackupStatus { observed_generation: backup.metadata.generation, ..before.clone() };
+    status.claim = status.claim.or(backup.spec.claim.clone());
+    let mut conditions = Conditions::default();
+    let mut again = CHECK_EVERY;
+    match advance(&context, &backup, &locks, &mut status).await {
+        Ok(()) => conditions.ready(Reason::Complete, "the backup is in the store"),
+        // A store that does not answer says nothing about a complete backup.
+        Err(obstacle) if before.completion_time.is_some() && !is_verdict(obstacle.reason) => {
+            return Ok(Action::requeue(CHECK_EVERY / 12));
+        }
+        Err(obstacle) => {
+            again = if obstacle.reason == Reason::Copying { COPYING_AGAIN_AFTER } else { RETRY_INTERVAL };
+            conditions.hindered(Place::Backup, obstacle);
+        }
+    }
+    status.conditions = conditions.merge(&before.conditions, backup.metadata.generation, Timestamp::now());
+    let changed = conditions::changed(&before.conditions, &status.conditions);
+    let is_same = VolumeBackupStatus { conditions: before.conditions.clone(), ..status.clone() } == before;
+    if !is_same || !changed.is_empty() || conditions::is_outdated(&before.conditions, &status.conditions) {
+        apply::status(&backups, &backup, &status).await?;
+        context.record_changes(&backup.object_ref(&()), &changed).await;
+    }
+    Ok(Action::requeue(if conditions.holds(condition::STALLED) { STALLED_AGAIN_AFTER } else { again }))
+}
+
+fn is_verdict(reason: Reason) -> bool {
+    matches!(reason, Reason::BackupGone | Reason::BackupDamaged | Reason::StoreForbidden)
+}
+
+/// Takes the next step. Succeeds if the backup is complete.
+async fn advance(
+    context: &Context,
+    backup: &VolumeBackup,
+    locks: &Locks,
+    status: &mut VolumeBackupStatus,
+) -> Result<(), Obstacle> {
+    let namespace = backup.namespace().unwrap_or_default();
+    let is_to_make = backup.spec.existing.is_none() && status.completion_time.is_none();
+    store::check_allowed(context, &backup.spec.store, &namespace, is_to_make)?;
+    let mover = mover::of(context, &backup.spec.store)?;
+    let client = context.running(&mover.cluster).ok_or_else(|| not_ready("the StorageCluster is not ready"))?.client;
+    let sources = Sources { context, namespace: &namespace, cluster: &mover.cluster, client };
+    let is_begun = status.backup_id.is_some();
+    let mut making = Making { backup, sources, mover: &mover, status };
+    match (is_to_make, is_begun) {
+        (true, false) => making.begin(locks).await,
+        (true, true) => making.copy().await,
+        (false, _) => making.find().await,
+    }
+}
+
+impl Making<'_> {
+    /// Takes the snapshot and chooses the identifier. Copying begins once both are in the status.
+    async fn begin(&mut self, locks: &Locks) -> Result<(), Obstacle> {
+        let (spec, sources) = (&self.backup.spec, &self.sources);
+        let (volume, snapshot, claim) = if let Some(name) = &spec.volume_snapshot {
+            let (id, claim) = sources.snapshot_of(name).await?;
+            let volume = sources.volume(volume_of(&id)).await?;
+            let snapshot = volume.snapshots.iter().find(|snapshot| snapshot.snapshot_id == id).cloned();
+            (volume, snapshot.ok_or_else(|| Obstacle::new(Reason::InvalidSource, "the snapshot was deleted"))?, claim)
+        } else {
+            let volume = sources.volume_of(spec.claim.as_deref().unwrap_or_default()).await?;
+            let (snapshot, achieved) =
+                snapshot::take(sources, locks, (self.backup, &self.mover.store_id), &volume).await?;
+            self.status.consistency = achieved.or(self.status.consistency);
+            (volume, snapshot, spec.claim.clone())
+        };
+        let line = line_of(&volume).to_owned();
+        let newest = self.mover.list(&line).await?.iter().filter_map(|other| other.backup_id.parse().ok()).max();
+        // The random part comes from the snapshot, so that no other snapshot is ever copied under this identifier.
+        let random = fingerprint(&format!("{} {:?}", snapshot.snapshot_id, self.backup.uid()));
+        let id = BackupId::after(newest, snapshot.created_unix_ms, random);
+        self.status.claim = claim;
+        self.status.volume_mode = Some(self.claim().await?.volume_mode);
+        (self.status.backup_id, self.status.line) = (Some(id.to_string()), Some(line));
+        (self.status.snapshot_time, self.status.size) =
+            (time(snapshot.created_unix_ms), Some(quantity::exact(snapshot.size_bytes)));
+        self.status.snapshot_id = Some(snapshot.snapshot_id);
+        Err(Obstacle::new(Reason::Copying, "the snapshot is taken"))
+    }
+
+    async fn copy(&mut self) -> Result<(), Obstacle> {
+        let (id, snapshot) =
+            (self.status.backup_id.clone().unwrap_or_default(), self.status.snapshot_id.clone().unwrap_or_default());
+        if let Some(earlier) = self.earlier(&id, &snapshot) {
+            return Err(Obstacle::new(Reason::Copying, format!("it waits for the earlier backup {earlier}")));
+        }
+        let state = match self.mover.run(&format!("backup/{id}"), self.work(&id, &snapshot)).await {
+            // The backup may have been committed just before its snapshot was deleted.
+            Err(gone) if gone.reason == Reason::BackupGone => {
+                return self
+                    .find()
+                    .await
+                    .map_err(|other| if other.reason == Reason::BackupGone { gone } else { other });
+            }
+            state => state?,
+        };
+        if let Some(failure) = mover::failure(&state) {
+            return Err(failure);
+        }
+        self.status.done = Some(quantity::readable(state.done_bytes));
+        if !state.done {
+            return Err(Obstacle::new(Reason::Copying, "the snapshot is being copied"));
+        }
+        (self.status.sent, self.status.root_hash) = (Some(quantity::readable(state.sent_bytes)), Some(state.root_hash));
+        self.status.completion_time = Some(Time(Timestamp::now()));
+        if let Ok(volume) = self.sources.volume(volume_of(&snapshot)).await
+            && let Err(error) = snapshot::delete_former(&self.sources, &volume, &self.mover.store_id, &snapshot).await
+        {
+            tracing::warn!(%error, volume = volume.name, "failed to delete the snapshots of former backups; the next backup will");
+        }
+        Ok(())
+    }
+
+    /// A backup of the same volume that this one can build on when it is complete.
+    fn earlier(&self, id: &str, snapshot: &str) -> Option<String> {
+        let is_earlier = |other: &Arc<VolumeBackup>| {
+            let of = other.status.as_ref().and_then(|status| status.snapshot_id.as_deref());
+            let is_same = other.spec.store == self.backup.spec.store && of.map(volume_of) == Some(volume_of(snapshot));
+            is_same && other.is_under_way() && other.backup_id().is_some_and(|other| other < id)
+        };
+        cached(&self.sources.context.backups).into_iter().filter(is_earlier).map(|other| other.name_any()).min()
+    }
+
+    async fn work(&self, id: &str, snapshot_id: &str) -> Result<Work, Obstacle> {
+        let gone = || Obstacle::new(Reason::BackupGone, "its snapshot was deleted before the backup was complete");
+        let volume = self.sources.volume(volume_of(snapshot_id)).await;
+        let volume =
+            volume.map_err(|obstacle| if obstacle.reason == Reason::InvalidSource { gone() } else { obstacle })?;
+        let position =
+            volume.snapshots.iter().position(|snapshot| snapshot.snapshot_id == snapshot_id).ok_or_else(gone)?;
+        let snapshot = &volume.snapshots[position];
+        let backup = v1::Backup {
+            line: self.status.line.clone().unwrap_or_default(),
+            backup_id: id.to_owned(),
+            volume_id: volume.volume_id.clone(),
+            volume_name: volume.name.clone(),
+            snapshot_id: snapshot_id.to_owned(),
+            snapshot_unix_ms: snapshot.created_unix_ms,
+            size_bytes: snapshot.size_bytes,
+            logical_block_bytes: volume.logical_block_bytes,
+            replicas: volume.replicas_wanted,
+            labels: volume.labels.clone(),
+            encrypted: !volume.wrapped_key.is_empty(),
+            claim: Some(self.claim().await?),
+        };
+        Ok(Work::Backup(v1::BackupJob {
+            backup: Some(backup),
+            replicas: calls::replicas(&self.sources.client, &volume).await.map_err(not_ready)?,
+            base_snapshot_ids: volume.snapshots[..position].iter().map(|older| older.snapshot_id.clone()).collect(),
+            volume_key: Wrapping { context: self.sources.context, cluster: self.sources.cluster }
+                .field_of(&volume)
+                .await?,
+        }))
+    }
+
+    /// The claim may have been deleted since the snapshot was taken.
+    async fn claim(&self) -> Result<v1::BackupClaim, Obstacle> {
+        let claim = match &self.status.claim {
+            Some(name) => self.sources.claim(name).await?.unwrap_or_default(),
+            None => Default::default(),
+        };
+        let (labels, spec) = (claim.metadata.labels.unwrap_or_default(), claim.spec.unwrap_or_default());
+        let cluster = self.sources.context.cluster(self.sources.cluster);
+        let (group, schedule) = (self.backup.spec.group.as_ref(), self.backup.labels().get(LABEL_SCHEDULE));
+        Ok(v1::BackupClaim {
+            cluster_id: cluster.and_then(|cluster| cluster.status.as_ref()?.cluster_id.clone()).unwrap_or_default(),
+            namespace: self.sources.namespace.to_owned(),
+            name: self.status.claim.clone().or(self.backup.spec.volume_snapshot.clone()).unwrap_or_default(),
+            storage_class: spec.storage_class_name.unwrap_or_default(),
+            access_modes: spec.access_modes.unwrap_or_else(|| vec!["ReadWriteOnce".into()]),
+            volume_mode: self.status.volume_mode.clone().or(spec.volume_mode).unwrap_or_else(|| "Filesystem".into()),
+            labels: labels.into_iter().collect(),
+            schedule: schedule.cloned().unwrap_or_default(),
+            group: group.map(|group| group.name.clone()).unwrap_or_default(),
+            group_size: group.map_or(0, |group| group.claims.len() as u32),
+        })
+    }
+
+    /// Reads a backup that is complete from the store.
+    async fn find(&mut self) -> Result<(), Obstacle> {
+        let existing = self.backup.spec.existing.as_deref().unwrap_or_default().to_ascii_lowercase();
+        let (line, id) = existing.split_once('/').unwrap_or(("", &existing));
+        let (line, id) = (self.status.line.as_deref().unwrap_or(line), self.status.backup_id.as_deref().unwrap_or(id));
+        let found = self.mover.get(line, id).await?;
+        let (name, namespace) = (&self.backup.spec.store, self.sources.namespace);
+        let store = self
+            .sources
+            .context
+            .store(name)
+            .ok_or_else(|| Obstacle::new(Reason::StoreNotReady, "its store was deleted"))?;
+        let claim = found.claim.unwrap_or_default();
+        if claim.namespace != namespace
+            && self.sources.cluster.namespace != namespace
+            && !store.spec.restore_across_namespaces
+        {
+            let message = format!(
+                "the backup is not of this namespace, and the BackupStore {name} lacks spec.restoreAcrossNamespaces"
+            );
+            return Err(Obstacle::new(Reason::StoreForbidden, message));
+        }
+        if store.status.as_ref().is_some_and(|status| status.damaged_backups.contains(&found.backup_id)) {
+            return Err(Obstacle::new(
+                Reason::BackupDamaged,
+                "the store has lost data of this backup; restore another one",
+            ));
+        }
+        let named = |text: String| Some(text).filter(|text| !text.is_empty());
+        (self.status.backup_id, self.status.line) = (Some(found.backup_id), Some(found.line));
+        (self.status.claim, self.status.volume_mode) = (named(claim.name), named(claim.volume_mode));
+        (self.status.snapshot_time, self.status.size) =
+            (time(found.snapshot_unix_ms), Some(quantity::exact(found.size_bytes)));
+        self.status.completion_time.get_or_insert(Time(Timestamp::now()));
+        Ok(())
+    }
+}
+
+fn volume_of(snapshot_id: &str) -> &str {
+    snapshot_id.split('@').next().unwrap_or_default()
+}
+
+/// In whole seconds, as the API server stores it.
+fn time(unix_ms: u64) -> Option<Time> {
+    Timestamp::from_second((unix_ms / 1000).cast_signed()).ok().map(Time)
+}

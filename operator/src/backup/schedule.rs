@@ -1,0 +1,213 @@
+//! Reconciles one VolumeBackupSchedule: creates the backups that are due, applies its retention, and runs restore tests.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_crds::names::{CSI_DRIVER, LABEL_SCHEDULE};
+use holdfast_crds::{ClaimProtection, VolumeBackup, VolumeBackupSchedule, VolumeBackupScheduleStatus};
+use holdfast_types::reason::{Place, Reason};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{Api, DeleteParams, ListParams, PostParams};
+use kube::core::Selector;
+use kube::runtime::controller::Action;
+use kube::runtime::reflector::ObjectRef;
+use kube::{Resource as _, ResourceExt as _};
+
+use super::cron::Times;
+use super::protection::Observed;
+use super::restore_test::Tests;
+use super::retention::{self, Owner};
+use super::{RETRY_INTERVAL, mover, store};
+use crate::apply;
+use crate::conditions::{self, Conditions, Obstacle};
+use crate::context::{Context, Mover, cached};
+
+/// As for a group snapshot.
+const TOGETHER_MAX: usize = 64;
+
+/// # Errors
+/// The API server refused a request.
+pub async fn reconcile(
+    known: Arc<VolumeBackupSchedule>,
+    context: Arc<Context>,
+    tests: Arc<Tests>,
+) -> Result<Action, kube::Error> {
+    let schedules: Api<VolumeBackupSchedule> =
+        Api::namespaced(context.client.clone(), &known.namespace().unwrap_or_default());
+    // The cache may lack the result of a test that the last reconcile has written.
+    let Some(schedule) = schedules.get_opt(&known.name_any()).await? else { return Ok(Action::await_change()) };
+    let before = schedule.status.clone().unwrap_or_default();
+    let mut status = VolumeBackupScheduleStatus { observed_generation: schedule.metadata.generation, ..before.clone() };
+    let (mut conditions, now) = (Conditions::default(), Timestamp::now());
+    match parse(&schedule) {
+        Ok(parsed) => run(&context, &tests, (&schedule, &parsed), &mut status, &mut conditions).await?,
+        Err(message) => {
+            status.claims.iter_mut().for_each(|claim| claim.overdue = true);
+            conditions.stalled(Reason::InvalidSchedule, message);
+        }
+    }
+    status.conditions = conditions.merge(&before.conditions, schedule.metadata.generation, now);
+    if status != before {
+        apply::status(&schedules, &schedule, &status).await?;
+        context
+            .record_changes(&schedule.object_ref(&()), &conditions::changed(&before.conditions, &status.conditions))
+            .await;
+    }
+    let is_busy = tests.is_running(&schedule) || conditions.holds(holdfast_crds::names::condition::RECONCILING);
+    let longest = if is_busy { RETRY_INTERVAL } else { context.settings.resync() };
+    let next = status.next_time.and_then(|next| Duration::try_from(next.0.duration_since(Timestamp::now())).ok());
+    Ok(Action::requeue(next.unwrap_or(RETRY_INTERVAL).min(longest)))
+}
+
+struct Parsed {
+    times: Times,
+    tests: Option<Times>,
+    selector: Selector,
+}
+
+fn parse(schedule: &VolumeBackupSchedule) -> Result<Parsed, String> {
+    let (spec, zone) = (&schedule.spec, schedule.spec.time_zone.as_deref());
+    let tests = spec.restore_test.as_ref().map(|test| Times::parse("spec.restoreTest.schedule", &test.schedule, zone));
+    let selector = Selector::try_from(spec.selector.clone().unwrap_or_default());
+    Ok(Parsed {
+        times: Times::parse("spec.schedule", &spec.schedule, zone)?,
+        tests: tests.transpose()?,
+        selector: selector.map_err(|error| format!("spec.selector is invalid: {error}"))?,
+    })
+}
+
+async fn run(
+    context: &Arc<Context>,
+    tests: &Tests,
+    (schedule, parsed): (&VolumeBackupSchedule, &Parsed),
+    status: &mut VolumeBackupScheduleStatus,
+    conditions: &mut Conditions,
+) -> Result<(), kube::Error> {
+    let (namespace, spec, now) = (schedule.namespace().unwrap_or_default(), &schedule.spec, Timestamp::now());
+    let objects: Api<VolumeBackup> = Api::namespaced(context.client.clone(), &namespace);
+    let mut backups =
+        objects.list(&ListParams::default().labels(&format!("{LABEL_SCHEDULE}={}", schedule.name_any()))).await?.items;
+    backups.retain(|backup| backup.spec.store == spec.store);
+    let claims = claims(context, &namespace, &parsed.selector).await?;
+    let observed = Observed { schedule, times: &parsed.times, claims: &claims, backups: &backups, now };
+    status.claims = observed.protections();
+    status.next_time = parsed.times.after(now).filter(|_| !spec.suspend).map(Time);
+    tests.collect(schedule, &mut status.claims);
+    let usable =
+        store::check_allowed(context, &spec.store, &namespace, true).and_then(|()| mover::of(context, &spec.store));
+    match usable {
+        _ if spec.suspend => {
+            conditions.set(holdfast_crds::names::condition::READY, false, Reason::Suspended, "spec.suspend is set")
+        }
+        _ if spec.together && claims.len() > TOGETHER_MAX => {
+            conditions
+                .stalled(Reason::InvalidSchedule, format!("spec.together allows {TOGETHER_MAX} claims; select fewer"));
+        }
+        Err(obstacle) => conditions.hindered(Place::Schedule, obstacle),
+        Ok(mover) => {
+            conditions.ready(Reason::Scheduled, "backups are made at the times of the schedule");
+            for backup in observed.due() {
+                match objects.create(&PostParams::default(), &backup).await {
+                    Err(error) if !apply::is_conflict(&error) => return Err(error),
+                    _ => {}
+                }
+            }
+            for failed in observed.failed() {
+                apply::ignore_missing(objects.delete(&failed.name_any(), &DeleteParams::default()).await.map(drop))?;
+            }
+            for claim in &mut status.claims {
+                if let Err(obstacle) = prune(context, &mover, &observed, tests, claim).await {
+                    conditions.reconciling(
+                        Reason::StoreNotReady,
+                        format!("failed to delete old backups: {}", obstacle.message),
+                    );
+                }
+            }
+            let due = parsed.tests.as_ref().and_then(|times| next_test(&status.claims, times, now));
+            if let Some(backup) = due.and_then(|claim| observed.newest(claim)) {
+                tests.begin(context, schedule, backup);
+            }
+        }
+    }
+    observed.judge(&status.claims, conditions);
+    Ok(())
+}
+
+/// The selected claims that are bound to volumes of Holdfast.
+async fn claims(context: &Context, namespace: &str, selector: &Selector) -> Result<Vec<String>, kube::Error> {
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
+    let mut names = BTreeSet::new();
+    for claim in claims.list(&ListParams::default().labels_from(selector)).await? {
+        let is_bound = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
+        let disk = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref());
+        let Some(disk) = disk.filter(|_| is_bound && claim.metadata.deletion_timestamp.is_none()) else { continue };
+        // A PersistentVolume of the provisioner has the name of its Volume, one that a person wrote has any.
+        let is_ours = context.volumes.get().is_some_and(|volumes| volumes.get(&ObjectRef::new(disk)).is_some()) || {
+            let disk = Api::<PersistentVolume>::all(context.client.clone()).get_opt(disk).await?;
+            disk.and_then(|disk| disk.spec?.csi).is_some_and(|source| source.driver == CSI_DRIVER)
+        };
+        names.extend(is_ours.then(|| claim.name_any()));
+    }
+    Ok(names.into_iter().collect())
+}
+
+/// Applies the retention once after each complete backup, and so not at all while backups fail.
+async fn prune(
+    context: &Context,
+    mover: &Mover,
+    observed: &Observed<'_>,
+    tests: &Tests,
+    claim: &mut ClaimProtection,
+) -> Result<(), Obstacle> {
+    let newest = observed
+        .newest(&claim.name)
+        .filter(|newest| claim.pruned_after != claim.last_backup && observed.is_whole(newest));
+    let Some(line) = newest.and_then(|newest| newest.status.as_ref()?.line.as_ref()) else { return Ok(()) };
+    let schedule = observed.schedule;
+    let cluster_id = context.cluster(&mover.cluster).and_then(|cluster| cluster.status.as_ref()?.cluster_id.clone());
+    let (namespace, name) = (schedule.namespace().unwrap_or_default(), schedule.name_any());
+    let owner = Owner {
+        cluster_id: &cluster_id.unwrap_or_default(),
+        namespace: &namespace,
+        schedule: &name,
+        claim: &claim.name,
+    };
+    let damaged =
+        context.store(&schedule.spec.store).and_then(|store| Some(store.status.as_ref()?.damaged_backups.clone()));
+    let listed = mover.list(line).await?;
+    let objects: Api<VolumeBackup> = Api::namespaced(context.client.clone(), &namespace);
+    for id in
+        retention::expired(&listed, &owner, (&schedule.spec.keep, observed.times.zone), &damaged.unwrap_or_default())
+    {
+        if is_being_restored(context, id) || tests.uses(id) {
+            continue;
+        }
+        mover.delete(line, id).await?;
+        for object in observed.backups.iter().filter(|object| object.backup_id() == Some(id)) {
+            let deleted = objects.delete(&object.name_any(), &DeleteParams::default()).await.map(drop);
+            apply::ignore_missing(deleted).map_err(Obstacle::of(Reason::StoreNotReady))?;
+        }
+    }
+    claim.pruned_after.clone_from(&claim.last_backup);
+    Ok(())
+}
+
+fn is_being_restored(context: &Context, id: &str) -> bool {
+    cached(&context.volumes).iter().any(|volume| {
+        let state = volume.status.as_ref().and_then(|status| status.state.as_deref());
+        let source = volume.spec.source.as_ref().and_then(|source| source.backup.as_ref());
+        source.is_some_and(|source| source.id == id) && matches!(state, None | Some("Creating" | "Restoring"))
+    })
+}
+
+/// The claim whose test is due for the longest time.
+fn next_test<'a>(claims: &'a [ClaimProtection], times: &Times, now: Timestamp) -> Option<&'a str> {
+    let tested = |claim: &ClaimProtection| claim.restore_test.as_ref().map(|test| test.time.0);
+    let is_due = |claim: &&ClaimProtection| {
+        claim.last_backup.is_some() && tested(claim).is_none_or(|at| times.last(at) != times.last(now))
+    };
+    claims.iter().filter(is_due).min_by_key(|claim| tested(claim)).map(|claim| claim.name.as_str())
+}

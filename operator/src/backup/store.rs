@@ -1,0 +1,214 @@
+//! Reconciles one BackupStore: runs its mover, asks it whether the store answers, and has the store checked.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use holdfast_api::v1;
+use holdfast_api::v1::mover_client::MoverClient;
+use holdfast_api::v1::run_job_request::Work;
+use holdfast_crds::names::{LABEL_STORE, condition};
+use holdfast_crds::{BackupStore, BackupStoreStatus, ClusterRef, quantity};
+use holdfast_keyring::{CURRENT, Keys};
+use holdfast_transport::PeerRole;
+use holdfast_types::reason::{Place, Reason};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::api::{Api, ListParams};
+use kube::runtime::controller::Action;
+use kube::{Resource as _, ResourceExt as _};
+use serde_json::json;
+
+use super::mover::{self, HOLDER_PREFIX};
+use super::{RETRY_INTERVAL, workload};
+use crate::cluster::layout::{Layout, MOVER_API_PORT};
+use crate::cluster::{certificates, files, observe};
+use crate::conditions::{self, Conditions, Obstacle};
+use crate::context::{Context, Mover, cached};
+use crate::{apply, hosts};
+
+/// Longer than a mover waits for one answer of the store.
+const ANSWER_WITHIN: Duration = Duration::from_secs(45);
+const CHECK_EVERY: SignedDuration = SignedDuration::from_hours(24);
+/// After a check that has found damage or has left something out.
+const CHECK_AGAIN_AFTER: SignedDuration = SignedDuration::from_hours(1);
+const READ_EVERY: SignedDuration = SignedDuration::from_hours(30 * 24);
+
+/// # Errors
+/// The API server refused the status.
+pub async fn reconcile(store: Arc<BackupStore>, context: Arc<Context>) -> Result<Action, kube::Error> {
+    let before = store.status.clone().unwrap_or_default();
+    let location = workload::location(&store.spec);
+    let location = store.spec.claim.as_ref().map_or(location, |claim| format!("claim {}", claim.name));
+    let mut status = BackupStoreStatus {
+        observed_generation: store.metadata.generation,
+        location: Some(location),
+        ..before.clone()
+    };
+    let (mut conditions, mut again) = (Conditions::default(), RETRY_INTERVAL);
+    let mut trouble = None;
+    match open(&context, &store, &mut status).await {
+        Ok(mover) => {
+            context.shared().movers.insert(store.name_any(), mover.clone());
+            conditions.ready(Reason::StoreOpen, "the store answers, and the key opens it");
+            match check(&mover, &mut status, Timestamp::now()).await {
+                Ok(true) => again = context.settings.resync(),
+                Ok(false) => {}
+                Err(obstacle) => trouble = Some(obstacle.message),
+            }
+        }
+        Err(obstacle) => {
+            context.shared().movers.remove(&store.name_any());
+            conditions.hindered(Place::Store, obstacle);
+        }
+    }
+    if !status.damaged_backups.is_empty() {
+        let message =
+            format!("the store has lost data of the backups {}; make new ones", status.damaged_backups.join(", "));
+        conditions.set(condition::DEGRADED, true, Reason::BackupDamaged, message);
+    } else if let Some(message) = trouble.or(status.check_failure.clone()) {
+        conditions.set(condition::DEGRADED, true, Reason::CheckFailed, message);
+    }
+    status.conditions = conditions.merge(&before.conditions, store.metadata.generation, Timestamp::now());
+    let changed = conditions::changed(&before.conditions, &status.conditions);
+    // Messages of servers contain times and identifiers of requests, and each write of the status causes a reconcile.
+    let is_same = BackupStoreStatus { conditions: before.conditions.clone(), ..status.clone() } == before;
+    if !is_same || !changed.is_empty() || conditions::is_outdated(&before.conditions, &status.conditions) {
+        apply::status(&Api::all(context.client.clone()), &*store, &status).await?;
+        context.record_changes(&store.object_ref(&()), &changed).await;
+    }
+    Ok(Action::requeue(again))
+}
+
+/// The StorageCluster of a store.
+pub fn cluster_of(context: &Context, store: &BackupStore) -> Option<ClusterRef> {
+    store.spec.cluster_ref.clone().or_else(|| observe::chosen(context, &cached(&context.clusters)))
+}
+
+/// Whether objects of this namespace may use the store.
+pub fn check_allowed(context: &Context, store: &str, namespace: &str, writes: bool) -> Result<(), Obstacle> {
+    let Some(object) = context.store(store) else { return Ok(()) };
+    let forbidden = |why: String| Err(Obstacle::new(Reason::StoreForbidden, format!("the BackupStore {store} {why}")));
+    let is_own = cluster_of(context, &object).is_some_and(|cluster| cluster.namespace == namespace);
+    let allowed = &object.spec.namespaces;
+    if !is_own && !allowed.is_empty() && !allowed.iter().any(|allowed| allowed == namespace) {
+        return forbidden(format!("does not have {namespace} in spec.namespaces"));
+    }
+    if writes && object.spec.read_only { forbidden("has spec.readOnly".into()) } else { Ok(()) }
+}
+
+async fn open(context: &Context, store: &BackupStore, status: &mut BackupStoreStatus) -> Result<Mover, Obstacle> {
+    let no_cluster = || Obstacle::new(Reason::MoverNotReady, "its StorageCluster does not exist or is not ready yet");
+    let cluster = cluster_of(context, store).ok_or_else(no_cluster)?;
+    let running = context.running(&cluster).ok_or_else(no_cluster)?;
+    let (layout, holder) = (Layout::new(&cluster), format!("{HOLDER_PREFIX}{}", store.name_any()));
+    let inputs = inputs(context, store, &layout.namespace).await?;
+    let deployment =
+        workload::deployment(store, &layout, &context.settings, &inputs).map_err(Obstacle::of(Reason::InvalidStore))?;
+    certify(context, store, &layout, &holder).await?;
+    apply::apply(context, &deployment).await.map_err(Obstacle::of(Reason::MoverNotReady))?;
+    status.mover = Some(format!("{}/{}", layout.namespace, deployment.name()));
+
+    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &layout.namespace);
+    let ours = ListParams::default().labels(&format!("{LABEL_STORE}={}", store.name_any()));
+    let pods = pods.list(&ours).await.map_err(Obstacle::of(Reason::MoverNotReady))?.items;
+    let address = pods.iter().find_map(|pod| hosts::address(pod, MOVER_API_PORT));
+    let address = address.ok_or_else(|| not_running(&layout, deployment.name(), pods.first()))?;
+    let channel = running.client.process(&address, PeerRole::Mover, ANSWER_WITHIN).await;
+    let mut client =
+        MoverClient::new(channel.map_err(Obstacle::of(Reason::MoverNotReady))?).max_decoding_message_size(64 << 20);
+    let request = v1::OpenStoreRequest { store_id: status.store_id.clone().unwrap_or_default() };
+    let store_id = client.open_store(request).await.map_err(mover::obstacle)?.into_inner().store_id;
+    status.store_id = Some(store_id.clone());
+    Ok(Mover { client, store_id, cluster, holder })
+}
+
+/// Checks the objects that the spec names, and returns their versions.
+async fn inputs(context: &Context, store: &BackupStore, namespace: &str) -> Result<String, Obstacle> {
+    let invalid = |message: String| Obstacle::new(Reason::InvalidStore, message);
+    let missing =
+        |kind: &str, name: &str| invalid(format!("the {kind} {name} does not exist in the namespace {namespace}"));
+    let secrets: Api<Secret> = Api::namespaced(context.client.clone(), namespace);
+    let mut versions = String::new();
+    for name in [&store.spec.key_secret].into_iter().chain(&store.spec.credentials_secret) {
+        let secret = secrets.get_opt(name).await.map_err(Obstacle::of(Reason::MoverNotReady))?;
+        let secret = secret.ok_or_else(|| missing("Secret", name))?;
+        if versions.is_empty() {
+            let entries =
+                secret.data.clone().unwrap_or_default().into_iter().map(|(entry, content)| (entry, content.0));
+            let key = Keys::from_entries(entries).map_err(|error| invalid(format!("the Secret {name}: {error}")))?;
+            key.current().map_err(|_| invalid(format!("the Secret {name} has no entry `{CURRENT}`")))?;
+        }
+        versions += &format!("{} ", secret.resource_version().unwrap_or_default());
+    }
+    if let Some(name) = &store.spec.ca_config_map {
+        let config = Api::<ConfigMap>::namespaced(context.client.clone(), namespace).get_opt(name).await;
+        let config = config.map_err(Obstacle::of(Reason::MoverNotReady))?.ok_or_else(|| missing("ConfigMap", name))?;
+        if !config.data.as_ref().is_some_and(|data| data.contains_key("ca.crt")) {
+            return Err(invalid(format!("the ConfigMap {name} has no entry `ca.crt`")));
+        }
+        versions += &config.resource_version().unwrap_or_default();
+    }
+    Ok(versions)
+}
+
+async fn certify(context: &Context, store: &BackupStore, layout: &Layout, holder: &str) -> Result<(), Obstacle> {
+    let read = async |name: String| {
+        let files = files::read_secret(context, &layout.namespace, &name).await;
+        files.map(Option::unwrap_or_default).map_err(Obstacle::of(Reason::MoverNotReady))
+    };
+    let (authority, stored) = (read(layout.authority()).await?, read(workload::name(store)).await?);
+    let days = context
+        .cluster(&layout.cluster_ref())
+        .map_or(1, |cluster| cluster.spec.security.certificate_days.unsigned_abs());
+    let issued = certificates::of_mover(&authority, &stored, holder, days, SystemTime::now());
+    let issued = issued.map_err(Obstacle::of(Reason::MoverNotReady))?;
+    let data: BTreeMap<String, ByteString> =
+        issued.into_iter().map(|(file, text)| (file, ByteString(text.into()))).collect();
+    let secret = workload::owned(store, layout, "v1", "Secret").with("data", json!(data));
+    apply::apply(context, &secret).await.map_err(Obstacle::of(Reason::MoverNotReady))
+}
+
+fn not_running(layout: &Layout, deployment: &str, pod: Option<&Pod>) -> Obstacle {
+    let status = pod.and_then(|pod| pod.status.as_ref());
+    let container = status.and_then(|status| status.container_statuses.as_ref()?.first());
+    let ended = container.and_then(|container| container.last_state.as_ref()?.terminated.as_ref()?.message.clone());
+    let waits = container.and_then(|container| container.state.as_ref()?.waiting.as_ref()?.reason.clone());
+    let unscheduled =
+        status.and_then(|status| status.conditions.as_ref()?.iter().find_map(|found| found.message.clone()));
+    let last_line = ended.and_then(|log| log.lines().last().map(str::to_owned));
+    let why = last_line.or(waits).or(unscheduled).map(|why| format!(": {why}")).unwrap_or_default();
+    Obstacle::new(
+        Reason::MoverNotReady,
+        format!("the pod of the Deployment {}/{deployment} does not run{why}", layout.namespace),
+    )
+}
+
+/// Runs the check that is due. Returns whether none is running.
+async fn check(mover: &Mover, status: &mut BackupStoreStatus, now: Timestamp) -> Result<bool, Obstacle> {
+    // A time in the future is from a clock that was wrong.
+    let is_due =
+        |last: &Option<Time>, every| last.as_ref().is_none_or(|last| now.duration_since(last.0).abs() >= every);
+    let is_sound = status.check_failure.is_none() && status.damaged_backups.is_empty();
+    if !is_due(&status.last_check_time, if is_sound { CHECK_EVERY } else { CHECK_AGAIN_AFTER }) {
+        return Ok(true);
+    }
+    // A new object does not read all data at once: it is created for restores, which need the bandwidth.
+    let now_in_seconds = Time(Timestamp::from_second(now.as_second()).unwrap_or(now));
+    let read_data = is_due(&Some(status.last_read_time.get_or_insert(now_in_seconds.clone()).clone()), READ_EVERY);
+    let name = format!("check/{read_data}/{}", status.last_check_time.as_ref().map_or(0, |last| last.0.as_second()));
+    let state = mover.run(&name, async { Ok(Work::Check(v1::CheckJob { read_data })) }).await?;
+    if !state.done {
+        return mover::failure(&state).map_or(Ok(false), Err);
+    }
+    (status.backups, status.stored) = (Some(state.backups.cast_signed()), Some(quantity::readable(state.stored_bytes)));
+    status.check_failure = state.failure.map(|failure| failure.message);
+    status.damaged_backups = state.damaged_backup_ids;
+    status.last_check_time = Some(now_in_seconds.clone());
+    if read_data {
+        status.last_read_time = Some(now_in_seconds);
+    }
+    Ok(true)
+}

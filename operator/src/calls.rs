@@ -1,0 +1,54 @@
+//! Calls of a storage cluster about one volume that several controllers make.
+
+use holdfast_api::cluster_client::{CallError, Client};
+use holdfast_api::v1;
+use tonic::Code;
+
+/// `volume`: its name or identifier.
+pub async fn volume(client: &Client, volume: &str) -> Result<Option<v1::Volume>, CallError> {
+    let get = client
+        .call(|mut cluster| async move { cluster.get_volume(v1::GetVolumeRequest { volume: volume.into() }).await });
+    match get.await {
+        Err(error) if error.code() == Code::NotFound => Ok(None),
+        answer => Ok(answer?.volume),
+    }
+}
+
+/// The nodes with replicas of the volume, followers first.
+pub async fn replicas(client: &Client, volume: &v1::Volume) -> Result<Vec<v1::NodeAddress>, CallError> {
+    let address = |node: v1::ClusterNode| v1::NodeAddress {
+        node_id: node.node_id,
+        peer_address: node.peer_address,
+        api_address: node.api_address,
+    };
+    Ok(client.nodes_of(volume).await?.into_iter().map(address).collect())
+}
+
+/// Attaches the volume for another process. `volume_key` is empty if it is not encrypted.
+pub async fn grant(
+    client: &Client,
+    volume: &v1::Volume,
+    holder: &str,
+    volume_key: Vec<u8>,
+) -> Result<v1::VolumeGrant, CallError> {
+    let volume_id = volume.volume_id.clone();
+    let request =
+        &v1::AttachVolumeRequest { volume_id: volume_id.clone(), holder: holder.into(), ..Default::default() };
+    let attached =
+        client.call_volume(&volume_id, |mut node| async move { node.attach_volume(request.clone()).await }).await?;
+    Ok(v1::VolumeGrant { volume_id, epoch: attached.epoch, replicas: replicas(client, volume).await?, volume_key })
+}
+
+pub async fn detach(client: &Client, volume_id: &str, epoch: u64) -> Result<(), CallError> {
+    let request = &v1::DetachVolumeRequest { volume_id: volume_id.into(), epoch };
+    client.call_volume(volume_id, |mut node| async move { node.detach_volume(request.clone()).await }).await.map(drop)
+}
+
+pub async fn update(client: &Client, request: &v1::UpdateVolumeRequest) -> Result<(), CallError> {
+    client.call(|mut cluster| async move { cluster.update_volume(request.clone()).await }).await.map(drop)
+}
+
+pub async fn delete_snapshot(client: &Client, volume_id: &str, snapshot_id: &str) -> Result<(), CallError> {
+    let request = &v1::DeleteSnapshotRequest { snapshot_id: snapshot_id.into() };
+    client.call_volume(volume_id, |mut node| async move { node.delete_snapshot(request.clone()).await }).await.map(drop)
+}

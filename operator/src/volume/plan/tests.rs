@@ -1,0 +1,241 @@
+//! Examples of the plan; `scripts` has whole lives of volumes.
+
+use super::*;
+
+mod scripts;
+
+pub(crate) fn object(extra: &str) -> Volume {
+    serde_saphyr::from_str(&format!(
+        "apiVersion: holdfast.dev/v1alpha1\nkind: Volume\nmetadata: {{name: pvc-1, uid: u, generation: 2}}\nspec: \
+         {{clusterRef: {{namespace: storage, name: main}}, size: 1Gi}}\n{extra}"
+    ))
+    .unwrap()
+}
+
+pub(crate) fn found(id: &str) -> v1::Volume {
+    v1::Volume {
+        volume_id: id.into(),
+        name: "pvc-1".into(),
+        size_bytes: 1 << 30,
+        logical_block_bytes: 4096,
+        replicas_wanted: 3,
+        state: v1::VolumeState::Ready.into(),
+        ..v1::Volume::default()
+    }
+}
+
+fn step(extra: &str, deleting: bool, found: Option<&v1::Volume>) -> Step {
+    next(&desired(&object(extra), 3).unwrap(), (deleting, None), found)
+}
+
+/// The object is not being deleted.
+const KEPT: (bool, Option<&str>) = (false, None);
+const KNOWN: &str = "status: {volumeId: a}";
+
+#[test]
+fn a_new_volume_is_created_and_a_known_one_never_again() {
+    assert_eq!(step("", false, None), Step::Create);
+    assert_eq!(step("", false, Some(&found("a"))), Step::Idle, "created, but not in the status yet");
+    assert!(matches!(step(KNOWN, false, None), Step::Stuck { reason: Reason::VolumeLost, .. }));
+    assert!(matches!(step(KNOWN, false, Some(&found("b"))), Step::Stuck { reason: Reason::AnotherVolume, .. }));
+}
+
+#[test]
+fn an_adopted_volume_is_never_created() {
+    let mut adopted = object("");
+    adopted.metadata.annotations = Some([(ADOPTED.to_owned(), "a".to_owned())].into());
+    let desired = desired(&adopted, 3).unwrap();
+    assert!(matches!(next(&desired, KEPT, None), Step::Stuck { reason: Reason::VolumeLost, .. }));
+    let mut odd = found("a");
+    (odd.logical_block_bytes, odd.replicas_wanted) = (512, 1);
+    assert_eq!(next(&desired, KEPT, Some(&odd)), Step::Idle);
+}
+
+#[test]
+fn a_volume_grows_and_an_impossible_change_is_reported() {
+    let mut small = found("a");
+    small.size_bytes = 1 << 29;
+    assert_eq!(step(KNOWN, false, Some(&small)), Step::Grow { volume_id: "a".into(), size_bytes: 1 << 30 });
+    let mut large = found("a");
+    large.size_bytes = 1 << 31;
+    assert_eq!(step(KNOWN, false, Some(&large)), Step::Idle);
+    let mut other = found("a");
+    other.replicas_wanted = 2;
+    assert_eq!(step("", false, Some(&other)), Step::Idle, "the default may have changed since");
+    other.logical_block_bytes = 512;
+    assert!(matches!(step("", false, Some(&other)), Step::Stuck { reason: Reason::AlreadyExists, .. }));
+}
+
+#[test]
+fn replicas_are_changed_only_of_the_objects_own_volume() {
+    let requested = |replicas: i32, status: &str| {
+        let mut requested = object(status);
+        requested.spec.replicas = Some(replicas);
+        next(&desired(&requested, 1).unwrap(), KEPT, Some(&found("a")))
+    };
+    assert_eq!(requested(2, KNOWN), Step::SetReplicas { volume_id: "a".into(), replicas: 2 });
+    assert_eq!(requested(3, KNOWN), Step::Idle);
+    assert!(matches!(requested(2, ""), Step::Stuck { reason: Reason::AlreadyExists, .. }));
+}
+
+#[test]
+fn limits_are_changed_only_if_the_object_sets_some() {
+    let mut limited = object(KNOWN);
+    let next = |object: &Volume, found: &v1::Volume| next(&desired(object, 3).unwrap(), KEPT, Some(found));
+    let mut found = found("a");
+    found.limits = Some(v1::VolumeLimits { read_iops: 100, ..Default::default() });
+    assert_eq!(next(&limited, &found), Step::Idle, "the object sets none");
+    limited.spec.qos = Some(Qos { max_write_bps: Some(Quantity("1Mi".into())), ..Qos::default() });
+    let limits = v1::VolumeLimits { write_bytes: 1 << 20, ..Default::default() };
+    assert_eq!(next(&limited, &found), Step::SetLimits { volume_id: "a".into(), limits });
+    found.limits = Some(limits);
+    assert_eq!(next(&limited, &found), Step::Idle);
+    limited.spec.qos = Some(Qos::default());
+    assert!(matches!(next(&limited, &found), Step::SetLimits { .. }), "all limits are removed");
+    found.limits = None;
+    assert_eq!(next(&limited, &found), Step::Idle);
+    limited.spec.qos = Some(Qos { max_read_bps: Some(Quantity("fast".into())), ..Qos::default() });
+    assert!(desired(&limited, 3).unwrap_err().contains("spec.qos"));
+}
+
+#[test]
+fn data_is_deleted_by_identifier_and_never_while_attached() {
+    assert_eq!(step(KNOWN, true, Some(&found("a"))), Step::Delete { volume: "a".into() });
+    assert_eq!(step("", true, Some(&found("a"))), Step::Delete { volume: "a".into() });
+    assert_eq!(step(KNOWN, true, None), Step::Release);
+    assert_eq!(
+        step(KNOWN, true, Some(&found("b"))),
+        Step::Release,
+        "another volume of that name does not belong to the object"
+    );
+    let mut attached = found("a");
+    attached.attached_to = "worker-1".into();
+    let blocked = step(KNOWN, true, Some(&attached));
+    assert!(matches!(&blocked, Step::Blocked { message, .. } if message.contains("worker-1")), "{blocked:?}");
+    attached.state = v1::VolumeState::Deleting.into();
+    assert_eq!(step(KNOWN, true, Some(&attached)), Step::Delete { volume: "a".into() });
+}
+
+#[test]
+fn a_volume_is_needed_until_its_claim_has_released_it() {
+    let mut disk: PersistentVolume = serde_saphyr::from_str(
+        "{metadata: {name: pv-1}, spec: {csi: {driver: csi.holdfast.dev, volumeHandle: pvc-1}, claimRef: {namespace: shop, \
+         name: data}}}",
+    )
+    .unwrap();
+    let needed = |disk: &PersistentVolume| needed_by(std::slice::from_ref(disk), "pvc-1");
+    assert_eq!(needed(&disk).unwrap(), "the PersistentVolume pv-1 of the claim shop/data");
+    for (phase, expected) in [("Pending", true), ("Available", true), ("Bound", true), ("Released", false)] {
+        disk.status.get_or_insert_default().phase = Some(phase.to_owned());
+        assert_eq!(needed(&disk).is_some(), expected, "{phase}");
+    }
+    disk.status = None;
+    assert_eq!(needed_by(std::slice::from_ref(&disk), "pvc-2"), None);
+    disk.spec.as_mut().unwrap().csi.as_mut().unwrap().driver = "another.example".into();
+    assert_eq!(needed(&disk), None);
+}
+
+#[test]
+fn a_volume_that_is_needed_outlives_its_object() {
+    let desired = desired(&object(KNOWN), 3).unwrap();
+    let needed = |found: Option<&v1::Volume>| next(&desired, (true, Some("a claim")), found);
+    let mut attached = found("a");
+    for holder in ["worker-1", ""] {
+        attached.attached_to = holder.into();
+        let step = needed(Some(&attached));
+        assert_eq!(step, Step::Keep { volume_id: "a".into(), owner: "a claim".into() }, "{holder}");
+    }
+    assert_eq!(needed(None), Step::Release, "it is deleted already");
+    assert_eq!(needed(Some(&found("b"))), Step::Release, "another volume does not belong to the object");
+}
+
+#[test]
+fn the_successor_of_an_object_has_the_same_volume_and_spec() {
+    let mut object = object(KNOWN);
+    object.metadata.annotations = Some([("holdfast.dev/pvc".to_owned(), "data".to_owned())].into());
+    object.metadata.finalizers = Some(vec![VOLUME_FINALIZER.to_owned(), "somebody.else/s".to_owned()]);
+    let next = successor(&object, "a");
+    assert_eq!((&next.metadata.name, &next.spec), (&object.metadata.name, &object.spec));
+    assert_eq!(next.metadata.finalizers.as_deref(), Some(&[VOLUME_FINALIZER.to_owned()][..]));
+    assert_eq!(next.metadata.uid, None);
+    assert_eq!(next.metadata.annotations.as_ref().unwrap()["holdfast.dev/pvc"], "data");
+    assert_eq!(desired(&next, 3).unwrap().known_id.as_deref(), Some("a"));
+}
+
+#[test]
+fn an_object_that_never_had_a_volume_deletes_none() {
+    let mut others = found("a");
+    others.logical_block_bytes = 512;
+    assert!(is_anothers(&step("", false, Some(&others))));
+    assert_eq!(step("", true, Some(&others)), Step::Release);
+}
+
+#[test]
+fn a_new_object_does_not_adopt_a_volume_that_is_being_deleted() {
+    let mut leaving = found("a");
+    let new = |extra| desired(&object(extra), 3).unwrap();
+    assert!(!is_anothers_end(&new(""), &leaving));
+    leaving.state = v1::VolumeState::Deleting.into();
+    assert!(is_anothers_end(&new(""), &leaving));
+    assert!(!is_anothers_end(&new(KNOWN), &leaving));
+    assert!(matches!(step(KNOWN, false, Some(&leaving)), Step::Stuck { reason: Reason::Deleted, .. }));
+}
+
+#[test]
+fn a_volume_is_deleted_only_if_it_is_known_to_have_no_snapshots() {
+    let mut kept = found("a");
+    kept.snapshots = vec![v1::Snapshot::default()];
+    assert!(matches!(step(KNOWN, true, Some(&kept)), Step::Blocked { reason: Reason::HasSnapshots, .. }));
+    kept.state = v1::VolumeState::Deleting.into();
+    assert_eq!(step(KNOWN, true, Some(&kept)), Step::Delete { volume: "a".into() }, "it is being deleted already");
+
+    let mut silent = found("a");
+    let with_condition =
+        |condition: v1::ReplicaCondition| v1::ReplicaStatus { condition: condition.into(), ..Default::default() };
+    silent.replicas =
+        vec![with_condition(v1::ReplicaCondition::Lost), with_condition(v1::ReplicaCondition::Unreachable)];
+    assert!(matches!(step(KNOWN, true, Some(&silent)), Step::Blocked { reason: Reason::NoLeader, .. }));
+    silent.replicas = vec![with_condition(v1::ReplicaCondition::Lost)];
+    assert_eq!(step(KNOWN, true, Some(&silent)), Step::Delete { volume: "a".into() }, "all replicas are lost");
+    silent.replicas = vec![with_condition(v1::ReplicaCondition::Creating)];
+    silent.state = v1::VolumeState::Creating.into();
+    assert_eq!(step(KNOWN, true, Some(&silent)), Step::Delete { volume: "a".into() }, "it never contained data");
+}
+
+#[test]
+fn a_clone_keeps_the_block_size_of_its_source_and_is_awaited() {
+    let mut clone = object(KNOWN);
+    clone.spec.source = Some(VolumeSource { volume: Some("data".into()), ..VolumeSource::default() });
+    let desired = desired(&clone, 3).unwrap();
+    let mut made = found("a");
+    made.logical_block_bytes = 512;
+    assert_eq!(next(&desired, KEPT, Some(&made)), Step::Idle);
+    made.state = v1::VolumeState::Creating.into();
+    assert_eq!(next(&desired, KEPT, Some(&made)), Step::Create);
+}
+
+#[test]
+fn sizes_are_rounded_up_to_a_valid_volume_size() {
+    let mut odd = object("");
+    for (size, expected) in [("1", 1 << 20), ("1048577", (1 << 20) + 4096), ("1Gi", 1 << 30)] {
+        odd.spec.size.0 = size.into();
+        assert_eq!(desired(&odd, 3).unwrap().size_bytes, expected, "{size}");
+    }
+    odd.spec.size.0 = "much".into();
+    assert!(desired(&odd, 3).is_err());
+}
+
+#[test]
+fn a_restore_does_not_delay_the_deletion_of_its_volume() {
+    let restoring = v1::Volume { attached_to: "mover/s3".into(), epoch: 1, ..found("a") };
+    assert_eq!(step(KNOWN, true, Some(&restoring)), Step::Detach { volume_id: "a".into(), epoch: 1 });
+}
+
+#[test]
+fn a_volume_without_a_key_never_passes_as_the_encrypted_one() {
+    let mut encrypted = object("");
+    encrypted.spec.encryption = Some(holdfast_crds::KeyProvider::Secret);
+    let step = |found| next(&desired(&encrypted, 3).unwrap(), KEPT, Some(&found));
+    assert!(matches!(step(found("a")), Step::Stuck { reason: Reason::AlreadyExists, .. }));
+    assert_eq!(step(v1::Volume { wrapped_key: "k".into(), ..found("a") }), Step::Idle);
+}

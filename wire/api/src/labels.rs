@@ -1,0 +1,14 @@
+//! Labels of volumes that several programs use. The cluster does not interpret them.
+
+use crate::v1;
+
+/// The line of the backup that a volume was restored from. Its own backups continue that line.
+pub const LINE_LABEL: &str = "holdfast.dev/backup-line";
+/// The backup that is being written to a volume. While the volume has this label, its content is not complete.
+pub const RESTORE_LABEL: &str = "holdfast.dev/restore";
+
+/// The line of a volume's backups: a clone is in the one named after its origin.
+pub fn line_of(volume: &v1::Volume) -> &str {
+    let origin = volume.origin_snapshot_id.split_once('@').map(|(origin, _)| origin);
+    volume.labels.get(LINE_LABEL).map(String::as_str).or(origin).unwrap_or(&volume.volume_id)
+}

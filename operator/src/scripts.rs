@@ -42,6 +42,10 @@ pub fn seeds(usual: u64) -> std::ops::RangeInclusive<u64> {
 /// Checks that the events fail with each of the planted bugs.
 #[cfg(debug_assertions)]
 pub fn find(bugs: &[Bug], events: fn()) {
+    // A script would record what the bug does.
+    if std::env::var_os("BLESS").is_some() {
+        return;
+    }
     for bug in bugs {
         holdfast_planted::must_find(*bug, events);
     }

@@ -103,6 +103,10 @@ rules:
   - apiGroups: [holdfast.dev]
     resources: [storagenodes]
     verbs: [list]
+  # To restore claims from VolumeBackups, and for snapshots of a class with holdfast.dev/store.
+  - apiGroups: [holdfast.dev]
+    resources: [volumebackups]
+    verbs: [get, list, create, delete]
   # For the sidecars.
   - apiGroups: [""]
     resources: [persistentvolumes]
@@ -208,6 +212,19 @@ rules:
   - apiGroups: [holdfast.dev]
     resources: [storageclusters/finalizers, volumes/finalizers, storagenodes/finalizers, storagedisks/finalizers]
     verbs: [update]
+  - apiGroups: [holdfast.dev]
+    resources: [backupstores, volumebackupschedules]
+    verbs: [get, list, watch]
+  - apiGroups: [holdfast.dev]
+    resources: [volumebackups]
+    verbs: [get, list, watch, create, delete]
+  - apiGroups: [holdfast.dev]
+    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status]
+    verbs: [patch]
+  # To find the snapshot that a VolumeBackup names.
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots, volumesnapshotcontents]
+    verbs: [get]
   # To reconcile a StorageCluster when its workloads change, and to find the pods that use a Volume. Permissions to
   # change these objects are in the namespaced role below.
   - apiGroups: [apps]
@@ -217,10 +234,10 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [list, delete]
-  # To find the volumes of these pods.
+  # To find the volumes of these pods, and the claims that a schedule selects.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    verbs: [get]
+    verbs: [get, list]
   # To mark such a node as unreachable, and its fenced volumes as not in use.
   - apiGroups: [""]
     resources: [nodes/status]

@@ -186,6 +186,10 @@ rules:
   - apiGroups: [holdfast.dev]
     resources: [storagenodes]
     verbs: [list]
+  # To restore claims from VolumeBackups, and for snapshots of a class with holdfast.dev/store.
+  - apiGroups: [holdfast.dev]
+    resources: [volumebackups]
+    verbs: [get, list, create, delete]
   # For the sidecars.
   - apiGroups: [""]
     resources: [persistentvolumes]
@@ -291,6 +295,19 @@ rules:
   - apiGroups: [holdfast.dev]
     resources: [storageclusters/finalizers, volumes/finalizers, storagenodes/finalizers, storagedisks/finalizers]
     verbs: [update]
+  - apiGroups: [holdfast.dev]
+    resources: [backupstores, volumebackupschedules]
+    verbs: [get, list, watch]
+  - apiGroups: [holdfast.dev]
+    resources: [volumebackups]
+    verbs: [get, list, watch, create, delete]
+  - apiGroups: [holdfast.dev]
+    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status]
+    verbs: [patch]
+  # To find the snapshot that a VolumeBackup names.
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots, volumesnapshotcontents]
+    verbs: [get]
   # To reconcile a StorageCluster when its workloads change, and to find the pods that use a Volume. Permissions to
   # change these objects are in the namespaced role below.
   - apiGroups: [apps]
@@ -300,10 +317,10 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [list, delete]
-  # To find the volumes of these pods.
+  # To find the volumes of these pods, and the claims that a schedule selects.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    verbs: [get]
+    verbs: [get, list]
   # To mark such a node as unreachable, and its fenced volumes as not in use.
   - apiGroups: [""]
     resources: [nodes/status]
@@ -972,7 +989,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: In
-        values: [agent, keeper, csi-node, csi-controller]
+        values: [agent, keeper, csi-node, csi-controller, mover]
   podMetricsEndpoints:
     - port: http
       interval: 30s
@@ -1074,6 +1091,41 @@ spec:
             runbook: docs/operations/monitoring.md#holdfastmetadatawithoutleader
             summary: The metadata plane has no leader
             description: Volumes stay available, but none can be created, deleted or resized. Start the storage nodes that are missing.
+        - alert: HoldfastBackupOld
+          expr: max by (claim, schedule) (holdfast_backup_overdue) > 0
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastbackupold
+            runbook: docs/operations/monitoring.md#holdfastbackupold
+            summary: The claim {{ $labels.claim }} has missed two backups of the schedule {{ $labels.schedule }}
+            description: Run kubectl get volumebackups --output wide in its namespace to see the cause.
+        - alert: HoldfastBackupStoreUnusable
+          expr: max by (store) (holdfast_backup_store_ready) == 0
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastbackupstoreunusable
+            runbook: docs/operations/monitoring.md#holdfastbackupstoreunusable
+            summary: The BackupStore {{ $labels.store }} cannot be used
+            description: No backups are made or restored. Run kubectl get backupstores --output wide to see the cause.
+        - alert: HoldfastBackupStoreDegraded
+          expr: max by (store) (holdfast_backup_store_degraded) > 0
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastbackupstoredegraded
+            runbook: docs/operations/monitoring.md#holdfastbackupstoredegraded
+            summary: The BackupStore {{ $labels.store }} has damaged backups, or its daily check fails
+            description: Run kubectl describe backupstore to see which.
+        - alert: HoldfastRestoreTestFailed
+          expr: max by (claim, schedule) (holdfast_backup_restore_test_failed) > 0
+          labels: { severity: critical }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastrestoretestfailed
+            runbook: docs/operations/monitoring.md#holdfastrestoretestfailed
+            summary: The last restore test of the claim {{ $labels.claim }} has failed
+            description: Run kubectl describe volumebackupschedule {{ $labels.schedule }} in its namespace to see the cause.
         - alert: HoldfastOperatorErrors
           expr: increase(holdfast_operator_reconcile_errors_total[15m]) > 10
           for: 15m

@@ -394,3 +394,16 @@ tests:
               runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastrestoretestfailed
               summary: The last restore test of the claim shop/data has failed
               description: Run kubectl describe volumebackupschedule nightly in its namespace to see the cause.
+
+  - name: backups are made and tested, and a mover restarts
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_backup_overdue{claim="shop/data", schedule="nightly"}', values: "0x40"}
+      - {series: 'holdfast_backup_restore_test_failed{claim="shop/data", schedule="nightly"}', values: "0x40"}
+      - {series: 'holdfast_backup_store_ready{store="s3"}', values: "1x14 0x5 1x20"}
+      - {series: 'holdfast_backup_store_degraded{store="s3"}', values: "0x14 1x5 0x20"}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: HoldfastBackupOld, exp_alerts: []}
+      - {eval_time: 20m, alertname: HoldfastRestoreTestFailed, exp_alerts: []}
+      - {eval_time: 20m, alertname: HoldfastBackupStoreUnusable, exp_alerts: []}
+      - {eval_time: 20m, alertname: HoldfastBackupStoreDegraded, exp_alerts: []}

@@ -12,8 +12,8 @@ use holdfast_crds::{Volume, quantity};
 use holdfast_keyring::WrappedKey;
 use holdfast_types::reason::Reason;
 
-use super::status::Seen;
-use crate::backup::mover::{self, HOLDER_PREFIX};
+use super::status::{Seen, is_restoring};
+use crate::backup::mover;
 use crate::calls;
 use crate::conditions::Obstacle;
 use crate::context::Context;
@@ -63,7 +63,7 @@ pub async fn tend(context: &Context, object: &Volume, client: &Client, seen: &mu
     let Some(volume) = seen.volume.clone().filter(|volume| volume.state() == v1::VolumeState::Ready) else {
         return false;
     };
-    if volume.labels.contains_key(RESTORE_LABEL) || volume.attached_to.starts_with(HOLDER_PREFIX) {
+    if is_restoring(&volume) {
         let restored = restore(context, object, client, &volume, &mut seen.restored_bytes).await;
         seen.obstacle = restored.err();
         return seen.obstacle.is_none();

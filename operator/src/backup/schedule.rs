@@ -46,6 +46,7 @@ pub async fn reconcile(
         Ok(parsed) => run(&context, &tests, (&schedule, &parsed), &mut status, &mut conditions).await?,
         Err(message) => {
             status.claims.iter_mut().for_each(|claim| claim.overdue = true);
+            conditions.set(holdfast_crds::names::condition::PROTECTED, false, Reason::InvalidSchedule, &message);
             conditions.stalled(Reason::InvalidSchedule, message);
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! The snapshot of the last backup of a volume is kept for each store, so that the next one reads only what has changed.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -23,16 +23,31 @@ use crate::{calls, hosts};
 const PREFIX: &str = "backup-";
 /// Longer than a plugin flushes.
 const FLUSH_WITHIN: Duration = Duration::from_secs(90);
+/// Groups whose consistency is remembered. Their other backups ask for it within seconds.
+const ACHIEVED_MAX: usize = 256;
 
-/// Names of the snapshots that are being taken. The backups of a group all ask for the same one.
+/// The snapshots that are being taken. The backups of a group all ask for the same one.
 #[derive(Clone, Default)]
-pub struct Locks(Arc<Mutex<BTreeSet<String>>>);
+pub struct Locks(Arc<Mutex<Taking>>);
+
+#[derive(Default)]
+struct Taking {
+    names: BTreeSet<String>,
+    /// What the last snapshots of groups have achieved, for the backups that did not take them.
+    achieved: VecDeque<(String, Consistency)>,
+}
+
+impl Locks {
+    fn taking(&self) -> MutexGuard<'_, Taking> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 struct Lock<'a>(&'a Locks, &'a str);
 
 impl Drop for Lock<'_> {
     fn drop(&mut self) {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).remove(self.1);
+        self.0.taking().names.remove(self.1);
     }
 }
 
@@ -66,13 +81,14 @@ pub async fn take(
     volume: &v1::Volume,
 ) -> Result<(v1::Snapshot, Option<Consistency>), Obstacle> {
     let name = format!("{PREFIX}{store_id:.8}-{}", suffix(backup));
-    if let Some(taken) = volume.snapshots.iter().find(|snapshot| snapshot.name == name) {
-        return Ok((taken.clone(), None));
-    }
-    if !locks.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.clone()) {
+    if !locks.taking().names.insert(name.clone()) {
         return Err(Obstacle::new(Reason::Copying, "the snapshots of its group are being taken"));
     }
     let _lock = Lock(locks, &name);
+    let achieved = locks.taking().achieved.iter().find(|(of, _)| *of == name).map(|(_, achieved)| *achieved);
+    if let Some(taken) = volume.snapshots.iter().find(|snapshot| snapshot.name == name) {
+        return Ok((taken.clone(), achieved));
+    }
     let mut volumes = vec![volume.clone()];
     let claims: BTreeSet<&String> = backup.spec.group.iter().flat_map(|group| &group.claims).collect();
     for other in claims.into_iter().filter(|other| Some(*other) != backup.spec.claim.as_ref()) {
@@ -96,7 +112,14 @@ pub async fn take(
         let message = format!("the backup lacks the consistency {desired:?}: {why}");
         sources.context.warn(&backup.object_ref(&()), Reason::NotFlushed, "Snapshot", &message).await;
     }
-    Ok((snapshot, Some(failure.map_or(desired, |(achieved, _)| achieved))))
+    // If the snapshot existed already, this attempt has achieved nothing.
+    let achieved = achieved.unwrap_or(failure.map_or(desired, |(achieved, _)| achieved));
+    if backup.spec.group.is_some() {
+        let mut taking = locks.taking();
+        taking.achieved.push_front((name.clone(), achieved));
+        taking.achieved.truncate(ACHIEVED_MAX);
+    }
+    Ok((snapshot, Some(achieved)))
 }
 
 /// Deletes the snapshots that were kept for this store before that of a backup that is complete.

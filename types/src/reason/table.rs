@@ -1018,7 +1018,7 @@ reasons! {
             => "check the pod of the CSI plugin on the Kubernetes node of the volume";
     }
     InvalidSchedule "InvalidSchedule" {
-        [Schedule("Stalled")] "a cron expression, the time zone or the selector is invalid" => "correct it";
+        [Schedule("Stalled"), Schedule("Protected")] "a cron expression, the time zone or the selector is invalid" => "correct it";
     }
     BackedUp "BackedUp" {
         [Schedule("Protected")] "every selected claim has a recent backup" => "nothing";

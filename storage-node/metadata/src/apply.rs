@@ -4,8 +4,8 @@ use holdfast_types::id::{DiskId, NODE_DISKS_MAX, NodeId, ReplicaId, VolumeId};
 use holdfast_types::reason::Reason;
 
 use crate::catalogue::{
-    Catalogue, DISKS_MAX, Disk, DiskState, LEFT_BEHIND_MAX, NODES_MAX, Node, NodeState, Place, VOLUMES_MAX, Volume,
-    VolumeMember, VolumeState,
+    Catalogue, DISKS_MAX, Disk, DiskState, LEFT_BEHIND_MAX, NODES_MAX, Node, NodeState, Place, Volume, VolumeMember,
+    VolumeState,
 };
 use crate::command::{
     Command, CreateVolume, DeleteVolume, ForgetVolume, RegisterDisk, RegisterNode, ResizeVolume, SetNodeState,
@@ -156,6 +156,7 @@ impl Catalogue {
             Command::SetOvercommit(command) => self.set_overcommit(command),
             Command::ForgetVolume(command) => self.forget_volume(index, command),
             Command::UpdateVolume(command) => self.update_volume(command),
+            Command::AllowMoreVolumes(_) => Ok(changed(!std::mem::replace(&mut self.more_volumes, true))),
         }
     }
 
@@ -293,8 +294,8 @@ impl Catalogue {
         if command.planned_at < self.forgotten_at {
             return Err(Refusal::StalePlan { planned_at: command.planned_at, forgotten_at: self.forgotten_at });
         }
-        if self.taken_volumes() >= VOLUMES_MAX {
-            return Err(Refusal::Limit { what: "volumes", max: VOLUMES_MAX });
+        if self.taken_volumes() >= self.volumes_max() {
+            return Err(Refusal::Limit { what: "volumes", max: self.volumes_max() });
         }
         safe(self)?;
         // The key may have been wrapped anew since the command was planned.
@@ -323,14 +324,14 @@ impl Catalogue {
     /// Keys count against the limit of volumes, so that the encoded catalogue stays within its own.
     fn put_volume(&mut self, id: VolumeId, volume: Volume) -> Applied {
         let former = self.volumes.insert(id, volume);
-        if self.taken_volumes() <= VOLUMES_MAX {
+        if self.taken_volumes() <= self.volumes_max() {
             return Ok(Outcome::Applied);
         }
         match former {
             Some(former) => self.volumes.insert(id, former),
             None => self.volumes.remove(&id),
         };
-        Err(Refusal::Limit { what: "volumes", max: VOLUMES_MAX })
+        Err(Refusal::Limit { what: "volumes", max: self.volumes_max() })
     }
 
     fn update_volume(&mut self, command: &UpdateVolume) -> Applied {

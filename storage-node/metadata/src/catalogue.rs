@@ -1,11 +1,14 @@
 //! The catalogue: the replicated state itself, and queries on it. Only `apply` changes it.
 
+mod volumes;
+
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use holdfast_types::id::{ClusterId, DiskId, GroupId, NODE_DISKS_MAX, NodeId, ReplicaId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
 
+use self::volumes::Volumes;
 use crate::error::ApplyError;
 use crate::spec::{
     Description, Labels, Limits, Name, OVERCOMMIT_PERCENT_MIN, SpecError, Spread, VolumeSpec, WrappedKey,
@@ -16,7 +19,9 @@ use crate::spec::{
 /// and their disks stay in the catalogue and count.
 pub const NODES_MAX: usize = 1024;
 pub const DISKS_MAX: usize = 4096;
-pub const VOLUMES_MAX: usize = 6000;
+pub const VOLUMES_MAX: usize = 10_000;
+/// The limit until it is raised; nodes before [`crate::command::MORE_VOLUMES_VERSION`] know no other.
+pub const VOLUMES_MAX_AT_FIRST: usize = 6000;
 /// Replacements of volumes that are not being deleted: in progress, or with a former replica that is not deleted yet.
 pub const REPLACED_MAX: usize = 8192;
 /// Replicas of deleted volumes on nodes that are away. They are deleted when their nodes are back.
@@ -25,8 +30,6 @@ pub const LEFT_BEHIND_MAX: usize = 2048;
 const LEFT_BEHIND_PER_VOLUME: usize = 8;
 /// Keys and counts of updates with this many bytes together count as one volume against [`VOLUMES_MAX`].
 const EXTRA_BYTES_PER_VOLUME: usize = 2048;
-/// The names of these two fields, and the longest count.
-const EXTRA_FIELD_BYTES: usize = 32;
 /// Initial members of the metadata group.
 pub const INITIAL_MEMBERS_MAX: usize = 5;
 
@@ -57,7 +60,10 @@ pub struct Catalogue {
     /// All disks that have ever joined; removed and failed ones stay.
     pub(crate) disks: BTreeMap<DiskId, Disk>,
     /// Volumes that exist or are being deleted.
-    pub(crate) volumes: BTreeMap<VolumeId, Volume>,
+    pub(crate) volumes: Volumes,
+    /// Their limit is [`VOLUMES_MAX`], not [`VOLUMES_MAX_AT_FIRST`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) more_volumes: bool,
     /// Replicas that their nodes must still delete. A tombstone is removed when the node confirms, or when its disk is
     /// lost.
     pub(crate) tombstones: BTreeMap<ReplicaId, Tombstone>,
@@ -355,7 +361,8 @@ impl Catalogue {
             overcommit_percent: no_overcommit(),
             nodes: BTreeMap::new(),
             disks: BTreeMap::new(),
-            volumes: BTreeMap::new(),
+            volumes: Volumes::default(),
+            more_volumes: false,
             tombstones: BTreeMap::new(),
             stopped: None,
         };
@@ -488,8 +495,12 @@ impl Catalogue {
 
     /// Whether the replica at this place must be moved, or created again elsewhere.
     pub fn is_leaving(&self, place: &Place) -> bool {
-        let disk = place.disk.and_then(|disk| self.disks.get(&disk));
-        let node = self.nodes.get(&place.node);
+        self.must_leave(place.node, place.disk)
+    }
+
+    pub(crate) fn must_leave(&self, node: NodeId, disk: Option<DiskId>) -> bool {
+        let disk = disk.and_then(|disk| self.disks.get(&disk));
+        let node = self.nodes.get(&node);
         disk.is_some_and(|disk| disk.state != DiskState::Active)
             || node.is_some_and(|node| !matches!(node.state, NodeState::Active | NodeState::Draining))
     }
@@ -511,7 +522,16 @@ impl Catalogue {
     }
 
     pub fn volume_named(&self, name: &str) -> Option<(VolumeId, &Volume)> {
-        self.volumes.iter().find(|(_, volume)| volume.name.as_str() == name).map(|(id, volume)| (*id, volume))
+        self.volumes.named(name)
+    }
+
+    /// The volumes for which something is due or in progress, apart from replicas that have to leave their disks.
+    pub(crate) fn changing_volumes(&self) -> impl Iterator<Item = (&VolumeId, &Volume)> {
+        self.volumes.changing()
+    }
+
+    pub(crate) fn volumes_max(&self) -> usize {
+        if self.more_volumes { VOLUMES_MAX } else { VOLUMES_MAX_AT_FIRST }
     }
 
     /// Finds a node by name. Removed nodes keep their name in the catalogue, but are not found.
@@ -532,20 +552,12 @@ impl Catalogue {
 
     /// What is promised on every disk that has or will have a replica.
     pub fn placed(&self) -> BTreeMap<DiskId, Placed> {
-        let mut placed: BTreeMap<DiskId, Placed> = BTreeMap::new();
-        let mut add = |disk: DiskId, size: u64| {
-            let entry = placed.entry(disk).or_default();
-            entry.bytes = entry.bytes.saturating_add(size);
+        let mut placed = self.volumes.placed();
+        for tombstone in self.tombstones.values() {
+            let entry = placed.entry(tombstone.disk).or_default();
+            entry.bytes = entry.bytes.saturating_add(tombstone.size_bytes);
             entry.replicas += 1;
-        };
-        for volume in self.volumes.values() {
-            volume
-                .members
-                .iter()
-                .chain(volume.incoming())
-                .for_each(|entry| add(entry.member.disk, volume.spec.size_bytes));
         }
-        self.tombstones.values().for_each(|tombstone| add(tombstone.disk, tombstone.size_bytes));
         placed
     }
 
@@ -570,9 +582,8 @@ impl Catalogue {
 
     /// How much of [`VOLUMES_MAX`] is used.
     pub(crate) fn taken_volumes(&self) -> usize {
-        let extra = self.volumes.values().filter(|volume| volume.key.is_some() || volume.updates > 0);
-        let extra = extra.map(|volume| EXTRA_FIELD_BYTES + volume.key.as_ref().map_or(0, |key| key.as_str().len()));
-        self.volumes.len() + self.left_behind() / LEFT_BEHIND_PER_VOLUME + extra.sum::<usize>() / EXTRA_BYTES_PER_VOLUME
+        let extra = self.volumes.extra_bytes() / EXTRA_BYTES_PER_VOLUME;
+        self.volumes.len() + self.left_behind() / LEFT_BEHIND_PER_VOLUME + extra
     }
 
     /// Whether the node has replicas, or replicas that it must still delete.

@@ -25,9 +25,11 @@ pub const COMMAND_BYTES_MAX: usize = 16 << 10;
 pub const SEVERAL_DISKS_VERSION: u16 = 4;
 /// The first one that knows encrypted volumes and updates.
 pub const KEYS_VERSION: u16 = 5;
+/// The first one that allows [`crate::catalogue::VOLUMES_MAX`] volumes.
+pub const MORE_VOLUMES_VERSION: u16 = 6;
 
 /// The kinds of `COMMAND_VERSION`, to distinguish a newer command from a damaged one.
-const KINDS: [&str; 20] = [
+const KINDS: [&str; 21] = [
     "register_node",
     "set_node_state",
     "register_disk",
@@ -48,6 +50,7 @@ const KINDS: [&str; 20] = [
     "set_overcommit",
     "forget_volume",
     "update_volume",
+    "allow_more_volumes",
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,7 +93,13 @@ pub enum Command {
     ForgetVolume(ForgetVolume),
     /// Replaces the wrapped key of a volume, or removes a label.
     UpdateVolume(UpdateVolume),
+    /// Raises the limit of volumes to [`crate::catalogue::VOLUMES_MAX`].
+    AllowMoreVolumes(AllowMoreVolumes),
 }
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AllowMoreVolumes {}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -325,6 +334,7 @@ impl Command {
     /// See [`Command::version`].
     pub fn first_version(&self) -> u16 {
         match self {
+            Command::AllowMoreVolumes(_) => MORE_VOLUMES_VERSION,
             Command::UpdateVolume(_)
             | Command::CreateVolume(CreateVolume { key: Some(_), .. })
             | Command::VolumeDescribed(VolumeDescribed { updates: 1.., .. }) => KEYS_VERSION,

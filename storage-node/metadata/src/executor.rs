@@ -22,7 +22,7 @@ use crate::spec::Description;
 /// All due intents: volumes in the order of their identifiers, then tombstones in the order of replicas.
 pub fn due(catalogue: &Catalogue) -> Vec<Intent> {
     let mut intents = Vec::new();
-    for (id, volume) in catalogue.volumes() {
+    for (id, volume) in catalogue.changing_volumes() {
         replace_replica(catalogue, *id, &mut intents);
         match volume.state {
             VolumeState::Creating => create_replicas(catalogue, *id, volume, &mut intents),

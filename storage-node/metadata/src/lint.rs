@@ -101,6 +101,7 @@ pub fn check(catalogue: &Catalogue, command: &Command) -> Result<(), Vec<Finding
         | Command::VolumeDescribed(_)
         | Command::SetVolumeLimits(_)
         | Command::UpdateVolume(_)
+        | Command::AllowMoreVolumes(_)
         | Command::DeleteVolume(_)
         | Command::VolumeReplicaDeleted(_)
         | Command::ReplicaReplaced(_)

@@ -330,6 +330,7 @@ impl Catalogue {
         }
         self.bury_former(disks, found.id, &volume);
         self.volumes.insert(found.id, volume);
+        self.more_volumes |= self.taken_volumes() > self.volumes_max();
         Ok(())
     }
 

@@ -176,7 +176,7 @@ impl Catalogue {
             found.map_or(*volume == self.metadata_id(), |state| state != VolumeState::Deleting)
         };
         let former = self.tombstones.values().filter(|tombstone| lives(&tombstone.volume)).count();
-        former + self.volumes.values().filter(|found| found.replacement.is_some()).count()
+        former + self.changing_volumes().filter(|(_, found)| found.replacement.is_some()).count()
     }
 
     fn swap_member(&mut self, volume: VolumeId, old: Option<ReplicaId>, new: Option<Member>) {

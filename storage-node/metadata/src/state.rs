@@ -14,12 +14,12 @@ use crate::spec::SpecError;
 pub const STATE_VERSION: u32 = 1;
 /// Limit for the encoded state; the store accepts nothing larger. A full catalogue stays below it because of its own
 /// limits.
-pub const STATE_BYTES_MAX: usize = 16 << 20;
+pub const STATE_BYTES_MAX: usize = 26 << 20;
 
 /// Why bytes are not a valid catalogue. Nothing of them is used then.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    #[error("the catalogue has {bytes} bytes, more than the limit of 16777216")]
+    #[error("the catalogue has {bytes} bytes, more than the limit of {STATE_BYTES_MAX}")]
     TooLarge { bytes: usize },
     #[error("catalogue version {version} is newer than this build reads; upgrade the node")]
     UnknownVersion { version: u32 },

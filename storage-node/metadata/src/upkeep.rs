@@ -16,15 +16,19 @@ use holdfast_planted::Bug;
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
 
 use crate::catalogue::{
-    Catalogue, Disk, DiskState, LEFT_BEHIND_MAX, Member, NodeState, Obstacle, Place, Placement, Tombstone, Volume,
-    VolumeMember, VolumeState,
+    Catalogue, Disk, DiskState, LEFT_BEHIND_MAX, Member, NodeState, Obstacle, Place, Placement, Tombstone,
+    VOLUMES_MAX_AT_FIRST, Volume, VolumeMember, VolumeState,
 };
-use crate::command::{Command, ForgetVolume, ReplaceReplica, SetDiskState, SetNodeState};
+use crate::command::{
+    AllowMoreVolumes, Command, ForgetVolume, MORE_VOLUMES_VERSION, ReplaceReplica, SetDiskState, SetNodeState,
+};
 use crate::lint;
 use crate::planner::{NodeShortfall, plan_elsewhere, plan_removal, plan_replacement};
 
 /// Volumes that may have a replacement at the same time; each may copy the whole volume.
 pub const REPLACEMENTS_MAX: usize = 8;
+/// From this many volumes on their limit is raised. Not earlier, because older nodes cannot read the catalogue then.
+const MORE_VOLUMES_FROM: usize = VOLUMES_MAX_AT_FIRST - 500;
 
 /// What the metadata leader knows besides the catalogue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +37,8 @@ pub struct Observations {
     pub absent: BTreeSet<NodeId>,
     /// Volumes whose new replica was just moved to another disk. The next disk gets time to create it.
     pub sent_elsewhere: BTreeSet<VolumeId>,
+    /// The lowest version among the connected nodes.
+    pub version: u16,
 }
 
 impl Observations {
@@ -105,6 +111,13 @@ pub fn next(catalogue: &Catalogue, observations: &Observations, fresh: ReplicaId
         .or_else(|| abandoned(catalogue, observations))
         .or_else(|| without_snapshot(catalogue))
         .or_else(|| forgotten(catalogue, observations))
+        .or_else(|| more_volumes(catalogue, observations))
+}
+
+fn more_volumes(catalogue: &Catalogue, observations: &Observations) -> Option<Command> {
+    let is_needed = !catalogue.more_volumes && catalogue.taken_volumes() >= MORE_VOLUMES_FROM;
+    (is_needed && observations.version >= MORE_VOLUMES_VERSION)
+        .then_some(Command::AllowMoreVolumes(AllowMoreVolumes {}))
 }
 
 /// The first change that can be carried out.
@@ -135,7 +148,7 @@ fn under_way(catalogue: &Catalogue, observations: &Observations) -> usize {
         let present = volume.members.iter().filter(|entry| sees(entry)).count();
         replacement.new.as_ref().is_none_or(sees) && present > volume.members.len() / 2
     };
-    catalogue.volumes().values().filter(makes_progress).count()
+    catalogue.changing_volumes().map(|(_, volume)| volume).filter(makes_progress).count()
 }
 
 /// If the disk of a new replica refuses it, or its node is gone, the replica is created on another disk, if there is
@@ -194,7 +207,7 @@ fn abandoned(catalogue: &Catalogue, observations: &Observations) -> Option<Comma
 fn without_snapshot(catalogue: &Catalogue) -> Option<Command> {
     let is_made =
         |volume: &Volume| volume.state == VolumeState::Creating && !holdfast_planted::is(Bug::SnapshotWaitedFor);
-    let made = catalogue.volumes().iter().filter(|(_, volume)| is_made(volume));
+    let made = catalogue.changing_volumes().filter(|(_, volume)| is_made(volume));
     made.filter(|(_, volume)| volume.replacement.is_none()).find_map(|(id, volume)| {
         let refused = volume.members.iter().find(|entry| entry.obstacle == Some(Obstacle::OriginGone))?;
         let (old, planned_at) = (Some(refused.member.replica), catalogue.revision());
@@ -218,7 +231,7 @@ fn forgotten(catalogue: &Catalogue, observations: &Observations) -> Option<Comma
     let waits = |tombstone: &&Tombstone| !observations.is_gone(catalogue, tombstone.node) && !is_former(tombstone.disk);
     let waited_for: BTreeSet<VolumeId> =
         catalogue.tombstones().values().filter(waits).map(|tombstone| tombstone.volume).collect();
-    let deleted = catalogue.volumes().iter().filter(|(_, volume)| volume.state == VolumeState::Deleting);
+    let deleted = catalogue.changing_volumes().filter(|(_, volume)| volume.state == VolumeState::Deleting);
     let (volume, _) = deleted.into_iter().find(|(id, _)| !waited_for.contains(id))?;
     let fits = catalogue.left_behind() + catalogue.tombstones_of(*volume) <= LEFT_BEHIND_MAX;
     fits.then_some(Command::ForgetVolume(ForgetVolume { volume: *volume }))
@@ -261,6 +274,10 @@ pub fn remaining(catalogue: &Catalogue, volume: VolumeId) -> Vec<(MemberChange, 
 /// Marks a node or disk that is being removed as removed if it has no replicas left. If it only has pending deletions
 /// that will never be confirmed, its disk is declared lost.
 fn finished(catalogue: &Catalogue, observations: &Observations) -> Option<Command> {
+    let removes_a_node = catalogue.nodes().values().any(|node| node.state == NodeState::Removing);
+    if !removes_a_node && catalogue.disks().values().all(|disk| disk.state != DiskState::Removing) {
+        return None;
+    }
     let remaining: BTreeSet<_> = catalogue.places().map(|place| place.node).collect();
     let tombs: BTreeSet<_> = catalogue.tombstones().values().map(|tombstone| tombstone.node).collect();
     let node = catalogue
@@ -284,10 +301,14 @@ fn finished(catalogue: &Catalogue, observations: &Observations) -> Option<Comman
     Some(Command::SetDiskState(SetDiskState { disk, state: DiskState::Failed }))
 }
 
-/// All placements, the metadata group's own first.
+/// The placements that may need a change, the metadata group's own first.
 fn placements(catalogue: &Catalogue) -> impl Iterator<Item = Placement<'_>> {
-    let ids = [catalogue.metadata_id()].into_iter().chain(catalogue.volumes().keys().copied());
-    ids.filter_map(|id| catalogue.placement(id))
+    let is_left = |id: &DiskId| catalogue.must_leave(catalogue.disks()[id].node, Some(*id));
+    let volumes: Vec<VolumeId> = match catalogue.volumes.placed().keys().any(is_left) {
+        true => catalogue.volumes().keys().copied().collect(),
+        false => catalogue.changing_volumes().map(|(id, _)| *id).collect(),
+    };
+    [catalogue.metadata_id()].into_iter().chain(volumes).filter_map(|id| catalogue.placement(id))
 }
 
 fn waiting(catalogue: &Catalogue) -> Vec<(VolumeId, MemberChange)> {

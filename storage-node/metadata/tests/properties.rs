@@ -217,6 +217,21 @@ fn command(catalogue: &Catalogue, step: &Step, count: u64) -> Option<Command> {
     })
 }
 
+/// What is kept from command to command equals what a catalogue computes when it is decoded.
+fn has_the_sums_of_its_volumes(catalogue: &Catalogue) {
+    let decoded = Catalogue::decode_state(&catalogue.encode_state()).expect("its own encoding");
+    assert_eq!((catalogue.placed(), executor::due(catalogue)), (decoded.placed(), executor::due(&decoded)));
+    for (id, volume) in catalogue.volumes() {
+        assert_eq!(catalogue.volume_named(volume.name.as_str()), Some((*id, volume)));
+    }
+    let (observations, fresh) = (Observations::default(), replica(3_000_000));
+    let next = upkeep::next(catalogue, &observations, fresh);
+    assert_eq!(next, upkeep::next(&decoded, &observations, fresh));
+    // `remaining` asks about each volume, steady or not.
+    let mut remaining = catalogue.volumes().keys().flat_map(|id| upkeep::remaining(catalogue, *id));
+    assert!(next.is_some() || remaining.all(|(_, blocked)| blocked.is_err()), "a change is due, and is not found");
+}
+
 /// Runs a history. Calls `each` with the state before a command, the command, and its outcome.
 fn run(steps: &[Step], mut each: impl FnMut(&Catalogue, u64, &Command, &Outcome)) -> Catalogue {
     let mut catalogue = bootstrapped();
@@ -227,6 +242,7 @@ fn run(steps: &[Step], mut each: impl FnMut(&Catalogue, u64, &Command, &Outcome)
             let outcome = catalogue.apply(index, &command.encode()).expect("a command of this version");
             catalogue.check().expect("the invariants hold");
             each(&before, index, &command, &outcome);
+            has_the_sums_of_its_volumes(&catalogue);
         }
     }
     catalogue
@@ -521,6 +537,40 @@ proptest! {
     }
 }
 
+#[test]
+fn the_limit_of_volumes_rises_once_every_node_knows_the_higher_one() {
+    use holdfast_metadata::catalogue::{VOLUMES_MAX, VOLUMES_MAX_AT_FIRST};
+    use holdfast_metadata::command::MORE_VOLUMES_VERSION;
+    let mut catalogue = bootstrapped();
+    let apply = |catalogue: &mut Catalogue, command: &Command| {
+        catalogue.apply(catalogue.revision() + 1, &command.encode()).expect("known")
+    };
+    let register = RegisterDisk { disk: disk(0), node: node(0), capacity_bytes: 1 << 40, only: true, number: 0 };
+    apply(&mut catalogue, &Command::RegisterDisk(register));
+    let fill = |catalogue: &mut Catalogue| loop {
+        let number = catalogue.volumes().len() as u64;
+        let spec = VolumeSpec { size_bytes: MIB, logical_block_bytes: 512, replicas: 1, spread: Spread::Node };
+        let member = Member { replica: replica(1000 + number), node: node(0), disk: disk(0) };
+        let created = VolumeReplicaCreated { volume: volume(number), replica: member.replica };
+        if let Outcome::Refused(refusal) = apply(catalogue, &create(number, spec, vec![member], catalogue.revision())) {
+            break (number as usize, refusal.code());
+        }
+        apply(catalogue, &Command::VolumeReplicaCreated(created));
+    };
+    let due = |catalogue: &Catalogue, version| {
+        upkeep::next(catalogue, &Observations { version, ..Observations::default() }, replica(1))
+    };
+    assert_eq!(due(&catalogue, MORE_VOLUMES_VERSION), None, "a small cluster can return to its former version");
+    assert_eq!(fill(&mut catalogue), (VOLUMES_MAX_AT_FIRST, Reason::LimitReached));
+    assert_eq!(due(&catalogue, MORE_VOLUMES_VERSION - 1), None);
+    let allow = due(&catalogue, MORE_VOLUMES_VERSION).expect("the limit is reached");
+    assert_eq!(allow.encode(), br#"{"version":1,"command":{"kind":"allow_more_volumes","body":{}}}"#);
+    assert_eq!((allow.first_version(), apply(&mut catalogue, &allow)), (MORE_VOLUMES_VERSION, Outcome::Applied));
+    assert_eq!(fill(&mut catalogue), (VOLUMES_MAX, Reason::LimitReached));
+    assert_eq!(due(&catalogue, MORE_VOLUMES_VERSION), None);
+    assert!(Catalogue::decode_state(&catalogue.encode_state()).is_ok_and(|decoded| decoded == catalogue));
+}
+
 /// A catalogue at all its limits still fits into the store's limit.
 #[test]
 fn the_largest_catalogue_fits_the_store() {
@@ -538,6 +588,7 @@ fn fits(volumes: usize, left_behind: usize) {
     let mut value: serde_json::Value = serde_json::from_slice(&bootstrapped().encode_state()).expect("json");
     value["catalogue"]["cluster"] = serde_json::json!(cluster);
     let catalogue = &mut value["catalogue"];
+    catalogue["more_volumes"] = true.into();
     for number in 3..NODES_MAX as u64 {
         let host = text("h", number, 255);
         catalogue["nodes"][node(number).to_string()] = serde_json::json!({

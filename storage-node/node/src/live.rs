@@ -115,7 +115,6 @@ impl Live {
         [shard, transport, self.peers.deadline()].into_iter().flatten().min()
     }
 
-    /// The disks whose shards this node has.
     /// The hosts whose agents are connected.
     pub(crate) fn connected_holders(&self) -> BTreeSet<String> {
         let holder = |remote: &Remote| match remote {
@@ -125,6 +124,7 @@ impl Live {
         self.remotes.values().filter_map(holder).collect()
     }
 
+    /// The disks whose shards this node has.
     fn disks(&self) -> Disks {
         Disks::of([self.first.number].into_iter().chain(self.others.iter().map(|other| other.number)))
     }
@@ -378,7 +378,7 @@ impl Live {
     /// Carries out what the shard of this disk returned.
     fn carry_out(&mut self, number: u8, effects: Effects, publisher: &ChangePublisher) -> Result<()> {
         publisher.publish(effects.changed);
-        if let Some(groups) = effects.groups {
+        if let Some(groups) = effects.groups.filter(|_| !self.others.is_empty()) {
             self.routes.update(number, groups);
         }
         for (to, message) in effects.peers {

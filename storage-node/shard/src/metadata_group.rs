@@ -24,6 +24,7 @@ use crate::state_machines::CatalogueStateMachine;
 
 const _: () =
     assert!(SEVERAL_DISKS_VERSION == holdfast_protocol::peer::disks::VERSION, "versions are counted together");
+const _: () = assert!(holdfast_metadata::state::STATE_BYTES_MAX < holdfast_store::group::STATE_BYTES_MAX);
 
 /// An intent without an answer is sent again after this time.
 const INTENT_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -413,6 +414,7 @@ impl MetadataGroup {
         Observations {
             absent: catalogue.nodes().keys().copied().filter(is_absent).collect(),
             sent_elsewhere: self.sent_elsewhere.keys().copied().collect(),
+            version: core.connected.iter().chain([&core.node]).map(|node| core.versions[node]).min().unwrap_or(0),
         }
     }
 

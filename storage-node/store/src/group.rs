@@ -19,7 +19,7 @@ pub const HARD_STATE_BYTES_MAX: usize = 256;
 /// Longest position.
 pub const POSITION_BYTES_MAX: usize = 64;
 /// Longest checkpointed state.
-pub const STATE_BYTES_MAX: usize = 16 << 20;
+pub const STATE_BYTES_MAX: usize = 27 << 20;
 /// Most records in one append.
 pub const RECORDS_MAX: usize = 1024;
 /// Most bytes of headers and payloads in one append.

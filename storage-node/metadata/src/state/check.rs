@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
 
 use crate::catalogue::{
-    Catalogue, DISKS_MAX, INITIAL_MEMBERS_MAX, LEFT_BEHIND_MAX, NODES_MAX, NodeState, Replacement, VOLUMES_MAX, Volume,
-    VolumeState,
+    Catalogue, DISKS_MAX, INITIAL_MEMBERS_MAX, LEFT_BEHIND_MAX, NODES_MAX, NodeState, Replacement, Volume, VolumeState,
 };
 use crate::spec::{REPLICAS_MAX, SpecError, check_address, check_labels, check_overcommit, check_zone};
 use crate::state::StateError;
@@ -42,8 +41,9 @@ impl Catalogue {
         ensure(self.forgotten_at <= self.applied, || {
             "a volume was removed at a revision that is not applied yet".into()
         })?;
-        let within =
-            self.nodes.len() <= NODES_MAX && self.disks.len() <= DISKS_MAX && self.taken_volumes() <= VOLUMES_MAX;
+        let within = self.nodes.len() <= NODES_MAX
+            && self.disks.len() <= DISKS_MAX
+            && self.taken_volumes() <= self.volumes_max();
         ensure(within, || "it has too many nodes, disks or volumes".into())?;
         Ok(check_overcommit(self.overcommit_percent)?)
     }
@@ -109,7 +109,7 @@ impl Catalogue {
 
     fn check_volumes(&self, replicas: &mut BTreeSet<ReplicaId>) -> Result<(), StateError> {
         let mut names = BTreeSet::new();
-        for (id, volume) in &self.volumes {
+        for (id, volume) in self.volumes() {
             volume.spec.check()?;
             check_labels(&volume.labels)?;
             volume.limits.check()?;

@@ -24,8 +24,8 @@ pub(super) async fn create(
 ) -> Result<v1::CreateVolumeResponse, Status> {
     // Checked first, because a snapshot that is taken for this volume gets the volume's name.
     let name = lookup::name(&request.name)?;
-    let catalogue = services.catalogue().await?;
-    let (origin, block) = origin::of(services, &catalogue, request).await?.unzip();
+    // No version of the catalogue is kept while it changes: the data thread would have to copy it.
+    let (origin, block) = origin::of(services, &*services.catalogue().await?, request).await?.unzip();
     let temporary = origin.as_ref().map(|new| new.origin).filter(|origin| origin.temporary);
     let already = match record(services, &name, request, origin, block).await {
         Ok(recorded) => recorded,
@@ -53,6 +53,7 @@ pub(super) async fn create(
             let volume = Some(convert::volume(&catalogue, id, volume));
             return Ok(v1::CreateVolumeResponse { volume, already });
         }
+        drop(catalogue);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -73,6 +74,7 @@ pub(super) async fn update(services: &Services, request: v1::UpdateVolumeRequest
         if volume.noted.is_some() || Instant::now() >= until {
             return Ok(convert::volume(&catalogue, id, volume));
         }
+        drop(catalogue);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -144,7 +144,7 @@ impl Storage {
             self.register(*node, process);
         }
         let absent = self.known().nodes().keys().filter(|node| !present.contains_key(node)).copied().collect();
-        let sight = Observations { absent, sent_elsewhere: BTreeSet::new() };
+        let sight = Observations { absent, ..Observations::default() };
         let fresh = self.mint(ReplicaId::from_bytes);
         if let Some(command) = upkeep::next(self.known(), &sight, fresh) {
             self.apply(&command);

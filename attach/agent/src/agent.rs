@@ -340,7 +340,7 @@ impl Agent {
                 }
                 if let Some(client) = volume.client() {
                     if is_connected {
-                        client.on_connected(now, node);
+                        self.peers.announce(now, node, client);
                     } else {
                         client.on_closed(now, node);
                     }

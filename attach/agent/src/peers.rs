@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_protocol::session::{Reply, Request};
+use holdfast_client::Client;
+use holdfast_protocol::session::{LOCAL_VERSION, Reply, Request};
 use holdfast_protocol::socket_name;
 use holdfast_transport::pki::{Identity, Roots};
 use holdfast_transport::resolver::Resolver;
@@ -51,6 +52,8 @@ struct Peer {
     connection: Option<ConnectionId>,
     /// When `connection` was established; `None` before that.
     connected_at: Option<Timestamp>,
+    /// The protocol version of `connection`.
+    version: u16,
     /// Set while the node is connected by its address although it has a socket on this host.
     detour: Option<Detour>,
     /// The last connection, or attempt, that used the socket.
@@ -114,6 +117,16 @@ impl Peers {
         self.peers.get(&node).is_some_and(|peer| peer.connected_at.is_some())
     }
 
+    /// Notifies a client of the connection to the node, if there is one.
+    pub fn announce(&self, now: Timestamp, node: NodeId, client: &mut Client) {
+        if self.peers.get(&node).is_some_and(|peer| peer.connected_at.is_some() && peer.by_socket == peer.connection) {
+            client.on_local(node);
+        }
+        if self.is_connected(node) {
+            client.on_connected(now, node);
+        }
+    }
+
     pub fn status(&self, entry: &NodeAddress) -> NodeStatus {
         let peer = self.peers.get(&entry.node);
         NodeStatus {
@@ -166,6 +179,7 @@ impl Peers {
             socket_failed: false,
             connection: None,
             connected_at: None,
+            version: 0,
             detour: None,
             by_socket: None,
             retry_at: Some(now),
@@ -203,6 +217,9 @@ impl Peers {
         let class = if matches!(request, Request::Io { .. }) { Class::Data } else { Class::Control };
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let Some(connection) = peer.connection.filter(|_| peer.connected_at.is_some()) else { return };
+        if matches!(request, Request::Local { .. }) && peer.version < LOCAL_VERSION {
+            return;
+        }
         let encoded = request.encode();
         let frame = Frame { kind: encoded.kind, meta: encoded.meta, payload: encoded.payload };
         if peer.waiting.is_empty() {
@@ -246,7 +263,8 @@ impl Peers {
             return None;
         }
         match event {
-            TransportEvent::Connected { connection, is_narrow, .. } => {
+            TransportEvent::Connected { connection, is_narrow, version, .. } => {
+                peer.version = version;
                 peer.connected_at = Some(now);
                 peer.socket_failed = false;
                 peer.reason = None;
@@ -303,7 +321,8 @@ impl Peers {
         let peer = self.peers.get_mut(&node).expect("a connection belongs to a peer");
         let detour = peer.detour.as_mut().expect("the event belongs to the attempt by the socket");
         match event {
-            TransportEvent::Connected { connection, .. } => {
+            TransportEvent::Connected { connection, version, .. } => {
+                peer.version = version;
                 peer.detour = None;
                 peer.by_socket = Some(connection);
                 if let Some(former) = peer.connection.replace(connection) {

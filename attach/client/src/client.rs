@@ -11,6 +11,7 @@ use holdfast_types::log::{Position, Term};
 use holdfast_types::time::Timestamp;
 
 use crate::effect::ClientEffect;
+use crate::locality::Locality;
 use crate::options::{ClientOptions, Mode};
 use crate::outstanding::{Outstanding, UNRECORDED};
 use crate::search::Search;
@@ -93,6 +94,7 @@ pub struct Client {
     opened: Option<Opened>,
     /// The replicas, the connected ones among them, and the leader as far as it is known.
     search: Search,
+    locality: Locality,
     /// Every submitted request that is not completed; empty once the client has ended.
     outstanding: Outstanding,
     /// Set by [`Client::set_formatted`], and by a detach once nothing is outstanding; reset by the answer.
@@ -133,6 +135,7 @@ impl Client {
             phase: Phase::Opening,
             opened: None,
             search: Search::new(options.replicas, options.seed, now),
+            locality: Locality::default(),
             outstanding: Outstanding::new(),
             control: None,
             detach_requested: false,
@@ -187,7 +190,13 @@ impl Client {
         self.process_pending(now);
     }
 
+    /// The node is on this host, for as long as its present connection lasts.
+    pub fn on_local(&mut self, node: NodeId) {
+        self.locality.on_local(node);
+    }
+
     pub fn on_closed(&mut self, now: Timestamp, node: NodeId) {
+        self.locality.on_closed(node);
         self.search.on_closed(now, node);
         self.process_pending(now);
     }
@@ -421,6 +430,12 @@ impl Client {
         self.seen = self.seen.max(seen);
         if self.search.leader() == Some(from) {
             self.search.restart(now);
+            if let Some((node, opened)) =
+                self.locality.on_answer(now, from, self.search.replicas()).zip(self.opened.as_ref())
+            {
+                let request = Request::Local { volume: self.volume, epoch: opened.epoch, node };
+                self.effects.push(ClientEffect::Send { to: from, request });
+            }
         }
         let pending = self.outstanding.remove(sequence);
         if result == Err(Error::Fenced) && (pending.is_some() || self.outstanding.was_issued(sequence)) {

@@ -17,6 +17,7 @@
 
 mod client;
 mod effect;
+mod locality;
 mod options;
 mod outstanding;
 mod search;

@@ -34,9 +34,10 @@ pub(crate) fn judge(role: &ClientRole, volume: &Volume, request: &Request) -> Re
     let ClientRole::NodeAgent(host) = role else { return Ok(()) };
     let epoch = match request {
         Request::Attach { .. } => return Err(Denial::Attach),
-        Request::OpenSession { epoch, .. } | Request::Detach { epoch, .. } | Request::SetFormatted { epoch, .. } => {
-            *epoch
-        }
+        Request::OpenSession { epoch, .. }
+        | Request::Detach { epoch, .. }
+        | Request::SetFormatted { epoch, .. }
+        | Request::Local { epoch, .. } => *epoch,
         Request::Io { stamp, .. } => stamp.epoch,
     };
     if epoch > volume.epoch() {

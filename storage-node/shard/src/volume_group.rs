@@ -145,6 +145,14 @@ impl VolumeGroup {
     }
 
     pub(crate) fn on_client(&mut self, core: &mut Core, client: ClientId, role: &ClientRole, request: Request) {
+        if let Request::Local { epoch, node, .. } = request {
+            let is_attached = self.state().attachment().is_some() && self.state().epoch() == epoch;
+            let is_allowed = is_attached && access::judge(role, self.state(), &request).is_ok();
+            if let Some(shard) = self.shard_of(node).filter(|_| is_allowed && self.serving.is_some()) {
+                self.replica.hand_over_if_current(&mut core.context(), shard);
+            }
+            return;
+        }
         let new = self.clients.insert(client);
         // A client that searches for the leader may have outdated addresses.
         if new || self.serving.is_none() {
@@ -393,6 +401,6 @@ fn fail(core: &mut Core, token: u64, error: AdminError) {
 pub(crate) fn instance(request: &Request) -> Option<Instance> {
     match request {
         Request::Attach { instance, .. } | Request::OpenSession { instance, .. } => Some(*instance),
-        Request::Detach { .. } | Request::SetFormatted { .. } | Request::Io { .. } => None,
+        Request::Detach { .. } | Request::SetFormatted { .. } | Request::Local { .. } | Request::Io { .. } => None,
     }
 }

@@ -40,6 +40,9 @@ pub const HOLDER_BYTES_MAX: usize = 256;
 /// Longest text of a `NotAllowed`; longer ones are truncated when encoded.
 pub const REASON_BYTES_MAX: usize = 1024;
 
+/// The first version of the protocol with [`Request::Local`].
+pub const LOCAL_VERSION: u16 = 6;
+
 /// Maximum number of outstanding mutations of a session: `sequence < oldest + WINDOW`.
 pub const SESSION_WINDOW: u64 = 1024;
 
@@ -79,6 +82,13 @@ pub enum Request {
         epoch: Epoch,
         formatted: Formatted,
     },
+    /// `node` is on the client's host, and the leader is not. The leader hands over to it if its replica is current.
+    /// There is no reply. Since [`LOCAL_VERSION`].
+    Local {
+        volume: VolumeId,
+        epoch: Epoch,
+        node: NodeId,
+    },
     /// `seen` is the highest (term, index) that the client has seen in a reply; a node behind it refuses. Reads and
     /// flushes carry a stamp too: their epoch and session are checked. Their sequence is not recorded; it may be any
     /// number with the top bit set that the client uses to match the reply.
@@ -97,6 +107,7 @@ impl Request {
             | Request::OpenSession { volume, .. }
             | Request::Detach { volume, .. }
             | Request::SetFormatted { volume, .. }
+            | Request::Local { volume, .. }
             | Request::Io { volume, .. } => *volume,
         }
     }

@@ -109,9 +109,7 @@ impl Attachment {
         let mut client = Client::new(options, context.now);
         for entry in &self.spec.nodes {
             context.peers.add(context.now, entry);
-            if context.peers.is_connected(entry.node) {
-                client.on_connected(context.now, entry.node);
-            }
+            context.peers.announce(context.now, entry.node, &mut client);
         }
         self.client = Some(client);
     }
@@ -288,9 +286,7 @@ impl Attachment {
             let entry = NodeAddress { node, address };
             context.peers.add(context.now, &entry);
             self.spec.nodes.push(entry);
-            if context.peers.is_connected(node) {
-                client.on_connected(context.now, node);
-            }
+            context.peers.announce(context.now, node, client);
         }
     }
 

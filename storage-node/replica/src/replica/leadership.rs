@@ -11,6 +11,9 @@ use crate::change::{self, Change};
 use crate::codec::{Directory, LogCommand};
 use crate::replica::{Context, Replica, StateMachine};
 
+/// Committed entries that a replica may lack if it is to lead for the sake of speed: about what is in flight under load.
+const HAND_OVER_BEHIND_MAX: u64 = 32;
+
 /// What belongs to one leadership of this replica. Replaced by the default as soon as the core reports that the
 /// leadership is lost, so that nothing of it reaches the next one.
 #[derive(Debug, Default)]
@@ -168,6 +171,16 @@ impl<S: StateMachine> Replica<S> {
         let mut result = Ok(());
         self.call(context, |raft, now, view| result = raft.transfer(now, view, best.replica));
         matches!(result, Ok(()) | Err(Refusal::Transferring))
+    }
+
+    /// As [`Replica::hand_over_to`], for a leader that has clients: they wait until the other replica has every entry.
+    pub fn hand_over_if_current(&mut self, context: &mut Context<'_>, node: NodeId) {
+        let (status, peers) = (self.raft.status(), self.peers_on(node));
+        let is_current = |peer: &PeerStatus| peer.flushed.0 + HAND_OVER_BEHIND_MAX >= status.committed.0;
+        let is_ready = status.peers.iter().any(|peer| peers.first() == Some(&peer.replica) && is_current(peer));
+        if is_ready && !context.full.contains(&node) {
+            self.hand_over_to(context, node);
+        }
     }
 
     /// Transfers the leadership from this replica to the one on that node, if its log is recent enough; otherwise

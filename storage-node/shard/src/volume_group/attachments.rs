@@ -77,7 +77,7 @@ impl VolumeGroup {
             Request::SetFormatted { epoch, formatted, .. } => {
                 Command::SetFormatted { epoch: *epoch, formatted: *formatted }
             }
-            Request::Io { .. } => unreachable!("I/O requests are handled by on_io"),
+            Request::Io { .. } | Request::Local { .. } => unreachable!("on_client handles these"),
         };
         let command = LogCommand { header: command.encode(), payload: Bytes::new() };
         if !core.has_memory_for(command.header.len()) {
@@ -167,7 +167,7 @@ impl VolumeGroup {
                     Request::OpenSession { epoch, .. }
                     | Request::Detach { epoch, .. }
                     | Request::SetFormatted { epoch, .. } => *epoch,
-                    Request::Attach { .. } | Request::Io { .. } => state.epoch(),
+                    Request::Attach { .. } | Request::Local { .. } | Request::Io { .. } => state.epoch(),
                 };
                 refused(session::Refusal::Stale { epoch })
             }

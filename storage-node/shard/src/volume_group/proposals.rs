@@ -125,7 +125,7 @@ impl VolumeGroup {
     }
 
     /// The shard of this storage node that has a replica.
-    fn shard_of(&self, node: NodeId) -> Option<NodeId> {
+    pub(super) fn shard_of(&self, node: NodeId) -> Option<NodeId> {
         self.replica.directory().values().copied().find(|shard| node.disk_number(*shard).is_some())
     }
 

@@ -71,6 +71,29 @@ fn an_attachment_moves_the_leader_to_the_requested_node() {
 }
 
 #[test]
+fn the_leader_moves_to_the_host_of_the_agent_once_its_replica_is_current() {
+    let mut cluster = Cluster::new();
+    attached(&mut cluster, "a", 1, false);
+    let leader = cluster.leader().unwrap();
+    let other = (leader + 1) % cluster.shards.len();
+    let (volume, node) = (cluster.volume, cluster.shards[other].superblock().node);
+    let leader_after = |cluster: &mut Cluster, host: &str, epoch| {
+        let request = Request::Local { volume, epoch: Epoch(epoch), node };
+        cluster.request_as(leader, ClientId(1), ClientRole::NodeAgent(host.into()), request);
+        cluster.pass(Duration::from_secs(1));
+        cluster.leader()
+    };
+    cluster.stop(other);
+    assert_eq!(leader_after(&mut cluster, "a", 1), Some(leader));
+    cluster.start(other);
+    cluster.pass(Duration::from_secs(1));
+    for (host, epoch) in [("b", 1), ("a", 0), ("a", 2)] {
+        assert_eq!(leader_after(&mut cluster, host, epoch), Some(leader), "{host} has no epoch {epoch}");
+    }
+    assert_eq!(leader_after(&mut cluster, "a", 1), Some(other));
+}
+
+#[test]
 fn another_holder_waits_for_the_detachment_or_takes_over() {
     let mut cluster = Cluster::new();
     assert_eq!(attached(&mut cluster, "a", 1, false), (1, false));

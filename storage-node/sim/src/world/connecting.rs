@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_protocol::session::Reply;
+use holdfast_protocol::session::{LOCAL_VERSION, Reply};
 use holdfast_types::id::NodeId;
 
 use crate::connections::{Arrival, End};
@@ -49,10 +49,18 @@ impl World {
             }
             End::Client(number) => {
                 let (now, from_node) = (self.now, self.node_at(from));
+                // Agents are spread over the hosts. A node that is too old would not be sent the request.
+                let is_local = matches!(from, End::Node(host) if usize::from(host) == number as usize % self.hosts.len())
+                    && self.hosts.iter().all(|host| host.version() >= LOCAL_VERSION);
                 let Some(agent) = self.agents.get_mut(&number).filter(|agent| agent.alive) else { return Ok(()) };
                 let node = from_node.expect("agents connect to nodes only");
                 match arrival {
-                    Arrival::Connected => agent.client.on_connected(now, node),
+                    Arrival::Connected => {
+                        if is_local {
+                            agent.client.on_local(node);
+                        }
+                        agent.client.on_connected(now, node);
+                    }
                     Arrival::Closed => agent.client.on_closed(now, node),
                     Arrival::Message(message) => {
                         let reply = Reply::decode(message.kind, message.meta, message.payload)

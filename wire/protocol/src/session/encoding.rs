@@ -40,6 +40,12 @@ impl Request {
                 meta.put_u8(formatted_code(*formatted));
                 kind::SET_FORMATTED
             }
+            Request::Local { volume, epoch, node } => {
+                put_volume(&mut meta, *volume);
+                meta.put_u64_le(epoch.0);
+                meta.put_slice(&node.to_bytes());
+                kind::LOCAL
+            }
             Request::Io { volume, stamp, seen, operation } => {
                 put_volume(&mut meta, *volume);
                 meta.put_u64_le(stamp.epoch.0);
@@ -96,6 +102,10 @@ impl Request {
             kind::SET_FORMATTED => {
                 let epoch = Epoch(reader.u64("epoch")?);
                 Request::SetFormatted { volume, epoch, formatted: read_formatted(reader)? }
+            }
+            kind::LOCAL => {
+                let epoch = Epoch(reader.u64("epoch")?);
+                Request::Local { volume, epoch, node: reader.id("node", NodeId::from_bytes)? }
             }
             _ => {
                 let stamp = Stamp {

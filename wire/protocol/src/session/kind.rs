@@ -20,6 +20,7 @@ kinds! {
     OPEN_SESSION = 0x0102, "OpenSession";
     DETACH = 0x0103, "Detach";
     SET_FORMATTED = 0x0104, "SetFormatted";
+    LOCAL = 0x0105, "Local";
     READ = 0x0111, "Read";
     WRITE = 0x0112, "Write";
     WRITE_ZEROES = 0x0113, "WriteZeroes";

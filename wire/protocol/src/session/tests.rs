@@ -54,6 +54,8 @@ fn requests_have_these_bytes() {
     let open = Request::OpenSession { volume: volume(), epoch, instance };
     golden_request(open, 0x0102, &format!("{VOLUME}0201000000000000{INSTANCE_7}"), b"");
     golden_request(Request::Detach { volume: volume(), epoch }, 0x0103, &format!("{VOLUME}0201000000000000"), b"");
+    let local = Request::Local { volume: volume(), epoch, node: NodeId::from_bytes([0xab; 16]).unwrap() };
+    golden_request(local, 0x0105, &format!("{VOLUME}0201000000000000{}", "ab".repeat(16)), b"");
     for (formatted, code) in [(Formatted::None, "00"), (Formatted::Formatting, "01"), (Formatted::Formatted, "02")] {
         let set = Request::SetFormatted { volume: volume(), epoch, formatted };
         golden_request(set, 0x0104, &format!("{VOLUME}0201000000000000{code}"), b"");
@@ -170,7 +172,7 @@ fn every_decode_error_names_the_cause() {
     assert_eq!(decode(meta.clone(), b"xy"), Err(DecodeError::UnexpectedPayload { message: "Detach", length: 2 }));
     let zero: Bytes = [&[0; 16], &meta[16..]].concat().into();
     assert_eq!(decode(zero, b""), Err(DecodeError::ZeroId { message: "Detach", field: "volume" }));
-    assert_eq!(Request::decode(0x0105, meta.clone(), Bytes::new()), Err(DecodeError::UnknownKind { kind: 0x0105 }));
+    assert_eq!(Request::decode(0x0106, meta.clone(), Bytes::new()), Err(DecodeError::UnknownKind { kind: 0x0106 }));
     // A reply is not decoded as a request, nor the other way round.
     assert_eq!(Reply::decode(kind, meta, Bytes::new()), Err(DecodeError::UnknownKind { kind }));
 }

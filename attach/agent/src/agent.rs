@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use holdfast_protocol::session::HOLDER_BYTES_MAX;
 use holdfast_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN};
-use holdfast_transport::{Options, PROBES_FROM, Transport, TransportError, Versions};
+use holdfast_transport::{Options, PROBES_FROM, SharedPayloads, Transport, TransportError, Versions};
 use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
@@ -130,6 +130,7 @@ impl Agent {
         let mut options = Options::new(identity, roots, u64::from_le_bytes(random()?), versions);
         options.cluster = config.cluster;
         options.probes_from = Some(PROBES_FROM);
+        options.shared_payloads = Some(SharedPayloads::Borrowed);
         let transport = Transport::new(options, poll.registry(), TRANSPORT)?;
         // If this wake-up fails, the answer is processed at the next one.
         let resolved = Arc::clone(&waker);

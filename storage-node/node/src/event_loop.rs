@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, socket_name};
-use holdfast_transport::{PROBES_FROM, Transport, Versions};
+use holdfast_transport::{PROBES_FROM, SharedPayloads, Transport, Versions};
 use holdfast_types::id::{ClusterId, NodeId};
 use holdfast_types::time::Timestamp;
 use mio::unix::SourceFd;
@@ -112,6 +112,7 @@ impl EventLoop {
         let mut options = holdfast_transport::Options::new(identity, roots, boot, versions);
         options.cluster = Some(cluster);
         options.probes_from = Some(PROBES_FROM);
+        options.shared_payloads = Some(SharedPayloads::Copied);
         let mut transport = Transport::new(options, self.poll.registry(), TRANSPORT..TRANSPORT_END)?;
         transport.listen(listener)?;
         if let Some(sockets) = &self.config.sockets {

@@ -22,6 +22,7 @@ pub const KIND_MIN: u16 = 0x0100;
 pub(crate) const KIND_HELLO: u16 = 0x0001;
 pub(crate) const KIND_CLOSE: u16 = 0x0002;
 pub(crate) const KIND_PROBE: u16 = 0x0003;
+pub(crate) const KIND_SHARED: u16 = 0x0004;
 
 const MAGIC: [u8; 2] = *b"HF";
 const FRAME_VERSION: u8 = 1;

@@ -46,9 +46,8 @@ struct Long {
 impl Long {
     fn new(header: Header, meta: Bytes) -> Long {
         let length = header.payload_length as usize;
-        let mut bytes = Vec::with_capacity(ALIGNMENT + length + AHEAD_BYTES);
-        let start = (bytes.as_ptr() as usize).next_multiple_of(ALIGNMENT) - bytes.as_ptr() as usize;
-        bytes.resize(start, 0);
+        let bytes = aligned_buffer(length + AHEAD_BYTES);
+        let start = bytes.len();
         Long { class: header.class, kind: header.kind, meta, bytes, start, end: start + length }
     }
 
@@ -166,6 +165,13 @@ impl Inbox {
     fn cut(&mut self, length: usize) -> Bytes {
         if length == 0 { Bytes::new() } else { self.buffer.split_to(length).freeze() }
     }
+}
+
+/// A buffer that is filled up to a page boundary, with space for `length` more bytes.
+pub(crate) fn aligned_buffer(length: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(ALIGNMENT + length);
+    bytes.resize((bytes.as_ptr() as usize).next_multiple_of(ALIGNMENT) - bytes.as_ptr() as usize, 0);
+    bytes
 }
 
 fn is_long(header: &Header) -> bool {

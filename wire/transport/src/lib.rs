@@ -9,7 +9,7 @@
 //! Invariants: no frame reaches the owner before both ends agreed on cluster, identity and version; a peer can make
 //! this end buffer a bounded number of bytes only; every end of a connection has a [`CloseReason`].
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod close;
 mod crypto;
@@ -20,6 +20,7 @@ mod identity;
 mod inbox;
 mod link;
 mod listen;
+mod memory;
 mod outbox;
 mod outgoing;
 pub mod pki;
@@ -33,6 +34,7 @@ pub use close::{CertificateRefusal, CloseReason, Refusal};
 pub use frame::{Class, Frame, FrameError, HEADER_BYTES, KIND_MIN, META_BYTES_MAX, PAYLOAD_BYTES_MAX};
 pub use identity::{Bearer, HOLDER_BYTES_MAX, ParseIdentityError, PeerIdentity, PeerRole};
 pub use listen::listen;
+pub use memory::{SHARED_MEMORY_FROM, SharedPayloads};
 pub use outbox::QueueBytes;
 pub use tls::TlsConfigs;
 pub use transport::{

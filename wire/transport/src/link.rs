@@ -6,15 +6,17 @@
 //! ignored, the rest of the queue and the farewell are sent).
 
 use std::io::IoSlice;
+use std::os::fd::OwnedFd;
 use std::time::SystemTime;
 
 use holdfast_types::id::ClusterId;
 
 use crate::close::{CODE_GOODBYE, CloseReason};
-use crate::frame::{Class, Frame, FrameError, KIND_CLOSE, KIND_HELLO, KIND_MIN, KIND_PROBE, Limits};
+use crate::frame::{Class, Frame, FrameError, KIND_CLOSE, KIND_HELLO, KIND_MIN, KIND_PROBE, KIND_SHARED, Limits};
 use crate::hello::{Demands, Hello, close_code, close_frame, probe_frame};
 use crate::identity::Bearer;
 use crate::inbox::Inbox;
+use crate::memory::{Region, SHARED_MEMORY_FROM, SharedPayloads};
 use crate::outbox::{Full, Outbox, QueueBytes};
 use crate::outgoing::Outgoing;
 use crate::tls::{RECORD_BYTES, TlsSession};
@@ -59,6 +61,13 @@ pub(crate) struct Link {
     probes_from: Option<u16>,
     /// The peer's probe has not arrived yet.
     lacks_probe: bool,
+    /// `None`: this end shares no memory.
+    shares: Option<SharedPayloads>,
+    /// For the long payloads of this end, and for those of the peer.
+    own_region: Option<Region>,
+    peer_region: Option<Region>,
+    /// The descriptor of `own_region`, until the socket has taken it with the next bytes.
+    pub descriptor: Option<OwnedFd>,
     /// Nothing more is sent: TLS was closed, or the peer cannot be notified.
     ended: bool,
     /// TLS has failed: its alert is already in the output, and it must not be used again.
@@ -78,6 +87,10 @@ impl Link {
             // Packets do not get lost within a host.
             probes_from: probes_from.filter(|_| tls.is_some()),
             lacks_probe: false,
+            shares: None,
+            own_region: None,
+            peer_region: None,
+            descriptor: None,
             stage: Stage::Handshake,
             hello,
             demands,
@@ -92,6 +105,18 @@ impl Link {
             link.greet();
         }
         link
+    }
+
+    /// Has an effect without TLS only.
+    pub fn sharing_memory(self, shares: Option<SharedPayloads>) -> Link {
+        Link { shares: shares.filter(|_| self.is_plain()), ..self }
+    }
+
+    /// The socket has delivered a descriptor. If it is of no use, the peer's payloads take the socket.
+    pub fn on_descriptor(&mut self, descriptor: OwnedFd) {
+        if self.shares.is_some() && self.peer_region.is_none() {
+            self.peer_region = Region::open(descriptor).ok();
+        }
     }
 
     pub fn is_open(&self) -> bool {
@@ -225,12 +250,20 @@ impl Link {
                     self.lacks_probe = true;
                     self.outbox.push(Class::Control, probe_frame()).expect("a queue with one hello has space");
                 }
+                if self.shares.is_some() && version >= SHARED_MEMORY_FROM {
+                    (self.own_region, self.descriptor) = Region::create().ok().unzip();
+                }
                 let Hello { bearer, boot, cluster, .. } = theirs;
                 on_event(LinkEvent::Connected(Peer { bearer, version, boot, cluster }));
                 Ok(())
             }
             (Stage::Open, KIND_PROBE) => {
                 self.lacks_probe = false;
+                Ok(())
+            }
+            (Stage::Open, KIND_SHARED) => {
+                let (region, how) = self.peer_region.as_ref().zip(self.shares).ok_or(FrameError::Malformed)?;
+                on_event(LinkEvent::Frame(region.take(frame, how)?));
                 Ok(())
             }
             (Stage::Open, KIND_MIN..) => {
@@ -244,7 +277,9 @@ impl Link {
     /// Queues a frame. Only while open, and only for frames within the limits.
     pub fn send(&mut self, class: Class, frame: Frame) -> Result<(), Full> {
         assert!(self.is_open(), "frames are queued only once the greeting is over");
-        self.outbox.push(class, frame)
+        let shared =
+            self.own_region.as_ref().and_then(|region| region.put(&frame, |place| self.outbox.push(class, place)));
+        shared.unwrap_or_else(|| self.outbox.push(class, frame))
     }
 
     pub fn take_writable(&mut self) -> bool {

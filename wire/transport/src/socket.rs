@@ -1,7 +1,9 @@
 //! TCP and Unix sockets as one type, and the user at the other end of a Unix socket.
 
-use std::io::{self, IoSlice, Read as _, Write as _};
+use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
+use std::mem::MaybeUninit;
 use std::net::{Shutdown, SocketAddr};
+use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
 use mio::event::Source;
@@ -15,7 +17,10 @@ use rustix::net::sockopt::{
     set_socket_keepalive, set_socket_send_buffer_size, set_tcp_congestion, set_tcp_keepidle, set_tcp_keepintvl,
     set_tcp_user_timeout,
 };
-use rustix::net::{AddressFamily, SocketFlags, SocketType};
+use rustix::net::{
+    AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, SocketFlags, SocketType,
+};
 
 /// Congestion controls, the best first; the last is allowed everywhere. BBR, the default of some systems, paces by
 /// timers at the rate that it measures. Between processes that wait for their turn on a processor this rate is far
@@ -67,6 +72,20 @@ impl Listener {
             }
             Listener::Unix(listener) => Ok((Stream::Unix(listener.accept()?.0), None)),
         }
+    }
+}
+
+/// The result of one read.
+pub(crate) struct Received {
+    pub count: usize,
+    pub descriptor: Option<OwnedFd>,
+    /// The kernel ends a read at a descriptor, even at one that it could not deliver: more bytes may wait.
+    pub is_cut: bool,
+}
+
+impl Received {
+    fn bytes(count: usize) -> Received {
+        Received { count, descriptor: None, is_cut: false }
     }
 }
 
@@ -129,26 +148,48 @@ impl Stream {
         }
     }
 
-    pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Stream::Tcp(stream) => stream.read(buffer),
-            Stream::Unix(stream) => stream.read(buffer),
-        }
+    pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<Received> {
+        let stream = match self {
+            Stream::Tcp(stream) => return stream.read(buffer).map(Received::bytes),
+            Stream::Unix(stream) => stream,
+        };
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        let message =
+            rustix::net::recvmsg(stream, &mut [IoSliceMut::new(buffer)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+        let descriptor = control.drain().find_map(|message| match message {
+            RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+            _ => None,
+        });
+        let is_cut = descriptor.is_some() || message.flags.contains(ReturnFlags::CTRUNC);
+        Ok(Received { count: message.bytes, descriptor, is_cut })
     }
 
     /// Appends as much to `buffer` as its spare capacity allows.
-    pub fn read_to(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
+    pub fn read_to(&mut self, buffer: &mut Vec<u8>) -> io::Result<Received> {
         let space = spare_capacity(buffer);
-        Ok(match self {
+        Ok(Received::bytes(match self {
             Stream::Tcp(stream) => rustix::io::read(stream, space),
             Stream::Unix(stream) => rustix::io::read(stream, space),
-        }?)
+        }?))
     }
 
-    pub fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        match self {
-            Stream::Tcp(stream) => stream.write_vectored(slices),
-            Stream::Unix(stream) => stream.write_vectored(slices),
+    /// On a Unix socket, the descriptor is passed with the first byte.
+    pub fn write_vectored(&mut self, slices: &[IoSlice<'_>], descriptor: Option<&OwnedFd>) -> io::Result<usize> {
+        match (self, descriptor) {
+            (Stream::Tcp(stream), _) => stream.write_vectored(slices),
+            (Stream::Unix(stream), None) => stream.write_vectored(slices),
+            (Stream::Unix(stream), Some(descriptor)) => {
+                let (mut space, descriptors) =
+                    ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))], [descriptor.as_fd()]);
+                let mut control = SendAncillaryBuffer::new(&mut space);
+                control.push(SendAncillaryMessage::ScmRights(&descriptors));
+                match rustix::net::sendmsg(&*stream, slices, &mut control, SendFlags::NOSIGNAL) {
+                    // A security module may forbid it, or too many descriptors are in transit: the peer gets none.
+                    Err(Errno::ACCESS | Errno::PERM | Errno::TOOMANYREFS) => stream.write_vectored(slices),
+                    sent => Ok(sent?),
+                }
+            }
         }
     }
 

@@ -30,6 +30,7 @@ use crate::frame::{Class, Frame, KIND_MIN, META_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::hello::{Demands, Hello};
 use crate::identity::PeerIdentity;
 use crate::link::Link;
+use crate::memory::SharedPayloads;
 use crate::outbox::QueueBytes;
 use crate::pki::{Identity, Roots};
 use crate::socket::{Listener, Stream, connect_narrow};
@@ -74,6 +75,8 @@ pub struct Options {
     /// Peers that agree on this version or a later one send each other a probe, which shows that large packets pass;
     /// earlier versions do not know the frame. `None`: no probes are sent.
     pub probes_from: Option<u16>,
+    /// How long payloads of a peer on a Unix socket are received from shared memory. `None`: they take the socket.
+    pub shared_payloads: Option<SharedPayloads>,
 }
 
 impl Options {
@@ -90,6 +93,7 @@ impl Options {
             linger: Duration::from_secs(2),
             queue_bytes: QueueBytes::default(),
             probes_from: None,
+            shared_payloads: None,
         }
     }
 }
@@ -357,8 +361,8 @@ impl Transport {
             (Stream::Tcp(_), false) => Some(self.tls.accept()),
         };
         let session = session.transpose().map_err(|error| CloseReason::Tls { detail: error.to_string() })?;
-        let Options { queue_bytes, probes_from, .. } = self.options;
-        let link = Link::new(session, hello, demands, queue_bytes, probes_from);
+        let Options { queue_bytes, probes_from, shared_payloads, .. } = self.options;
+        let link = Link::new(session, hello, demands, queue_bytes, probes_from).sharing_memory(shared_payloads);
         stream
             .register(&self.registry, Token(self.tokens.start + id.slot))
             .map_err(|error| CloseReason::Lost { kind: error.kind() })?;

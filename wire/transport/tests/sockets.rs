@@ -10,7 +10,8 @@ use holdfast_random::Prng;
 use holdfast_transport::pki::{Authority, Identity, Roots, Validity};
 use holdfast_transport::{
     CertificateRefusal, Class, CloseReason, ConnectionId, Frame, FrameError, META_BYTES_MAX, Options,
-    PAYLOAD_BYTES_MAX, PeerIdentity, PeerRole, Refusal, SendError, Transport, TransportEvent, Versions,
+    PAYLOAD_BYTES_MAX, PeerIdentity, PeerRole, Refusal, SHARED_MEMORY_FROM, SendError, SharedPayloads, Transport,
+    TransportEvent, Versions,
 };
 use holdfast_types::id::ClusterId;
 use mio::{Events, Poll};
@@ -564,6 +565,50 @@ fn agents_of_the_same_host_need_no_tls() {
     assert_eq!(net.next_closed(0), CloseReason::Goodbye);
     net.transports[0].connect_unix(&directory.path().join("nowhere"), None, net.now);
     assert_eq!(net.next_closed(0), CloseReason::ConnectFailed { kind: std::io::ErrorKind::NotFound });
+}
+
+/// Whether the address is in a region that two transports share.
+fn is_shared(address: *const u8) -> bool {
+    let maps = std::fs::read_to_string("/proc/self/maps").expect("the mappings of this process");
+    maps.lines().filter(|line| line.contains("holdfast-payloads")).any(|line| {
+        let mut bounds = line.split(['-', ' ']).map(|bound| usize::from_str_radix(bound, 16).expect("an address"));
+        bounds.next() <= Some(address as usize) && Some(address as usize) < bounds.next()
+    })
+}
+
+#[test]
+fn long_payloads_pass_through_shared_memory_while_it_has_space() {
+    for (version, shared) in [(SHARED_MEMORY_FROM, 16), (SHARED_MEMORY_FROM - 1, 0)] {
+        let authority = authority();
+        let end = |role, max, shares| Options {
+            versions: Versions { min: 1, max },
+            shared_payloads: Some(shares),
+            ..options(&authority, who(role, 1))
+        };
+        let agent = end(PeerRole::Agent, version, SharedPayloads::Borrowed);
+        let mut net = Net::new(vec![agent, end(PeerRole::Node, SHARED_MEMORY_FROM, SharedPayloads::Copied)]);
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("socket");
+        let listener = std::os::unix::net::UnixListener::bind(&path).expect("a socket");
+        net.transports[1].listen_unix(listener).expect("listening");
+        net.transports[0].connect_unix(&path, None, net.now);
+        let connections = [net.next_connected(0), net.next_connected(1)];
+        for (from, to, shared) in [(0, 1, 0), (1, 0, shared)] {
+            // Two writes that one event announces: the first has the descriptor, at which a read ends.
+            for text in [b"one", b"two"] {
+                net.transports[from].send(connections[from], Class::Data, frame(KIND, text)).expect("space");
+                net.transports[from].flush();
+            }
+            assert_eq!([net.next_frame(to), net.next_frame(to)], [frame(KIND, b"one"), frame(KIND, b"two")]);
+            let sent: Vec<Frame> = (0..20).map(|fill| frame(KIND + u16::from(fill), &vec![fill; 1 << 19])).collect();
+            for frame in &sent {
+                net.transports[from].send(connections[from], Class::Data, frame.clone()).expect("space");
+            }
+            let received: Vec<Frame> = sent.iter().map(|_| net.next_frame(to)).collect();
+            assert!(received == sent);
+            assert_eq!(received.iter().filter(|frame| is_shared(frame.payload.as_ptr())).count(), shared);
+        }
+    }
 }
 
 #[test]

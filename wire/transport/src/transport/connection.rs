@@ -11,7 +11,7 @@ use super::{ConnectionId, TransportEvent};
 use crate::close::CloseReason;
 use crate::link::{Link, LinkEvent};
 use crate::outgoing::Outgoing;
-use crate::socket::Stream;
+use crate::socket::{Received, Stream};
 
 /// Bytes read by one system call, and processed before the next one.
 const READ_BYTES: usize = 256 << 10;
@@ -210,16 +210,17 @@ impl Connection {
                 }
             };
             match read {
-                Ok(0) if self.phase == Phase::Lingering => return Ok(Progress::Finished),
-                Ok(0) => return Err(CloseReason::Vanished),
-                Ok(count) => {
+                Ok(Received { count: 0, .. }) if self.phase == Phase::Lingering => return Ok(Progress::Finished),
+                Ok(Received { count: 0, .. }) => return Err(CloseReason::Vanished),
+                Ok(Received { count, descriptor, is_cut }) => {
+                    descriptor.into_iter().for_each(|descriptor| self.link.on_descriptor(descriptor));
                     match start {
                         Some(start) => self.link.on_bytes(&mut input[..start + count], out, &mut on_event)?,
                         None => self.link.on_payload(&mut on_event)?,
                     }
                     // A short read has emptied the socket, and more input raises a new event; but an end that was
                     // already reported raises none.
-                    if count < space && !self.ended {
+                    if count < space && !self.ended && !is_cut {
                         return Ok(Progress::Waits);
                     }
                 }
@@ -266,9 +267,12 @@ impl Connection {
     fn write_from(&mut self, out: &mut Outgoing) -> Result<(), WriteError> {
         while self.link.is_plain() && self.link.has_output() {
             let mut slices = [IoSlice::new(&[]); SLICES];
+            let descriptor = self.link.descriptor.take();
             let filled = self.link.slices(&mut slices);
             // The farewell has no close frame: only the end has to be recorded.
-            let written = if filled == 0 { Ok(0) } else { self.stream.write_vectored(&slices[..filled]) };
+            let written =
+                if filled == 0 { Ok(0) } else { self.stream.write_vectored(&slices[..filled], descriptor.as_ref()) };
+            self.link.descriptor = descriptor.filter(|_| written.is_err());
             match written {
                 Ok(count) => self.link.on_written(count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),

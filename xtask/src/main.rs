@@ -8,6 +8,7 @@
 mod cargo;
 mod checks;
 mod dist;
+mod durations;
 mod monitoring;
 mod offline;
 mod run;
@@ -69,7 +70,11 @@ enum Task {
         arguments: Vec<OsString>,
     },
     /// Build the release programs and the image `holdfast:<commit>`
-    Image,
+    Image {
+        /// Optimise across crates, as for a release; every change then costs minutes
+        #[arg(long)]
+        shipped: bool,
+    },
     /// Make the files of a release in `target/dist`: images, chart, static programs, Debian packages, checksums
     Dist(dist::Arguments),
     /// Create or delete a Kubernetes cluster in containers, with kind
@@ -130,7 +135,7 @@ fn run(arguments: Arguments) -> Result<ExitCode> {
         Task::Test { nextest } => tasks::test::run(&workspace, &nextest),
         Task::Sim { arguments } => return tasks::sim::run(&workspace, &arguments),
         Task::Bench { arguments } => tasks::bench::run(&workspace, &arguments),
-        Task::Image => tasks::image::run(&workspace).map(|image| println!("{image}")),
+        Task::Image { shipped } => tasks::image::run(&workspace, shipped).map(|image| println!("{image}")),
         Task::Dist(arguments) => dist::run(&workspace, &arguments),
         Task::Cluster { action, options } => tasks::cluster::run(&workspace, &action, &options),
         Task::E2e { options, arguments } => tasks::e2e::run(&workspace, &options, &arguments, dist::load),

@@ -11,6 +11,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::cargo;
+use crate::durations::Durations;
 use crate::workspace::Workspace;
 
 /// A program that a task runs. It runs at the root of the workspace without standard input. Its title is printed first,
@@ -19,6 +20,7 @@ use crate::workspace::Workspace;
 pub struct Step {
     title: String,
     command: Command,
+    durations: Durations,
 }
 
 impl Step {
@@ -41,7 +43,7 @@ impl Step {
             .current_dir(&workspace.root)
             .env("PATH", path_with_tools(workspace))
             .stdin(Stdio::null());
-        Step { title: title.to_owned(), command }
+        Step { title: title.to_owned(), command, durations: Durations::of(&workspace.cache) }
     }
 
     pub fn env(mut self, variable: &str, value: impl AsRef<OsStr>) -> Step {
@@ -67,12 +69,14 @@ impl Step {
     }
 
     pub fn run(mut self) -> Result<()> {
-        eprintln!("== {}", self.title);
+        let last = self.durations.last_seconds(&self.title).map(|seconds| format!(" (last time {seconds} s)"));
+        eprintln!("== {}{}", self.title, last.unwrap_or_default());
         let started = Instant::now();
         let status = self.command.status().with_context(|| format!("cannot start {:?}", self.command.get_program()))?;
         if !status.success() {
             bail!("{}: {}: {status}", self.title, self.command_line());
         }
+        self.durations.note(&self.title, started.elapsed());
         eprintln!("== {}: {:.0} s", self.title, started.elapsed().as_secs_f64());
         Ok(())
     }

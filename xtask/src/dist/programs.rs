@@ -20,7 +20,7 @@ pub struct Programs {
 pub fn build(release: &Release<'_>, architecture: Architecture) -> Result<Programs> {
     let mut arguments = vec!["build"];
     match release.how {
-        Build::Shipped => arguments.extend(PROGRAMS.iter().flat_map(|(package, _)| ["-p", package])),
+        Build::Shipped | Build::Optimised => arguments.extend(PROGRAMS.iter().flat_map(|(package, _)| ["-p", package])),
         // As for the tests, so that what they have compiled is used.
         Build::Tested => arguments.extend(["--workspace", "--all-targets"]),
     }
@@ -42,7 +42,7 @@ fn compile(release: &Release<'_>, architecture: Architecture, first: &[&str], la
         arguments.extend(["--profile", "image"]);
     }
     let mut directory = release.workspace.target.clone();
-    // Without `--target`, the programs of `cargo xtask image` are used.
+    // Without `--target`, the programs of `cargo xtask image --shipped` are used.
     if !architecture.is_host() {
         arguments.extend(["--target", &target]);
         directory.push(&target);

@@ -17,6 +17,8 @@ use crate::workspace::Workspace;
 pub enum Build {
     /// With the release profile for images.
     Shipped,
+    /// With the profile `release`: each crate is optimised by itself, so a change compiles only what depends on it.
+    Optimised,
     /// With the profile of `cargo xtask test`, so that nothing is compiled only for the image.
     Tested,
 }
@@ -26,6 +28,7 @@ impl Build {
     pub fn subdirectory(self) -> &'static str {
         match self {
             Build::Shipped => "image",
+            Build::Optimised => "release",
             Build::Tested => "debug",
         }
     }
@@ -38,8 +41,8 @@ pub const PROGRAMS: [(&str, &str); 3] =
 pub const TESTS: &str = "holdfast-e2e";
 
 /// Builds the image and returns its name.
-pub fn run(workspace: &Workspace) -> Result<String> {
-    let how = Build::Shipped;
+pub fn run(workspace: &Workspace, is_shipped: bool) -> Result<String> {
+    let how = if is_shipped { Build::Shipped } else { Build::Optimised };
     build(workspace, how, &PROGRAMS)?;
     docker(workspace, how, &workspace.target, &PROGRAMS, "Dockerfile", &name(workspace)?)
 }
@@ -97,17 +100,18 @@ pub fn program(workspace: &Workspace, how: Build, name: &str) -> PathBuf {
 }
 
 fn build(workspace: &Workspace, how: Build, programs: &[(&str, &str)]) -> Result<()> {
-    let mut arguments = vec!["build", "--quiet", "--locked"];
+    // Not quiet: cargo names the crates that are waited for.
+    let mut arguments = vec!["build", "--locked"];
     match how {
-        Build::Shipped => {
-            arguments.extend(["--profile", "image"]);
+        Build::Shipped | Build::Optimised => {
+            arguments.extend(["--profile", how.subdirectory()]);
             arguments.extend(programs.iter().flat_map(|(package, _)| ["-p", package]));
         }
         // Building the same packages and targets together enables the same features, so that existing builds are
         // reused.
         Build::Tested => arguments.extend(["--workspace", "--all-targets"]),
     }
-    Step::cargo(workspace, "build the programs for the image", &arguments).run()
+    Step::cargo(workspace, &format!("build the programs in target/{}", how.subdirectory()), &arguments).run()
 }
 
 /// Builds the target `prebuilt` of a Dockerfile, from a directory that contains only the programs. `target`: cargo's
@@ -131,7 +135,7 @@ fn docker(
         match how {
             // Use a hard link, because programs are large and the directory is needed only for this build.
             Build::Shipped => fs::hard_link(&from, to).with_context(|| from.display().to_string())?,
-            Build::Tested => {
+            Build::Optimised | Build::Tested => {
                 let args = [OsStr::new("--strip-debug"), "-o".as_ref(), to.as_os_str(), from.as_os_str()];
                 Step::program(workspace, &format!("strip {name}"), "strip", &args).run()?;
             }

@@ -1,6 +1,6 @@
 //! Measures backups to a directory and their restore, beside the volume's own sequential speed and beside restic.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::cluster::Cluster;
 use crate::fio;
 use crate::jobs::{JOBS, Job};
-use crate::targets::Volume;
+use crate::volume::{Access, NAME, Volume};
 
 const MIB: f64 = 1_048_576.0;
 const SLOT_BYTES: f64 = 65_536.0;
@@ -20,7 +21,6 @@ struct Bench<'a> {
     dir: &'a Path,
     stores: &'a Path,
     holdfast: &'a Path,
-    cluster: PathBuf,
     volume: Volume,
     size_mib: u64,
 }
@@ -35,17 +35,12 @@ struct Timed {
 
 pub fn run(dir: &Path, stores: &Path, holdfast: &Path, size_mib: u64) -> Result<()> {
     fio::require(&["fio", "restic", "time"])?;
-    let cluster = dir.join("cluster");
-    let bench = Bench {
-        dir,
-        stores,
-        holdfast,
-        volume: Volume::start("volume", cluster.clone(), holdfast, size_mib)?,
-        cluster,
-        size_mib,
-    };
+    // With space for a restored volume.
+    let cluster = Cluster::start(dir.join("cluster"), holdfast, 2 * size_mib + 1024, &[])?;
+    let volume = Volume::create("volume", Access::Socket, cluster, size_mib, &[])?;
+    let bench = Bench { dir, stores, holdfast, volume, size_mib };
     // A restore needs capacity for two further volumes, which share their data.
-    bench.volume.holdfast(&["cluster", "set", "--overcommit", "300"])?;
+    bench.volume.cluster.holdfast(&["cluster", "set", "--overcommit", "300"])?;
     bench.backup("store", &["key", "new", "--output", "key"])?;
     fio::fill(&bench.volume, dir, size_mib)?;
     let write = bench.fio("write 1M sequential QD8")?.bytes_per_second / MIB;
@@ -58,7 +53,7 @@ pub fn run(dir: &Path, stores: &Path, holdfast: &Path, size_mib: u64) -> Result<
     let id = full.output["backup"].as_str().context("the backup has no identifier")?;
     let restored = bench.backup("store", &["restore", id, "--volume", "restored"])?;
     bench.print("restore to a volume", &restored, "the volume's write", write);
-    bench.volume.holdfast(&["volume", "delete", "restored"])?;
+    bench.volume.cluster.holdfast(&["volume", "delete", "restored"])?;
     bench.backup("store", &["restore", id, "--to", "image"])?;
     bench.print(
         "restic, from a file with that data",
@@ -70,10 +65,26 @@ pub fn run(dir: &Path, stores: &Path, holdfast: &Path, size_mib: u64) -> Result<
     bench.under_load()
 }
 
+/// Backs up a volume that has one block in each page of the backup's map, which is what takes memory.
+pub fn sparse(dir: &Path, holdfast: &Path, volume: Volume, size_mib: u64) -> Result<()> {
+    const PAGE_MIB: u64 = 64;
+    fio::require(&["fio", "time"])?;
+    fio::scatter(&volume, dir, size_mib, PAGE_MIB)?;
+    let bench = Bench { dir, stores: dir, holdfast, volume, size_mib };
+    bench.backup("store", &["key", "new", "--output", "key"])?;
+    bench.backup("store", &["store", "create"])?;
+    for name in ["first backup", "backup without a change"] {
+        let Timed { seconds, peak_mib, .. } = bench.backup("store", &["create", NAME])?;
+        println!("{} TiB, {name}: {seconds:.1} s, {peak_mib:.0} MiB of memory", size_mib >> 20);
+    }
+    Ok(())
+}
+
 impl Bench<'_> {
     /// Compares the latency of writes with and without a full backup, then backs up what they have changed.
     fn under_load(&self) -> Result<()> {
-        let base = self.volume.seen()?["snapshots"][0]["name"].as_str().context("no snapshot is kept")?.to_owned();
+        let base =
+            self.volume.cluster.seen(NAME)?["snapshots"][0]["name"].as_str().context("no snapshot is kept")?.to_owned();
         self.backup("second", &["store", "create"])?;
         let alone = self.fio("write 4k QD1")?.p99_us;
         let (beside, full) = thread::scope(|scope| {
@@ -84,9 +95,10 @@ impl Bench<'_> {
         ensure!(full.seconds > FIO_FOR.as_secs_f64(), "the backup ended before the writes: raise --size-mib");
         println!("p99 of writes beside a backup at 100 MiB/s: {beside:.0} µs, {:.2} of that without", beside / alone);
 
-        self.volume.holdfast(&["snapshot", "create", "bench", "now"])?;
-        let diff: Value =
-            serde_json::from_str(&self.volume.holdfast(&["snapshot", "diff", "bench", &base, "now", "--json"])?)?;
+        self.volume.cluster.holdfast(&["snapshot", "create", "bench", "now"])?;
+        let diff: Value = serde_json::from_str(
+            &self.volume.cluster.holdfast(&["snapshot", "diff", "bench", &base, "now", "--json"])?,
+        )?;
         let number = |value: &Value| value.as_f64().context("a number is missing in the output of holdfast");
         let (changed, copied) =
             (number(&diff["changedBytes"])?, self.backup("store", &["create", "bench", "--json"])?.output);
@@ -105,7 +117,7 @@ impl Bench<'_> {
 
     fn backup(&self, store: &str, arguments: &[&str]) -> Result<Timed> {
         let mut command = self.timed_command();
-        command.arg(std::path::absolute(self.holdfast)?).arg("--cluster").arg(&self.cluster);
+        command.arg(std::path::absolute(self.holdfast)?).arg("--cluster").arg(&self.volume.cluster.dir);
         time(command.args(["backup", "--key-file", "key", "--store"]).arg(self.stores.join(store)).args(arguments))
     }
 

@@ -14,7 +14,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::processes::signal;
-use crate::targets::{Target, Volume};
+use crate::targets::Target;
+use crate::volume::{Access, NAME, Volume};
 
 const DEPTH: u32 = 16;
 /// Time from the start to the first fault, and from the end of a fault to the next. A restarted node catches up within
@@ -43,7 +44,7 @@ struct FaultRecord {
 
 /// `rate_mib` is the maximum write rate in MiB/s.
 pub fn run(dir: &Path, holdfast: &Path, size_mib: u64, rate_mib: Option<u64>) -> Result<()> {
-    let volume = Volume::start("Holdfast, 3 replicas", dir.join("cluster"), holdfast, size_mib)?;
+    let volume = Volume::start("volume", Access::Socket, dir.join("cluster"), holdfast, size_mib)?;
     for fault in [Fault::Kill, Fault::Stop] {
         let (faults, report, answered) = under_load(&volume, dir, size_mib, rate_mib, fault)?;
         let operations = |way: &str| report[way]["total_ios"].as_u64().unwrap_or(0);
@@ -76,7 +77,7 @@ fn under_load(
     rate_mib: Option<u64>,
     fault: Fault,
 ) -> Result<(Vec<FaultRecord>, Value, Vec<u64>)> {
-    let nodes = volume.nodes()?;
+    let nodes = volume.cluster.nodes()?;
     let length = CALM + (CALM + AWAY) * nodes.len() as u32;
     let (output, log) = (dir.join("failover.json"), dir.join("failover"));
     let mut command = Command::new("fio");
@@ -93,7 +94,7 @@ fn under_load(
     for node in nodes {
         sleep(CALM);
         ensure!(fio.try_wait()?.is_none(), "fio ended early: {}", std::fs::read_to_string(&output)?);
-        let (seen, pid) = (volume.seen()?, volume.pid(&node)?);
+        let (seen, pid) = (volume.cluster.seen(NAME)?, volume.cluster.pid(&node)?);
         let leader = seen["leader"].as_str().context("the volume has no leader")?;
         let behind = behind(&seen);
         let at = SystemTime::now().duration_since(UNIX_EPOCH).context("the clock is before 1970")?.as_millis() as u64;

@@ -21,6 +21,8 @@ pub struct Measurement {
     pub bytes_per_second: f64,
     pub p50_us: f64,
     pub p99_us: f64,
+    /// How often fio itself gave up the processor.
+    pub switches: u64,
 }
 
 /// # Errors
@@ -39,13 +41,24 @@ pub fn fill(target: &dyn Target, dir: &Path, size_mib: u64) -> Result<()> {
     fio(target, dir, size_mib, FILL_DEPTH, &arguments).map(|_| ())
 }
 
+/// Writes 4 KiB at the start of every `stride_mib`.
+pub fn scatter(target: &dyn Target, dir: &Path, size_mib: u64, stride_mib: u64) -> Result<()> {
+    let (skip, count) = (stride_mib * 1024 - 4, size_mib / stride_mib);
+    let arguments = [
+        format!("--rw=write:{skip}k"),
+        format!("--io_size={}k", count * 4),
+        "--bs=4k".into(),
+        "--refill_buffers".into(),
+    ];
+    fio(target, dir, size_mib, 32, &arguments).map(|_| ())
+}
+
 pub fn run(target: &dyn Target, job: &Job, dir: &Path, size_mib: u64, length: Duration) -> Result<Measurement> {
     let arguments = [
         format!("--rw={}", job.pattern),
         format!("--bs={}k", job.block_kib),
         format!("--runtime={}", length.as_secs()),
         "--time_based".to_owned(),
-        "--ramp_time=1".to_owned(),
         "--randrepeat=0".to_owned(),
         "--norandommap".to_owned(),
         "--refill_buffers".to_owned(),
@@ -63,6 +76,7 @@ pub fn run(target: &dyn Target, job: &Job, dir: &Path, size_mib: u64, length: Du
         bytes_per_second: number(&part["bw_bytes"], "bandwidth")?,
         p50_us: percentile("50.000000")?,
         p99_us: percentile("99.000000")?,
+        switches: report["ctx"].as_u64().unwrap_or(0),
     })
 }
 
@@ -73,6 +87,7 @@ fn fio(target: &dyn Target, dir: &Path, size_mib: u64, depth: u32, arguments: &[
     command.args(["--name=bench", "--output-format=json", "--group_reporting"]);
     command.arg(format!("--output={}", output.display())).arg(format!("--size={size_mib}m"));
     command
+        .envs(target.environment())
         .arg(format!("--iodepth={depth}"))
         .args(target.fio(depth))
         .args(arguments)

@@ -1,4 +1,4 @@
-//! The jobs to measure, and recorded results of other systems.
+//! The jobs to measure, and what a volume with three replicas on one disk must reach in each.
 
 /// Whether a job reads or writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,71 +16,33 @@ pub struct Job {
     pub pattern: &'static str,
     pub block_kib: u32,
     pub depth: u32,
-    /// Recorded result of Ceph RBD 16.2 with three replicas and no client cache.
-    pub ceph: Option<Reference>,
+    /// The least rate, relative to that of the local disk.
+    pub must: f64,
+    /// The most processor time of the host, in seconds per 1,000 operations.
+    pub cpu_max: Option<f64>,
+    /// The most that the 99th percentile of the latency may be, relative to the median.
+    pub tail_max: Option<f64>,
 }
 
-/// A result that was recorded in an earlier measurement; `None` values were not recorded.
-#[derive(Clone, Copy, Debug)]
-pub struct Reference {
-    /// Operations per second.
-    pub rate: f64,
-    pub p50_us: Option<f64>,
-    /// Processor time of the whole host, in seconds per 1,000 operations.
-    pub cpu: Option<f64>,
+/// The least rate of a device, relative to that of the socket.
+pub const DEVICE_MUST: f64 = 0.85;
+
+const fn random(name: &'static str, direction: Direction, depth: u32, must: f64) -> Job {
+    let pattern = if matches!(direction, Direction::Read) { "randread" } else { "randwrite" };
+    Job { name, direction, pattern, block_kib: 4, depth, must, cpu_max: None, tail_max: None }
 }
 
-const fn reference(rate: f64, p50_us: Option<f64>, cpu: Option<f64>) -> Option<Reference> {
-    Some(Reference { rate, p50_us, cpu })
+const fn sequential(name: &'static str, direction: Direction, must: f64, cpu_max: f64) -> Job {
+    let pattern = if matches!(direction, Direction::Read) { "read" } else { "write" };
+    Job { name, direction, pattern, block_kib: 1024, depth: 8, must, cpu_max: Some(cpu_max), tail_max: None }
 }
 
 pub const JOBS: [Job; 6] = [
-    Job {
-        name: "write 4k QD1",
-        direction: Direction::Write,
-        pattern: "randwrite",
-        block_kib: 4,
-        depth: 1,
-        ceph: reference(1057.0, Some(881.0), Some(1.285)),
-    },
-    Job {
-        name: "write 4k QD32",
-        direction: Direction::Write,
-        pattern: "randwrite",
-        block_kib: 4,
-        depth: 32,
-        ceph: reference(2802.0, Some(10_813.0), Some(0.71)),
-    },
-    Job {
-        name: "read 4k QD1",
-        direction: Direction::Read,
-        pattern: "randread",
-        block_kib: 4,
-        depth: 1,
-        ceph: reference(8120.0, None, None),
-    },
-    Job {
-        name: "read 4k QD32",
-        direction: Direction::Read,
-        pattern: "randread",
-        block_kib: 4,
-        depth: 32,
-        ceph: reference(24_600.0, None, None),
-    },
-    Job {
-        name: "write 1M sequential QD8",
-        direction: Direction::Write,
-        pattern: "write",
-        block_kib: 1024,
-        depth: 8,
-        ceph: reference(468.0 / 1.048_576, None, None),
-    },
-    Job {
-        name: "read 1M sequential QD8",
-        direction: Direction::Read,
-        pattern: "read",
-        block_kib: 1024,
-        depth: 8,
-        ceph: reference(2237.0 / 1.048_576, None, None),
-    },
+    Job { tail_max: Some(4.0), ..random("write 4k QD1", Direction::Write, 1, 0.25) },
+    Job { cpu_max: Some(0.15), ..random("write 4k QD32", Direction::Write, 32, 0.35) },
+    random("read 4k QD1", Direction::Read, 1, 0.3),
+    random("read 4k QD32", Direction::Read, 32, 0.4),
+    // Three replicas share the disk.
+    sequential("write 1M sequential QD8", Direction::Write, 0.95 / 3.0, 5.0),
+    sequential("read 1M sequential QD8", Direction::Read, 0.8, 1.5),
 ];

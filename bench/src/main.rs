@@ -1,46 +1,57 @@
-//! `holdfast-bench`: runs the same jobs on the local disk, on nbdkit with one copy of the data, and on a Holdfast
-//! volume with three replicas. All targets are measured in turn in one run, so that the results come from the same host
-//! at nearly the same time. With `--baseline`, it compares volumes of two builds instead.
+//! `holdfast-bench`: runs the same jobs on the local disk, on a Holdfast volume with three replicas, and on peers. All
+//! targets are measured in turn in one run, so that the results come from the same host at nearly the same time.
 //!
-//! It uses the `holdfast` binary as a user would (`dev up`, `volume create`, `attach --nbd-socket`), and fio for the
-//! load. Every write is durable before it is acknowledged: by `O_DSYNC` for the local file, and by a forced FUA in
-//! nbdkit. Ratios are valid on other hosts, absolute results are not. The results for Ceph were measured once, on a
-//! host with two cores that ran all daemons and the load. The table marks them as recorded.
+//! It uses the `holdfast` binary as a user would (`dev up`, `volume create`, `attach`), and fio for the load. Every write
+//! is durable before it is acknowledged: by `O_DSYNC` for files and devices, and by a forced FUA in nbdkit.
 
 #![forbid(unsafe_code)]
 
 mod backup;
+mod ceph;
+mod cluster;
 mod failover;
 mod fio;
 mod jobs;
+mod pgbench;
 mod processes;
 mod report;
+mod scale;
 mod targets;
+mod volume;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 
+use crate::ceph::Ceph;
 use crate::jobs::{JOBS, Job};
+use crate::pgbench::Postgres;
 use crate::processes::Usage;
-use crate::report::{BASELINE, Measured, Report};
-use crate::targets::{Local, Nbdkit, Target, Volume};
+use crate::report::{BASELINE, DEVICE, ENCRYPTED, MOUNTED, Measured, Report, SOCKET, Transactions};
+use crate::scale::Scale;
+use crate::targets::{Local, Nbdkit, Target};
+use crate::volume::{Access, Volume};
 
 #[derive(Parser)]
-#[command(about = "Compare the performance of a volume with the local disk and nbdkit")]
+#[command(about = "Compare the performance of a volume with the local disk and with peers")]
 struct Arguments {
     /// The holdfast binary to measure
     #[arg(long)]
     holdfast: PathBuf,
-    /// Another build of holdfast to compare with; replaces nbdkit
+    /// Another build of holdfast to compare with
     #[arg(long, conflicts_with = "failover")]
     baseline: Option<PathBuf>,
-    /// Number of runs of each job on each target; the run with the median rate is reported (default: 1, or 5 with
-    /// --baseline or --encryption)
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    turns: Option<u32>,
+    /// Number of runs of each job on each target; the run with the median rate is reported
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    turns: u32,
+    /// Another system to compare with; may be given several times
+    #[arg(long)]
+    peer: Vec<Peer>,
+    /// Leave out the device, the file system and pgbench
+    #[arg(long)]
+    socket_only: bool,
     /// Duration of each run, in seconds
     #[arg(long, default_value_t = 5)]
     seconds: u32,
@@ -50,7 +61,7 @@ struct Arguments {
     /// Run only jobs whose name contains this text
     #[arg(long, default_value = "")]
     only: String,
-    /// Directory on the disk to measure, with free space for eight times the size
+    /// Directory on the disk to measure, with free space for twenty-five times the size
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Print JSON
@@ -68,67 +79,114 @@ struct Arguments {
     /// Directory for the stores of --backup (default: on the disk of the volume)
     #[arg(long, requires = "backup")]
     stores: Option<PathBuf>,
-    /// Compare an encrypted volume with one that is not; replaces nbdkit
+    /// Compare an encrypted volume with one that is not
     #[arg(long, conflicts_with_all = ["baseline", "failover", "backup"])]
     encryption: bool,
+    /// Instead measure with many volumes, or with large ones
+    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer"])]
+    scale: Option<Scale>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Peer {
+    /// Ceph RBD with three replicas; needs the packages ceph-mon, ceph-osd and ceph-common
+    Ceph,
+    /// nbdkit with one copy in a file
+    Nbdkit,
 }
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    let jobs: Vec<_> = JOBS.iter().filter(|job| job.name.contains(&arguments.only)).collect();
-    ensure!(!jobs.is_empty(), "no job's name contains {:?}", arguments.only);
     let mut builder = tempfile::Builder::new();
     builder.prefix("holdfast-bench-");
     let dir = match &arguments.dir {
         Some(dir) => builder.tempdir_in(dir)?,
         None => builder.tempdir()?,
     };
+    let (dir, holdfast) = (dir.path(), &arguments.holdfast);
+    fio::require(&["fio"])?;
     if arguments.backup {
-        let stores = builder.tempdir_in(arguments.stores.as_deref().unwrap_or(dir.path()))?;
-        return backup::run(dir.path(), stores.path(), &arguments.holdfast, arguments.size_mib);
+        let stores = builder.tempdir_in(arguments.stores.as_deref().unwrap_or(dir))?;
+        return backup::run(dir, stores.path(), holdfast, arguments.size_mib);
     }
-    let has_other = arguments.baseline.is_some() || arguments.encryption;
-    fio::require(if has_other { &["fio"] } else { &["fio", "nbdkit"] })?;
     if arguments.failover {
-        return failover::run(dir.path(), &arguments.holdfast, arguments.size_mib, arguments.rate_mib);
+        return failover::run(dir, holdfast, arguments.size_mib, arguments.rate_mib);
     }
-    let volume = |name, directory: &str, holdfast: &Path| {
-        Volume::start(name, dir.path().join(directory), holdfast, arguments.size_mib)
-    };
-    let local = Local::start(dir.path());
-    let other: Box<dyn Target> =
-        match arguments.baseline.as_ref().or(arguments.encryption.then_some(&arguments.holdfast)) {
-            Some(baseline) => Box::new(volume(BASELINE, "baseline", baseline)?),
-            None => Box::new(Nbdkit::start(dir.path(), arguments.size_mib)?),
-        };
-    let volume = match arguments.encryption {
-        true => Volume::encrypted("encrypted", dir.path().join("cluster"), &arguments.holdfast, arguments.size_mib)?,
-        false => volume("Holdfast, 3 replicas", "cluster", &arguments.holdfast)?,
-    };
-    let targets: [&dyn Target; 3] = [&local, other.as_ref(), &volume];
-    for target in targets {
-        eprintln!("writing {} MiB to {}", arguments.size_mib, target.name());
-        fio::fill(target, dir.path(), arguments.size_mib)?;
+    if let Some(scale) = arguments.scale {
+        return scale::run(scale, dir, holdfast, Duration::from_secs(arguments.seconds.into()));
     }
-    let turns = arguments.turns.unwrap_or(if has_other { 5 } else { 1 });
-    let mut report = Report::default();
-    for job in jobs {
-        let mut measured: Vec<Vec<Measured>> = targets.iter().map(|_| Vec::new()).collect();
-        for _ in 0..turns {
-            for (target, measured) in targets.into_iter().zip(&mut measured) {
-                eprintln!("{} on {}", job.name, target.name());
-                measured.push(measure(target, job, dir.path(), &arguments)?);
-            }
-        }
-        report.measured.extend(measured.into_iter().map(of_median_rate));
-    }
-    report.memory = volume.memory()?;
+    let report = compare(dir, &arguments)?;
     if arguments.json {
         println!("{}", serde_json::to_string_pretty(&report.json())?);
     } else {
         print!("{report}");
     }
     Ok(())
+}
+
+fn compare(dir: &Path, arguments: &Arguments) -> Result<Report> {
+    let Arguments { holdfast, size_mib, turns, .. } = arguments;
+    let jobs: Vec<_> = JOBS.iter().filter(|job| job.name.contains(&arguments.only)).collect();
+    ensure!(!jobs.is_empty(), "no job's name contains {:?}", arguments.only);
+    let start = |name, access, directory, holdfast: &Path| {
+        Volume::start(name, access, dir.join(directory), holdfast, *size_mib)
+    };
+    let mut others: Vec<Box<dyn Target>> = vec![Box::new(Local::start(dir))];
+    for peer in &arguments.peer {
+        others.push(match peer {
+            Peer::Ceph => Box::new(Ceph::start(dir.join("ceph"), *size_mib)?),
+            Peer::Nbdkit => Box::new(Nbdkit::start(dir, *size_mib)?),
+        });
+    }
+    if let Some(baseline) = arguments.baseline.as_ref().or(arguments.encryption.then_some(holdfast)) {
+        others.push(Box::new(start(BASELINE, Access::Socket, "baseline", baseline)?));
+    }
+    let (name, access) = if arguments.encryption { (ENCRYPTED, Access::Encrypted) } else { (SOCKET, Access::Socket) };
+    let volume = start(name, access, "socket", holdfast)?;
+    let with_devices = !arguments.socket_only && !arguments.encryption && may_use_devices();
+    let device = with_devices.then(|| start(DEVICE, Access::Device, "device", holdfast)).transpose()?;
+    let mounted = with_devices.then(|| start(MOUNTED, Access::Mounted, "mounted", holdfast)).transpose()?;
+    let volumes = [&volume].into_iter().chain(&device).chain(&mounted).map(|volume| volume as &dyn Target);
+    let targets: Vec<&dyn Target> = others.iter().map(AsRef::as_ref).chain(volumes).collect();
+    for target in &targets {
+        eprintln!("writing {size_mib} MiB to {}", target.name());
+        fio::fill(*target, dir, *size_mib)?;
+    }
+    let mut report = Report::default();
+    for job in jobs {
+        eprintln!("{}", job.name);
+        let measured =
+            in_turn(&targets, *turns, |target| measure(*target, job, dir, arguments), |run| run.result.rate)?;
+        report.measured.extend(measured);
+    }
+    report.memory = volume.memory()?;
+    if let Some(mounted) = mounted.as_ref().filter(|_| arguments.only.is_empty()) {
+        report.transactions = transactions(dir, &mounted.path, arguments)?;
+    }
+    Ok(report)
+}
+
+fn may_use_devices() -> bool {
+    let may = ["/dev/fuse", "/dev/loop-control"].iter().all(|path| std::fs::File::open(path).is_ok());
+    if !may {
+        eprintln!("skipped: the device, the file system and pgbench; they need root, FUSE and loop devices");
+    }
+    may
+}
+
+fn transactions(dir: &Path, mounted: &Path, arguments: &Arguments) -> Result<Vec<Transactions>> {
+    let Some(programs) = pgbench::programs() else {
+        eprintln!("skipped: pgbench; apt-get install postgresql");
+        return Ok(Vec::new());
+    };
+    eprintln!("pgbench");
+    let servers = [Postgres::start(&programs, dir, dir)?, Postgres::start(&programs, dir, mounted)?];
+    let measure = |clients| {
+        let run = |server: &Postgres| server.transactions_per_second(clients, arguments.seconds);
+        let rates = in_turn(&servers, arguments.turns, run, |rate| *rate)?;
+        Ok(Transactions { clients, local: rates[0], volume: rates[1] })
+    };
+    pgbench::CLIENTS.into_iter().map(measure).collect()
 }
 
 fn measure(target: &dyn Target, job: &'static Job, dir: &Path, arguments: &Arguments) -> Result<Measured> {
@@ -139,9 +197,18 @@ fn measure(target: &dyn Target, job: &'static Job, dir: &Path, arguments: &Argum
     Ok(Measured { job, target: target.name(), result, used })
 }
 
-/// Returns the run with the median rate. For an even number of runs, that is the slower one of the two in the middle.
-fn of_median_rate(mut turns: Vec<Measured>) -> Measured {
-    turns.sort_by(|one, other| one.result.rate.total_cmp(&other.result.rate));
-    let middle = (turns.len() - 1) / 2;
-    turns.swap_remove(middle)
+/// Runs on each target in turn, several times, and returns for each the run with the median rate. For an even number of
+/// runs, that is the slower one of the two in the middle.
+fn in_turn<T, R>(targets: &[T], turns: u32, run: impl Fn(&T) -> Result<R>, rate: impl Fn(&R) -> f64) -> Result<Vec<R>> {
+    let mut runs: Vec<Vec<R>> = targets.iter().map(|_| Vec::new()).collect();
+    for _ in 0..turns {
+        for (target, runs) in targets.iter().zip(&mut runs) {
+            runs.push(run(target)?);
+        }
+    }
+    let median = |mut runs: Vec<R>| {
+        runs.sort_by(|one, other| rate(one).total_cmp(&rate(other)));
+        runs.swap_remove((runs.len() - 1) / 2)
+    };
+    Ok(runs.into_iter().map(median).collect())
 }

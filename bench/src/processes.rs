@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
@@ -23,6 +23,9 @@ pub struct Usage {
     pub own: f64,
     /// Processor time of the whole host, including the load and the kernel.
     pub host: f64,
+    /// How often the threads of the host have slept and were woken, those of the kernel included. A thread that has
+    /// ended does not count.
+    pub wake_ups: u64,
 }
 
 impl Usage {
@@ -41,20 +44,64 @@ impl Usage {
         let ticks: Vec<f64> = line.split_whitespace().skip(1).filter_map(|ticks| ticks.parse().ok()).collect();
         // user nice system IDLE IOWAIT irq softirq
         let host = [0, 1, 2, 5, 6].iter().filter_map(|column| ticks.get(*column)).sum::<f64>();
-        Ok(Usage { own: own / TICKS_PER_SECOND, host: host / TICKS_PER_SECOND })
+        Ok(Usage { own: own / TICKS_PER_SECOND, host: host / TICKS_PER_SECOND, wake_ups: wake_ups()? })
     }
 
     pub fn since(&self, before: &Usage) -> Usage {
-        Usage { own: self.own - before.own, host: self.host - before.host }
+        let wake_ups = self.wake_ups.saturating_sub(before.wake_ups);
+        Usage { own: self.own - before.own, host: self.host - before.host, wake_ups }
     }
+}
+
+fn wake_ups() -> Result<u64> {
+    let processes = fs::read_dir("/proc").context("/proc")?.flatten();
+    let processes =
+        processes.filter(|entry| entry.file_name().to_str().is_some_and(|name| name.parse::<u32>().is_ok()));
+    let threads =
+        processes.flat_map(|process| fs::read_dir(process.path().join("task")).into_iter().flatten().flatten());
+    Ok(threads.filter_map(|thread| status_number(&thread.path(), "voluntary_ctxt_switches:")).sum())
 }
 
 /// Resident memory in MiB.
 pub fn resident_mib(pid: u32) -> Result<f64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).context("a process of the target has ended")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("/proc/PID/status")?;
-    let kib: f64 = line.trim().trim_end_matches(" kB").parse().context("VmRSS")?;
-    Ok(kib / 1024.0)
+    memory_mib(pid, "VmRSS:")
+}
+
+/// The most resident memory that the process has had, in MiB.
+pub fn peak_mib(pid: u32) -> Result<f64> {
+    memory_mib(pid, "VmHWM:")
+}
+
+fn memory_mib(pid: u32, field: &str) -> Result<f64> {
+    let kib = status_number(Path::new(&format!("/proc/{pid}")), field).context("a process of the target has ended")?;
+    Ok(kib as f64 / 1024.0)
+}
+
+fn status_number(process: &Path, field: &str) -> Option<u64> {
+    let status = fs::read_to_string(process.join("status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix(field))?.split_whitespace().next()?.parse().ok()
+}
+
+/// Runs a program to its end, and returns its output.
+pub fn output(command: &mut Command) -> Result<String> {
+    let output = command.stdin(Stdio::null()).output().with_context(|| format!("start {:?}", command.get_program()))?;
+    ensure!(
+        output.status.success(),
+        "{command:?}: {}: {}",
+        output.status,
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// A server, which is asked to end when this is dropped.
+pub struct Server(pub Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = signal("-TERM", self.0.id());
+        let _ = self.0.wait();
+    }
 }
 
 /// Returns all processes with `argument` in their arguments.

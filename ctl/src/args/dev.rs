@@ -45,6 +45,9 @@ pub struct DevUp {
     /// Size of each disk, such as 4GiB
     #[arg(long, default_value = "4GiB", value_parser = size)]
     pub disk_size: u64,
+    /// Do not reserve the space of a new cluster's disks, so that they can be larger than their file system
+    #[arg(long)]
+    pub sparse: bool,
     /// Do not restart nodes that die
     #[arg(long)]
     pub no_restart: bool,

@@ -1,5 +1,6 @@
 //! Creates a cluster in an empty directory: certificates, identities and the one-time bootstrap.
 
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -65,6 +66,18 @@ pub fn agent_identity(dir: &Path, holder: &str) -> Result<()> {
     let authority = Authority::load(&pki.join("ca.pem"), &pki.join("ca.key"))?;
     let peer = PeerIdentity { role: PeerRole::Agent, id: u128::from_be_bytes(random_id()?) };
     Ok(authority.issue(peer, validity())?.save(&certificate, &key)?)
+}
+
+/// A node uses a file that exists as it is.
+pub fn create_sparse_disks(file: &ClusterFile, bytes: u64) -> Result<()> {
+    for (node, path) in file.nodes.iter().flat_map(|node| node.devices().into_iter().map(move |path| (node, path))) {
+        let create = || {
+            std::fs::create_dir_all(&node.dir)?;
+            std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?.set_len(bytes)
+        };
+        create().with_context(|| format!("create {} with {bytes} bytes", path.display()))?;
+    }
+    Ok(())
 }
 
 /// Bootstraps the cluster if that has not happened yet, and waits until every node has registered its disk. Safe to

@@ -31,7 +31,11 @@ async fn up(options: DevUp) -> Result<()> {
     let file = if ClusterFile::path(&dir).exists() {
         ClusterFile::load(&dir)?
     } else {
-        bootstrap::prepare(&dir, usize::from(options.nodes), &options.disks)?
+        let file = bootstrap::prepare(&dir, usize::from(options.nodes), &options.disks)?;
+        if options.sparse {
+            bootstrap::create_sparse_disks(&file, options.disk_size)?;
+        }
+        file
     };
     let supervisor = Supervisor::start(
         Options {

@@ -1,10 +1,12 @@
 //! A driver over io_uring: it has no thread, and submits all pending operations with one system call.
 //!
-//! A durable write is a write followed by a data sync, which is pushed as soon as the write has completed. Two
-//! alternatives were measured. One operation with `RWF_DSYNC` uses the kernel's shared work queue for its flush, which
-//! costs a scheduler tick (4 ms) when the processors are busy. Linked operations are no faster, and stop at a short
-//! write. A thread that waits in `epoll_wait` while it has operations in flight may get `EINTR`; that means no more
-//! than [`Driver::is_ready`] does.
+//! A durable write with direct I/O is one operation, with `RWF_DSYNC`. The owner is woken once for it, and the kernel
+//! leaves out the flush where the disk has FUA or no volatile cache. Its error does not show whether the write or the
+//! flush lacked space, which the store has to know. So from the first lack of space on, and without direct I/O, a durable
+//! write is a write and then a data sync.
+//!
+//! A thread that waits in `epoll_wait` while it has operations in flight may get `EINTR`; that means no more than
+//! [`Driver::is_ready`] does.
 //!
 //! Operations may end with `EAGAIN` or `EINTR` without a signal or a non-blocking request; operations on SCSI disks
 //! were seen to. They are pushed again after a pause, which is an operation of the ring too.
@@ -17,7 +19,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use holdfast_store::device::failed_flush;
+use holdfast_store::device::{failed_flush, is_out_of_space};
 use holdfast_store::ops::{AlignedBuffer, DeviceError, DeviceOp, OpId};
 use io_uring::{IoUring, Probe, opcode, squeue, types};
 
@@ -43,16 +45,31 @@ pub struct UringDriver {
     /// Submitted operations for which no slot is free yet.
     queue: VecDeque<DeviceOp>,
     completions: Vec<(OpId, Result<Bytes, DeviceError>)>,
+    /// How durable writes begin.
+    durability: Durability,
+}
+
+/// How a write becomes durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Durability {
+    /// With the write itself.
+    Combined,
+    /// With a data sync that follows it.
+    Separate,
+    /// It lacked space when it was combined, and is repeated without the flush. If that works, the flush has failed.
+    InDoubt,
+    /// The bytes are transferred, and the data sync is due or in progress.
+    Syncing,
 }
 
 struct Slot {
     operation: DeviceOp,
-    /// The buffer of a read; empty for other operations.
-    buffer: AlignedBuffer,
+    /// The buffer of a read.
+    buffer: Option<AlignedBuffer>,
     /// Bytes transferred so far. The kernel may stop short; the rest is then requested with another entry.
     done: usize,
-    /// The bytes of a durable write are transferred, and its data sync is due or in progress.
-    syncing: bool,
+    /// `None` unless the operation is a durable write.
+    durability: Option<Durability>,
     /// The entry in the kernel is the pause before the next attempt, not the operation itself.
     pausing: bool,
     patience: Patience,
@@ -75,6 +92,7 @@ impl UringDriver {
         ring.submitter().register_eventfd(completed.as_raw_fd())?;
         Ok(UringDriver {
             ring,
+            durability: if device.is_direct() { Durability::Combined } else { Durability::Separate },
             device,
             completed,
             slots: (0..DEPTH).map(|_| None).collect(),
@@ -89,7 +107,7 @@ impl UringDriver {
         while let (Some(slot), false) = (self.free.last().copied(), self.queue.is_empty()) {
             self.free.pop();
             let operation = self.queue.pop_front().expect("the queue is not empty");
-            self.slots[slot] = Some(Slot::new(operation));
+            self.slots[slot] = Some(Slot::new(operation, self.durability));
             self.push(slot);
         }
         self.enter();
@@ -125,16 +143,22 @@ impl UringDriver {
 
     /// Takes completions out of the ring, and pushes the remaining steps of operations that are not finished.
     fn reap(&mut self) {
-        let done: Vec<(usize, i32)> =
-            self.ring.completion().map(|entry| (entry.user_data() as usize, entry.result())).collect();
-        for (number, result) in done {
+        let now = Instant::now();
+        loop {
+            let Some(entry) = self.ring.completion().next() else { return };
+            let (number, result) = (entry.user_data() as usize, entry.result());
+            if lacks_space(result) {
+                self.durability = Durability::Separate;
+            }
             let slot = self.slots[number].as_mut().expect("the kernel completes only operations in flight");
-            match slot.advance(result, self.device.path(), Instant::now()) {
+            match slot.advance(result, self.device.path(), now) {
                 None => self.push(number),
                 Some(result) => {
                     let Slot { operation, buffer, .. } =
                         self.slots[number].take().expect("the slot is occupied, as checked above");
-                    let result = result.map(|()| buffer.into_bytes()).map_err(|error| error_of(&operation, &error));
+                    let result = result
+                        .map(|()| buffer.map_or_else(Bytes::new, AlignedBuffer::into_bytes))
+                        .map_err(|error| error_of(&operation, &error));
                     self.completions.push((operation.id(), result));
                     self.free.push(number);
                 }
@@ -144,12 +168,13 @@ impl UringDriver {
 }
 
 impl Slot {
-    fn new(operation: DeviceOp) -> Slot {
+    fn new(operation: DeviceOp, durability: Durability) -> Slot {
         let buffer = match &operation {
-            DeviceOp::Read { length, .. } => AlignedBuffer::with_capacity(*length as usize),
-            _ => AlignedBuffer::with_capacity(0),
+            DeviceOp::Read { length, .. } => Some(AlignedBuffer::with_capacity(*length as usize)),
+            DeviceOp::Write { .. } | DeviceOp::Flush { .. } => None,
         };
-        Slot { operation, buffer, done: 0, syncing: false, pausing: false, patience: Patience::default() }
+        let durability = matches!(operation, DeviceOp::Write { durable: true, .. }).then_some(durability);
+        Slot { operation, buffer, done: 0, durability, pausing: false, patience: Patience::default() }
     }
 
     fn entry(&mut self, file: types::Fd) -> squeue::Entry {
@@ -162,17 +187,21 @@ impl Slot {
         }
         match &self.operation {
             DeviceOp::Read { offset, .. } => {
-                // SAFETY: `done` is at most the length, which the buffer was allocated with.
-                let to = unsafe { self.buffer.memory().add(done) };
+                let to = self.buffer.as_mut().expect("a read has a buffer").memory().wrapping_add(done);
                 opcode::Read::new(file, to, rest).offset(*offset + done as u64).build()
             }
-            DeviceOp::Write { .. } if self.syncing => sync(),
+            DeviceOp::Write { .. } if self.is_syncing() => sync(),
             DeviceOp::Write { offset, data, .. } => {
                 let from = data[done..].as_ptr();
-                opcode::Write::new(file, from, rest).offset(*offset + done as u64).build()
+                let flags = if self.durability == Some(Durability::Combined) { libc::RWF_DSYNC } else { 0 };
+                opcode::Write::new(file, from, rest).offset(*offset + done as u64).rw_flags(flags).build()
             }
             DeviceOp::Flush { .. } => sync(),
         }
+    }
+
+    fn is_syncing(&self) -> bool {
+        self.durability == Some(Durability::Syncing)
     }
 
     fn length(&self) -> usize {
@@ -186,7 +215,7 @@ impl Slot {
     fn attempt(&self) -> Attempt {
         match &self.operation {
             DeviceOp::Read { .. } => Attempt::Read,
-            DeviceOp::Write { .. } if !self.syncing => Attempt::Write,
+            DeviceOp::Write { .. } if !self.is_syncing() => Attempt::Write,
             DeviceOp::Write { .. } | DeviceOp::Flush { .. } => Attempt::Flush,
         }
     }
@@ -197,10 +226,14 @@ impl Slot {
             // The pause is over, whatever its result.
             return None;
         }
+        if lacks_space(result) && self.durability == Some(Durability::Combined) {
+            self.durability = Some(Durability::InDoubt);
+            return None;
+        }
         if result < 0 {
             let error = io::Error::from_raw_os_error(-result);
             self.pausing = self.patience.should_retry(device, self.attempt(), &error, now);
-            let error = if self.syncing { failed_flush(error) } else { error };
+            let error = if self.is_syncing() { failed_flush(error) } else { error };
             return if self.pausing { None } else { Some(Err(error)) };
         }
         self.patience = Patience::default();
@@ -209,17 +242,23 @@ impl Slot {
         if self.done < self.length() {
             return if moved == 0 { Some(Err(io::Error::from(io::ErrorKind::UnexpectedEof))) } else { None };
         }
-        match self.operation {
-            // SAFETY: the kernel has filled `length` bytes from the start of the buffer.
-            DeviceOp::Read { length, .. } => unsafe { self.buffer.set_filled(length as usize) },
-            DeviceOp::Write { durable: true, .. } if !self.syncing => {
-                self.syncing = true;
-                return None;
-            }
-            DeviceOp::Write { .. } | DeviceOp::Flush { .. } => {}
+        if let Some(buffer) = &mut self.buffer {
+            // SAFETY: the kernel has filled `done` bytes from the start of the buffer.
+            unsafe { buffer.set_filled(self.done) };
         }
-        Some(Ok(()))
+        match self.durability {
+            Some(Durability::Separate) => {
+                self.durability = Some(Durability::Syncing);
+                None
+            }
+            Some(Durability::InDoubt) => Some(Err(failed_flush(io::Error::from_raw_os_error(libc::ENOSPC)))),
+            Some(Durability::Combined | Durability::Syncing) | None => Some(Ok(())),
+        }
     }
+}
+
+fn lacks_space(result: i32) -> bool {
+    result < 0 && is_out_of_space(&io::Error::from_raw_os_error(-result))
 }
 
 impl Driver for UringDriver {
@@ -265,8 +304,6 @@ impl Drop for UringDriver {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_store::device::is_out_of_space;
-
     use super::*;
 
     fn advance(slot: &mut Slot, result: i32) -> Option<bool> {
@@ -276,20 +313,21 @@ mod tests {
     fn an_operation_is_retried_until_accepted() {
         for error in [libc::EAGAIN, libc::EINTR] {
             let data = AlignedBuffer::zeroed(8192).into();
-            let mut write = Slot::new(DeviceOp::Write { id: OpId(0), offset: 0, data, durable: true });
+            let mut write =
+                Slot::new(DeviceOp::Write { id: OpId(0), offset: 0, data, durable: true }, Durability::Separate);
             assert_eq!(advance(&mut write, 4096), None, "the kernel stopped short");
             for step in ["the rest of the write", "the flush behind it"] {
                 assert_eq!(advance(&mut write, -error), None, "{step}");
                 assert!(write.pausing);
                 assert_eq!(advance(&mut write, -libc::ETIME), None);
-                assert!(!write.pausing && write.done == if write.syncing { 8192 } else { 4096 });
-                if !write.syncing {
+                assert!(!write.pausing && write.done == if write.is_syncing() { 8192 } else { 4096 });
+                if !write.is_syncing() {
                     assert_eq!(advance(&mut write, 4096), None);
                 }
             }
             assert_eq!(advance(&mut write, 0), Some(true));
         }
-        let mut flush = Slot::new(DeviceOp::Flush { id: OpId(0) });
+        let mut flush = Slot::new(DeviceOp::Flush { id: OpId(0) }, Durability::Combined);
         assert_eq!(advance(&mut flush, -libc::EIO), Some(false), "the content of the disk is not known now");
     }
 
@@ -317,7 +355,7 @@ mod tests {
         // Another test reports a kernel that forbids io_uring.
         let Ok(mut driver) = UringDriver::new(Arc::new(device)) else { return };
         let number = driver.free.pop().unwrap();
-        let mut slot = Slot::new(DeviceOp::Flush { id: OpId(7) });
+        let mut slot = Slot::new(DeviceOp::Flush { id: OpId(7) }, Durability::Combined);
         assert_eq!(advance(&mut slot, -libc::EAGAIN), None);
         driver.slots[number] = Some(slot);
         driver.push(number);
@@ -330,12 +368,18 @@ mod tests {
 
     #[test]
     fn a_sync_without_space_is_not_a_refused_write() {
-        for syncing in [false, true] {
+        let (full, written) = (-libc::ENOSPC, 4096);
+        for (durability, results, is_refusal) in [
+            (Durability::Separate, &[full][..], true),
+            (Durability::Separate, &[written, full], false),
+            (Durability::Combined, &[full, full], true),
+            (Durability::Combined, &[full, written], false),
+        ] {
             let data = AlignedBuffer::zeroed(4096).into();
-            let mut slot = Slot::new(DeviceOp::Write { id: OpId(1), offset: 0, data, durable: true });
-            slot.syncing = syncing;
-            let error = slot.advance(-libc::ENOSPC, Path::new("/dev/disk"), Instant::now()).unwrap().unwrap_err();
-            assert_eq!(is_out_of_space(&error), !syncing);
+            let mut slot = Slot::new(DeviceOp::Write { id: OpId(1), offset: 0, data, durable: true }, durability);
+            let mut ends = results.iter().map(|result| slot.advance(*result, Path::new("/dev/disk"), Instant::now()));
+            let error = ends.find_map(|end| end).unwrap().unwrap_err();
+            assert_eq!((is_out_of_space(&error), ends.len()), (is_refusal, 0), "{durability:?} {results:?}");
         }
     }
 }

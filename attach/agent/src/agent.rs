@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use holdfast_protocol::session::HOLDER_BYTES_MAX;
 use holdfast_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN};
-use holdfast_transport::{Options, PROBES_FROM, SharedPayloads, Transport, TransportError, Versions};
+use holdfast_transport::{Options, PROBES_FROM, SharedPayloads, Transport, TransportError, Versions, Waiter};
 use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
@@ -108,7 +108,9 @@ impl Agent {
     /// Fails immediately if something that `config` names cannot be used. Later failures concern single volumes and are
     /// reported in their status.
     pub fn run(config: AgentConfig, shutdown: StdUnixStream) -> Result<(), AgentError> {
-        Agent::start(config, shutdown)?.serve()
+        let waiter =
+            Waiter::from_environment().map_err(|source| AgentError::Setup { step: "set up polling", source })?;
+        Agent::start(config, shutdown)?.serve(waiter)
     }
 
     fn start(config: AgentConfig, shutdown: StdUnixStream) -> Result<Agent, AgentError> {
@@ -161,7 +163,7 @@ impl Agent {
         Ok(agent)
     }
 
-    fn serve(mut self) -> Result<(), AgentError> {
+    fn serve(mut self, mut waiter: Waiter) -> Result<(), AgentError> {
         let mut events = Events::with_capacity(EVENTS);
         // The first turn starts without an event: clients may have connected before the sockets were watched.
         let mut immediately = true;
@@ -170,7 +172,7 @@ impl Agent {
             let now = clock::now();
             let wait =
                 if immediately { Some(Duration::ZERO) } else { self.deadline().map(|deadline| deadline.since(now)) };
-            match self.poll.poll(&mut events, wait) {
+            match waiter.wait(&mut self.poll, &mut events, wait) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result.map_err(AgentError::Loop)?,
             }

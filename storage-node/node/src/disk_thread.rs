@@ -13,6 +13,7 @@ use std::thread::JoinHandle;
 
 use anyhow::{Context, Result};
 use holdfast_shard::{Effects, Event, Shard};
+use holdfast_transport::Waiter;
 use holdfast_types::time::Timestamp;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -163,10 +164,11 @@ impl ShardLoop {
     fn run(mut self, mut poll: Poll) -> Result<()> {
         let _notice = EndNotice(Arc::clone(&self.notify));
         let mut readiness = Events::with_capacity(2);
+        let mut waiter = Waiter::from_environment()?;
         while !self.is_done() {
             let deadline = [self.served.shard().and_then(Shard::deadline), self.stop_at];
             let timeout = deadline.into_iter().flatten().min().map(|at| at.since(clock::now()));
-            match poll.poll(&mut readiness, timeout) {
+            match waiter.wait(&mut poll, &mut readiness, timeout) {
                 Err(error) if error.kind() != std::io::ErrorKind::Interrupted => return Err(error).context("epoll"),
                 _ => {}
             }

@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, socket_name};
-use holdfast_transport::{PROBES_FROM, SharedPayloads, Transport, Versions};
+use holdfast_transport::{PROBES_FROM, SharedPayloads, Transport, Versions, Waiter};
 use holdfast_types::id::{ClusterId, NodeId};
 use holdfast_types::time::Timestamp;
 use mio::unix::SourceFd;
@@ -65,6 +65,7 @@ impl Control {
 
 pub(crate) struct EventLoop {
     poll: Poll,
+    waiter: Waiter,
     waker: Arc<Waker>,
     config: Arc<Config>,
     calls: Receiver<(Call, oneshot::Sender<Answer>)>,
@@ -84,14 +85,25 @@ impl EventLoop {
     pub(crate) fn start(config: &Arc<Config>) -> Result<(EventLoop, Control)> {
         let node = config.node()?;
         let poll = Poll::new().context("epoll")?;
+        let waiter = Waiter::from_environment()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER).context("eventfd")?);
         let (sender, calls) = sync_channel(CALLS_MAX);
         let disks = Disks::open(config, node)?;
         let cluster = disks.cluster();
         let (config, own_waker) = (Arc::clone(config), Arc::clone(&waker));
         let (publisher, change_feed) = change_feed::channel(u64::from_le_bytes(random_bytes()?));
-        let mut event_loop =
-            EventLoop { poll, waker: own_waker, config, calls, disks, publisher, live: None, node, stop_at: None };
+        let mut event_loop = EventLoop {
+            poll,
+            waiter,
+            waker: own_waker,
+            config,
+            calls,
+            disks,
+            publisher,
+            live: None,
+            node,
+            stop_at: None,
+        };
         if let Some(cluster) = cluster {
             event_loop.go_live(cluster)?;
         }
@@ -151,7 +163,7 @@ impl EventLoop {
         while !self.is_done() {
             let deadline = [self.live.as_ref().and_then(Live::deadline), self.stop_at].into_iter().flatten().min();
             let timeout = deadline.map(|at| at.since(clock::now()));
-            match self.poll.poll(&mut readiness, timeout) {
+            match self.waiter.wait(&mut self.poll, &mut readiness, timeout) {
                 Err(error) if error.kind() != std::io::ErrorKind::Interrupted => return Err(error).context("epoll"),
                 _ => {}
             }

@@ -3,7 +3,8 @@
 //! The owner has a thread and a `mio::Poll`. [`Transport`] registers its sockets there; the owner passes it events, the
 //! time, and frames to send. The transport never blocks, sleeps, starts a thread or reads a clock (only the validity of
 //! certificates is checked against the system's wall clock, inside rustls). Names are resolved beside it, by
-//! [`resolver`], on threads. The meaning of frames, heartbeats, reconnecting and permissions belong to the layers
+//! [`resolver`], on threads, and the owner waits beside it, with a [`Waiter`].
+//! The meaning of frames, heartbeats, reconnecting and permissions belong to the layers
 //! above. The bytes are drawn in `docs/internals/protocols/transport.md`.
 //!
 //! Invariants: no frame reaches the owner before both ends agreed on cluster, identity and version; a peer can make
@@ -29,6 +30,7 @@ mod socket;
 mod tls;
 mod transport;
 mod versions;
+mod waiter;
 
 pub use close::{CertificateRefusal, CloseReason, Refusal};
 pub use frame::{Class, Frame, FrameError, HEADER_BYTES, KIND_MIN, META_BYTES_MAX, PAYLOAD_BYTES_MAX};
@@ -41,3 +43,4 @@ pub use transport::{
     ConnectionId, LARGE_LOST, Options, PROBES_FROM, SendError, Transport, TransportError, TransportEvent,
 };
 pub use versions::Versions;
+pub use waiter::Waiter;

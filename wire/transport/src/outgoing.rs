@@ -4,7 +4,7 @@
 
 /// Nothing more is added once this many bytes wait: enough for one system call to carry many frames, and so few that an
 /// urgent frame does not wait long.
-pub(crate) const OUTGOING_BYTES: usize = 128 << 10;
+pub(crate) const OUTGOING_BYTES: usize = 256 << 10;
 
 #[derive(Default)]
 pub(crate) struct Outgoing {

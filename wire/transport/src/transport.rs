@@ -187,7 +187,7 @@ pub struct Transport {
     tls: TlsConfigs,
     registry: Registry,
     tokens: Range<usize>,
-    /// One per token.
+    /// One per token that was ever used.
     slots: Vec<Slot>,
     free: BTreeSet<usize>,
     serial: u64,
@@ -216,8 +216,8 @@ impl Transport {
         Ok(Transport {
             tls: TlsConfigs::new(&options.identity, &options.roots)?,
             registry: registry.try_clone()?,
-            slots: tokens.clone().map(|_| Slot::Free).collect(),
-            free: (0..tokens.len()).collect(),
+            slots: Vec::new(),
+            free: BTreeSet::new(),
             serial: 0,
             now: Duration::ZERO,
             timers: BTreeSet::new(),
@@ -265,8 +265,17 @@ impl Transport {
         self.add_listener(Listener::Unix(UnixListener::from_std(listener)))
     }
 
+    /// The lowest slot that is not in use.
+    fn free_slot(&mut self) -> Option<usize> {
+        if self.free.is_empty() && self.slots.len() < self.tokens.len() {
+            self.free.insert(self.slots.len());
+            self.slots.push(Slot::Free);
+        }
+        self.free.first().copied()
+    }
+
     fn add_listener(&mut self, mut listener: Listener) -> Result<(), TransportError> {
-        let slot = self.free.first().copied().ok_or(TransportError::Exhausted)?;
+        let slot = self.free_slot().ok_or(TransportError::Exhausted)?;
         self.registry.register(listener.source(), Token(self.tokens.start + slot), Interest::READABLE)?;
         self.free.remove(&slot);
         self.slots[slot] = Slot::Listener(listener);
@@ -312,10 +321,10 @@ impl Transport {
         connecting: bool,
     ) -> ConnectionId {
         self.serial += 1;
-        if self.free.is_empty() {
+        if self.free_slot().is_none() {
             self.evict_oldest_greeting();
         }
-        let Some(slot) = self.free.first().copied() else {
+        let Some(slot) = self.free_slot() else {
             let id = ConnectionId { serial: self.serial, slot: usize::MAX };
             self.shared.closed(id, address, CloseReason::Exhausted);
             return id;

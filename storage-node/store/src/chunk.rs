@@ -152,7 +152,7 @@ pub struct Limits {
     pub group_overlay_bytes: u64,
     /// The same limit for all groups together: the group with the largest overlay is asked for a checkpoint.
     pub overlay_bytes: u64,
-    /// Number of decoded map pages in the cache. A leaf takes about 1.5 KiB, one of the few inner pages 8 KiB.
+    /// Number of decoded map leaves in the cache, of about 1.5 KiB each. An inner page counts as five.
     pub cached_pages: usize,
 }
 

@@ -8,7 +8,8 @@ use holdfast_types::id::ReplicaId;
 
 /// Election timeouts are spread over this time beyond the lease.
 const ELECTION_JITTER: Duration = Duration::from_millis(150);
-const APPEND_BYTES_MAX: usize = 1 << 20;
+/// Several entries are copied into one message. An entry that fills a slot travels alone, and is not copied.
+const APPEND_BYTES_MAX: usize = 128 << 10;
 const INFLIGHT_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, Copy, Debug)]

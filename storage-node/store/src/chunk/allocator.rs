@@ -7,6 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::chunk::layout::{Layout, Named, Place, SLOT_BLOCKS};
 
+/// The search returns to the start, instead of going on to slots that were never used, once this many of the others are
+/// free, and this part of them. With fewer, long writes would be scattered over single slots.
+const REUSED_SLOTS_MIN: u64 = 1024;
+const REUSED_DIVISOR: u64 = 8;
+
 #[derive(Debug)]
 pub struct Allocator {
     layout: Layout,
@@ -18,6 +23,8 @@ pub struct Allocator {
     free_slots: u64,
     /// Where the search for a free slot continues. Next fit keeps slots that are written together next to each other.
     cursor: u64,
+    /// No slot from this one on was allocated since open.
+    fresh_from: u64,
     /// Slots that are divided into pages, with a bit per allocated page; never zero.
     slabs: BTreeMap<u64, u16>,
     /// Slabs with a free page.
@@ -38,6 +45,7 @@ impl Allocator {
             taken: vec![0; layout.slots.div_ceil(64) as usize],
             free_slots: layout.slots,
             cursor: 0,
+            fresh_from: 0,
             slabs: BTreeMap::new(),
             open_slabs: BTreeSet::new(),
             free_pages: 0,
@@ -98,6 +106,11 @@ impl Allocator {
     /// Before [`Allocator::allow_allocation`]; the same is true of [`Allocator::take_page`].
     pub fn take_slot(&mut self) -> Option<Place> {
         assert!(self.may_allocate, "repairs of the start must be durable before a slot is allocated");
+        // The first write to a part of a file or of a thin device costs more than later ones, and takes space below.
+        let free_below = self.free_slots - (self.layout.slots - self.fresh_from);
+        if self.cursor >= self.fresh_from && free_below >= REUSED_SLOTS_MIN.max(self.fresh_from / REUSED_DIVISOR) {
+            self.cursor = 0;
+        }
         let slot = self.find_free()?;
         self.take(slot);
         self.cursor = slot + 1;
@@ -193,6 +206,7 @@ impl Allocator {
 
     fn take(&mut self, slot: u64) {
         self.taken[(slot / 64) as usize] |= 1 << (slot % 64);
+        self.fresh_from = self.fresh_from.max(slot + 1);
         self.free_slots -= 1;
     }
 
@@ -221,5 +235,26 @@ impl Allocator {
             }
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::device::Region;
+
+    #[test]
+    fn a_volume_that_is_overwritten_stays_in_a_small_part_of_a_large_disk() {
+        let layout = Layout::new(Region::new(0, 64 << 30), 8).unwrap();
+        let mut allocator = Allocator::new(layout);
+        allocator.allow_allocation();
+        let mut slots: Vec<Place> = (0..16_000).map(|_| allocator.take_slot().unwrap()).collect();
+        for slot in (0..slots.len()).cycle().take(200_000) {
+            let former = std::mem::replace(&mut slots[slot], allocator.take_slot().unwrap());
+            allocator.free(Named::Slot(former));
+        }
+        let last = slots.iter().filter_map(|place| layout.slot_of(*place)).max().unwrap();
+        let breaks = slots.windows(2).filter(|pair| pair[1].0 != pair[0].0 + SLOT_BLOCKS).count();
+        assert!(last < 19_000 && breaks <= 2, "up to slot {last}, in {breaks} pieces");
     }
 }

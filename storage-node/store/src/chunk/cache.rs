@@ -10,9 +10,14 @@ use std::sync::Arc;
 use crate::chunk::layout::Place;
 use crate::chunk::page::Page;
 
+/// An inner page takes the memory of this many leaves. In a large volume that is written at random, half of the pages are.
+const INNER_WEIGHT: usize = 5;
+
 #[derive(Debug)]
 pub struct PageCache {
-    pages_max: usize,
+    /// In leaves.
+    weight_max: usize,
+    weight: usize,
     pages: BTreeMap<Place, (u64, Arc<Page>)>,
     /// By time of last use; no two pages have the same.
     used: BTreeMap<u64, Place>,
@@ -20,8 +25,8 @@ pub struct PageCache {
 }
 
 impl PageCache {
-    pub fn new(pages_max: usize) -> PageCache {
-        PageCache { pages_max: pages_max.max(1), pages: BTreeMap::new(), used: BTreeMap::new(), time: 0 }
+    pub fn new(leaves_max: usize) -> PageCache {
+        PageCache { weight_max: leaves_max, weight: 0, pages: BTreeMap::new(), used: BTreeMap::new(), time: 0 }
     }
 
     pub fn get(&mut self, place: Place) -> Option<Arc<Page>> {
@@ -35,9 +40,11 @@ impl PageCache {
 
     pub fn insert(&mut self, place: Place, page: Arc<Page>) {
         self.forget(place);
-        while self.pages.len() >= self.pages_max {
-            let (_, oldest) = self.used.pop_first().expect("every cached page has a time of use");
-            self.pages.remove(&oldest);
+        self.weight += weight(&page);
+        while self.weight > self.weight_max
+            && let Some((_, oldest)) = self.used.first_key_value()
+        {
+            self.forget(*oldest);
         }
         self.time += 1;
         self.pages.insert(place, (self.time, page));
@@ -45,8 +52,27 @@ impl PageCache {
     }
 
     pub fn forget(&mut self, place: Place) {
-        if let Some((used, _)) = self.pages.remove(&place) {
+        if let Some((used, page)) = self.pages.remove(&place) {
+            self.weight -= weight(&page);
             self.used.remove(&used);
         }
+    }
+}
+
+fn weight(page: &Page) -> usize {
+    if matches!(page, Page::Leaf(_)) { 1 } else { INNER_WEIGHT }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_inner_page_displaces_the_leaves_whose_memory_it_takes() {
+        let mut cache = PageCache::new(8);
+        (0..8).for_each(|place| cache.insert(Place(place), Arc::new(Page::empty(0))));
+        cache.get(Place(0));
+        cache.insert(Place(8), Arc::new(Page::empty(1)));
+        assert_eq!((0..9).filter(|place| cache.get(Place(*place)).is_some()).collect::<Vec<_>>(), [0, 6, 7, 8]);
     }
 }

@@ -24,6 +24,8 @@ use crate::ops::{AlignedBuffer, DeviceError, DeviceOp};
 
 /// Operations of a checkpoint in flight. Few, because the WAL and reads share the disk.
 const OPERATIONS_MAX: usize = 8;
+/// The same while it writes single blocks, which take the disk less time than each system call and wake-up.
+const SHORT_OPERATIONS_MAX: usize = 32;
 /// Adjacent jobs are written together up to this many bytes.
 const WRITE_BYTES_MAX: usize = 256 << 10;
 
@@ -240,6 +242,14 @@ impl Commit {
         }
     }
 
+    fn operations_max(&self) -> usize {
+        let mut next = self.jobs.iter();
+        let is_short = next.next().is_some_and(|job| {
+            job.data.len() <= BLOCK_BYTES && next.next().is_none_or(|after| after.place.0 != job.place.0 + 1)
+        });
+        if is_short && self.copies.is_empty() { SHORT_OPERATIONS_MAX } else { OPERATIONS_MAX }
+    }
+
     fn is_written(&self) -> bool {
         self.table_planned && self.jobs.is_empty() && self.copies.is_empty() && self.operations == 0
     }
@@ -373,7 +383,7 @@ impl Chunks {
         if self.is_read_below(commit.group(), commit.barrier) {
             return;
         }
-        while commit.operations < OPERATIONS_MAX {
+        while commit.operations < commit.operations_max() {
             if let Some(job) = commit.copies.pop_front() {
                 let id = self.ids.take();
                 let offset = self.layout.offset(job.from);

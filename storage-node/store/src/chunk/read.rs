@@ -17,6 +17,9 @@ use crate::device::BLOCK_BYTES;
 use crate::group::{ReadError, StoreEvent};
 use crate::ops::{DeviceError, DeviceOp};
 
+/// A longer read bypasses the page cache: to fill the cache would cost more than the disk takes.
+const CACHED_BLOCKS_MAX: u64 = 32;
+
 /// A read in flight.
 #[derive(Debug)]
 pub struct ReadState {
@@ -196,7 +199,8 @@ impl Chunks {
                     let length = (checksums.len() * BLOCK_BYTES) as u32;
                     let id = self.ids.take();
                     self.pending.insert(id, Pending::Blocks { read: serial, first_block: first, offset });
-                    let cached = matches!(read.purpose, Purpose::Bytes { cached: true, .. });
+                    let is_short = read.count <= CACHED_BLOCKS_MAX;
+                    let cached = is_short && matches!(read.purpose, Purpose::Bytes { cached: true, .. });
                     self.ops.push(DeviceOp::Read { id, offset, length, cached });
                     read.waiting += 1;
                     read.segments.insert(first, Segment::Awaited(checksums));

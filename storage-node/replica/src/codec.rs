@@ -222,6 +222,10 @@ pub(crate) fn entry(index: LogIndex, header: &Bytes, payload: Bytes) -> Result<E
             reader.end()?;
             Body::Noop
         }
+        // An idle group keeps such an entry for days, and with a slice the whole buffer in which it arrived.
+        KIND_COMMAND if payload.is_empty() => {
+            Body::Command(LogCommand { header: Bytes::copy_from_slice(&header[FIXED..]), payload: Bytes::new() })
+        }
         KIND_COMMAND => Body::Command(LogCommand { header: header.slice(FIXED..), payload }),
         KIND_CONFIGURATION | KIND_VERSIONED_CONFIGURATION => {
             let configuration = configuration(&mut reader, kind == KIND_VERSIONED_CONFIGURATION)?;

@@ -33,6 +33,10 @@ use tracing_subscriber::EnvFilter;
 
 use crate::args::{Arguments, Verb};
 
+/// The data path allocates buffers at page boundaries and frees them in another order, which glibc's allocator is slow at.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let arguments = Arguments::of_this_process();
     #[cfg(debug_assertions)]
@@ -50,9 +54,6 @@ fn main() -> ExitCode {
         // `holdfast ... | head` must end without an error when `head` closes the pipe.
         // SAFETY: the default action is set before any thread is started.
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
-    }
-    if arguments.verb.is_daemon() {
-        keep_memory();
     }
     let result = match arguments.verb {
         Verb::Demo(options) => demo::run(options),
@@ -84,23 +85,6 @@ fn main() -> ExitCode {
             eprintln!("holdfast: {error:#}");
             ExitCode::FAILURE
         }
-    }
-}
-
-/// Keeps freed memory in the allocator. Otherwise the memory of each request buffer is returned to the system, and
-/// every new buffer causes page faults.
-fn keep_memory() {
-    /// Allocations from this size on are mapped separately. Larger than any frame.
-    #[cfg(target_env = "gnu")]
-    const MAPPED_FROM_BYTES: libc::c_int = 8 << 20;
-    #[cfg(target_env = "gnu")]
-    /// Free memory at the top of the heap that is not returned to the system.
-    const KEPT_BYTES: libc::c_int = 16 << 20;
-    // SAFETY: mallopt(3) only sets parameters of the allocator, before any thread is started.
-    #[cfg(target_env = "gnu")]
-    unsafe {
-        libc::mallopt(libc::M_MMAP_THRESHOLD, MAPPED_FROM_BYTES);
-        libc::mallopt(libc::M_TRIM_THRESHOLD, KEPT_BYTES);
     }
 }
 

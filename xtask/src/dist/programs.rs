@@ -27,7 +27,7 @@ pub fn build(release: &Release<'_>, architecture: Architecture) -> Result<Progra
     let directory = compile(release, architecture, &arguments, &[])?;
     let image = PROGRAMS.iter().map(|(_, name)| strip(release, architecture, "image", &directory.join(name)));
     let image = image.collect::<Result<_>>()?;
-    // With glibc as part of the program: it runs on every Linux, with the allocator of all tests and measurements.
+    // With glibc as part of the program: it runs on every Linux, with the C library of all tests and measurements.
     let [(package, name), ..] = PROGRAMS;
     compile(release, architecture, &["rustc", "-p", package, "--bin", name], &["--", "-Ctarget-feature=+crt-static"])?;
     Ok(Programs { image, alone: strip(release, architecture, "static", &directory.join(name))? })

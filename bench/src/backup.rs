@@ -42,17 +42,19 @@ pub fn run(dir: &Path, stores: &Path, holdfast: &Path, size_mib: u64) -> Result<
     // A restore needs capacity for two further volumes, which share their data.
     bench.volume.cluster.holdfast(&["cluster", "set", "--overcommit", "300"])?;
     bench.backup("store", &["key", "new", "--output", "key"])?;
-    fio::fill(&bench.volume, dir, size_mib)?;
+    let first_write = fio::fill(&bench.volume, dir, size_mib)? / MIB;
     let write = bench.fio("write 1M sequential QD8")?.bytes_per_second / MIB;
     let read = bench.fio("read 1M sequential QD8")?.bytes_per_second / MIB;
-    println!("{size_mib} MiB of random data; the volume reads {read:.0} MiB/s and writes {write:.0} MiB/s");
+    println!(
+        "{size_mib} MiB of random data; the volume reads {read:.0} MiB/s and writes {write:.0} MiB/s, the first time {first_write:.0}"
+    );
 
     bench.backup("store", &["store", "create"])?;
     let full = bench.backup("store", &["create", "bench", "--json"])?;
     bench.print("full backup", &full, "the volume's read", read);
     let id = full.output["backup"].as_str().context("the backup has no identifier")?;
     let restored = bench.backup("store", &["restore", id, "--volume", "restored"])?;
-    bench.print("restore to a volume", &restored, "the volume's write", write);
+    bench.print("restore to a volume", &restored, "the volume's first write", first_write);
     bench.volume.cluster.holdfast(&["volume", "delete", "restored"])?;
     bench.backup("store", &["restore", id, "--to", "image"])?;
     bench.print(

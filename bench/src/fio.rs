@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::jobs::{Direction, Job};
 use crate::targets::Target;
 
-const FILL_DEPTH: u32 = 4;
+const FILL_DEPTH: u32 = 8;
 
 /// The result of one job on one target.
 #[derive(Clone, Debug)]
@@ -36,9 +36,12 @@ pub fn require(programs: &[&str]) -> Result<()> {
 }
 
 /// Writes every byte of the target once, so that later measurements neither allocate space nor read unwritten blocks.
-pub fn fill(target: &dyn Target, dir: &Path, size_mib: u64) -> Result<()> {
+/// Returns the bytes per second.
+pub fn fill(target: &dyn Target, dir: &Path, size_mib: u64) -> Result<f64> {
     let arguments = ["--rw=write", "--bs=1m", "--refill_buffers"].map(str::to_owned);
-    fio(target, dir, size_mib, FILL_DEPTH, &arguments).map(|_| ())
+    fio(target, dir, size_mib, FILL_DEPTH, &arguments)?["write"]["bw_bytes"]
+        .as_f64()
+        .context("fio's report has no bandwidth")
 }
 
 /// Writes 4 KiB at the start of every `stride_mib`.

@@ -123,7 +123,7 @@ pub fn with_argument(argument: &Path) -> Result<Vec<Process>> {
 
 /// Sends a signal. `name` is an option of kill(1), such as `-TERM`. The standard library has no safe function for it.
 pub fn signal(name: &str, pid: u32) -> Result<()> {
-    let status = Command::new("kill").args([name, &pid.to_string()]).status().context("kill")?;
+    let status = Command::new("kill").args([name, &pid.to_string()]).stderr(Stdio::null()).status().context("kill")?;
     ensure!(status.success(), "failed to signal process {pid}");
     Ok(())
 }

@@ -24,12 +24,13 @@ const _: () = assert!(SLOT_BYTES <= ITEM_BYTES_MAX);
 const RAW: u8 = 0;
 const ZSTD: u8 = 1;
 const ZSTD_LEVEL: i32 = 1;
+/// It finds repetitions, but does not code the other bytes by their frequency.
+const ZSTD_LEVEL_OF_NOISE: i32 = -1;
 /// The associated data of the table. That of an item is its number, which has another length.
 const TABLE: &[u8] = b"table";
 
 thread_local! {
-    static COMPRESSOR: RefCell<zstd::bulk::Compressor<'static>> =
-        RefCell::new(zstd::bulk::Compressor::new(ZSTD_LEVEL).expect("the level exists"));
+    static COMPRESSOR: RefCell<zstd::bulk::Compressor<'static>> = RefCell::default();
     static DECOMPRESSOR: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
 }
 
@@ -51,12 +52,27 @@ impl Compressed {
     /// The content stays raw unless zstd saves a thirty-second of it.
     pub fn new(content: &[u8]) -> Compressed {
         assert!(content.len() <= ITEM_BYTES_MAX, "an item of {} bytes", content.len());
-        let compressed = COMPRESSOR.with_borrow_mut(|compressor| compressor.compress(content)).ok();
+        let level = if is_noise(content) { ZSTD_LEVEL_OF_NOISE } else { ZSTD_LEVEL };
+        let compressed = COMPRESSOR
+            .with_borrow_mut(|compressor| {
+                compressor.set_compression_level(level).and_then(|()| compressor.compress(content))
+            })
+            .ok();
         Compressed(match compressed.filter(|compressed| compressed.len() < content.len() - content.len() / 32) {
             Some(compressed) => [&[ZSTD], &compressed[..]].concat(),
             None => [&[RAW], content].concat(),
         })
     }
+}
+
+/// Whether all bytes are about equally frequent in a sample, as in data that is compressed or encrypted already.
+fn is_noise(content: &[u8]) -> bool {
+    let mut counts = [0u32; 256];
+    content.iter().step_by(31).for_each(|byte| counts[usize::from(*byte)] += 1);
+    let (total, squares) =
+        counts.iter().fold((0, 0), |(total, squares), count| (total + count, squares + count * count));
+    // Two bytes of the sample are equal with a probability below 1.1 in 256.
+    u64::from(squares - total) * 2560 < u64::from(total).pow(2) * 11
 }
 
 impl PackWriter {
@@ -153,5 +169,22 @@ impl PackReader {
                 .map_err(|_| FormatError::Malformed),
             _ => Err(FormatError::Malformed),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_noise_is_compressed_with_less_effort() {
+        let mut noise = vec![0; SLOT_BYTES];
+        blake3::Hasher::new().finalize_xof().fill(&mut noise);
+        let seven_bits: Vec<u8> = noise.iter().map(|byte| byte >> 1).collect();
+        let repeated = noise[..SLOT_BYTES / 2].repeat(2);
+        assert_eq!([&noise, &seven_bits, &repeated].map(|content| is_noise(content)), [true, false, true]);
+        let sixteenths =
+            [&noise, &seven_bits, &repeated].map(|content| Compressed::new(content).0.len() / (SLOT_BYTES / 16));
+        assert_eq!(sixteenths, [16, 14, 8]);
     }
 }

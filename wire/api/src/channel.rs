@@ -27,6 +27,9 @@ const HANDSHAKE_WITHIN: Duration = Duration::from_secs(3);
 /// Maximum number of accepted connections in the TLS handshake. A further one replaces the oldest.
 const HANDSHAKES_MAX: usize = 64;
 
+/// The longest frame of HTTP/2 that a client accepts. With the default of 16 KiB, a snapshot is read in as many system calls.
+const FRAME_BYTES: u32 = 256 << 10;
+
 /// Maximum number of bytes read from a connection after it was refused.
 const REFUSED_BYTES_MAX: u64 = 64 << 10;
 
@@ -100,6 +103,7 @@ async fn connect_to(
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|_| ConnectError::Address { address: address.to_owned() })?
         .connect_timeout(HANDSHAKE_WITHIN)
+        .max_frame_size(FRAME_BYTES)
         .timeout(deadline);
     let target = address.to_owned();
     let connector = tower::service_fn(move |_| {

@@ -220,8 +220,8 @@ pub struct ShardReport {
     pub boot_epoch: u64,
     pub usage: Usage,
     pub metadata: Option<ReplicaReport>,
-    /// Equal on all replicas of the metadata group at equal applied index.
-    pub catalogue_hash: Option<u64>,
+    /// As that replica has applied it. A change has to copy it while this is kept.
+    pub catalogue: Option<Arc<Catalogue>>,
     pub volumes: Vec<VolumeReport>,
     /// Replicas of which the disk has no usable data, and why.
     pub damaged: Vec<(GroupId, ReplicaId, String)>,

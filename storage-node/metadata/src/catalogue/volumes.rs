@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
-use holdfast_types::id::{DiskId, VolumeId};
+use holdfast_types::id::{DiskId, ReplicaId, VolumeId};
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{Placed, Volume, VolumeState};
+use super::{Member, Placed, Volume, VolumeState};
 
 /// The names of the fields for the key and the count of updates, and the longest count.
 const EXTRA_FIELD_BYTES: usize = 32;
@@ -30,6 +30,7 @@ pub(crate) struct Volumes {
 
 #[derive(Clone, Debug, Default)]
 struct Sums {
+    replicas: BTreeSet<ReplicaId>,
     /// Promised bytes and replicas; without disks that have none.
     placed: BTreeMap<DiskId, (u128, u32)>,
     extra_bytes: usize,
@@ -74,9 +75,15 @@ impl Volumes {
     /// What is promised to members, and to replicas that will be members.
     pub fn placed(&self) -> BTreeMap<DiskId, Placed> {
         let placed = |(bytes, replicas): (u128, u32)| Placed { bytes: bytes.try_into().unwrap_or(u64::MAX), replicas };
-        let mut sums = self.sums.clone();
+        let mut sums = Sums { placed: self.sums.placed.clone(), ..Sums::default() };
         self.lent().inspect(|volume| sums.add(volume));
         sums.placed.into_iter().map(|(disk, sum)| (disk, placed(sum))).collect()
+    }
+
+    /// Whether the replica is a member of a volume, or will be.
+    pub fn has_replica(&self, replica: ReplicaId) -> bool {
+        let mut of_lent = self.lent().into_iter().flat_map(members);
+        self.sums.replicas.contains(&replica) || of_lent.any(|member| member.replica == replica)
     }
 
     /// The encoded size of all keys and counts of updates.
@@ -103,7 +110,8 @@ impl Volumes {
 
 impl Sums {
     fn add(&mut self, volume: &Volume) {
-        for disk in disks(volume) {
+        for Member { replica, disk, .. } in members(volume) {
+            self.replicas.insert(replica);
             let (bytes, replicas) = self.placed.entry(disk).or_default();
             (*bytes, *replicas) = (*bytes + u128::from(volume.spec.size_bytes), *replicas + 1);
         }
@@ -111,7 +119,8 @@ impl Sums {
     }
 
     fn subtract(&mut self, volume: &Volume) {
-        for disk in disks(volume) {
+        for Member { replica, disk, .. } in members(volume) {
+            self.replicas.remove(&replica);
             let (bytes, replicas) = self.placed.get_mut(&disk).expect("the volume was added");
             (*bytes, *replicas) = (*bytes - u128::from(volume.spec.size_bytes), *replicas - 1);
             if *replicas == 0 {
@@ -129,8 +138,8 @@ fn is_steady(volume: &Volume) -> bool {
     volume.state == VolumeState::Ready && !volume.is_resizing() && volume.noted == Some(replicas) && has_its_members
 }
 
-fn disks(volume: &Volume) -> impl Iterator<Item = DiskId> {
-    volume.members.iter().chain(volume.incoming()).map(|entry| entry.member.disk)
+fn members(volume: &Volume) -> impl Iterator<Item = Member> {
+    volume.members.iter().chain(volume.incoming()).map(|entry| entry.member)
 }
 
 fn extra_bytes(volume: &Volume) -> usize {

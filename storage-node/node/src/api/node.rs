@@ -137,12 +137,16 @@ impl Node for Services {
             response.disks.push(disk);
         }
         if !report.disks.is_empty() {
-            response.metadata = report.metadata().map(|(metadata, catalogue_hash)| v1::MetadataStatus {
+            let state_hash = match report.metadata() {
+                Some((_, catalogue)) => self.state_hash(catalogue).await?,
+                None => 0,
+            };
+            response.metadata = report.metadata().map(|(metadata, _)| v1::MetadataStatus {
                 role: convert::role(metadata).into(),
                 term: metadata.term.0,
                 leader_node_id: metadata.leader.map(|leader| leader.to_string()).unwrap_or_default(),
                 applied_index: metadata.applied.0,
-                state_hash: catalogue_hash.unwrap_or_default(),
+                state_hash,
                 voters: u32::try_from(metadata.voters).unwrap_or(u32::MAX),
                 stopped: metadata.stopped.as_ref().map(|reason| stopped(reason)),
             });

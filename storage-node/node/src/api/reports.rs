@@ -1,7 +1,9 @@
 //! What the shards of this node's disks report, for each disk and for the node as a whole.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use holdfast_metadata::Catalogue;
 use holdfast_shard::{AdminReply, AdminRequest, ReplicaReport, ShardReport, VolumeReport};
 use holdfast_types::id::{NodeId, VolumeId};
 use tonic::Status;
@@ -16,10 +18,10 @@ pub(super) struct NodeReport {
 }
 
 impl NodeReport {
-    /// The replica of the metadata group, with the hash of its catalogue. While it moves from one disk to another, the
+    /// The replica of the metadata group, with its catalogue. While it moves from one disk to another, the
     /// node has two: then the one that serves or votes.
-    pub fn metadata(&self) -> Option<(&ReplicaReport, Option<u64>)> {
-        let found = self.disks.iter().filter_map(|disk| Some((disk.metadata.as_ref()?, disk.catalogue_hash)));
+    pub fn metadata(&self) -> Option<(&ReplicaReport, &Arc<Catalogue>)> {
+        let found = self.disks.iter().filter_map(|disk| Some((disk.metadata.as_ref()?, disk.catalogue.as_ref()?)));
         found.max_by_key(|(replica, _)| rank(replica))
     }
 
@@ -79,6 +81,19 @@ impl Services {
         };
         let first = views.iter().enumerate().min_by_key(|(index, view)| (rank(view), *index)).map(|(index, _)| index);
         Ok(views.swap_remove(first.expect("a node has at least one disk")))
+    }
+
+    /// A large catalogue takes tens of milliseconds, so it is hashed once for each revision, and on a thread of its own.
+    pub async fn state_hash(&self, catalogue: &Arc<Catalogue>) -> Result<u64, Status> {
+        let (mut known, revision) = (self.state_hash.lock().await, catalogue.revision());
+        if let Some((_, hash)) = known.filter(|(of, _)| *of == revision) {
+            return Ok(hash);
+        }
+        let catalogue = Arc::clone(catalogue);
+        let hashed = tokio::task::spawn_blocking(move || catalogue.state_hash()).await;
+        let hash = hashed.map_err(|error| Status::internal(format!("failed to hash the catalogue: {error}")))?;
+        *known = Some((revision, hash));
+        Ok(hash)
     }
 
     /// Asks the shard of one disk.

@@ -39,6 +39,8 @@ pub(super) struct Services {
     pub control: Control,
     tls: watch::Receiver<TlsConfigs>,
     channels: Mutex<Channels>,
+    /// The revision of the catalogue that was last hashed, and its hash.
+    pub state_hash: tokio::sync::Mutex<Option<(u64, u64)>>,
     /// One permit for each `watch` that may still begin.
     pub watchers: Arc<Semaphore>,
     pub node: NodeId,
@@ -65,6 +67,7 @@ impl Services {
             control,
             tls: tls.clone(),
             channels: Mutex::new(Channels { tls, open: BTreeMap::new() }),
+            state_hash: None.into(),
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
             node,
             started: Instant::now(),

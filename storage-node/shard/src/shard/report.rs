@@ -1,5 +1,7 @@
 //! Reports of a shard's state, for the control API, metrics and simulations.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use holdfast_consensus::{Configuration, ProgressState, Role, Status};
 use holdfast_protocol::peer::DiskLife;
@@ -130,7 +132,7 @@ impl Shard {
             boot_epoch: self.core.boot(),
             usage: self.core.store.usage(),
             metadata,
-            catalogue_hash: self.metadata.as_ref().map(|group| group.catalogue().state_hash()),
+            catalogue: self.metadata.as_ref().map(|group| Arc::clone(&group.replica.state_machine().catalogue)),
             volumes: self.report_volumes(&[]),
             damaged: self.damaged.iter().map(|((group, replica), why)| (*group, *replica, why.clone())).collect(),
             counters: self.core.store.counters(),

@@ -23,7 +23,7 @@ fn report() -> ShardReport {
         boot_epoch: 1,
         usage: Usage::default(),
         metadata: Some(leader(group, peer)),
-        catalogue_hash: None,
+        catalogue: None,
         volumes: vec![VolumeReport {
             volume,
             name: "data".into(),

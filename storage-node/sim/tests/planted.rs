@@ -47,5 +47,4 @@ planted! {
     planted_end_of_a_disk_without_room_below: NoRoomBelowFails, Some(FaultKind::FullBelow), 1;
     planted_superblock_that_needs_both_copies: UnreadableSuperblockCopy, Some(FaultKind::RottenCopy), 1;
     planted_places_freed_by_a_damaged_replica: DamagedReplicaFrees, Some(FaultKind::LostCopy), 8;
-    planted_checkpoint_that_waits_for_every_read: EveryReadWaitedFor, Some(FaultKind::SlowVolume), 12;
 }

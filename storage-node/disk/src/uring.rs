@@ -2,8 +2,8 @@
 //!
 //! A durable write with direct I/O is one operation, with `RWF_DSYNC`. The owner is woken once for it, and the kernel
 //! leaves out the flush where the disk has FUA or no volatile cache. Its error does not show whether the write or the
-//! flush lacked space, which the store has to know. So from the first lack of space on, and without direct I/O, a durable
-//! write is a write and then a data sync.
+//! flush lacked space, and a flush that fails may have lost other writes. So while others are not flushed, from the first
+//! lack of space on, and without direct I/O, a durable write is a write and then a data sync.
 //!
 //! A thread that waits in `epoll_wait` while it has operations in flight may get `EINTR`; that means no more than
 //! [`Driver::is_ready`] does.
@@ -45,8 +45,36 @@ pub struct UringDriver {
     /// Submitted operations for which no slot is free yet.
     queue: VecDeque<DeviceOp>,
     completions: Vec<(OpId, Result<Bytes, DeviceError>)>,
-    /// How durable writes begin.
+    /// How durable writes begin while no other write is unflushed.
     durability: Durability,
+    unflushed: Unflushed,
+}
+
+/// Whether a write that is not durable by itself may be in the disk's cache.
+#[derive(Default)]
+struct Unflushed {
+    any: bool,
+    in_flight: usize,
+    /// The flush that began after all of them had completed.
+    covered_by: Option<OpId>,
+}
+
+impl Unflushed {
+    fn on_begun(&mut self, operation: &DeviceOp) {
+        match operation {
+            DeviceOp::Write { durable: false, .. } => {
+                *self = Unflushed { any: true, in_flight: self.in_flight + 1, covered_by: None };
+            }
+            DeviceOp::Flush { id } if self.in_flight == 0 => self.covered_by = Some(*id),
+            _ => {}
+        }
+    }
+
+    /// After a flush that failed, the disk is not written any more.
+    fn on_ended(&mut self, operation: &DeviceOp) {
+        self.in_flight -= usize::from(matches!(operation, DeviceOp::Write { durable: false, .. }));
+        self.any &= self.covered_by != Some(operation.id());
+    }
 }
 
 /// How a write becomes durable.
@@ -94,6 +122,7 @@ impl UringDriver {
             ring,
             durability: if device.is_direct() { Durability::Combined } else { Durability::Separate },
             device,
+            unflushed: Unflushed::default(),
             completed,
             slots: (0..DEPTH).map(|_| None).collect(),
             free: (0..DEPTH).rev().collect(),
@@ -107,7 +136,9 @@ impl UringDriver {
         while let (Some(slot), false) = (self.free.last().copied(), self.queue.is_empty()) {
             self.free.pop();
             let operation = self.queue.pop_front().expect("the queue is not empty");
-            self.slots[slot] = Some(Slot::new(operation, self.durability));
+            self.unflushed.on_begun(&operation);
+            let durability = if self.unflushed.any { Durability::Separate } else { self.durability };
+            self.slots[slot] = Some(Slot::new(operation, durability));
             self.push(slot);
         }
         self.enter();
@@ -159,6 +190,7 @@ impl UringDriver {
                     let result = result
                         .map(|()| buffer.map_or_else(Bytes::new, AlignedBuffer::into_bytes))
                         .map_err(|error| error_of(&operation, &error));
+                    self.unflushed.on_ended(&operation);
                     self.completions.push((operation.id(), result));
                     self.free.push(number);
                 }
@@ -364,6 +396,22 @@ mod tests {
             driver.reap();
         }
         assert_eq!(driver.completions(), [(OpId(7), Ok(Bytes::new()))]);
+    }
+
+    #[test]
+    fn a_write_is_unflushed_until_a_flush_that_began_after_it_has_ended() {
+        let write =
+            DeviceOp::Write { id: OpId(0), offset: 0, data: AlignedBuffer::zeroed(4096).into(), durable: false };
+        let flush = DeviceOp::Flush { id: OpId(1) };
+        // A capital letter begins the operation, and a small one ends it.
+        for (history, expected) in [("", false), ("Ww", true), ("WwFf", false), ("WFwf", true), ("WwFWwf", true)] {
+            let mut unflushed = Unflushed::default();
+            for step in history.chars() {
+                let operation = if step.eq_ignore_ascii_case(&'w') { &write } else { &flush };
+                if step.is_uppercase() { unflushed.on_begun(operation) } else { unflushed.on_ended(operation) }
+            }
+            assert_eq!(unflushed.any, expected, "{history}");
+        }
     }
 
     #[test]

@@ -137,8 +137,8 @@ impl Node for Services {
             response.disks.push(disk);
         }
         if !report.disks.is_empty() {
-            let state_hash = match report.metadata() {
-                Some((_, catalogue)) => self.state_hash(catalogue).await?,
+            let state_hash = match report.metadata().and_then(|(_, catalogue)| catalogue) {
+                Some(catalogue) => self.state_hash(catalogue).await?,
                 None => 0,
             };
             response.metadata = report.metadata().map(|(metadata, _)| v1::MetadataStatus {

@@ -20,8 +20,8 @@ pub(super) struct NodeReport {
 impl NodeReport {
     /// The replica of the metadata group, with its catalogue. While it moves from one disk to another, the
     /// node has two: then the one that serves or votes.
-    pub fn metadata(&self) -> Option<(&ReplicaReport, &Arc<Catalogue>)> {
-        let found = self.disks.iter().filter_map(|disk| Some((disk.metadata.as_ref()?, disk.catalogue.as_ref()?)));
+    pub fn metadata(&self) -> Option<(&ReplicaReport, Option<&Arc<Catalogue>>)> {
+        let found = self.disks.iter().filter_map(|disk| Some((disk.metadata.as_ref()?, disk.catalogue.as_ref())));
         found.max_by_key(|(replica, _)| rank(replica))
     }
 

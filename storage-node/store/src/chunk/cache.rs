@@ -12,6 +12,8 @@ use crate::chunk::page::Page;
 
 /// An inner page takes the memory of this many leaves. In a large volume that is written at random, half of the pages are.
 const INNER_WEIGHT: usize = 5;
+/// Pages that stay whatever they weigh: those on the way from a root to a leaf.
+const PAGES_MIN: usize = 3;
 
 #[derive(Debug)]
 pub struct PageCache {
@@ -42,6 +44,7 @@ impl PageCache {
         self.forget(place);
         self.weight += weight(&page);
         while self.weight > self.weight_max
+            && self.pages.len() >= PAGES_MIN
             && let Some((_, oldest)) = self.used.first_key_value()
         {
             self.forget(*oldest);

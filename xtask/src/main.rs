@@ -61,7 +61,7 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
-    /// Measure the performance of a volume, the local disk and nbdkit, with a release build
+    /// Measure the performance of a volume beside the local disk and peers, with a release build
     ///
     /// Options: `--seconds N`, `--only "write 4k"`, `--json`; `--baseline PROGRAM` to compare with another build of
     /// holdfast; `--failover` to kill and stop nodes under a verified load; `--backup` to measure backups.

@@ -113,10 +113,9 @@ fn under_load(
     }
     let status = fio.wait()?;
     let text = std::fs::read_to_string(&output).context("read fio's report")?;
-    let start = text.find('{').with_context(|| format!("fio printed no report: {}", text.trim()))?;
-    let report: Value = serde_json::from_str(&text[start..]).context("read fio's report")?;
+    let (warnings, report) = crate::fio::split_output(&text)?;
     let job = report["jobs"][0].clone();
-    ensure!(status.success() && job["error"] == 0, "fio: {status}, error {}: {}", job["error"], text[..start].trim());
+    ensure!(status.success() && job["error"] == 0, "fio: {status}, error {}: {warnings}", job["error"]);
     Ok((faults, job, answers(&log.with_file_name("failover_clat.1.log"))?))
 }
 

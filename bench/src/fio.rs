@@ -98,12 +98,16 @@ fn fio(target: &dyn Target, dir: &Path, size_mib: u64, depth: u32, arguments: &[
         .stdout(Stdio::null());
     let status = command.status().context("start fio")?;
     let text = std::fs::read_to_string(&output).context("read fio's report")?;
-    // fio prints warnings before the report.
-    let start = text.find('{').with_context(|| format!("fio printed no report: {}", text.trim()))?;
-    let report: Value = serde_json::from_str(&text[start..]).context("read fio's report")?;
+    let (warnings, report) = split_output(&text)?;
     let errors = report["jobs"][0]["error"].as_i64();
     if !status.success() || errors != Some(0) {
-        bail!("fio on {}: {status}, error {errors:?}: {}", target.name(), text[..start].trim());
+        bail!("fio on {}: {status}, error {errors:?}: {warnings}", target.name());
     }
     Ok(report["jobs"][0].clone())
+}
+
+/// Splits what fio printed into its warnings and the report that follows them.
+pub fn split_output(text: &str) -> Result<(&str, Value)> {
+    let start = text.find('{').with_context(|| format!("fio printed no report: {}", text.trim()))?;
+    Ok((text[..start].trim(), serde_json::from_str(&text[start..]).context("read fio's report")?))
 }

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
-use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::jobs::JOBS;
@@ -70,7 +69,7 @@ fn volumes(dir: &Path, holdfast: &Path) -> Result<()> {
         signal("-KILL", cluster.pid(&victim)?)?;
         load.join().expect("the thread does not panic")
     })?;
-    let report: Value = serde_json::from_str(&printed[printed.find('{').context("fio printed no report")?..])?;
+    let (_, report) = fio::split_output(&printed)?;
     let jobs = report["jobs"].as_array().context("fio's report has no jobs")?;
     let longest: Vec<u64> = jobs.iter().filter_map(|job| job["write"]["lat_ns"]["max"].as_u64()).collect();
     ensure!(longest.len() == WRITERS, "fio reports {} writers", longest.len());

@@ -1,8 +1,8 @@
 //! The leader's view of one peer, and what it may send to it.
 //!
 //! Probe: the leader does not know where the logs match, and sends one empty append at a time. Replicate: entries are
-//! sent without waiting for answers, up to a window of bytes. NeedsDelta: the entries that the peer needs were
-//! compacted; it is probed slowly until it has caught up.
+//! sent without waiting for answers, up to a window of bytes. NeedsDelta: the peer has answered that it needs entries
+//! that were compacted; it is probed slowly until it has caught up.
 //!
 //! Invariant: `flushed <= submitted < next`. Only `flushed` counts for commit.
 
@@ -144,7 +144,13 @@ impl Progress {
         }
     }
 
-    pub(crate) fn lags_behind_base(&mut self, base: LogIndex) {
+    /// What this leader knows of the peer's log is below the base. The peer may have more: only its answer to a probe shows
+    /// that it needs a delta.
+    pub(crate) fn on_next_below_base(&mut self, base: LogIndex) {
+        if self.state == ProgressState::NeedsDelta { self.lags_behind_base(base) } else { self.probe(base.next()) }
+    }
+
+    fn lags_behind_base(&mut self, base: LogIndex) {
         let waiting = self.resend_at.filter(|_| self.state == ProgressState::NeedsDelta);
         self.probe(base.next());
         self.resend_at = waiting;

@@ -417,6 +417,22 @@ fn compaction_makes_a_lagging_peer_need_a_delta_section_5_1() {
     assert_eq!(state(&bench), ProgressState::Replicate);
 }
 
+/// A peer that has not answered this leader yet may have everything.
+#[test]
+fn compaction_makes_no_peer_need_a_delta_before_it_has_answered_section_5_1() {
+    let mut bench = serving(&[1, 2, 3]);
+    bench.suspect(3);
+    bench.propose(7).expect("it leads");
+    bench.flush();
+    bench.acknowledge(2, 1, 2, 2);
+    bench.node.compact(LogIndex(2));
+    // It is back, and asks for votes.
+    let sent = bench.hear(3, 2, MessageBody::Vote { pre: true, last: at(1, 2), transfer: false });
+    assert_eq!(appends(&sent), [(3, 2, 0)]);
+    bench.acknowledge(3, 1, 2, 2);
+    assert!(!bench.effects.contains(&Effect::NeedsDelta { peer: replica(3) }));
+}
+
 /// Figure 5.3, steps 6 to 8: entries that follow the installed state stay, all others are removed, and the
 /// configuration is that of the installed state. A state older than what is committed here changes nothing.
 #[test]

@@ -32,6 +32,18 @@ impl<C: Command> Raft<C> {
         }
     }
 
+    /// The leader has a state at this position, so it is committed. Returns whether the log here has it, and with it every
+    /// entry below: they are then reported as committed, and the state need not be installed.
+    pub fn on_state_offered(&mut self, now: Timestamp, position: Position) -> bool {
+        self.now = now;
+        let has_it = self.log.position_at(position.index) == Some(position);
+        if has_it {
+            self.committed = self.committed.max(position.index);
+            self.announce();
+        }
+        has_it
+    }
+
     /// Discards the log during an install, to free the WAL space that it occupies. The position of its end is kept:
     /// this replica votes only for candidates whose log reaches that far, so a candidate that lacks an entry
     /// acknowledged here gets no vote.

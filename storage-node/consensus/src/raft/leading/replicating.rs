@@ -172,7 +172,7 @@ impl<C: Command> Raft<C> {
                 continue;
             }
             if LogIndex(progress.next.0 - 1) < self.log.base().index {
-                progress.lags_behind_base(self.log.base().index);
+                progress.on_next_below_base(self.log.base().index);
             }
             if progress.state == ProgressState::NeedsDelta && !std::mem::replace(&mut progress.delta_raised, true) {
                 self.effects.push(Effect::NeedsDelta { peer: *peer });

@@ -116,6 +116,11 @@ impl<S: StateMachine> Replica<S> {
         if is_applied || self.has_base_of(&offer) {
             return self.rebuilds.replies.push((offer.from, RebuildMessage::Done { id: offer.id }));
         }
+        // A replica whose log has the entry may be one of the quorum that has acknowledged it. An install would leave the
+        // sender with the only usable copy. The offer is answered once the entry is applied.
+        if !own.is_installing() && self.raft.on_state_offered(context.now, offer.position) {
+            return;
+        }
         let own = &mut self.rebuilds.own;
         own.receiver = None;
         own.accepted = Some(offer);

@@ -12,6 +12,8 @@ use aes::{Aes256, Aes256Enc, Block};
 
 /// Bytes that pass each step together. They stay in the first cache of the processor.
 const BATCH_BYTES: usize = 4096;
+/// Data units whose first tweaks are encrypted with one call. Each call of the cipher prepares its round keys anew.
+const UNITS_MAX: usize = 64;
 /// Blocks of AES in the smallest data unit. A tweak is computed from the one this far before it.
 const STRIDE: usize = 32;
 
@@ -54,18 +56,21 @@ impl Units<'_> {
     fn run(self, cipher: impl Fn(InOutBuf<'_, '_, Block>)) {
         let Units { tweak, first, unit_bytes, data } = self;
         assert!(matches!(unit_bytes, 512 | 4096) && data.len().is_multiple_of(unit_bytes), "whole data units");
-        let (mut numbers, mut tweaks) = (first.., [[0; 2]; BATCH_BYTES / 16]);
-        for batch in data.chunks_mut(BATCH_BYTES) {
-            let tweaks = &mut tweaks[..batch.len() / 16];
-            for (of_unit, number) in tweaks.chunks_exact_mut(unit_bytes / 16).zip(&mut numbers) {
-                let mut block = Block::from(u128::from(number).to_le_bytes());
-                tweak.encrypt_block(&mut block);
-                let start = u128::from_le_bytes(block.into());
-                fill(of_unit, [start as u64, (start >> 64) as u64]);
+        let (mut starts, mut tweaks) = ([Block::default(); UNITS_MAX], [[0; 2]; BATCH_BYTES / 16]);
+        for (units, first) in data.chunks_mut(UNITS_MAX * unit_bytes).zip((first..).step_by(UNITS_MAX)) {
+            let starts = &mut starts[..units.len() / unit_bytes];
+            starts.iter_mut().zip(first..).for_each(|(start, number)| *start = u128::from(number).to_le_bytes().into());
+            tweak.encrypt_blocks(starts);
+            for (batch, starts) in units.chunks_mut(BATCH_BYTES).zip(starts.chunks(BATCH_BYTES / unit_bytes)) {
+                let tweaks = &mut tweaks[..batch.len() / 16];
+                for (of_unit, start) in tweaks.chunks_exact_mut(unit_bytes / 16).zip(starts) {
+                    let start = u128::from_le_bytes((*start).into());
+                    fill(of_unit, [start as u64, (start >> 64) as u64]);
+                }
+                xor(batch, tweaks);
+                cipher(Block::slice_as_chunks_mut(batch).0.into());
+                xor(batch, tweaks);
             }
-            xor(batch, tweaks);
-            cipher(Block::slice_as_chunks_mut(batch).0.into());
-            xor(batch, tweaks);
         }
     }
 }
@@ -174,7 +179,9 @@ mod tests {
     #[test]
     fn batches_of_any_length_equal_single_blocks() {
         let key = std::array::from_fn(|at| (at * 7) as u8);
-        for (unit_bytes, count) in [512, 4096].into_iter().flat_map(|unit| (1..20).map(move |count| (unit, count))) {
+        for (unit_bytes, count) in
+            [512, 4096].into_iter().flat_map(|unit| (1..20).chain([64, 65, 137]).map(move |count| (unit, count)))
+        {
             let plaintext: Vec<u8> = (0..unit_bytes * count).map(|at| (at % 251) as u8).collect();
             let (mut data, mut expected, first) = (plaintext.clone(), plaintext.clone(), (1 << 32) - 9);
             Xts::new(&key).encrypt(first, unit_bytes, &mut data);

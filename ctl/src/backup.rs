@@ -20,14 +20,14 @@ use holdfast_repository::{BackupId, Deletion};
 use serde_json::{Value, json};
 
 use crate::args::{self, Backup, BackupKey, BackupOptions, BackupStoreVerb, BackupVerb, ClusterOptions, Format};
-use crate::client::{self, block_on};
+use crate::client::{self, block_on_two_threads};
 use crate::output::{bytes, print_json, print_result};
 
 pub fn run(cluster: ClusterOptions, Backup { options, verb }: Backup) -> Result<()> {
     if matches!(verb, BackupVerb::Create(_) | BackupVerb::Verify { .. }) {
         yield_to_volumes();
     }
-    block_on(async {
+    block_on_two_threads(async {
         match verb {
             BackupVerb::Key(BackupKey::New { output }) => keys::new(output.as_deref()),
             BackupVerb::Key(BackupKey::Add { file, format }) => keys::add(&*open(&options).await?, &file, format).await,

@@ -118,7 +118,18 @@ pub fn open(cluster: ClusterOptions) -> Result<Cluster> {
 
 /// Runs one asynchronous command.
 pub fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
+    block_with(tokio::runtime::Builder::new_current_thread(), future)
+}
+
+/// Runs a command that moves much data: its connections are served by another thread.
+pub fn block_on_two_threads<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.worker_threads(1);
+    block_with(builder, future)
+}
+
+fn block_with<T>(mut builder: tokio::runtime::Builder, future: impl Future<Output = Result<T>>) -> Result<T> {
+    let runtime = builder.enable_all().build().context("start the runtime")?;
     let result = runtime.block_on(future);
     // A thread may still wait for a file system or a name server that hangs.
     runtime.shutdown_background();

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 
+use bytes::Bytes;
 use holdfast_repository::PackId;
 
 use crate::key::MasterKey;
@@ -26,16 +27,22 @@ const ZSTD: u8 = 1;
 const ZSTD_LEVEL: i32 = 1;
 /// It finds repetitions, but does not code the other bytes by their frequency.
 const ZSTD_LEVEL_OF_NOISE: i32 = -1;
+/// A prime, so that the sample sees every field of records of any usual size.
+const SAMPLE_STRIDE: usize = 31;
+const _: () = assert!(ITEM_BYTES_MAX / SAMPLE_STRIDE < u16::MAX as usize);
 /// The associated data of the table. That of an item is its number, which has another length.
 const TABLE: &[u8] = b"table";
 
 thread_local! {
-    static COMPRESSOR: RefCell<zstd::bulk::Compressor<'static>> = RefCell::default();
+    static COMPRESSOR: RefCell<(zstd::bulk::Compressor<'static>, Vec<u8>)> = RefCell::default();
     static DECOMPRESSOR: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
 }
 
 /// An item that is ready to be sealed: one byte for its encoding, then its content.
-pub struct Compressed(Vec<u8>);
+pub struct Compressed {
+    encoding: u8,
+    content: Bytes,
+}
 
 pub struct PackWriter {
     id: PackId,
@@ -49,30 +56,35 @@ pub struct PackReader {
 }
 
 impl Compressed {
-    /// The content stays raw unless zstd saves a thirty-second of it.
-    pub fn new(content: &[u8]) -> Compressed {
+    /// The content stays raw, and is not copied, unless zstd saves a thirty-second of it.
+    pub fn new(content: Bytes) -> Compressed {
         assert!(content.len() <= ITEM_BYTES_MAX, "an item of {} bytes", content.len());
-        let level = if is_noise(content) { ZSTD_LEVEL_OF_NOISE } else { ZSTD_LEVEL };
-        let compressed = COMPRESSOR
-            .with_borrow_mut(|compressor| {
-                compressor.set_compression_level(level).and_then(|()| compressor.compress(content))
-            })
-            .ok();
-        Compressed(match compressed.filter(|compressed| compressed.len() < content.len() - content.len() / 32) {
-            Some(compressed) => [&[ZSTD], &compressed[..]].concat(),
-            None => [&[RAW], content].concat(),
+        let level = if is_noise(&content) { ZSTD_LEVEL_OF_NOISE } else { ZSTD_LEVEL };
+        COMPRESSOR.with_borrow_mut(|(compressor, buffer)| {
+            buffer.clear();
+            buffer.reserve(zstd::zstd_safe::compress_bound(content.len()));
+            match compressor.set_compression_level(level).and_then(|()| compressor.compress_to_buffer(&content, buffer))
+            {
+                Ok(length) if length < content.len() - content.len() / 32 => {
+                    Compressed { encoding: ZSTD, content: Bytes::copy_from_slice(buffer) }
+                }
+                _ => Compressed { encoding: RAW, content },
+            }
         })
     }
 }
 
-/// Whether all bytes are about equally frequent in a sample, as in data that is compressed or encrypted already.
+/// Whether coding the bytes by their frequency cannot save a thirty-second, as in data that is compressed or encrypted
+/// already. It is judged by the entropy of a sample.
 fn is_noise(content: &[u8]) -> bool {
-    let mut counts = [0u32; 256];
-    content.iter().step_by(31).for_each(|byte| counts[usize::from(*byte)] += 1);
-    let (total, squares) =
-        counts.iter().fold((0, 0), |(total, squares), count| (total + count, squares + count * count));
-    // Two bytes of the sample are equal with a probability below 1.1 in 256.
-    u64::from(squares - total) * 2560 < u64::from(total).pow(2) * 11
+    let mut counts = [0u16; 256];
+    content.iter().step_by(SAMPLE_STRIDE).for_each(|byte| counts[usize::from(*byte)] += 1);
+    let total = content.len().div_ceil(SAMPLE_STRIDE) as f32;
+    let seen = || counts.iter().filter(|count| **count > 0).map(|count| f32::from(*count));
+    let entropy = total.log2() - seen().map(|count| count * count.log2()).sum::<f32>() / total;
+    // The correction of Miller and Madow: a sample has less entropy than its source.
+    let bias = (seen().count() as f32 - 1.0) / (2.0 * total * std::f32::consts::LN_2);
+    entropy + bias > 8.0 * 31.0 / 32.0
 }
 
 impl PackWriter {
@@ -99,7 +111,9 @@ impl PackWriter {
     pub fn push(&mut self, number: u32, hash: Hash, item: &Compressed) -> Entry {
         assert!(!self.is_full(), "the caller begins another pack");
         let offset = self.object.len();
-        self.cipher.append(&mut self.object, &number.to_le_bytes(), &item.0);
+        self.object.push(item.encoding);
+        self.object.extend_from_slice(&item.content);
+        self.cipher.seal_from(offset, &mut self.object, &number.to_le_bytes());
         let entry = Entry { pack: self.id, offset: offset as u32, length: (self.object.len() - offset) as u32, hash };
         self.table.entries.insert(number, entry);
         entry
@@ -182,9 +196,11 @@ mod tests {
         blake3::Hasher::new().finalize_xof().fill(&mut noise);
         let seven_bits: Vec<u8> = noise.iter().map(|byte| byte >> 1).collect();
         let repeated = noise[..SLOT_BYTES / 2].repeat(2);
-        assert_eq!([&noise, &seven_bits, &repeated].map(|content| is_noise(content)), [true, false, true]);
-        let sixteenths =
-            [&noise, &seven_bits, &repeated].map(|content| Compressed::new(content).0.len() / (SLOT_BYTES / 16));
-        assert_eq!(sixteenths, [16, 14, 8]);
+        // A sixteenth of the values is missing, and another one twice as frequent: coding would save a sixty-fourth.
+        let uneven: Vec<u8> = noise.iter().map(|byte| byte % 240).collect();
+        let contents = [noise, seven_bits, repeated, uneven].map(Bytes::from);
+        assert_eq!(contents.each_ref().map(|content| is_noise(content)), [true, false, true, true]);
+        let sixteenths = contents.map(|content| Compressed::new(content).content.len() / (SLOT_BYTES / 16));
+        assert_eq!(sixteenths, [16, 14, 8, 16]);
     }
 }

@@ -38,6 +38,11 @@ impl Cipher {
     pub(crate) fn append(&self, object: &mut Vec<u8>, associated: &[u8], message: &[u8]) {
         let offset = object.len();
         object.extend_from_slice(message);
+        self.seal_from(offset, object, associated);
+    }
+
+    /// Seals the message that the object ends with.
+    pub(crate) fn seal_from(&self, offset: usize, object: &mut Vec<u8>, associated: &[u8]) {
         let tag = self.0.seal_in_place_separate_tag(nonce(offset), Aad::from(associated), &mut object[offset..]);
         object.extend_from_slice(tag.expect("a message is far below the limit of 64 GiB").as_ref());
     }

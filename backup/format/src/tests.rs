@@ -13,7 +13,7 @@ fn pack_id() -> PackId {
 /// A pack with the slot 7.
 fn pack(key: &MasterKey) -> (Vec<u8>, Entry) {
     let mut writer = PackWriter::new(key, pack_id(), "pack");
-    let entry = writer.push(7, key.hash_slot(&[9; SLOT_BYTES]), &Compressed::new(&[9; SLOT_BYTES]));
+    let entry = writer.push(7, key.hash_slot(&[9; SLOT_BYTES]), &Compressed::new(vec![9; SLOT_BYTES].into()));
     (writer.finish(), entry)
 }
 
@@ -75,7 +75,7 @@ fn an_item_opens_only_in_its_store_its_object_and_its_slot() {
 fn a_pack_stays_within_its_limits() {
     let key = MasterKey::generate();
     let noise: Vec<u8> = (0..SLOT_BYTES / 256).flat_map(|_| random::<256>()).collect();
-    for item in [Compressed::new(&noise), Compressed::new(&[1; SLOT_BYTES])] {
+    for item in [noise.to_vec(), vec![1; SLOT_BYTES]].map(|content| Compressed::new(content.into())) {
         let (mut writer, mut count) = (PackWriter::new(&key, pack_id(), "pack"), 0);
         while !writer.is_full() {
             writer.push(count, [0; 16], &item);

@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod backup;
+mod direct;
 mod error;
 mod location;
 mod lock;

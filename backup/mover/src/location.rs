@@ -18,6 +18,7 @@ use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
 
 use crate::lock::Locker;
+use crate::objects::Objects;
 use crate::{Error, Options};
 
 const FORMS: &str = "write a directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX; the address of \
@@ -40,8 +41,16 @@ pub enum Service {
 
 pub(crate) struct Client {
     pub(crate) objects: Arc<dyn ObjectStore>,
+    /// The same as `objects`, if they are files.
+    directory: Option<Arc<LocalFileSystem>>,
     /// Set if objects are to be locked.
     pub(crate) locker: Option<Locker>,
+}
+
+impl Client {
+    pub(crate) fn objects_with(&self, options: Options) -> Objects {
+        Objects::new(Arc::clone(&self.objects), self.directory.clone(), options)
+    }
 }
 
 impl Location {
@@ -54,10 +63,11 @@ impl Location {
         _ = rustls::crypto::ring::default_provider().install_default();
         let objects: Result<Arc<dyn ObjectStore>, String> = match self {
             Location::Directory(path) if !path.is_dir() => return Err(Error::NoStore { location: self.to_string() }),
-            Location::Directory(path) => match LocalFileSystem::new_with_prefix(path) {
-                Ok(directory) => Ok(Arc::new(directory.with_fsync(true))),
-                Err(error) => Err(error.to_string()),
-            },
+            Location::Directory(path) => {
+                let directory = LocalFileSystem::new_with_prefix(path).map_err(|error| invalid(error.to_string()))?;
+                let directory = Arc::new(directory.with_fsync(true));
+                return Ok(Client { objects: directory.clone(), directory: Some(directory), locker: None });
+            }
             Location::Bucket { service: Service::S3, bucket, prefix } => {
                 let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
                 return s3(builder, prefix, options.lock.is_some()).map_err(invalid);
@@ -69,7 +79,7 @@ impl Location {
                 gcs(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket)).map(|store| below(store, prefix))
             }
         };
-        Ok(Client { objects: objects.map_err(invalid)?, locker: None })
+        Ok(Client { objects: objects.map_err(invalid)?, directory: None, locker: None })
     }
 }
 
@@ -126,7 +136,7 @@ fn s3(mut builder: AmazonS3Builder, prefix: &Path, locks: bool) -> Result<Client
     let http = locks.then(|| ReqwestConnector::default().connect(&ClientOptions::new().with_allow_http(is_plain)));
     let http = http.transpose().map_err(|error| error.to_string())?;
     let locker = http.map(|http| Locker { bucket: bucket.clone(), http, prefix: prefix.clone(), region });
-    Ok(Client { objects: below(bucket, prefix), locker })
+    Ok(Client { objects: below(bucket, prefix), directory: None, locker })
 }
 
 fn azure(builder: MicrosoftAzureBuilder) -> Result<impl ObjectStore, String> {

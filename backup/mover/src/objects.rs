@@ -8,14 +8,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use holdfast_repository::{Created, Listed, Store};
+use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, PutMode};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::error::joined;
 use crate::pace::Pace;
-use crate::{Error, Lock};
+use crate::{Error, Lock, direct};
 
+/// The name of a store of files in the errors of the library.
+const DIRECTORY: &str = "LocalFileSystem";
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A transfer that is slower than this counts as hanging.
@@ -56,6 +60,7 @@ impl Default for Options {
 
 pub(crate) struct Objects {
     client: Arc<dyn ObjectStore>,
+    directory: Option<Arc<LocalFileSystem>>,
     pub(crate) options: Options,
     upload: Pace,
     download: Pace,
@@ -79,9 +84,14 @@ impl From<object_store::Error> for Failure {
 }
 
 impl Objects {
-    pub(crate) fn new(client: Arc<dyn ObjectStore>, options: Options) -> Objects {
+    pub(crate) fn new(
+        client: Arc<dyn ObjectStore>,
+        directory: Option<Arc<LocalFileSystem>>,
+        options: Options,
+    ) -> Objects {
         Objects {
             client,
+            directory,
             options,
             upload: Pace::new(options.upload),
             download: Pace::new(options.download),
@@ -97,6 +107,12 @@ impl Objects {
     /// Returns fewer bytes if the object ends early, and `None` if it does not exist.
     pub(crate) async fn range(&self, key: &str, range: std::ops::Range<u64>) -> Result<Option<Bytes>, Error> {
         let attempt = || async {
+            let (length, copy) = (range.end - range.start, range.clone());
+            let read = self.directly(key, length, move |path| Ok(direct::try_read(path, copy)));
+            if let Some(content) = read.await?.flatten() {
+                self.download.wait(length).await;
+                return Ok(Some(content));
+            }
             match self.fetch(key, Some(range.clone().into())).await {
                 // Each kind of store has its own error for a range behind the end.
                 Err(Failure::Client(_)) if self.head(key).await?.is_some_and(|length| length <= range.start) => {
@@ -124,6 +140,21 @@ impl Objects {
         }
         self.within(content.len() as u64, self.client.put(&Path::from(key), content.clone().into())).await?;
         Ok(Created::Now)
+    }
+
+    /// Calls a function of [`direct`], if the object is a file and `bytes` are worth it.
+    async fn directly<T: Send + 'static>(
+        &self,
+        key: &str,
+        bytes: u64,
+        call: impl FnOnce(&std::path::Path) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<Option<T>, Failure> {
+        let is_worth = (direct::PIECE_BYTES as u64..=OBJECT_BYTES_MAX).contains(&bytes);
+        let Some(directory) = self.directory.as_ref().filter(|_| is_worth) else { return Ok(None) };
+        let path = directory.path_to_filesystem(&Path::from(key))?;
+        let failed = |error: std::io::Error| object_store::Error::Generic { store: DIRECTORY, source: error.into() };
+        let call = async { joined(tokio::task::spawn_blocking(move || call(&path)).await).map_err(failed) };
+        self.within(bytes, call).await.map(Some)
     }
 
     fn check_writable(&self, action: &'static str, key: &str) -> Result<(), Error> {
@@ -193,6 +224,10 @@ impl Store for Objects {
             if self.options.single_writer {
                 return self.create_alone(key, &content).await;
             }
+            let copy = content.clone();
+            if self.directly(key, length, move |path| direct::try_create(path, &copy)).await? == Some(true) {
+                return Ok(Created::Now);
+            }
             let put = self.client.put_opts(&path, content.clone().into(), PutMode::Create.into());
             match self.within(length, put).await {
                 Err(Failure::Client(object_store::Error::AlreadyExists { .. })) => {
@@ -235,7 +270,7 @@ impl Failure {
     fn may_pass(&self) -> bool {
         match self {
             Failure::Client(object_store::Error::Generic { store, source }) => {
-                *store != "LocalFileSystem" && !is_full(&source.to_string())
+                *store != DIRECTORY && !is_full(&source.to_string())
             }
             Failure::TimedOut(_) | Failure::Conflict => true,
             Failure::Client(_) | Failure::TooLarge(_) => false,

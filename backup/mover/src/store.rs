@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -89,7 +88,7 @@ impl BackupStore {
         // A key of another store is left if two processes have created the store at the same time.
         match master.transpose().map_err(Error::damaged(&name))?.filter(|master| master.store() == id) {
             Some(master) => {
-                let objects = Objects::new(Arc::clone(&client.objects), options);
+                let objects = client.objects_with(options);
                 Ok(BackupStore { objects, key: master, key_name: key.name(), location: location.clone(), client })
             }
             None => {
@@ -311,10 +310,7 @@ fn delete_partial_files(directory: &Path) {
 }
 
 fn impatient(client: &Client, options: Options) -> Objects {
-    Objects::new(
-        Arc::clone(&client.objects),
-        Options { repeat_for: options.repeat_for.min(OPEN_REPEAT_FOR), ..options },
-    )
+    client.objects_with(Options { repeat_for: options.repeat_for.min(OPEN_REPEAT_FOR), ..options })
 }
 
 fn key_object(name: &str) -> String {

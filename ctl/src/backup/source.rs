@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::anyhow;
 use bytes::{Bytes, BytesMut};
 use holdfast_api::cluster_client::Client;
 use holdfast_api::v1::{self, node_client::NodeClient};
@@ -61,7 +60,7 @@ impl Source {
     {
         let until = Instant::now() + REPEAT_FOR;
         let mut candidates: Vec<&Replica> = self.replicas.iter().collect();
-        let mut last = anyhow!("the volume has no replica");
+        let mut last = "the volume has no replica".to_owned();
         while !candidates.is_empty() && Instant::now() < until {
             let Some(index) = candidates.iter().position(|replica| *replica.rest() <= Instant::now()) else {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -76,9 +75,9 @@ impl Source {
             };
             last = match status.code() {
                 Code::Unimplemented | Code::PermissionDenied => {
-                    anyhow!("storage node {}: {}; it may need an update", replica.node, status.message())
+                    format!("storage node {}: {}; it may need an update", replica.node, status.message())
                 }
-                _ => anyhow!("storage node {}: {}", replica.node, status.message()),
+                _ => format!("storage node {}: {}", replica.node, status.message()),
             };
             match status.code() {
                 Code::DataLoss | Code::Unimplemented | Code::PermissionDenied => _ = candidates.remove(index),

@@ -11,7 +11,7 @@ use crate::http::Places;
 use holdfast_transport::pki::Roots;
 use holdfast_transport::{PeerIdentity, PeerRole, TlsConfigs, enrollment, pki};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Sleep;
@@ -29,6 +29,8 @@ const HANDSHAKES_MAX: usize = 64;
 
 /// The longest frame of HTTP/2 that a client accepts. With the default of 16 KiB, a snapshot is read in as many system calls.
 const FRAME_BYTES: u32 = 256 << 10;
+/// What a client takes from its socket at a time. TLS itself asks for 4 KiB.
+const READ_BYTES: usize = 64 << 10;
 
 /// Maximum number of bytes read from a connection after it was refused.
 const REFUSED_BYTES_MAX: u64 = 64 << 10;
@@ -145,10 +147,10 @@ async fn dial(
     name: ServerName<'static>,
     expected: PeerRole,
     tls: Arc<ClientConfig>,
-) -> io::Result<TokioIo<Certified<tokio_rustls::client::TlsStream<TcpStream>, ()>>> {
+) -> io::Result<TokioIo<Certified<tokio_rustls::client::TlsStream<BufReader<TcpStream>>, ()>>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    let mut stream = TlsConnector::from(tls).connect(name, stream).await?;
+    let mut stream = TlsConnector::from(tls).connect(name, BufReader::with_capacity(READ_BYTES, stream)).await?;
     let PeerIdentity { role, .. } = identity(stream.get_ref().1.peer_certificates())?;
     if role == expected {
         // In TLS 1.3 the server checks our certificate after our side has finished the handshake. Wait here for its

@@ -1,6 +1,5 @@
 //! Reads slots from the snapshot, compares them with the parent's, and compresses those that differ.
 
-use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -77,8 +76,8 @@ impl Read {
         for (number, content) in numbers.zip(data.chunks(SLOT_BYTES)) {
             // The last slot is filled with zeroes, so that it stays the same when the volume grows.
             let content = match content.len() {
-                SLOT_BYTES => Cow::Borrowed(content),
-                length => Cow::Owned([content, &ZEROES[length..]].concat()),
+                SLOT_BYTES => data.slice_ref(content),
+                length => [content, &ZEROES[length..]].concat().into(),
             };
             let hash = (*content != ZEROES).then(|| key.hash_slot(&content));
             let former = page.former.entries.get(&number);
@@ -88,7 +87,7 @@ impl Read {
             }
             let shared = former.filter(|entry| is_same && !page.avoided.contains(&entry.pack));
             let slot =
-                |hash| shared.map_or_else(|| Slot::New(hash, Compressed::new(&content)), |entry| Slot::Shared(*entry));
+                |hash| shared.map_or_else(|| Slot::New(hash, Compressed::new(content)), |entry| Slot::Shared(*entry));
             slots.extend(hash.map(|hash| (number, slot(hash))));
         }
         Ok(Done { page, is_last, bytes: data.len() as u64, slots })

@@ -80,7 +80,7 @@ impl<'a> Writer<'a> {
         {
             Some(shared) => shared,
             None => {
-                let (hash, item) = (self.store.key.hash_table(&slots), Compressed::new(&slots.encode()));
+                let (hash, item) = (self.store.key.hash_table(&slots), Compressed::new(slots.encode().into()));
                 self.packer.push(Kind::Page, page.number, hash, &item).await?
             }
         };

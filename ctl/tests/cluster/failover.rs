@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crate::harness::{Cluster, holdfast, signal, wait_for};
+use crate::rot::dev;
 use crate::workload::{End, Outcome, Workload, verify};
 
 /// 32 MiB of the volume are used, so that every block is written and read several times.
@@ -17,6 +18,26 @@ fn finish(cluster: &Cluster, what: &str, workload: Workload) {
     verify(&cluster.nbd_socket("local"), &mut model);
     println!("{what}: {completed} requests, longest stall {} ms", longest_stall.as_millis());
     assert!(longest_stall < STALL_MAX, "a stall of {longest_stall:?}");
+}
+
+#[test]
+fn the_leadership_returns_to_the_node_of_the_agents_host() {
+    let cluster = Cluster::start(&[]);
+    // As if the other nodes were on other hosts.
+    for node in &cluster.file()["nodes"].as_array().expect("nodes")[1..] {
+        let socket = format!("sockets/{}.sock", node["id"].as_str().expect("an identifier"));
+        std::fs::remove_file(cluster.dir().join(socket)).expect("the node has a socket");
+    }
+    let local = &cluster.nodes()[0];
+    let workload = Workload::start_on(&cluster, BLOCKS, 41);
+    let is_led_locally = || cluster.volume("v")["leader"] == **local;
+    dev(&cluster, "stop", local);
+    workload.wait_completed(200);
+    assert!(!is_led_locally());
+    dev(&cluster, "start", local);
+    wait_for("the local node leads", || is_led_locally().then_some(()));
+    workload.wait_completed(200);
+    finish(&cluster, "leader moved", workload);
 }
 
 #[test]

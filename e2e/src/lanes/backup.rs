@@ -17,6 +17,7 @@ pub async fn run(cases: &mut Cases<'_>) {
     cases.case("backup to wrong stores", async || restores::wrong_stores(environment).await).await;
     cases.case("backup and a restore that is cut", async || restores::cut(environment).await).await;
     cases.case("backup as a VolumeSnapshot", async || restores::snapshot_class(environment).await).await;
+    cases.case("backup of a group", async || restores::group(environment).await).await;
     cases.case("backup killed while frozen", async || outages::frozen(environment).await).await;
     cases.case("backup to a store that hangs", async || outages::hanging(environment).await).await;
     cases.case("backup with a KMS that is away", async || encryption::kms(environment).await).await;

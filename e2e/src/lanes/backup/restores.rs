@@ -89,3 +89,26 @@ pub async fn snapshot_class(environment: &Environment<'_>) -> Result<()> {
     delete(&[&format!("volumesnapshotclass/{STORE}")]).await?;
     environment.end_writing("shot-again").await
 }
+
+/// A schedule for two claims at one instant, which is invalid at first.
+pub async fn group(environment: &Environment<'_>) -> Result<()> {
+    const SCHEDULE: &str = "volumebackupschedule/both";
+    const CLAIMS: [&str; 2] = ["left", "right"];
+    for claim in CLAIMS {
+        world::writing(environment, claim, "holdfast").await?;
+    }
+    for (schedule, reason) in [("61 * * * *", "InvalidSchedule"), ("@monthly", "BackedUp")] {
+        let spec = json!({"store": STORE, "schedule": schedule, "keep": {"last": 1}, "together": true, "consistency": "Freeze"});
+        apply(&[world::object("VolumeBackupSchedule", "both", &spec)]).await?;
+        has(SCHEDULE, "Protected", reason).await?;
+    }
+    becomes("volumebackups", ".items[*].status.conditions[?(@.type==\"Ready\")].reason", "Complete Complete").await?;
+    // Only one of them has taken the snapshots.
+    becomes("volumebackups", ".items[*].status.consistency", "Freeze Freeze").await?;
+    delete(&[SCHEDULE]).await?;
+    delete(&["volumebackups", "--all"]).await?;
+    for claim in CLAIMS {
+        environment.end_writing(claim).await?;
+    }
+    Ok(())
+}

@@ -183,6 +183,12 @@ pub struct Storage {
     /// A file in a directory of the Kubernetes node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_path: Option<HostPathDisk>,
+    /// Threads that serve each device or file. Each has an equal part of it, which is a StorageDisk, and a replica has to
+    /// fit into one part. A device keeps the number that it was formatted with. Default: one for every 4 cores and 2 TiB,
+    /// up to 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 16))]
+    pub shards: Option<i32>,
 }
 
 /// A PersistentVolumeClaim for each storage node.

@@ -95,7 +95,7 @@ async fn with_nodes(mut demo_run: DemoRun) -> Result<()> {
     demo_run.say(&format!("starting {NODES} storage nodes in {}", demo_run.dir.display()));
     let file = bootstrap::prepare(&demo_run.dir, NODES, &[1])?;
     let disk_bytes = (512 << 20) + 4 * demo_run.data_bytes;
-    let options = Options { dir: demo_run.dir.clone(), restart: false, disk_bytes, device_fault: None };
+    let options = Options { dir: demo_run.dir.clone(), restart: false, disk_bytes, shards: None, device_fault: None };
     let supervisor = Supervisor::start(options, file).await?;
     demo_run.is_bootstrapped = supervisor.is_bootstrapped();
     let (stop, stopped) = oneshot::channel::<()>();

@@ -1,51 +1,68 @@
 //! `holdfast disk …`: the disks of the cluster, and read-only inspection of a disk that no node has open.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use holdfast_api::v1;
 use holdfast_disk::file::FileDevice;
-use holdfast_store::inspect::{self, Severity};
+use holdfast_store::inspect::{self, Finding, Severity};
 
 use crate::args::{ClusterOptions, Disk, Format};
 use crate::client::{Cluster, block_on, open};
 use crate::show;
 
-/// Sets the desired state of a disk in the catalogue.
-pub async fn set_life(cluster: &Cluster, disk: &str, life: v1::DiskLife) -> Result<v1::ClusterDisk> {
+/// Sets the desired state of a disk in the catalogue. Returns it, and then the other disks of its device.
+pub async fn set_life(cluster: &Cluster, disk: &str, life: v1::DiskLife) -> Result<Vec<v1::ClusterDisk>> {
     let request = v1::SetDiskLifeRequest { disk: disk.to_owned(), life: life.into() };
     let response = cluster.call(|mut client| {
         let request = request.clone();
         async move { client.set_disk_life(request).await }
     });
-    response.await?.disk.context("the answer of the cluster contains no disk")
+    let v1::SetDiskLifeResponse { disk, same_device } = response.await?;
+    Ok([vec![disk.context("the answer of the cluster contains no disk")?], same_device].concat())
 }
 
 fn change(cluster: ClusterOptions, disk: &str, life: v1::DiskLife, format: Format) -> Result<()> {
     let cluster = open(cluster)?;
-    let disk = block_on(set_life(&cluster, disk, life))?;
-    show::changed_disk(&disk, format)
+    show::changed_disks(&block_on(set_life(&cluster, disk, life))?, format)
 }
 
 pub fn run(cluster: ClusterOptions, verb: Disk) -> Result<()> {
     match verb {
-        Disk::List(format) => show::disks(cluster, format)?,
-        Disk::Add { disk, format } => change(cluster, &disk, v1::DiskLife::Active, format)?,
-        Disk::Remove { disk, format } => change(cluster, &disk, v1::DiskLife::Removing, format)?,
-        Disk::Replace { disk, format } => change(cluster, &disk, v1::DiskLife::Lost, format)?,
+        Disk::List(format) => show::disks(cluster, format),
+        Disk::Add { disk, format } => change(cluster, &disk, v1::DiskLife::Active, format),
+        Disk::Remove { disk, format } => change(cluster, &disk, v1::DiskLife::Removing, format),
+        Disk::Replace { disk, format } => change(cluster, &disk, v1::DiskLife::Lost, format),
         Disk::Describe { device } => {
-            let description = inspect::describe(&FileDevice::open(&device)?);
-            print!("{}", description.with_context(|| device.display().to_string())?);
+            describe(&FileDevice::open(&device)?).with_context(|| device.display().to_string())
         }
         Disk::Check { device } => {
-            let findings = inspect::check(&FileDevice::open(&device)?).with_context(|| device.display().to_string())?;
-            for finding in &findings {
-                println!("{:?}: {}", finding.severity, finding.text);
-            }
-            let lost = findings.iter().filter(|finding| finding.severity == Severity::Error).count();
-            if lost > 0 {
-                bail!("{}: data is lost ({lost} errors)", device.display());
-            }
+            check(&FileDevice::open(&device)?).with_context(|| device.display().to_string())?;
             println!("{}: consistent", device.display());
+            Ok(())
         }
     }
+}
+
+fn describe(device: &FileDevice) -> Result<()> {
+    for part in device.parts()? {
+        print!("{}", inspect::describe(&part)?);
+    }
+    Ok(())
+}
+
+fn check(device: &FileDevice) -> Result<()> {
+    let (parts, mut lost) = (device.parts()?, 0);
+    for (part, number) in parts.iter().zip(1..) {
+        let prefix = if parts.len() > 1 { format!("part {number}: ") } else { String::new() };
+        let findings = match inspect::check(part) {
+            // The parts behind it are checked nevertheless.
+            Err(error) if parts.len() > 1 => vec![Finding { severity: Severity::Error, text: error.to_string() }],
+            findings => findings?,
+        };
+        for finding in &findings {
+            println!("{:?}: {prefix}{}", finding.severity, finding.text);
+        }
+        lost += findings.iter().filter(|finding| finding.severity == Severity::Error).count();
+    }
+    ensure!(lost == 0, "data is lost ({lost} errors)");
     Ok(())
 }

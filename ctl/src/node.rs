@@ -32,6 +32,7 @@ pub fn serve(options: StorageNode) -> Result<()> {
         name: options.name,
         dir: options.dir,
         disk_bytes: options.disk_size,
+        shards: options.shards,
         listen: options.listen,
         api: options.api,
         advertise: options.advertise,

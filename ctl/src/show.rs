@@ -348,11 +348,17 @@ fn path_of(node: &v1::ClusterNode, disk: &v1::ClusterDisk) -> Option<String> {
     node.devices.iter().find(|device| device.disk_id == disk.disk_id).map(|device| device.path.clone())
 }
 
-pub fn changed_disk(disk: &v1::ClusterDisk, format: Format) -> Result<()> {
+/// `disks`: those of one device, the one that was named first.
+pub fn changed_disks(disks: &[v1::ClusterDisk], format: Format) -> Result<()> {
     if format.json {
-        return print_json(&disk_json(disk));
+        let mut value = disk_json(&disks[0]);
+        if disks.len() > 1 {
+            value["sameDevice"] = disks[1..].iter().map(disk_json).collect();
+        }
+        return print_json(&value);
     }
-    print_disks([(&v1::ClusterNode::default(), disk)].into_iter());
+    let node = v1::ClusterNode::default();
+    print_disks(disks.iter().map(|disk| (&node, disk)));
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
+use std::num::NonZeroU8;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -33,6 +34,12 @@ pub struct StorageNode {
     /// Size of a disk if it is a file that has to be created
     #[arg(long, default_value = "4GiB", value_parser = size)]
     pub disk_size: u64,
+    /// Threads that serve an empty device once it is formatted, 1 to 16 (default: by cores and size)
+    ///
+    /// Each shard has an equal part of the device, and a replica has to fit into one part. A device keeps its number.
+    /// The default is one shard for every 4 cores and 2 TiB, up to 4.
+    #[arg(long, value_name = "NUMBER", env = "HOLDFAST_SHARDS")]
+    pub shards: Option<NonZeroU8>,
     /// Address to listen on for other storage nodes and for agents
     #[arg(long)]
     pub listen: SocketAddr,

@@ -42,6 +42,9 @@ pub struct DevUp {
     /// Several numbers are for the first nodes, and the last one for all others: 2,1 gives the first node two disks.
     #[arg(long, default_value = "1", value_delimiter = ',', value_parser = clap::value_parser!(u8).range(1..=32))]
     pub disks: Vec<u8>,
+    /// Threads that serve each disk of a new cluster, 1 to 16; each has a part of the disk (default: by cores and size)
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..=16))]
+    pub shards: Option<u8>,
     /// Size of each disk, such as 4GiB
     #[arg(long, default_value = "4GiB", value_parser = size)]
     pub disk_size: u64,

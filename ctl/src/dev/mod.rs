@@ -42,6 +42,7 @@ async fn up(options: DevUp) -> Result<()> {
             dir: dir.clone(),
             restart: !options.no_restart,
             disk_bytes: options.disk_size,
+            shards: options.shards,
             device_fault: options.device_fault,
         },
         file,

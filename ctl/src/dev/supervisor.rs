@@ -39,6 +39,7 @@ pub struct Options {
     pub dir: PathBuf,
     pub restart: bool,
     pub disk_bytes: u64,
+    pub shards: Option<u8>,
     pub device_fault: Option<String>,
 }
 
@@ -293,6 +294,7 @@ fn spawn(options: &Options, file: &ClusterFile, name: &str) -> Result<Child> {
             command.args(["--seed", &other.api]);
         }
     }
+    command.args(options.shards.map(|shards| format!("--shards={shards}")));
     if let Some(fault) = &options.device_fault {
         command.args(["--device-fault", fault]);
     }

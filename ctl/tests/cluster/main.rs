@@ -25,6 +25,7 @@ mod refusals;
 mod requests;
 mod rights;
 mod rot;
+mod shards;
 mod snapshots;
 mod stored;
 mod workload;

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use crate::harness::{Cluster, wait_for};
 use crate::rot::{check_all, chunks, dev, disk, write_all};
+use crate::shards;
 
 const BLOCK: usize = 4096;
 /// Number of header blocks at the start of a disk's chunk region. There are two for each group that a disk can have.
@@ -31,7 +32,15 @@ pub fn lose_catalogue(disk: &Path) {
 
 #[test]
 fn volumes_survive_the_loss_of_the_catalogue_on_every_disk() {
-    let cluster = Cluster::start(&[]);
+    lose_and_recover(Cluster::start(&[]));
+}
+
+#[test]
+fn the_volumes_of_all_shards_survive_the_loss_of_the_catalogue() {
+    lose_and_recover(shards::start(&[]));
+}
+
+fn lose_and_recover(cluster: Cluster) {
     cluster.must(&["volume", "create", "v", "--size", "64Mi"]);
     cluster.must(&["volume", "create", "single", "--size", "16Mi", "--replicas", "1"]);
     let socket = cluster.attach("v", "local", &[]);

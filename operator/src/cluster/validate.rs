@@ -53,6 +53,7 @@ pub struct Group {
     pub zone: Option<String>,
     pub resources: Option<ResourceRequirements>,
     pub disk: Disk,
+    pub shards: Option<i32>,
 }
 
 /// Where a storage node stores its data.
@@ -225,12 +226,13 @@ fn group(
         zone: members.zone.clone().filter(|zone| !zone.is_empty()),
         resources: members.resources.clone(),
         disk,
+        shards: storage.shards,
     })
 }
 
 fn disk(layout: &Layout, group: &str, storage: &Storage) -> Result<Disk, String> {
     match storage {
-        Storage { volume_claim_template: Some(claim), devices: None, host_path: None } => {
+        Storage { volume_claim_template: Some(claim), devices: None, host_path: None, .. } => {
             let claim_bytes = quantity::bytes(&claim.size).map_err(|error| error.to_string())?;
             if claim_bytes < DISK_BYTES_MIN {
                 return Err(format!("a claim of {} is too small: a storage node needs at least 1Gi", claim.size.0));
@@ -239,10 +241,10 @@ fn disk(layout: &Layout, group: &str, storage: &Storage) -> Result<Disk, String>
             let file_bytes = (claim_bytes - claim_bytes / 16) & !((1 << 20) - 1);
             Ok(Disk::Claim { storage_class: claim.storage_class_name.clone(), claim_bytes, file_bytes })
         }
-        Storage { volume_claim_template: None, devices: None, host_path: None } => {
+        Storage { volume_claim_template: None, devices: None, host_path: None, .. } => {
             Err("set one of volumeClaimTemplate, devices and hostPath".to_owned())
         }
-        Storage { volume_claim_template: None, devices: None, host_path: Some(directory) } => {
+        Storage { volume_claim_template: None, devices: None, host_path: Some(directory), .. } => {
             let bytes = quantity::bytes(&directory.size).map_err(|error| error.to_string())?;
             if bytes < DISK_BYTES_MIN {
                 return Err(format!("a file of {} is too small: a storage node needs at least 1Gi", directory.size.0));
@@ -252,7 +254,7 @@ fn disk(layout: &Layout, group: &str, storage: &Storage) -> Result<Disk, String>
             let base = directory.path.trim_end_matches('/');
             Ok(Disk::Directory { path: format!("{base}/{}", layout.local_class(group)), file_bytes })
         }
-        Storage { volume_claim_template: None, devices: Some(devices), host_path: None } => match &devices[..] {
+        Storage { volume_claim_template: None, devices: Some(devices), host_path: None, .. } => match &devices[..] {
             [] => Err("devices is empty: give a path or a rule".to_owned()),
             [RawDevice { path: Some(path), .. }] => Ok(Disk::Device { path: path.clone() }),
             _ => Ok(Disk::Selected { rules: devices.iter().map(rule).collect::<Result<_, _>>()? }),

@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use holdfast_planted::Bug;
-use holdfast_store::device::{BLOCK_BYTES, Device, check_range, gone};
+use holdfast_store::device::{BLOCK_BYTES, Device, Region, check_range, gone};
+use holdfast_store::group::OpenError;
 use holdfast_store::ops::AlignedBuffer;
+use holdfast_store::parts::Layout;
 
 use crate::patience::{Attempt, PAUSE, retry_while_busy};
 
@@ -61,8 +63,12 @@ pub struct FileDevice {
     file: File,
     /// For cached reads; `None` if `file` itself uses the page cache.
     cached: Option<File>,
+    /// Where offset 0 is in the file; only a part begins later.
+    start: u64,
     bytes: u64,
     direct: bool,
+    /// Others write to the rest of the file.
+    is_shared: bool,
 }
 
 impl FileDevice {
@@ -100,14 +106,15 @@ impl FileDevice {
         }
         let bytes = usable_bytes(&file).map_err(failed("measure"))?;
         let cached = if direct { Some(open_cached(path).map_err(failed("open"))?) } else { None };
-        Ok(FileDevice { path: path.to_owned(), file, cached, bytes, direct })
+        Ok(FileDevice { path: path.to_owned(), file, cached, start: 0, bytes, direct, is_shared: false })
     }
 
     /// Opens a block device only to read it, past the page cache. Other processes may have it open, and are not kept
     /// from opening it.
     pub fn inspect(path: &Path) -> io::Result<FileDevice> {
         let file = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path)?;
-        Ok(FileDevice { path: path.to_owned(), bytes: usable_bytes(&file)?, file, cached: None, direct: true })
+        let (path, bytes) = (path.to_owned(), usable_bytes(&file)?);
+        Ok(FileDevice { path, file, cached: None, start: 0, bytes, direct: true, is_shared: false })
     }
 
     /// Creates a file of `bytes`, reserves its space, and opens it. An existing file is never changed, and no file is
@@ -145,6 +152,36 @@ impl FileDevice {
         File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed("flush the directory of"))?;
         drop(file);
         Self::open(path)
+    }
+
+    /// A range of this disk as a disk of its own. It refers to the same open file, so other processes stay excluded
+    /// until the operations of all parts have ended.
+    pub fn part(&self, region: Region) -> io::Result<FileDevice> {
+        check_range(region.end, 0, self.bytes)?;
+        Ok(FileDevice {
+            path: self.path.clone(),
+            file: self.file.try_clone()?,
+            cached: self.cached.as_ref().map(File::try_clone).transpose()?,
+            start: self.start + region.start,
+            bytes: region.bytes(),
+            direct: self.direct,
+            is_shared: self.is_shared || region.bytes() < self.bytes,
+        })
+    }
+
+    /// The parts into which the disk was divided when it was formatted; an empty disk has one.
+    pub fn parts(&self) -> Result<Vec<FileDevice>, OpenError> {
+        let layout = Layout::read(self)?.unwrap_or(Layout::even(self.bytes, 1));
+        Ok(layout.parts().map(|(_, region)| self.part(region)).collect::<io::Result<_>>()?)
+    }
+
+    /// The place of a range in the file.
+    pub(crate) fn locate(&self, offset: u64, length: usize) -> io::Result<u64> {
+        check_range(offset, length, self.bytes).map(|()| self.start + offset)
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.is_shared
     }
 
     /// The descriptor for reads that may be served from memory.
@@ -187,7 +224,7 @@ impl Device for FileDevice {
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        check_range(offset, buffer.len(), self.bytes)?;
+        let offset = self.locate(offset, buffer.len())?;
         if self.direct && !(buffer.as_ptr() as usize).is_multiple_of(BLOCK_BYTES) {
             let mut aligned = AlignedBuffer::zeroed(buffer.len());
             self.read(offset, &mut aligned)?;
@@ -198,7 +235,7 @@ impl Device for FileDevice {
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        check_range(offset, data.len(), self.bytes)?;
+        let offset = self.locate(offset, data.len())?;
         self.aligned(data, |data| retry_while_busy(&self.path, Attempt::Write, || self.file.write_all_at(data, offset)))
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use holdfast_store::device::memory::MemoryDevice;
+use holdfast_store::device::{Device as _, Region};
 use holdfast_store::ops::{AlignedBuffer, DeviceError, DeviceOp, OpId};
 
 use super::*;
@@ -77,6 +78,28 @@ fn io_uring_performs_every_operation_once() {
             matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM | libc::EACCES)),
             "io_uring fails with {error}"
         ),
+    }
+}
+
+#[test]
+fn a_driver_stays_within_its_part_and_keeps_the_disk_locked() {
+    for uses_threads in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("disk");
+        let part = FileDevice::create(&path, 12 << 20).unwrap().part(Region::new(4 << 20, 8 << 20)).unwrap();
+        let part = Arc::new(part);
+        let mut driver =
+            if uses_threads { Box::new(ThreadDriver::new(part).unwrap()) } else { driver_for(part).unwrap() };
+        let data = AlignedBuffer::padded(&[7; 8192]).into();
+        driver.submit(vec![DeviceOp::Write { id: OpId(1), offset: (4 << 20) - 4096, data, durable: true }]);
+        assert!(matches!(wait(driver.as_mut(), 1)[&OpId(1)], Err(DeviceError::Write { .. })));
+        exercise(driver.as_mut());
+        assert!(FileDevice::open(&path).is_err());
+        drop(driver);
+        let mut content = vec![0; 12 << 20];
+        FileDevice::open(&path).unwrap().read_at(0, &mut content).unwrap();
+        let written: Vec<usize> = (0..3072).filter(|block| content[block * 4096] != 0).collect();
+        assert_eq!(written, (1025..1224).collect::<Vec<usize>>());
     }
 }
 

@@ -3,7 +3,8 @@
 //! A durable write with direct I/O is one operation, with `RWF_DSYNC`. The owner is woken once for it, and the kernel
 //! leaves out the flush where the disk has FUA or no volatile cache. Its error does not show whether the write or the
 //! flush lacked space, and a flush that fails may have lost other writes. So while others are not flushed, from the first
-//! lack of space on, and without direct I/O, a durable write is a write and then a data sync.
+//! lack of space on, without direct I/O, and on a disk that other drivers write too, a durable write is a write and then
+//! a data sync.
 //!
 //! A thread that waits in `epoll_wait` while it has operations in flight may get `EINTR`; that means no more than
 //! [`Driver::is_ready`] does.
@@ -92,6 +93,8 @@ enum Durability {
 
 struct Slot {
     operation: DeviceOp,
+    /// Where the operation begins in the file.
+    position: u64,
     /// The buffer of a read.
     buffer: Option<AlignedBuffer>,
     /// Bytes transferred so far. The kernel may stop short; the rest is then requested with another entry.
@@ -120,7 +123,11 @@ impl UringDriver {
         ring.submitter().register_eventfd(completed.as_raw_fd())?;
         Ok(UringDriver {
             ring,
-            durability: if device.is_direct() { Durability::Combined } else { Durability::Separate },
+            durability: if device.is_direct() && !device.is_shared() {
+                Durability::Combined
+            } else {
+                Durability::Separate
+            },
             device,
             unflushed: Unflushed::default(),
             completed,
@@ -134,11 +141,19 @@ impl UringDriver {
     /// Moves operations from the queue into the kernel while slots are free.
     fn pump(&mut self) {
         while let (Some(slot), false) = (self.free.last().copied(), self.queue.is_empty()) {
-            self.free.pop();
             let operation = self.queue.pop_front().expect("the queue is not empty");
+            let position = match locate(&self.device, &operation) {
+                Ok(position) => position,
+                Err(error) => {
+                    self.completions.push((operation.id(), Err(error_of(&operation, &error))));
+                    self.completed.raise();
+                    continue;
+                }
+            };
+            self.free.pop();
             self.unflushed.on_begun(&operation);
             let durability = if self.unflushed.any { Durability::Separate } else { self.durability };
-            self.slots[slot] = Some(Slot::new(operation, durability));
+            self.slots[slot] = Some(Slot { position, ..Slot::new(operation, durability) });
             self.push(slot);
         }
         self.enter();
@@ -206,7 +221,7 @@ impl Slot {
             DeviceOp::Write { .. } | DeviceOp::Flush { .. } => None,
         };
         let durability = matches!(operation, DeviceOp::Write { durable: true, .. }).then_some(durability);
-        Slot { operation, buffer, done: 0, durability, pausing: false, patience: Patience::default() }
+        Slot { operation, position: 0, buffer, done: 0, durability, pausing: false, patience: Patience::default() }
     }
 
     fn entry(&mut self, file: types::Fd) -> squeue::Entry {
@@ -218,15 +233,15 @@ impl Slot {
             return opcode::Timeout::new(&PAUSE_OF_KERNEL).build();
         }
         match &self.operation {
-            DeviceOp::Read { offset, .. } => {
+            DeviceOp::Read { .. } => {
                 let to = self.buffer.as_mut().expect("a read has a buffer").memory().wrapping_add(done);
-                opcode::Read::new(file, to, rest).offset(*offset + done as u64).build()
+                opcode::Read::new(file, to, rest).offset(self.position + done as u64).build()
             }
             DeviceOp::Write { .. } if self.is_syncing() => sync(),
-            DeviceOp::Write { offset, data, .. } => {
+            DeviceOp::Write { data, .. } => {
                 let from = data[done..].as_ptr();
                 let flags = if self.durability == Some(Durability::Combined) { libc::RWF_DSYNC } else { 0 };
-                opcode::Write::new(file, from, rest).offset(*offset + done as u64).rw_flags(flags).build()
+                opcode::Write::new(file, from, rest).offset(self.position + done as u64).rw_flags(flags).build()
             }
             DeviceOp::Flush { .. } => sync(),
         }
@@ -286,6 +301,15 @@ impl Slot {
             Some(Durability::InDoubt) => Some(Err(failed_flush(io::Error::from_raw_os_error(libc::ENOSPC)))),
             Some(Durability::Combined | Durability::Syncing) | None => Some(Ok(())),
         }
+    }
+}
+
+/// Refuses an operation beyond the end of the device: the kernel would perform it in the part that follows.
+fn locate(device: &FileDevice, operation: &DeviceOp) -> io::Result<u64> {
+    match operation {
+        DeviceOp::Read { offset, length, .. } => device.locate(*offset, *length as usize),
+        DeviceOp::Write { offset, data, .. } => device.locate(*offset, data.len()),
+        DeviceOp::Flush { .. } => Ok(0),
     }
 }
 

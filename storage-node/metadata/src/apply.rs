@@ -132,6 +132,13 @@ impl Catalogue {
         copy.execute(self.applied.saturating_add(1), command.clone()).unwrap_or_else(Outcome::Refused)
     }
 
+    /// The first refusal that these commands would get now, one after the other.
+    pub fn preview_all(&self, commands: impl IntoIterator<Item = Command>) -> Result<(), Refusal> {
+        let mut copy = self.clone();
+        let index = self.applied.saturating_add(1);
+        commands.into_iter().try_for_each(|command| copy.execute(index, command).map(drop))
+    }
+
     fn execute(&mut self, index: u64, command: Command) -> Applied {
         let safe =
             |catalogue: &Catalogue| lint::check(catalogue, &command).map_err(|findings| Refusal::Unsafe { findings });

@@ -602,9 +602,16 @@ impl Catalogue {
     pub fn places(&self) -> impl Iterator<Item = Place> {
         let volumes =
             self.volumes.values().flat_map(|volume| volume.members.iter().chain(incoming(&volume.replacement)));
-        let metadata = self.metadata.members.iter().copied();
-        let replicas = volumes.chain(incoming(&self.metadata.replacement)).map(|entry| Place::from(entry.member));
-        metadata.chain(replicas)
+        self.metadata_places().chain(volumes.map(|entry| Place::from(entry.member)))
+    }
+
+    /// Whether the replica is among [`Catalogue::places`], without a walk over all volumes.
+    pub(crate) fn has_replica(&self, replica: ReplicaId) -> bool {
+        self.volumes.has_replica(replica) || self.metadata_places().any(|place| place.replica == replica)
+    }
+
+    fn metadata_places(&self) -> impl Iterator<Item = Place> {
+        self.metadata.members.iter().copied().chain(incoming(&self.metadata.replacement).map(|new| new.member.into()))
     }
 
     /// The node's name in messages; its identifier if the catalogue does not have it.

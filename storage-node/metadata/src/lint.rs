@@ -345,14 +345,7 @@ fn fresh_replicas(catalogue: &Catalogue, members: &[Member], findings: &mut Vec<
     let in_use = |replica: ReplicaId| {
         catalogue.tombstones().contains_key(&replica)
             || catalogue.initial_members().iter().any(|initial_member| initial_member.replica == replica)
-            || catalogue.metadata.members.iter().any(|place| place.replica == replica)
-            || catalogue
-                .metadata
-                .replacement
-                .iter()
-                .flat_map(|found| &found.new)
-                .any(|new| new.member.replica == replica)
-            || catalogue.volumes.has_replica(replica)
+            || catalogue.has_replica(replica)
     };
     let mut seen = BTreeSet::new();
     for member in members {

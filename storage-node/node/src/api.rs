@@ -4,6 +4,7 @@ mod cluster;
 mod convert;
 mod create;
 mod credentials;
+mod disk_life;
 mod explain;
 mod group;
 mod guards;

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::num::NonZeroU8;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
+use holdfast_store::superblock::PARTS_MAX;
 use holdfast_transport::PeerRole;
 use holdfast_transport::pki::{Identity, PkiError, Roots};
 use holdfast_types::device_rule::DeviceRule;
@@ -31,6 +33,8 @@ pub struct Config {
     /// select.
     pub device_rules: Vec<DeviceRule>,
     pub disk_bytes: u64,
+    /// Most shards for which an empty device is formatted; `None`: by cores and size.
+    pub shards: Option<NonZeroU8>,
     /// Where other nodes and the hosts that attach volumes connect.
     pub listen: SocketAddr,
     /// Where the control API listens.
@@ -81,6 +85,8 @@ pub enum ConfigError {
     Zone { length: usize },
     #[error("a node has 1 to {NODE_DISKS_MAX} disks, not {count}")]
     DiskCount { count: usize },
+    #[error("a device has 1 to {PARTS_MAX} shards, not {count}")]
+    ShardCount { count: u8 },
     #[error("{} is given twice: each disk needs its own device", path.display())]
     DiskTwice { path: PathBuf },
     #[error("{faults} texts with device faults were given for {disks} disks: give one for all, or one for each")]
@@ -128,6 +134,9 @@ impl Config {
         let (disks, faults) = (self.devices.len(), self.device_faults.len());
         if !self.has_rules() && !(1..=usize::from(NODE_DISKS_MAX)).contains(&disks) {
             return Err(ConfigError::DiskCount { count: disks });
+        }
+        if let Some(count) = self.shards.map(NonZeroU8::get).filter(|count| *count > PARTS_MAX) {
+            return Err(ConfigError::ShardCount { count });
         }
         if faults > 1 && faults != disks {
             return Err(ConfigError::FaultCount { faults, disks });
@@ -213,6 +222,7 @@ pub(crate) mod tests {
             devices: vec!["/d/disk".into()],
             device_rules: Vec::new(),
             disk_bytes: DISK_BYTES_MIN,
+            shards: None,
             listen: ([127, 0, 0, 1], 1).into(),
             api: ([127, 0, 0, 1], 2).into(),
             advertise: None,
@@ -243,6 +253,10 @@ pub(crate) mod tests {
         );
         assert_eq!(with(&["/a", "/b", "/a"], &[]).check(), Err(ConfigError::DiskTwice { path: "/a".into() }));
         assert_eq!(with(&["/a"], &["hang", "hang"]).check(), Err(ConfigError::FaultCount { faults: 2, disks: 1 }));
+        assert_eq!(
+            Config { shards: NonZeroU8::new(17), ..config() }.check(),
+            Err(ConfigError::ShardCount { count: 17 })
+        );
         let one_of_two = with(&["/a", "/b"], &["", "hang"]);
         assert_eq!(
             (one_of_two.check(), one_of_two.device_fault(0), one_of_two.device_fault(1)),

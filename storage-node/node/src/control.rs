@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_shard::{AdminReply, AdminRequest, NodeAddress};
-use holdfast_store::superblock::Superblock;
+use holdfast_store::superblock::{Part, Superblock};
 use holdfast_transport::pki::{Identity, Roots};
 use holdfast_types::block::Latencies;
 use holdfast_types::id::{ClusterId, DiskId, NodeId};
@@ -16,13 +16,13 @@ use crate::records::FailedDisk;
 pub(crate) enum Call {
     /// Asks only whether the thread with the sockets answers.
     Ping,
-    /// Asks for the state of the disk with this index in the configuration.
+    /// Asks for the state of the disk with this index.
     Probe(usize),
     /// Formats the empty disks for the cluster; changes nothing if the node belongs to it already.
     Format { cluster: ClusterId },
     /// A request to the shard that has the group concerned.
     Shard(AdminRequest),
-    /// A request to the shard of the disk with this index in the configuration.
+    /// A request to the shard of the disk with this index.
     Disk(usize, AdminRequest),
     /// Stores the addresses of nodes.
     Learn(Vec<NodeAddress>),
@@ -53,6 +53,8 @@ pub(crate) enum Answer {
 
 #[derive(Clone, Debug)]
 pub(crate) struct DiskView {
+    pub(crate) place: Place,
+    /// Of the whole device.
     pub(crate) bytes: u64,
     pub(crate) state: DiskState,
     /// Distinguishes the disks that the node uses at the same time.
@@ -61,6 +63,14 @@ pub(crate) struct DiskView {
     pub(crate) former: Option<DiskId>,
     /// How long writes took to become durable.
     pub(crate) flushes: Latencies,
+}
+
+/// Where a disk is.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Place {
+    /// Index among the devices of the configuration.
+    pub(crate) device: usize,
+    pub(crate) part: Part,
 }
 
 #[derive(Clone, Debug)]

@@ -52,7 +52,7 @@ pub(crate) enum Verdict {
     Named,
     Own(DiskId),
     Empty,
-    /// A disk of this node that the metadata plane does not need any more.
+    /// The metadata plane needs none of the disks that this node has on it; the first one is named.
     Released(DiskId),
     NotSelected,
     /// It contains data of others; the text says which.
@@ -124,12 +124,11 @@ fn judge(config: &Config, selection: &Selection, node: NodeId, device: &BlockDev
     if !selection.rules.iter().any(|rule| device.meets(&DeviceRule { max_bytes: None, ..rule.clone() })) {
         return Verdict::NotSelected;
     }
-    let probed = device.clone();
-    let content = PROBES.run(&device.path, move || content(&probed, node));
+    let (probed, released) = (device.clone(), selection.released.clone());
+    let content = PROBES.run(&device.path, move || content(&probed, node, &released));
     let content = content.unwrap_or_else(|error| Verdict::Unusable(format!("cannot be read: {error}")));
     match content {
-        Verdict::Own(disk) if selection.released.contains(&disk) => Verdict::Released(disk),
-        Verdict::Own(_) => content,
+        Verdict::Own(_) | Verdict::Released(_) => content,
         _ if !config.device_rules.iter().any(|rule| device.meets(rule)) => Verdict::NotSelected,
         Verdict::Empty if !config.devices.contains(&device.path) => {
             match OpenOptions::new().read(true).custom_flags(libc::O_EXCL).open(&device.path) {
@@ -141,7 +140,7 @@ fn judge(config: &Config, selection: &Selection, node: NodeId, device: &BlockDev
     }
 }
 
-fn content(device: &BlockDevice, node: NodeId) -> io::Result<Verdict> {
+fn content(device: &BlockDevice, node: NodeId, released: &BTreeSet<DiskId>) -> io::Result<Verdict> {
     if device.bytes < DISK_BYTES_MIN {
         return Ok(Verdict::Unusable(format!("is smaller than {} MiB", DISK_BYTES_MIN >> 20)));
     }
@@ -150,7 +149,14 @@ fn content(device: &BlockDevice, node: NodeId) -> io::Result<Verdict> {
     }
     let file = FileDevice::inspect(&device.path)?;
     Ok(match Store::probe(&file) {
-        Ok(Some(superblock)) if node.disk_number(superblock.node).is_some() => Verdict::Own(superblock.disk),
+        Ok(Some(superblock)) if node.disk_number(superblock.node).is_some() => {
+            let is_released =
+                |part: &FileDevice| matches!(Store::probe(part), Ok(Some(it)) if released.contains(&it.disk));
+            match released.contains(&superblock.disk) && file.parts().is_ok_and(|parts| parts.iter().all(is_released)) {
+                true => Verdict::Released(superblock.disk),
+                false => Verdict::Own(superblock.disk),
+            }
+        }
         Ok(Some(superblock)) => {
             Verdict::Foreign(format!("is a disk of another storage node, in the cluster {}", superblock.cluster))
         }

@@ -1,36 +1,37 @@
-//! [`Disk`]: the node's disk, with its device, its driver and the state of its contents.
+//! [`Disk`]: a device of the node or one part of it, with its driver and the state of its contents.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::os::fd::RawFd;
-use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_disk::driver::Driver;
 use holdfast_disk::driver_for;
 use holdfast_disk::fault::{FaultDevice, Faults};
-use holdfast_disk::file::FileDevice;
 use holdfast_disk::thread::ThreadDriver;
 use holdfast_shard::{Shard, ShardOptions};
-use holdfast_store::device::Device;
+use holdfast_store::device::{Device, Region};
 use holdfast_store::group::OpenError;
 use holdfast_store::ops::{DeviceError, DeviceOp, OpId};
+use holdfast_store::parts::Layout;
 use holdfast_store::store::Store;
-use holdfast_store::superblock::{FormatOptions, Superblock};
+use holdfast_store::superblock::{FormatOptions, Part, Superblock};
 use holdfast_types::block::Latencies;
 use holdfast_types::id::{ClusterId, DiskId, NodeId};
 use holdfast_types::time::Timestamp;
 
 use crate::clock;
 use crate::config::Config;
-use crate::control::{DiskState, DiskView};
-use crate::records::{self, FailedDisk, KnownDevices};
+use crate::control::{DiskState, DiskView, Place};
+use crate::medium::Medium;
+use crate::records::{self, FailedDisk};
 
 pub(crate) struct Disk {
+    medium: Arc<Medium>,
+    part: Part,
     device: Arc<dyn Device>,
     driver: Box<dyn Driver>,
     state: DiskState,
@@ -48,12 +49,16 @@ pub(crate) struct Disk {
 const NO_SPACE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Disk {
-    /// Opens the device with this index in the configuration, or creates the file if it does not exist. Reads what it
-    /// contains and changes nothing. Also returns the number of the disk, if it has one.
-    pub(crate) fn open(config: &Config, index: usize, node: NodeId) -> Result<(Disk, Option<u8>)> {
-        let path = &config.devices[index];
-        let file = Arc::new(open_file(path, config.disk_bytes, &config.dir.join(KnownDevices::FILE))?);
-        let (device, driver): (Arc<dyn Device>, Box<dyn Driver>) = match config.device_fault(index) {
+    /// Reads what the part contains and changes nothing. Also returns the number of the disk, if it has one.
+    pub(crate) fn open(
+        config: &Config,
+        medium: &Arc<Medium>,
+        (part, region): (Part, Region),
+        node: NodeId,
+    ) -> Result<(Disk, Option<u8>)> {
+        let path = &config.devices[medium.index];
+        let file = Arc::new(medium.file.part(region)?);
+        let (device, driver): (Arc<dyn Device>, Box<dyn Driver>) = match config.device_fault(medium.index) {
             None => (file.clone(), driver_for(file)?),
             Some(faults) => {
                 let faults: Faults = faults.parse().context("--device-fault")?;
@@ -62,15 +67,24 @@ impl Disk {
                 (device.clone(), Box::new(ThreadDriver::new(device)?))
             }
         };
-        let (state, number) = match Store::probe(&*device) {
+        let found = if medium.was_empty && part.index > 0 { Ok(None) } else { Store::probe(&*device) };
+        let (state, number) = match found {
             Ok(None) => (DiskState::Empty, None),
             Ok(Some(superblock)) => {
+                let Part { index, count } = superblock.part;
+                ensure!(
+                    superblock.part == part,
+                    "{} has part {} of {count} of a device in the wrong place: restore the whole device, or erase it",
+                    path.display(),
+                    index + 1
+                );
                 let number = check_owner(config, path, node, &superblock)?;
                 let failed: Option<FailedDisk> = records::read(&config.dir.join(FailedDisk::file(number)))?;
                 match failed.filter(|failed| failed.disk == superblock.disk) {
                     Some(failed) => {
                         let (disk, reason) = (failed.disk, &failed.reason);
                         tracing::error!(%disk, reason, "the disk failed before and stays unused");
+                        medium.failure.get_or_init(|| reason.clone());
                         (DiskState::Failed(failed), Some(number))
                     }
                     None => (DiskState::Formatted(superblock), Some(number)),
@@ -84,6 +98,8 @@ impl Disk {
             Err(error) => return Err(error).with_context(|| format!("open the disk {}", path.display())),
         };
         let disk = Disk {
+            medium: Arc::clone(medium),
+            part,
             device,
             driver,
             state,
@@ -105,17 +121,37 @@ impl Disk {
     }
 
     pub(crate) fn view(&self, number: u8, former: Option<DiskId>) -> DiskView {
-        let (bytes, state) = (self.device.len().unwrap_or(0), self.state.clone());
-        DiskView { bytes, state, number, former, flushes: self.flushes.clone() }
+        let state = match (&self.state, self.medium.failure.get()) {
+            // An idle shard learns it with its next write.
+            (DiskState::Formatted(superblock), Some(reason)) => {
+                DiskState::Failed(FailedDisk { disk: superblock.disk, reason: reason.clone() })
+            }
+            (state, _) => state.clone(),
+        };
+        let (place, bytes) = (self.place(), self.medium.file.len().unwrap_or(0));
+        DiskView { place, bytes, state, number, former, flushes: self.flushes.clone() }
     }
 
-    /// `number` distinguishes the disk from the others of this node.
+    pub(crate) fn place(&self) -> Place {
+        Place { device: self.medium.index, part: self.part }
+    }
+
+    /// `number` distinguishes the disk from the others of this node. The first part of a device comes before its others.
     pub(crate) fn format(&mut self, cluster: ClusterId, number: u8, disk: DiskId) -> Result<()> {
         // Seconds of the wall clock: more than the boot epoch of any former disk of this node, which grows by one with
         // each start.
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).context("the clock is before 1970")?;
-        let options =
-            FormatOptions { boot_epoch: now.as_secs(), ..FormatOptions::new(cluster, self.node.of_disk(number), disk) };
+        let options = FormatOptions::new(cluster, self.node.of_disk(number), disk);
+        let options = FormatOptions { boot_epoch: now.as_secs(), part: self.part, ..options };
+        let Medium { file, layout, failure, .. } = &*self.medium;
+        match self.part {
+            Part::WHOLE => {}
+            Part { index: 0, .. } => layout.clear(file)?,
+            _ => ensure!(
+                Layout::read(file)? == Some(*layout) && failure.get().is_none(),
+                "the first part of the device is not formatted, or another part has failed"
+            ),
+        }
         let superblock = Store::format(&*self.device, &options)?;
         self.state = DiskState::Formatted(superblock);
         Ok(())
@@ -123,6 +159,9 @@ impl Disk {
 
     /// `None` if the disk belongs to no cluster.
     pub(crate) fn open_shard(&mut self, options: ShardOptions, now: Timestamp) -> Result<Option<Shard>> {
+        if let Some(reason) = self.medium.failure.get() {
+            self.fail(reason.clone());
+        }
         let DiskState::Formatted(superblock) = &self.state else { return Ok(None) };
         let gained_bytes = Store::grow(&*self.device)?;
         if gained_bytes > 0 {
@@ -150,11 +189,14 @@ impl Disk {
     }
 
     pub(crate) fn completions(&mut self) -> Vec<(OpId, Result<Bytes, DeviceError>)> {
-        let completions = self.driver.completions();
+        let mut completions = self.driver.completions();
         let now = clock::now();
-        for (id, result) in &completions {
+        for (id, result) in &mut completions {
             if let Some(since) = self.flushing.remove(id) {
                 self.flushes.add(now.since(since));
+                if let Some(reason) = self.medium.failure.get() {
+                    *result = Err(DeviceError::Flush { reason: format!("another shard of the device: {reason}") });
+                }
             }
             if let Err(error @ DeviceError::NoSpaceBelow { .. }) = result
                 && self.no_space_warned.is_none_or(|warned_at| now.since(warned_at) >= NO_SPACE_WARNING_INTERVAL)
@@ -179,6 +221,7 @@ impl Disk {
     pub(crate) fn fail(&mut self, reason: String) {
         let DiskState::Formatted(superblock) = &self.state else { return };
         tracing::error!(disk = %superblock.disk, reason, "the disk failed, this node no longer serves from it");
+        self.medium.failure.get_or_init(|| reason.clone());
         let failed = FailedDisk { disk: superblock.disk, reason };
         let number = self.node.disk_number(superblock.node).expect("checked when the disk was opened");
         // The directory may be on the same disk; the metadata plane is notified too.
@@ -207,95 +250,4 @@ fn check_owner(config: &Config, path: &Path, node: NodeId, superblock: &Superblo
         );
     }
     Ok(number)
-}
-
-/// Opens the file or device at `path`, or creates a file if nothing exists there. A missing block device is never
-/// replaced by a file: the node would register an empty disk, and the cluster would give up the data on the device.
-/// `note` records which paths were devices.
-fn open_file(path: &Path, bytes: u64, note: &Path) -> Result<FileDevice> {
-    let mut known: KnownDevices = records::read(note)?.unwrap_or_default();
-    let was_device = known.paths.contains(path);
-    let is_device = match std::fs::metadata(path) {
-        Ok(found) => Some(found.file_type().is_block_device()),
-        Err(error) if error.kind() == ErrorKind::NotFound => None,
-        Err(error) => return Err(error).with_context(|| path.display().to_string()),
-    };
-    if was_device && is_device != Some(true) {
-        let path = path.display();
-        let found = if is_device.is_some() { "a file is in its place" } else { "it is missing" };
-        bail!(
-            "{path} was a block device when this node used it before, and now {found}: attach the disk and start the \
-             node again, or give the node another path; nothing was changed"
-        );
-    }
-    let Some(is_device) = is_device else { return Ok(FileDevice::create(path, bytes)?) };
-    let file = FileDevice::open(path)?;
-    if is_device && known.paths.insert(path.to_owned()) {
-        records::write(note, &known)?;
-    }
-    Ok(file)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::process::Command;
-
-    use super::*;
-
-    const BYTES: u64 = 1 << 20;
-
-    #[test]
-    fn no_file_replaces_a_missing_device() {
-        let directory = tempfile::tempdir().unwrap();
-        let (path, note) = (directory.path().join("disk"), directory.path().join(KnownDevices::FILE));
-        let refused = || format!("{:#}", open_file(&path, BYTES, &note).unwrap_err());
-        records::write(&note, &KnownDevices { paths: [path.clone()].into() }).unwrap();
-        let refusal = refused();
-        assert!(refusal.contains(path.to_str().unwrap()) && refusal.contains("it is missing"), "{refusal}");
-        assert!(!path.exists());
-        std::fs::write(&path, "created by mistake").unwrap();
-        let refusal = refused();
-        assert!(refusal.contains("a file is in its place"), "{refusal}");
-    }
-
-    #[test]
-    fn a_device_is_remembered_once_used_needs_root() {
-        let directory = tempfile::tempdir().unwrap();
-        let [image, path, note] = ["image", "disk", KnownDevices::FILE].map(|name| directory.path().join(name));
-        std::fs::File::create_new(&image).unwrap().set_len(BYTES).unwrap();
-        let losetup = Command::new("losetup").args(["--find", "--show"]).arg(&image).output().unwrap();
-        let device = String::from_utf8(losetup.stdout).unwrap();
-        std::os::unix::fs::symlink(device.trim_end(), &path).unwrap();
-        let opened = open_file(&path, BYTES, &note).map(drop);
-        let detached = Command::new("losetup").args(["--detach", device.trim_end()]).status().unwrap();
-        assert!(detached.success());
-        opened.unwrap();
-        std::fs::remove_file(&path).unwrap();
-        let refusal = format!("{:#}", open_file(&path, BYTES, &note).unwrap_err());
-        assert!(refusal.contains("it is missing") && !path.exists(), "{refusal}");
-    }
-
-    #[test]
-    fn no_file_is_created_below_dev() {
-        let directory = tempfile::tempdir().unwrap();
-        let note = directory.path().join(KnownDevices::FILE);
-        let link = directory.path().join("link");
-        std::os::unix::fs::symlink("/dev/holdfast-absent", &link).unwrap();
-        for path in [Path::new("/dev/holdfast-absent"), Path::new("/dev/holdfast-absent/by-id/disk"), &link] {
-            let refusal = format!("{:#}", open_file(path, BYTES, &note).unwrap_err());
-            assert!(refusal.contains(path.to_str().unwrap()) && refusal.contains("attach the disk"), "{refusal}");
-        }
-        assert!(!Path::new("/dev/holdfast-absent").exists());
-        assert!(std::fs::read_dir(directory.path()).unwrap().count() == 1, "only the link exists");
-    }
-
-    #[test]
-    fn a_missing_file_is_created_and_opened_again() {
-        let directory = tempfile::tempdir().unwrap();
-        let (path, note) = (directory.path().join("disk"), directory.path().join(KnownDevices::FILE));
-        for _ in 0..2 {
-            assert_eq!(open_file(&path, BYTES, &note).unwrap().len().unwrap(), BYTES);
-        }
-        assert!(!note.exists());
-    }
 }

@@ -50,6 +50,8 @@ pub(crate) struct DiskThread {
     /// Data of events in the queue.
     bytes: Arc<AtomicUsize>,
     waker: Arc<Waker>,
+    /// Events were queued since the thread was last woken.
+    needs_waking: bool,
     /// Events that must arrive and did not fit into the queue: a few for each connection.
     delayed: VecDeque<Event>,
     thread: JoinHandle<Result<()>>,
@@ -75,7 +77,17 @@ impl DiskThread {
         let shard = ShardLoop { served, queued, asked, bytes: Arc::clone(&bytes), results, notify, stop_at: None };
         let thread = std::thread::Builder::new().name(format!("shard-{number}")).spawn(move || shard.run(poll));
         let thread = thread.context("start the thread of a disk")?;
-        Ok(DiskThread { index, number, events, probes, bytes, waker, delayed: VecDeque::new(), thread })
+        Ok(DiskThread {
+            index,
+            number,
+            events,
+            probes,
+            bytes,
+            waker,
+            needs_waking: false,
+            delayed: VecDeque::new(),
+            thread,
+        })
     }
 
     /// Passes on an event that its sender repeats if it is lost. `bytes`: the data in it.
@@ -84,7 +96,7 @@ impl DiskThread {
         if self.delayed.is_empty() && self.bytes.load(Ordering::Relaxed) + bytes <= EVENT_BYTES_MAX {
             self.bytes.fetch_add(bytes, Ordering::Relaxed);
             match self.events.try_send((event, bytes)) {
-                Ok(()) => self.wake(),
+                Ok(()) => self.needs_waking = true,
                 Err(_) => {
                     self.bytes.fetch_sub(bytes, Ordering::Relaxed);
                 }
@@ -98,18 +110,23 @@ impl DiskThread {
         self.send_delayed();
     }
 
-    /// Tries again to pass on events that did not fit into the queue.
-    pub(crate) fn send_delayed(&mut self) {
-        if self.delayed.is_empty() {
-            return;
+    /// Lets the shard see what was passed on. Once for all events of a turn: it then makes one step, and one batch, of them.
+    pub(crate) fn flush(&mut self) {
+        self.send_delayed();
+        if std::mem::take(&mut self.needs_waking) {
+            self.wake();
         }
+    }
+
+    /// Tries again to pass on events that did not fit into the queue.
+    fn send_delayed(&mut self) {
+        self.needs_waking |= !self.delayed.is_empty();
         while let Some(event) = self.delayed.pop_front() {
             if let Err(TrySendError::Full((event, _))) = self.events.try_send((event, 0)) {
                 self.delayed.push_front(event);
                 break;
             }
         }
-        self.wake();
     }
 
     pub(crate) fn probe(&self, answer: oneshot::Sender<Answer>) {

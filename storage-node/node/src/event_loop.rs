@@ -12,6 +12,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, socket_name};
+use holdfast_store::superblock::Part;
 use holdfast_transport::{PROBES_FROM, SharedPayloads, Transport, Versions, Waiter};
 use holdfast_types::id::{ClusterId, NodeId};
 use holdfast_types::time::Timestamp;
@@ -45,6 +46,8 @@ pub(crate) struct Control {
     calls: SyncSender<(Call, oneshot::Sender<Answer>)>,
     waker: Arc<Waker>,
     pub(crate) change_feed: ChangeFeed,
+    /// The number of disks, usable or not. Calls name them by their index.
+    pub(crate) disk_count: usize,
 }
 
 impl Control {
@@ -89,7 +92,7 @@ impl EventLoop {
         let waker = Arc::new(Waker::new(poll.registry(), WAKER).context("eventfd")?);
         let (sender, calls) = sync_channel(CALLS_MAX);
         let disks = Disks::open(config, node)?;
-        let cluster = disks.cluster();
+        let (cluster, disk_count) = (disks.cluster(), disks.count());
         let (config, own_waker) = (Arc::clone(config), Arc::clone(&waker));
         let (publisher, change_feed) = change_feed::channel(u64::from_le_bytes(random_bytes()?));
         let mut event_loop = EventLoop {
@@ -107,7 +110,7 @@ impl EventLoop {
         if let Some(cluster) = cluster {
             event_loop.go_live(cluster)?;
         }
-        Ok((event_loop, Control { calls: sender, waker, change_feed }))
+        Ok((event_loop, Control { calls: sender, waker, change_feed, disk_count }))
     }
 
     fn go_live(&mut self, cluster: ClusterId) -> Result<()> {
@@ -117,7 +120,7 @@ impl EventLoop {
         self.disks.open_shards(&self.config, cluster)?;
         let mut serving = self.disks.opened.extract_if(.., |served| served.shard().is_some());
         let Some(first) = serving.next() else { return Ok(()) };
-        let others: Vec<_> = serving.collect();
+        let mut others: Vec<_> = serving.collect();
         let (identity, roots) = self.config.credentials()?;
         let boot = first.shard().expect("selected above").superblock().boot_epoch;
         let versions = Versions { min: PROTOCOL_VERSION_MIN, max: PROTOCOL_VERSION };
@@ -143,8 +146,15 @@ impl EventLoop {
         for shard in [&first].into_iter().chain(&others).filter_map(|served| served.shard()) {
             tracing::info!(node = %self.node, %cluster, disk = %shard.superblock().disk, %listen, "serving");
         }
-        let registry = self.poll.registry();
-        registry.register(&mut SourceFd(&first.disk.fd()), DISK, Interest::READABLE).context("watch the disk")?;
+        // With several shards for a device, the sockets are the limit: they get a thread of their own.
+        let first = if first.disk.place().part == Part::WHOLE {
+            let registry = self.poll.registry();
+            registry.register(&mut SourceFd(&first.disk.fd()), DISK, Interest::READABLE).context("watch the disk")?;
+            Some(first)
+        } else {
+            others.insert(0, first);
+            None
+        };
         let (sender, results) = disk_thread::results();
         let others =
             others.into_iter().map(|served| DiskThread::start(served, sender.clone(), Arc::clone(&self.waker)));
@@ -244,12 +254,12 @@ impl EventLoop {
         }
     }
 
-    /// Answers with the state of the disk with this index in the configuration.
+    /// Answers with the state of the disk with this index.
     fn probe(&self, index: usize, answer: oneshot::Sender<Answer>) {
         if let Some(other) = self.live.iter().flat_map(|live| &live.others).find(|other| other.index == index) {
             return other.probe(answer);
         }
-        let first = self.live.iter().map(|live| &live.first);
+        let first = self.live.iter().flat_map(|live| &live.first);
         let view = first.chain(&self.disks.opened).find(|served| served.index == index).map(|served| served.view());
         let unusable = || self.disks.unusable.iter().find(|disk| disk.index == index).map(|disk| disk.view.clone());
         // The caller may have stopped waiting.

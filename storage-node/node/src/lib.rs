@@ -1,5 +1,6 @@
 //! The storage node: one data thread (sockets, the first disk and its shard), one more for each further disk, and one
-//! control thread (gRPC). This crate connects the parts and makes no decisions.
+//! control thread (gRPC). A device is one disk, or several if it was formatted for several shards. This crate connects the
+//! parts and makes no decisions.
 
 mod addresses;
 mod api;
@@ -13,12 +14,14 @@ mod disk_thread;
 mod disks;
 mod event_loop;
 mod live;
+mod medium;
 mod naming;
 mod peers;
 mod records;
 pub mod recover;
 mod routes;
 mod served;
+mod sharding;
 
 pub use config::{Config, ConfigError, Join};
 

@@ -1,9 +1,9 @@
 //! [`Live`]: what a node has once it belongs to a cluster. It moves messages between the sockets and the shards of the
 //! node's disks.
 //!
-//! The shard of the first disk is on this thread. All others have threads of their own, and share the connections: the
-//! frames between two nodes name the disks that they are for, and requests of clients go to the shard that has the
-//! volume.
+//! The shard of the first disk is on this thread, unless its device has several. All others have threads of their own, and
+//! share the connections: the frames between two nodes name the disks that they are for, and requests of clients go to the
+//! shard that has the volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub(crate) struct Live {
     node: NodeId,
     cluster: ClusterId,
     /// The disk whose shard is on this thread.
-    pub(crate) first: Served,
+    pub(crate) first: Option<Served>,
     pub(crate) others: Vec<DiskThread>,
     results: Receiver<Results>,
     /// Events for the first disk's shard, for its next step.
@@ -74,7 +74,7 @@ impl Live {
     pub(crate) fn new(
         node: NodeId,
         cluster: ClusterId,
-        first: Served,
+        first: Option<Served>,
         others: Vec<DiskThread>,
         results: Receiver<Results>,
         transport: Transport,
@@ -102,6 +102,7 @@ impl Live {
                 || Event::PeerConnected { node: node.of_disk(number), version: holdfast_protocol::PROTOCOL_VERSION };
             live.notify_others(number, event);
         }
+        live.others.iter_mut().for_each(DiskThread::flush);
         live
     }
 
@@ -111,7 +112,7 @@ impl Live {
 
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         let transport = self.transport.deadline().map(|since_boot| Timestamp::ZERO + since_boot);
-        let shard = self.first.shard().and_then(Shard::deadline);
+        let shard = self.shard().and_then(Shard::deadline);
         [shard, transport, self.peers.deadline()].into_iter().flatten().min()
     }
 
@@ -126,7 +127,22 @@ impl Live {
 
     /// The disks whose shards this node has.
     fn disks(&self) -> Disks {
-        Disks::of([self.first.number].into_iter().chain(self.others.iter().map(|other| other.number)))
+        Disks::of(self.numbers().map(|(_, number)| number))
+    }
+
+    /// The index and the number of each disk that has a shard.
+    fn numbers(&self) -> impl Iterator<Item = (usize, u8)> {
+        let first = self.first.iter().map(|first| (first.index, first.number));
+        first.chain(self.others.iter().map(|other| (other.index, other.number)))
+    }
+
+    /// The shard on this thread.
+    fn shard(&self) -> Option<&Shard> {
+        self.first.as_ref()?.shard()
+    }
+
+    fn is_on_this_thread(&self, number: u8) -> bool {
+        self.first.as_ref().is_some_and(|first| first.number == number)
     }
 
     /// Handles what has happened since the last turn. `disk_ready`: the first disk has completed operations.
@@ -134,8 +150,7 @@ impl Live {
     /// # Errors
     /// The address book cannot be written, or the thread of a disk has ended.
     pub(crate) fn turn(&mut self, readiness: &Events, disk_ready: bool, publisher: &ChangePublisher) -> Result<()> {
-        let mut completions: Vec<Event> =
-            if disk_ready || self.first.disk.is_ready() { self.first.completions().collect() } else { Vec::new() };
+        let mut completions = self.completions(disk_ready);
         self.receive_frames(readiness);
         self.take_results(publisher)?;
         for round in 1.. {
@@ -143,31 +158,38 @@ impl Live {
             events.append(&mut completions);
             // Read after the last event was received: an answer that waited in a queue must not appear fresh.
             let now = clock::now();
-            let mut effects = self.first.step(events, now);
-            let failed = effects.failed.take();
-            self.carry_out(self.first.number, effects, publisher)?;
+            let mut failed = None;
+            if let Some(first) = &mut self.first {
+                let (number, mut effects) = (first.number, first.step(events, now));
+                failed = effects.failed.take();
+                self.carry_out(number, effects, publisher)?;
+            }
             self.peers.connect_due(&mut self.transport, now);
             self.transport.flush();
+            self.others.iter_mut().for_each(DiskThread::flush);
+            let Some(first) = &mut self.first else { break };
             // After the other nodes were notified that this node leads no more: a broken disk may take long.
             if let Some(reason) = failed {
-                self.first.disk.fail(reason);
+                first.disk.fail(reason);
             }
-            if round == ROUNDS_MAX || !self.first.disk.is_ready() {
+            if round == ROUNDS_MAX || !first.disk.is_ready() {
                 break;
             }
-            completions = self.first.completions().collect();
+            completions = first.completions().collect();
         }
         Ok(())
     }
 
+    fn completions(&mut self, disk_ready: bool) -> Vec<Event> {
+        let Some(first) = &mut self.first else { return Vec::new() };
+        if disk_ready || first.disk.is_ready() { first.completions().collect() } else { Vec::new() }
+    }
+
     fn take_results(&mut self, publisher: &ChangePublisher) -> Result<()> {
-        if self.others.is_empty() {
-            return Ok(());
-        }
         while let Ok((number, effects)) = self.results.try_recv() {
             self.carry_out(number, effects, publisher)?;
         }
-        self.others.iter_mut().for_each(DiskThread::send_delayed);
+        self.others.iter_mut().for_each(DiskThread::flush);
         Ok(())
     }
 
@@ -178,7 +200,7 @@ impl Live {
     }
 
     pub(crate) fn is_handed_over(&self) -> bool {
-        self.first.shard().is_none_or(Shard::is_handed_over) && self.others.iter().all(DiskThread::has_ended)
+        self.shard().is_none_or(Shard::is_handed_over) && self.others.iter().all(DiskThread::has_ended)
     }
 
     /// Fails if the thread of a disk has ended although the node goes on.
@@ -194,7 +216,7 @@ impl Live {
     pub(crate) fn close(self) -> Result<()> {
         // Otherwise a thread would wait for this one to take its effects.
         drop(self.results);
-        let first = self.first.close();
+        let first = self.first.map_or(Ok(()), Served::close);
         let others: Vec<Result<()>> = self.others.into_iter().map(DiskThread::join).collect();
         others.into_iter().fold(first, Result::and)
     }
@@ -324,14 +346,14 @@ impl Live {
         remote
     }
 
-    /// The disk whose shard handles requests for the group.
+    /// The disk whose shard handles requests for the group. Any shard answers that it has no replica.
     fn find(&self, group: GroupId) -> u8 {
-        if self.others.is_empty() { self.first.number } else { self.routes.find(group).unwrap_or(self.first.number) }
+        self.routes.find(group).or_else(|| self.numbers().next().map(|(_, number)| number)).unwrap_or_default()
     }
 
     /// Passes on an event that its sender repeats if it is lost, to the shard of one disk. `bytes`: the data in it.
     fn offer(&mut self, number: u8, event: Event, bytes: usize) {
-        if number == self.first.number {
+        if self.is_on_this_thread(number) {
             self.events.push(event);
         } else if let Some(other) = self.others.iter_mut().find(|other| other.number == number) {
             other.offer(event, bytes);
@@ -346,19 +368,18 @@ impl Live {
 
     /// Passes on an event to the shards of all disks but this one.
     fn notify_others(&mut self, number: u8, event: impl Fn() -> Event) {
-        if self.first.number != number {
+        if !self.is_on_this_thread(number) {
             self.events.push(event());
         }
         self.others.iter_mut().filter(|other| other.number != number).for_each(|other| other.send(event()));
     }
 
-    /// Passes on a request of the control API. `index`: the disk in the configuration whose shard is to answer; `None`:
+    /// Passes on a request of the control API. `index`: the disk whose shard is to answer; `None`:
     /// the one that has the group concerned.
     pub(crate) fn ask(&mut self, index: Option<usize>, request: AdminRequest, answer: oneshot::Sender<Answer>) {
         let group = request.volume().map_or(GroupId::metadata(self.cluster), GroupId::first);
         let number = match index {
-            Some(index) if index == self.first.index => Some(self.first.number),
-            Some(index) => self.others.iter().find(|other| other.index == index).map(|other| other.number),
+            Some(index) => self.numbers().find(|(of, _)| *of == index).map(|(_, number)| number),
             None => Some(self.find(group)),
         };
         let Some(number) = number else {

@@ -42,17 +42,19 @@ pub struct Summary {
 pub fn recover(nodes: &[StoppedNode], lost: Vec<NodeId>, without: Vec<String>) -> Result<Summary> {
     let (mut found, mut devices, mut cluster) = (Vec::new(), Vec::new(), None);
     for node in nodes {
-        let device = FileDevice::open(&node.device)?;
-        let (of, disk) = read_disk(node, &device).with_context(|| node.device.display().to_string())?;
-        ensure!(*cluster.get_or_insert(of) == of, "{} belongs to another cluster, {of}", node.device.display());
-        found.push(disk);
-        devices.push(device);
+        let path = || node.device.display().to_string();
+        for device in FileDevice::open(&node.device)?.parts().with_context(path)? {
+            let (of, disk) = read_disk(node, &device).with_context(path)?;
+            ensure!(*cluster.get_or_insert(of) == of, "{} belongs to another cluster, {of}", path());
+            found.push(disk);
+            devices.push((node, device));
+        }
     }
     let cluster = cluster.context("no disk was given")?;
     let fresh = (0..MEMBERS_MAX).map(|_| fresh_replica()).collect::<Result<Vec<ReplicaId>>>()?;
     let concessions = Concessions { lost: lost.into_iter().collect(), without: without.into_iter().collect() };
     let Recovered { catalogue, left_out } = catalogue(cluster, &found, &concessions, &fresh)?;
-    for (node, device) in nodes.iter().zip(&devices) {
+    for (node, device) in &devices {
         restore_catalogue(device, &catalogue).with_context(|| format!("{}: try again", node.device.display()))?;
     }
     Ok(summary(cluster, &catalogue, left_out))

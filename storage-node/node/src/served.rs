@@ -18,7 +18,7 @@ use crate::{clock, random_bytes};
 pub(crate) const HAND_OVER_WITHIN: Duration = Duration::from_secs(1);
 
 pub(crate) struct Served {
-    /// The place of the disk in the configuration.
+    /// Counts the disks in the order of the configuration.
     pub(crate) index: usize,
     /// Distinguishes the disk from the others that this node uses.
     pub(crate) number: u8,
@@ -42,12 +42,16 @@ impl Served {
         self.shard.as_ref()
     }
 
+    /// Formats the disk if it is empty.
+    pub(crate) fn maybe_format(&mut self, cluster: ClusterId) -> Result<()> {
+        let DiskState::Empty = self.disk.state() else { return Ok(()) };
+        let disk = DiskId::from_bytes(random_bytes()?).context("the random identifier is all zeroes")?;
+        self.disk.format(cluster, self.number, disk)
+    }
+
     /// Formats the disk if it is empty, then opens its shard if it is usable. Blocks until recovery has finished.
     pub(crate) fn open_shard(&mut self, config: &Config, cluster: ClusterId) -> Result<()> {
-        if let DiskState::Empty = self.disk.state() {
-            let disk = DiskId::from_bytes(random_bytes()?).context("the random identifier is all zeroes")?;
-            self.disk.format(cluster, self.number, disk)?;
-        }
+        self.maybe_format(cluster)?;
         let mut options = ShardOptions::new(u128::from_le_bytes(random_bytes()?));
         options.scrub = ScrubOptions::every(config.scrub_every);
         options.trusts_disk = config.trust_disk;

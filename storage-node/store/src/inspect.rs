@@ -7,7 +7,7 @@ use crate::chunk::{Chunks, Limits, SnapshotInfo};
 use crate::device::Device;
 use crate::group::{Damage, OpenError};
 use crate::ops::OpIds;
-use crate::superblock::Superblock;
+use crate::superblock::{Part, Superblock};
 use crate::wal::{Extent, Inspection, Stretch, inspect};
 
 /// A summary of a disk's content, for people.
@@ -132,6 +132,9 @@ impl fmt::Display for Description {
         writeln!(f, "disk {disk} of node {node}, cluster {cluster}")?;
         let closed = if *clean { "closed in order" } else { "not closed in order" };
         writeln!(f, "format {version}, boot epoch {boot_epoch}, {closed}, {device_bytes} bytes")?;
+        if let Part { index, count: count @ 2.. } = self.superblock.part {
+            writeln!(f, "part {} of {count} of its device", index + 1)?;
+        }
         let segment_bytes = self.superblock.wal_segment_bytes;
         writeln!(f, "WAL [{}, {}), segments of {segment_bytes} bytes", wal.start, wal.end)?;
         writeln!(f, "chunks [{}, {})", chunks.start, chunks.end)?;

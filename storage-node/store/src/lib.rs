@@ -12,6 +12,7 @@
 //! | `wal` | the write-ahead log, with its recovery and scrub |
 //! | [`chunk`] | blocks and maps of the groups as of their last checkpoint, and what was applied since |
 //! | [`superblock`], [`notes`] | the head of the disk |
+//! | [`parts`] | several stores on one device |
 //! | [`ops`], [`device`] | operations as data; the interface of a disk, and a disk in memory |
 //! | [`inspect`] | describes a disk that no process has open, and reports damage |
 //!
@@ -24,6 +25,7 @@ pub mod group;
 pub mod inspect;
 pub mod notes;
 pub mod ops;
+pub mod parts;
 pub mod store;
 pub mod superblock;
 mod wal;

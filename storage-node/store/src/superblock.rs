@@ -17,10 +17,14 @@ use crate::wal::MARKS;
 
 /// First bytes of every superblock.
 const MAGIC: [u8; 8] = *b"HOLDFAST";
-/// The version that this program writes, for people. A program that reads the disk checks the feature bits instead.
+/// The versions that this program writes for a whole device and for a part of one, for people. A program that reads the
+/// disk checks the feature bits instead.
 pub const VERSION: u32 = 1;
+const VERSION_OF_PARTS: u32 = 2;
+/// The store is one of several on its device. A program that did not know would grow the first over the others.
+const INCOMPAT_PARTS: u64 = 1;
 /// Features a program must know to read the disk.
-const INCOMPAT_KNOWN: u64 = 0;
+const INCOMPAT_KNOWN: u64 = INCOMPAT_PARTS;
 /// Features a program must know to write the disk.
 const RO_COMPAT_KNOWN: u64 = 0;
 /// Where the two copies are.
@@ -47,12 +51,15 @@ const WAL_END_AT: usize = 120;
 const SEGMENT_BYTES_AT: usize = 128;
 const CHUNKS_START_AT: usize = 136;
 const CHUNKS_END_AT: usize = 144;
-const FIELDS_END: usize = 152;
+const PART_INDEX_AT: usize = 152;
+const PART_COUNT_AT: usize = 153;
+const FIELDS_END: usize = 154;
 
 const _: () = assert!(CHECKED_FROM == CHECKSUM_AT + 4 && VERSION_AT == CHECKED_FROM);
 const _: () =
     assert!(NODE_AT == CLUSTER_AT + ID_BYTES && DISK_AT == NODE_AT + ID_BYTES && LANES_AT == DISK_AT + ID_BYTES);
-const _: () = assert!(FIELDS_END == CHUNKS_END_AT + 8 && FIELDS_END <= BLOCK_BYTES);
+const _: () =
+    assert!(PART_INDEX_AT == CHUNKS_END_AT + 8 && FIELDS_END == PART_COUNT_AT + 1 && FIELDS_END <= BLOCK_BYTES);
 const _: () = assert!(COPIES[1] + BLOCK_BYTES as u64 <= MARKS[0] && MARKS[1] + BLOCK_BYTES as u64 <= HEAD_BYTES);
 
 /// Smallest and largest size of a WAL segment.
@@ -61,6 +68,17 @@ const SEGMENT_BYTES_MAX: u64 = 256 << 20;
 /// Fewest segments: one being written, one in reserve, two so that writing and checkpointing overlap.
 const SEGMENTS_MIN: u64 = 4;
 const SEGMENTS_MAX: u64 = 1 << 16;
+/// Most parts of a device. One thread moves the messages of all of them, and is the limit long before that.
+pub const PARTS_MAX: u8 = 16;
+
+/// Which part of its device a store is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Part {
+    /// Below `count`.
+    pub index: u8,
+    pub count: u8,
+}
+
 /// Options of `format`.
 #[derive(Clone, Debug)]
 pub struct FormatOptions {
@@ -76,6 +94,16 @@ pub struct FormatOptions {
     /// The boot epoch of the first start is one higher. Peers ignore a node with a lower boot epoch as an earlier life
     /// of itself, so a node that returns with a new disk needs a higher one than it ever had.
     pub boot_epoch: u64,
+    /// The device that is formatted is this part of a larger one.
+    pub part: Part,
+}
+
+impl Part {
+    pub const WHOLE: Part = Part { index: 0, count: 1 };
+
+    pub fn is_last(self) -> bool {
+        self.index + 1 == self.count
+    }
 }
 
 impl FormatOptions {
@@ -89,6 +117,7 @@ impl FormatOptions {
             wal_segments: 16,
             groups_max: 4096,
             boot_epoch: 0,
+            part: Part::WHOLE,
         }
     }
 }
@@ -115,6 +144,8 @@ pub struct Superblock {
     pub wal: Region,
     pub wal_segment_bytes: u64,
     pub chunks: Region,
+    /// All offsets count from the start of the part.
+    pub part: Part,
 }
 
 /// The content of one superblock copy.
@@ -155,9 +186,11 @@ impl Superblock {
         if device_bytes < needed_bytes {
             return Err(FormatError::TooSmall { actual_bytes: device_bytes, needed_bytes });
         }
+        let (version, incompat) =
+            if options.part == Part::WHOLE { (VERSION, 0) } else { (VERSION_OF_PARTS, INCOMPAT_PARTS) };
         Ok(Superblock {
-            version: VERSION,
-            incompat: 0,
+            version,
+            incompat,
             ro_compat: 0,
             cluster: options.cluster,
             node: options.node,
@@ -170,11 +203,12 @@ impl Superblock {
             wal,
             wal_segment_bytes: segment,
             chunks: Region::new(wal.end, device_bytes),
+            part: options.part,
         })
     }
 
     /// Refuses a device that contains any data in its head: a store, a file system, a partition table.
-    pub(crate) fn check_blank(&self, device: &dyn Device) -> Result<(), FormatError> {
+    pub(crate) fn check_blank(device: &dyn Device) -> Result<(), FormatError> {
         match Self::read(device) {
             Ok(Some(found)) => {
                 return Err(FormatError::AlreadyFormatted { disk: found.disk, cluster: found.cluster });
@@ -183,7 +217,7 @@ impl Superblock {
             Err(_) => return Err(FormatError::Foreign),
             Ok(None) => {}
         }
-        let mut head = AlignedBuffer::zeroed(self.wal.start as usize);
+        let mut head = AlignedBuffer::zeroed(HEAD_BYTES as usize);
         device.read_at(0, &mut head)?;
         if head.iter().any(|byte| *byte != 0) { Err(FormatError::Foreign) } else { Ok(()) }
     }
@@ -284,6 +318,9 @@ impl Superblock {
         put(&mut block, SEGMENT_BYTES_AT, self.wal_segment_bytes.to_le_bytes());
         put(&mut block, CHUNKS_START_AT, self.chunks.start.to_le_bytes());
         put(&mut block, CHUNKS_END_AT, self.chunks.end.to_le_bytes());
+        if self.incompat & INCOMPAT_PARTS != 0 {
+            (block[PART_INDEX_AT], block[PART_COUNT_AT]) = (self.part.index, self.part.count);
+        }
         let checksum = crc32c::crc32c(&block[CHECKED_FROM..]);
         put(&mut block, CHECKSUM_AT, checksum.to_le_bytes());
         block
@@ -321,6 +358,10 @@ impl Superblock {
             wal: region(WAL_START_AT, WAL_END_AT)?,
             wal_segment_bytes: u64_at(block, SEGMENT_BYTES_AT),
             chunks: region(CHUNKS_START_AT, CHUNKS_END_AT)?,
+            part: match u64_at(block, INCOMPAT_AT) & INCOMPAT_PARTS {
+                0 => Part::WHOLE,
+                _ => Part { index: block[PART_INDEX_AT], count: block[PART_COUNT_AT] },
+            },
         };
         // A newer format may have another layout; its feature bits cause the refusal, not this check.
         if found.incompat & !INCOMPAT_KNOWN != 0 {
@@ -335,7 +376,10 @@ impl Superblock {
             && found.chunks.start >= found.wal.end
             && found.chunks.end <= found.device_bytes
             && found.boot_epoch.max(found.generation) <= COUNT_MAX
-            && found.lanes == 1;
+            && found.lanes == 1
+            && found.part.index < found.part.count
+            && found.part.count <= PARTS_MAX
+            && (found.part == Part::WHOLE || found.device_bytes.is_multiple_of(BLOCK_BYTES as u64));
         plausible.then_some(found)
     }
 }

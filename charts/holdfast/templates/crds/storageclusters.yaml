@@ -576,6 +576,16 @@ spec:
                           - path
                           - size
                           type: object
+                        shards:
+                          description: |-
+                            Threads that serve each device or file. Each has an equal part of it, which is a StorageDisk, and a replica has to
+                            fit into one part. A device keeps the number that it was formatted with. Default: one for every 4 cores and 2 TiB,
+                            up to 4. Allowed: 1 to 16.
+                          format: int32
+                          maximum: 16.0
+                          minimum: 1.0
+                          nullable: true
+                          type: integer
                         volumeClaimTemplate:
                           description: >-
                             A file on a PersistentVolume of another storage class, such as one for local
@@ -809,6 +819,16 @@ spec:
                     - path
                     - size
                     type: object
+                  shards:
+                    description: |-
+                      Threads that serve each device or file. Each has an equal part of it, which is a StorageDisk, and a replica has to
+                      fit into one part. A device keeps the number that it was formatted with. Default: one for every 4 cores and 2 TiB,
+                      up to 4. Allowed: 1 to 16.
+                    format: int32
+                    maximum: 16.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
                   volumeClaimTemplate:
                     description: >-
                       A file on a PersistentVolume of another storage class, such as one for local

@@ -238,6 +238,17 @@ fn the_node_plugin_can_mount_volumes_with_selinux_labels() {
 }
 
 #[test]
+fn a_pod_has_a_number_of_shards_only_if_one_is_given() {
+    for (field, expected) in [("", None), (", shards: 4", Some("4"))] {
+        let cluster = cluster(&format!("  storage: {{devices: [{{path: /dev/sdb}}]{field}}}\n"));
+        let objects = built(&validate(&cluster).unwrap(), false);
+        let set = objects.iter().find(|object| object.kind() == "StatefulSet").unwrap();
+        let mut arguments = set.0["spec"]["template"]["spec"]["containers"][0]["args"].as_array().unwrap().iter();
+        assert_eq!(arguments.find_map(|argument| argument.as_str()?.strip_prefix("--shards=")), expected);
+    }
+}
+
+#[test]
 fn only_pods_that_select_their_devices_have_those_of_the_host() {
     let stateful_set = |devices: &str| {
         let objects = built(&validate(&cluster(&format!("  storage: {{devices: {devices}}}\n"))).unwrap(), false);

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use holdfast_api::refusal::refuse;
 use holdfast_api::v1;
 use holdfast_api::v1::cluster_server::Cluster;
-use holdfast_metadata::catalogue::{DiskState, NodeState, Volume, VolumeState};
+use holdfast_metadata::catalogue::{NodeState, Volume, VolumeState};
 use holdfast_metadata::command::{
-    Command, DeleteVolume, ResizeVolume, SetDiskState, SetNodeState, SetOvercommit, SetVolumeLimits, SetVolumeReplicas,
+    Command, DeleteVolume, ResizeVolume, SetNodeState, SetOvercommit, SetVolumeLimits, SetVolumeReplicas,
 };
 use holdfast_metadata::spec::{Limits, Name};
 use holdfast_transport::{PeerIdentity, PeerRole};
@@ -20,7 +20,7 @@ use tonic::{Code, Request, Response, Status};
 use super::lookup::{generation, replica_count};
 use super::services::{PEER_WITHIN, POLL_INTERVAL, Services};
 use super::volume_health::judge_volume;
-use super::{convert, create, explain, group, guards, lookup, nodes, origin, registry, replicas, snapshots};
+use super::{convert, create, disk_life, explain, group, guards, lookup, nodes, origin, registry, replicas, snapshots};
 
 /// The largest page of `list_volumes`.
 const LIST_MAX: usize = 1000;
@@ -239,26 +239,7 @@ impl Cluster for Services {
         &self,
         request: Request<v1::SetDiskLifeRequest>,
     ) -> Result<Response<v1::SetDiskLifeResponse>, Status> {
-        let request = request.into_inner();
-        let state = match request.life() {
-            v1::DiskLife::Active => DiskState::Active,
-            v1::DiskLife::Removing => DiskState::Removing,
-            v1::DiskLife::Lost => DiskState::Failed,
-            v1::DiskLife::Removed | v1::DiskLife::Unspecified => {
-                let message = "life: must be ACTIVE, REMOVING or LOST; an empty disk becomes REMOVED automatically";
-                return Err(refuse(Code::InvalidArgument, Reason::InvalidArgument, message));
-            }
-        };
-        let catalogue = self.catalogue().await?;
-        let disk = lookup::disk(&catalogue, &request.disk)?;
-        if state == DiskState::Failed {
-            guards::must_not_serve(self, &catalogue, disk).await?;
-        }
-        self.change(Command::SetDiskState(SetDiskState { disk, state })).await?;
-        let catalogue = self.catalogue().await?;
-        let placed = catalogue.placed().get(&disk).copied().unwrap_or_default();
-        let view = catalogue.disks().get(&disk).map(|known| convert::disk(&catalogue, disk, known, placed));
-        Ok(Response::new(v1::SetDiskLifeResponse { disk: view }))
+        disk_life::set(self, &request.into_inner()).await.map(Response::new)
     }
 
     async fn set_overcommit(

@@ -23,29 +23,32 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    pub fn new(node: &str, opened: &BTreeMap<PathBuf, DiskView>, scanned: Vec<(Scanned, Smart)>) -> Inventory {
+    pub fn new(node: &str, opened: &BTreeMap<PathBuf, Vec<DiskView>>, scanned: Vec<(Scanned, Smart)>) -> Inventory {
         let reason = |code, what: String, action| {
             convert::reason(code, format!("on {node}, {what}"), action, format!("node/{node}"))
         };
         let mut inventory = Inventory::default();
         for (device, smart) in scanned {
-            let (view, path) = (opened.get(&device.path), device.path.display());
-            let changed = change(view, &device).map(|what| reason(Reason::DisksChanged, what, RESTART));
-            let worn = smart.warning().filter(|_| view.is_some()).map(|why| {
+            let (views, path) = (opened.get(&device.path).map_or(&[][..], Vec::as_slice), device.path.display());
+            let changed = change(views.first(), &device).map(|what| reason(Reason::DisksChanged, what, RESTART));
+            let worn = smart.warning().filter(|_| !views.is_empty()).map(|why| {
                 let action = "add another disk, then move the replicas away with: holdfast disk remove";
                 reason(Reason::DiskWorn, format!("{path} is worn: {why}"), action)
             });
-            let unused = unused(view, &device).map(|(code, what, action)| reason(code, what, action));
             inventory.reasons.extend(changed.iter().chain(&worn).cloned());
-            inventory.devices.push(v1::HostDevice {
-                path: path.to_string(),
-                disk_id: view.and_then(disks::identify).map(|disk| disk.to_string()).unwrap_or_default(),
-                size_bytes: device.bytes,
-                model: device.model,
-                serial: smart.serial,
-                wear_percent: smart.wear_percent,
-                reason: changed.or(worn).or(unused),
-            });
+            // Once for each of its disks, or once without a disk.
+            for view in (0..views.len().max(1)).map(|part| views.get(part)) {
+                let unused = unused(view, &device).map(|(code, what, action)| reason(code, what, action));
+                inventory.devices.push(v1::HostDevice {
+                    path: path.to_string(),
+                    disk_id: view.and_then(disks::identify).map(|disk| disk.to_string()).unwrap_or_default(),
+                    size_bytes: device.bytes,
+                    model: device.model.clone(),
+                    serial: smart.serial.clone(),
+                    wear_percent: smart.wear_percent,
+                    reason: changed.clone().or(worn.clone()).or(unused),
+                });
+            }
         }
         inventory
     }
@@ -88,9 +91,11 @@ fn unused(view: Option<&DiskView>, device: &Scanned) -> Option<(Reason, String, 
 
 #[cfg(test)]
 mod tests {
+    use holdfast_store::superblock::Part;
     use holdfast_types::id::DiskId;
 
     use super::*;
+    use crate::control::Place;
     use crate::records::FailedDisk;
 
     #[test]
@@ -109,8 +114,10 @@ mod tests {
             (failed(), Verdict::Released(disk), true),
         ];
         for (state, verdict, restarts) in cases {
-            let view = |state| DiskView { bytes: 0, state, number: 0, former: None, flushes: Default::default() };
-            let opened = state.map(|state| ("/dev/a".into(), view(state))).into_iter().collect();
+            let place = Place { device: 0, part: Part::WHOLE };
+            let view =
+                |state| DiskView { place, bytes: 0, state, number: 0, former: None, flushes: Default::default() };
+            let opened = state.map(|state| ("/dev/a".into(), vec![view(state)])).into_iter().collect();
             let device = Scanned { path: "/dev/a".into(), bytes: 1, model: String::new(), is_local: true, verdict };
             let inventory = Inventory::new("n", &opened, vec![(device.clone(), Smart::default())]);
             assert_eq!(inventory.needs_restart(), restarts, "{opened:?} {device:?}");

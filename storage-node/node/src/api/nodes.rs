@@ -72,12 +72,16 @@ pub(super) async fn probe(tls: TlsConfigs, address: String) -> Option<v1::ProbeR
     Some(answer.ok()?.ok()?.into_inner())
 }
 
+/// `None` if the node does not answer in time.
+pub(super) async fn status(tls: TlsConfigs, address: String) -> Option<v1::StatusResponse> {
+    let channel = channel::connect(&address, &tls, PEER_WITHIN).await.ok()?;
+    let answer = tokio::time::timeout(PEER_WITHIN, NodeClient::new(channel).status(v1::StatusRequest {})).await;
+    Some(answer.ok()?.ok()?.into_inner())
+}
+
 /// Whether a node answers that it uses this disk.
 pub(super) async fn serves_from(tls: TlsConfigs, address: String, disk: DiskId) -> bool {
-    let Ok(channel) = channel::connect(&address, &tls, PEER_WITHIN).await else { return false };
-    let answer = tokio::time::timeout(PEER_WITHIN, NodeClient::new(channel).status(v1::StatusRequest {})).await;
-    let Ok(Ok(answer)) = answer else { return false };
-    let mut disks = answer.into_inner().disks.into_iter();
+    let mut disks = status(tls, address).await.unwrap_or_default().disks.into_iter();
     disks.any(|found| found.disk_id == disk.to_string() && found.state() == v1::DiskState::Formatted)
 }
 

@@ -65,7 +65,7 @@ impl Services {
     /// All disks of this node, in the order of the configuration.
     pub async fn disks(&self) -> Result<Vec<DiskView>, Status> {
         let mut views = Vec::new();
-        for index in 0..self.config.devices.len() {
+        for index in 0..self.control.disk_count {
             views.push(self.probe_disk(index).await?);
         }
         Ok(views)

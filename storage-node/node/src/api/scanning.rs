@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use super::inventory::Inventory;
 use super::services::Services;
 use crate::config::Config;
-use crate::control::{Call, DiskState};
+use crate::control::{Call, DiskState, DiskView};
 use crate::devices::smart::Smart;
 use crate::devices::{self, Scanned};
 
@@ -60,7 +60,10 @@ fn scan(
 async fn publish(services: &Services, scanned: Vec<(Scanned, Smart)>) {
     let Ok(views) = services.disks().await else { return };
     let serves = views.iter().any(|view| matches!(view.state, DiskState::Formatted(_) | DiskState::Empty));
-    let opened = services.config.devices.iter().cloned().zip(views).collect();
+    let mut opened: BTreeMap<PathBuf, Vec<DiskView>> = BTreeMap::new();
+    for view in views {
+        opened.entry(services.config.devices[view.place.device].clone()).or_default().push(view);
+    }
     let inventory = Inventory::new(&services.config.name, &opened, scanned);
     let former = services.inventory.send_replace(inventory.clone());
     for reason in inventory.reasons.iter().filter(|reason| !former.reasons.contains(reason)) {

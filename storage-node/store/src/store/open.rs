@@ -18,7 +18,7 @@ impl Store {
     /// Writes an empty store. Refuses a device that contains any data in its head, or is too small.
     pub fn format(device: &dyn Device, options: &FormatOptions) -> Result<Superblock, FormatError> {
         let superblock = Superblock::lay_out(device.len()?, options)?;
-        superblock.check_blank(device)?;
+        Superblock::check_blank(device)?;
         Wal::format(device, &superblock)?;
         Chunks::format(device, superblock.chunks, options.groups_max)?;
         // Written last, so that a disk counts as not formatted if formatting was interrupted.
@@ -36,7 +36,8 @@ impl Store {
     pub fn grow(device: &dyn Device) -> Result<u64, OpenError> {
         let mut superblock = Superblock::read(device)?.ok_or(OpenError::NotFormatted)?;
         let bytes = device.len()? / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
-        let gained = bytes.saturating_sub(superblock.device_bytes);
+        // Another part follows the others.
+        let gained = if superblock.part.is_last() { bytes.saturating_sub(superblock.device_bytes) } else { 0 };
         if gained > 0 {
             superblock.check_writable()?;
             Chunks::check_format(device, superblock.chunks)?;

@@ -19,6 +19,7 @@ fn golden() -> Superblock {
         wal: Region::new(1 << 20, 33 << 20),
         wal_segment_bytes: 8 << 20,
         chunks: Region::new(33 << 20, 64 << 20),
+        part: Part::WHOLE,
     }
 }
 
@@ -38,10 +39,23 @@ fn write_raw(device: &MemoryDevice, superblock: &Superblock) {
 
 #[test]
 fn the_first_superblock_format_never_changes() {
-    assert_eq!(golden().encode()[..FIELDS_END], *GOLDEN);
+    assert_eq!(golden().encode()[..PART_INDEX_AT], *GOLDEN);
     let mut block = GOLDEN.to_vec();
     block.resize(BLOCK_BYTES, 0);
     assert!(matches!(Superblock::decode(&block), Copy::Valid(found) if found == golden()));
+}
+
+#[test]
+fn the_superblock_of_a_part_never_changes() {
+    let part = Superblock { version: 2, incompat: 1, part: Part { index: 2, count: 3 }, ..golden() };
+    let mut block = include_bytes!("../../golden/superblock-2.bin").to_vec();
+    block.resize(BLOCK_BYTES, 0);
+    assert_eq!(part.encode()[..], block);
+    assert!(matches!(Superblock::decode(&block), Copy::Valid(found) if found == part));
+    for (index, count) in [(0, 0), (3, 3), (0, PARTS_MAX + 1)] {
+        let invalid = Superblock { part: Part { index, count }, ..part.clone() };
+        assert!(matches!(Superblock::decode(&invalid.encode()), Copy::Damaged), "{index} of {count}");
+    }
 }
 
 #[test]

@@ -175,7 +175,8 @@ pub struct HostDevice {
     /// Where the storage node finds it now.
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
-    /// Identifier of the disk on it; empty if it is no disk of this storage node.
+    /// Identifier of the disk on it; empty if it is no disk of this storage node. A device with several shards is listed
+    /// once for the disk of each.
     #[prost(string, tag = "2")]
     pub disk_id: ::prost::alloc::string::String,
     /// Size of the whole device.
@@ -2742,7 +2743,8 @@ pub struct SetNodeStateResponse {
 /// The disk to change, and its new state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetDiskLifeRequest {
-    /// Identifier of the disk, or the name of its node if the node has only this disk.
+    /// Identifier of the disk, or the name of its node if the node has only this device. The disks of the other shards of
+    /// the device are changed too, if their node answers.
     #[prost(string, tag = "1")]
     pub disk: ::prost::alloc::string::String,
     /// The new state. REMOVING is refused if its replicas fit nowhere else. LOST is refused if a volume or the metadata
@@ -2751,11 +2753,14 @@ pub struct SetDiskLifeRequest {
     pub life: i32,
 }
 /// The change was recorded.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetDiskLifeResponse {
     /// The current state.
     #[prost(message, optional, tag = "1")]
     pub disk: ::core::option::Option<ClusterDisk>,
+    /// That of the other disks on its device.
+    #[prost(message, repeated, tag = "2")]
+    pub same_device: ::prost::alloc::vec::Vec<ClusterDisk>,
 }
 /// The new overcommit ratio.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -8,10 +8,12 @@ use holdfast_replica::rebuild::RebuildProgress;
 use holdfast_shard::{LogDamageReport, RepairReport, ReplicaReport, ScrubReport};
 use holdfast_store::chunk::Counters;
 use holdfast_store::group::Usage;
+use holdfast_store::superblock::Part;
 use holdfast_types::id::{DiskId, GroupId, ReplicaId, VolumeId};
 use holdfast_types::log::{LogIndex, Term};
 
 use super::*;
+use crate::control::Place;
 
 /// A storage node that leads the metadata plane and a volume, and has rebuilt a replica on another one.
 fn report() -> ShardReport {
@@ -89,7 +91,8 @@ fn node() -> NodeId {
 }
 
 fn view(number: u8) -> DiskView {
-    DiskView { bytes: 1 << 30, state: DiskState::Empty, number, former: None, flushes: Latencies::default() }
+    let place = Place { device: number.into(), part: Part::WHOLE };
+    DiskView { place, bytes: 1 << 30, state: DiskState::Empty, number, former: None, flushes: Latencies::default() }
 }
 
 #[test]

@@ -1,0 +1,82 @@
+//! Takes disks out of use, and back. The disks of the shards of one device change together.
+
+use holdfast_api::refusal::refuse;
+use holdfast_api::v1;
+use holdfast_metadata::catalogue::{Catalogue, DiskState};
+use holdfast_metadata::command::{Command, SetDiskState};
+use holdfast_types::id::{DiskId, NodeId};
+use holdfast_types::reason::Reason;
+use tonic::{Code, Status};
+
+use super::services::Services;
+use super::{convert, guards, lookup, nodes};
+
+pub(super) async fn set(
+    services: &Services,
+    request: &v1::SetDiskLifeRequest,
+) -> Result<v1::SetDiskLifeResponse, Status> {
+    let state = match request.life() {
+        v1::DiskLife::Active => DiskState::Active,
+        v1::DiskLife::Removing => DiskState::Removing,
+        v1::DiskLife::Lost => DiskState::Failed,
+        v1::DiskLife::Removed | v1::DiskLife::Unspecified => {
+            let message = "life: must be ACTIVE, REMOVING or LOST; an empty disk becomes REMOVED automatically";
+            return Err(refuse(Code::InvalidArgument, Reason::InvalidArgument, message));
+        }
+    };
+    let catalogue = services.catalogue().await?;
+    let disks = find(services, &catalogue, &request.disk).await?;
+    if state == DiskState::Failed {
+        for disk in &disks {
+            guards::must_not_serve(services, &catalogue, *disk).await?;
+        }
+    }
+    if disks.len() > 1 {
+        rehearse(&catalogue, &disks, state)?;
+    }
+    for disk in &disks {
+        services.change(Command::SetDiskState(SetDiskState { disk: *disk, state })).await?;
+    }
+    let catalogue = services.catalogue().await?;
+    let placed = catalogue.placed();
+    let mut views = disks.iter().filter_map(|disk| {
+        let placed = placed.get(disk).copied().unwrap_or_default();
+        Some(convert::disk(&catalogue, *disk, catalogue.disks().get(disk)?, placed))
+    });
+    Ok(v1::SetDiskLifeResponse { disk: views.next(), same_device: views.collect() })
+}
+
+/// The disk that is named, then the others of its device. Only a node that answers says which these are.
+async fn find(services: &Services, catalogue: &Catalogue, requested: &str) -> Result<Vec<DiskId>, Status> {
+    let in_use = |node: NodeId| {
+        let disks = catalogue.disks().iter().filter(move |(_, disk)| disk.node == node && !disk.state.is_gone());
+        disks.map(|(id, _)| *id)
+    };
+    let named = lookup::disk(catalogue, requested);
+    let any_of_node = || catalogue.node_named(requested).and_then(|(node, _)| in_use(node).next());
+    let Some(first) = named.as_ref().ok().copied().or_else(any_of_node) else { return named.map(|disk| vec![disk]) };
+    let node = catalogue.disks()[&first].node;
+    let mut others: Vec<DiskId> = in_use(node).filter(|disk| *disk != first).collect();
+    let count = others.len();
+    if let Some(known) = catalogue.nodes().get(&node).filter(|_| count > 0) {
+        let devices = nodes::status(services.tls(), known.api_address.clone()).await.unwrap_or_default().devices;
+        let path = |disk: DiskId| devices.iter().find(|device| device.disk_id == disk.to_string()).map(|it| &it.path);
+        others.retain(|disk| path(first).is_some() && path(*disk) == path(first));
+    }
+    match named {
+        // The name of a node stands for its only device.
+        Err(refusal) if others.len() < count => Err(refusal),
+        _ => Ok([vec![first], others].concat()),
+    }
+}
+
+/// Refuses the change unless all disks accept it: an empty one that is being removed is gone at once, and for good.
+fn rehearse(catalogue: &Catalogue, disks: &[DiskId], state: DiskState) -> Result<(), Status> {
+    let mut steps: Vec<(DiskId, DiskState)> = disks.iter().map(|disk| (*disk, state)).collect();
+    if state == DiskState::Removing {
+        // Once more, now that no replica can move to another one of them.
+        steps.extend(disks.iter().flat_map(|disk| [(*disk, DiskState::Active), (*disk, state)]));
+    }
+    let commands = steps.into_iter().map(|(disk, state)| Command::SetDiskState(SetDiskState { disk, state }));
+    catalogue.preview_all(commands).map_err(|refusal| convert::refused(&refusal))
+}

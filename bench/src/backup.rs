@@ -9,13 +9,15 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::fio;
 use crate::jobs::{JOBS, Job};
 use crate::volume::{Access, NAME, Volume};
+use crate::{fio, median};
 
 const MIB: f64 = 1_048_576.0;
 const SLOT_BYTES: f64 = 65_536.0;
-const FIO_FOR: Duration = Duration::from_secs(4);
+const FIO_FOR: Duration = Duration::from_secs(3);
+/// Runs of the full backup and of what it is compared with, in turn.
+const TURNS: usize = 3;
 
 struct Bench<'a> {
     dir: &'a Path,
@@ -44,19 +46,18 @@ pub fn run(dir: &Path, stores: &Path, holdfast: &Path, size_mib: u64) -> Result<
     bench.backup("store", &["key", "new", "--output", "key"])?;
     let first_write = fio::fill(&bench.volume, dir, size_mib)? / MIB;
     let write = bench.fio("write 1M sequential QD8")?.bytes_per_second / MIB;
-    let read = bench.fio("read 1M sequential QD8")?.bytes_per_second / MIB;
+    let turn = |_| Ok((bench.fio("read 1M sequential QD8")?.bytes_per_second / MIB, bench.full("store", &[])?));
+    let (reads, fulls): (Vec<f64>, Vec<Timed>) = (0..TURNS).map(turn).collect::<Result<_>>()?;
+    let id = fulls[TURNS - 1].output["backup"].as_str().context("the backup has no identifier")?.to_owned();
+    let (read, full) = (median(reads, |rate| *rate), median(fulls, |full| full.seconds));
     println!(
         "{size_mib} MiB of random data; the volume reads {read:.0} MiB/s and writes {write:.0} MiB/s, the first time {first_write:.0}"
     );
-
-    bench.backup("store", &["store", "create"])?;
-    let full = bench.backup("store", &["create", "bench", "--json"])?;
     bench.print("full backup", &full, "the volume's read", read);
-    let id = full.output["backup"].as_str().context("the backup has no identifier")?;
-    let restored = bench.backup("store", &["restore", id, "--volume", "restored"])?;
-    bench.print("restore to a volume", &restored, "the volume's first write", first_write);
+    let restored = bench.backup("store", &["restore", &id, "--volume", "restored"])?;
+    bench.print("restore to a volume", &restored, "the volume's write", write);
     bench.volume.cluster.holdfast(&["volume", "delete", "restored"])?;
-    bench.backup("store", &["restore", id, "--to", "image"])?;
+    bench.backup("store", &["restore", &id, "--to", "image"])?;
     bench.print(
         "restic, from a file with that data",
         &bench.restic()?,
@@ -85,21 +86,24 @@ pub fn sparse(dir: &Path, holdfast: &Path, volume: Volume, size_mib: u64) -> Res
 impl Bench<'_> {
     /// Compares the latency of writes with and without a full backup, then backs up what they have changed.
     fn under_load(&self) -> Result<()> {
-        let base =
-            self.volume.cluster.seen(NAME)?["snapshots"][0]["name"].as_str().context("no snapshot is kept")?.to_owned();
-        self.backup("second", &["store", "create"])?;
-        let alone = self.fio("write 4k QD1")?.p99_us;
-        let (beside, full) = thread::scope(|scope| {
-            let full = scope.spawn(|| self.backup("second", &["create", "bench", "--max-read-bps", "100Mi"]));
-            (self.fio("write 4k QD1"), full.join())
-        });
-        let (beside, full) = (beside?.p99_us, full.expect("the thread does not panic")?);
-        ensure!(full.seconds > FIO_FOR.as_secs_f64(), "the backup ended before the writes: raise --size-mib");
+        let base = "before";
+        self.volume.cluster.holdfast(&["snapshot", "create", NAME, base])?;
+        let turn = |_| {
+            let alone = self.fio("write 4k QD1")?.p99_us;
+            let (beside, full) = thread::scope(|scope| {
+                let full = scope.spawn(|| self.full("second", &["--max-read-bps", "100Mi"]));
+                (self.fio("write 4k QD1"), full.join().expect("the thread does not panic"))
+            });
+            ensure!(full?.seconds > FIO_FOR.as_secs_f64(), "the backup ended before the writes: raise --size-mib");
+            Ok((alone, beside?.p99_us))
+        };
+        let (alone, beside): (Vec<f64>, Vec<f64>) = (0..TURNS).map(turn).collect::<Result<_>>()?;
+        let [alone, beside] = [alone, beside].map(|runs| median(runs, |p99| *p99));
         println!("p99 of writes beside a backup at 100 MiB/s: {beside:.0} µs, {:.2} of that without", beside / alone);
 
         self.volume.cluster.holdfast(&["snapshot", "create", "bench", "now"])?;
         let diff: Value = serde_json::from_str(
-            &self.volume.cluster.holdfast(&["snapshot", "diff", "bench", &base, "now", "--json"])?,
+            &self.volume.cluster.holdfast(&["snapshot", "diff", "bench", base, "now", "--json"])?,
         )?;
         let number = |value: &Value| value.as_f64().context("a number is missing in the output of holdfast");
         let (changed, copied) =
@@ -110,6 +114,15 @@ impl Bench<'_> {
             changed / SLOT_BYTES
         );
         Ok(())
+    }
+
+    /// Backs up to a new store.
+    fn full(&self, store: &str, options: &[&str]) -> Result<Timed> {
+        if self.stores.join(store).exists() {
+            std::fs::remove_dir_all(self.stores.join(store))?;
+        }
+        self.backup(store, &["store", "create"])?;
+        self.backup(store, &[&["create", NAME, "--json"], options].concat())
     }
 
     fn fio(&self, name: &str) -> Result<fio::Measurement> {

@@ -16,6 +16,7 @@ mod pgbench;
 mod processes;
 mod report;
 mod scale;
+mod shards;
 mod targets;
 mod volume;
 
@@ -82,7 +83,7 @@ struct Arguments {
     /// Compare an encrypted volume with one that is not
     #[arg(long, conflicts_with_all = ["baseline", "failover", "backup"])]
     encryption: bool,
-    /// Instead measure with many volumes, or with large ones
+    /// Instead measure with many volumes, with large ones, or with several shards
     #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer"])]
     scale: Option<Scale>,
 }
@@ -206,9 +207,10 @@ fn in_turn<T, R>(targets: &[T], turns: u32, run: impl Fn(&T) -> Result<R>, rate:
             runs.push(run(target)?);
         }
     }
-    let median = |mut runs: Vec<R>| {
-        runs.sort_by(|one, other| rate(one).total_cmp(&rate(other)));
-        runs.swap_remove((runs.len() - 1) / 2)
-    };
-    Ok(runs.into_iter().map(median).collect())
+    Ok(runs.into_iter().map(|runs| median(runs, &rate)).collect())
+}
+
+fn median<R>(mut runs: Vec<R>, figure: impl Fn(&R) -> f64) -> R {
+    runs.sort_by(|one, other| figure(one).total_cmp(&figure(other)));
+    runs.swap_remove((runs.len() - 1) / 2)
 }

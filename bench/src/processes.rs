@@ -1,7 +1,8 @@
 //! Processor time and memory of processes and of the host, from `/proc`.
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -32,25 +33,34 @@ impl Usage {
     pub fn now(processes: &[Process]) -> Result<Usage> {
         let mut own = 0.0;
         for process in processes {
-            let stat = fs::read_to_string(format!("/proc/{}/stat", process.pid))
-                .context("a process of the target has ended")?;
-            // The process name in parentheses can contain any characters. User and system time are the 12th and 13th
-            // field after it.
-            let (_, words) = stat.rsplit_once(')').context("/proc/PID/stat")?;
-            own += words.split_whitespace().skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>();
+            own +=
+                seconds(Path::new(&format!("/proc/{}", process.pid))).context("a process of the target has ended")?;
         }
         let stat = fs::read_to_string("/proc/stat").context("/proc/stat")?;
         let line = stat.lines().next().context("/proc/stat")?;
         let ticks: Vec<f64> = line.split_whitespace().skip(1).filter_map(|ticks| ticks.parse().ok()).collect();
         // user nice system IDLE IOWAIT irq softirq
         let host = [0, 1, 2, 5, 6].iter().filter_map(|column| ticks.get(*column)).sum::<f64>();
-        Ok(Usage { own: own / TICKS_PER_SECOND, host: host / TICKS_PER_SECOND, wake_ups: wake_ups()? })
+        Ok(Usage { own, host: host / TICKS_PER_SECOND, wake_ups: wake_ups()? })
     }
 
     pub fn since(&self, before: &Usage) -> Usage {
         let wake_ups = self.wake_ups.saturating_sub(before.wake_ups);
         Usage { own: self.own - before.own, host: self.host - before.host, wake_ups }
     }
+}
+
+/// Processor time of each thread of these processes, by its directory.
+pub fn thread_seconds(pids: &[u32]) -> BTreeMap<PathBuf, f64> {
+    let threads = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten());
+    threads.filter_map(|thread| Some((thread.path(), seconds(&thread.path())?))).collect()
+}
+
+fn seconds(process_or_thread: &Path) -> Option<f64> {
+    let stat = fs::read_to_string(process_or_thread.join("stat")).ok()?;
+    // The name in parentheses can contain any characters. User and system time are the 12th and 13th field after it.
+    let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2).flat_map(str::parse::<f64>);
+    Some(ticks.sum::<f64>() / TICKS_PER_SECOND)
 }
 
 fn wake_ups() -> Result<u64> {

@@ -14,7 +14,7 @@ use crate::jobs::JOBS;
 use crate::processes::{output, peak_mib, resident_mib, signal};
 use crate::targets::over_nbd;
 use crate::volume::{Access, Volume};
-use crate::{backup, fio};
+use crate::{backup, fio, shards};
 
 const TIB_MIB: u64 = 1 << 20;
 const WRITERS: usize = 50;
@@ -33,12 +33,15 @@ pub enum Scale {
     Catalogue,
     /// Backups of sparse volumes of 1 TiB and 10 TiB
     Backups,
+    /// Four volumes at the same time, on disks with 1, 2 and 4 shards
+    Shards,
 }
 
 pub fn run(scale: Scale, dir: &Path, holdfast: &Path, length: Duration) -> Result<()> {
     match scale {
         Scale::Volumes => volumes(dir, holdfast),
         Scale::Sizes => sizes(dir, holdfast, length),
+        Scale::Shards => shards::run(dir, holdfast, length),
         Scale::Catalogue => catalogue(dir, holdfast),
         Scale::Backups => [1, 10].into_iter().try_for_each(|tib| {
             let dir = tempfile::tempdir_in(dir)?;

@@ -108,7 +108,8 @@ pub async fn group(environment: &Environment<'_>) -> Result<()> {
     delete(&[SCHEDULE]).await?;
     delete(&["volumebackups", "--all"]).await?;
     for claim in CLAIMS {
-        environment.end_writing(claim).await?;
+        environment.stop_writer(claim).await?;
+        environment.progress(claim).await?.check()?;
     }
-    Ok(())
+    environment.delete_claims(&CLAIMS).await
 }

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use bytes::Bytes;
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use holdfast_repository::PackId;
 
 use crate::key::MasterKey;
@@ -14,6 +14,8 @@ use crate::{FormatError, PAGE_SLOTS, SLOT_BYTES};
 const PACK: Kind = Kind { magic: *b"HFBP", name: "a pack" };
 /// Large enough that the price of a request does not matter, and small enough to have several in memory.
 pub const PACK_BYTES_MAX: usize = 16 << 20;
+/// A pack begins at such an address in memory, so that direct I/O writes it without a copy.
+const ALIGNMENT: usize = 4096;
 /// Bounds the table of a pack of very small items.
 const ITEMS_MAX: usize = 4096;
 /// The table and its offset are within this many bytes of the end.
@@ -47,7 +49,7 @@ pub struct Compressed {
 pub struct PackWriter {
     id: PackId,
     cipher: Cipher,
-    object: Vec<u8>,
+    object: BytesMut,
     table: Table,
 }
 
@@ -88,10 +90,17 @@ fn is_noise(content: &[u8]) -> bool {
 }
 
 impl PackWriter {
-    /// `object`: the name of the pack in the store. It must never have been used.
-    pub fn new(key: &MasterKey, id: PackId, object: &str) -> PackWriter {
+    /// `object`: the name of the pack in the store. It must never have been used. `finished`: a pack that is not needed
+    /// any more, whose memory this one takes over if nothing else refers to it.
+    pub fn new(key: &MasterKey, id: PackId, object: &str, finished: Option<Bytes>) -> PackWriter {
         let cipher = key.cipher(object, &[]);
-        let mut object = Vec::with_capacity(PACK_BYTES_MAX);
+        let mut object = finished.and_then(|pack| pack.try_into_mut().ok()).unwrap_or_else(|| {
+            let mut memory = BytesMut::with_capacity(ALIGNMENT + PACK_BYTES_MAX);
+            memory.put_bytes(0, memory.as_ptr().align_offset(ALIGNMENT));
+            memory.advance(memory.len());
+            memory
+        });
+        object.clear();
         object.extend(PACK.header());
         PackWriter { id, cipher, object, table: Table::default() }
     }
@@ -111,7 +120,7 @@ impl PackWriter {
     pub fn push(&mut self, number: u32, hash: Hash, item: &Compressed) -> Entry {
         assert!(!self.is_full(), "the caller begins another pack");
         let offset = self.object.len();
-        self.object.push(item.encoding);
+        self.object.put_u8(item.encoding);
         self.object.extend_from_slice(&item.content);
         self.cipher.seal_from(offset, &mut self.object, &number.to_le_bytes());
         let entry = Entry { pack: self.id, offset: offset as u32, length: (self.object.len() - offset) as u32, hash };
@@ -119,11 +128,12 @@ impl PackWriter {
         entry
     }
 
-    pub fn finish(mut self) -> Vec<u8> {
-        let offset = self.object.len() as u32;
-        self.cipher.append(&mut self.object, TABLE, &self.table.encode());
-        self.object.extend(offset.to_le_bytes());
-        self.object
+    pub fn finish(mut self) -> Bytes {
+        let offset = self.object.len();
+        self.object.extend_from_slice(&self.table.encode());
+        self.cipher.seal_from(offset, &mut self.object, TABLE);
+        self.object.put_u32_le(offset as u32);
+        self.object.freeze()
     }
 }
 

@@ -1,5 +1,6 @@
 //! HKDF-SHA-256 and AES-256-GCM.
 
+use bytes::BufMut;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
@@ -42,9 +43,10 @@ impl Cipher {
     }
 
     /// Seals the message that the object ends with.
-    pub(crate) fn seal_from(&self, offset: usize, object: &mut Vec<u8>, associated: &[u8]) {
-        let tag = self.0.seal_in_place_separate_tag(nonce(offset), Aad::from(associated), &mut object[offset..]);
-        object.extend_from_slice(tag.expect("a message is far below the limit of 64 GiB").as_ref());
+    pub(crate) fn seal_from(&self, offset: usize, object: &mut (impl BufMut + AsMut<[u8]>), associated: &[u8]) {
+        let message = &mut object.as_mut()[offset..];
+        let tag = self.0.seal_in_place_separate_tag(nonce(offset), Aad::from(associated), message);
+        object.put_slice(tag.expect("a message is far below the limit of 64 GiB").as_ref());
     }
 
     pub(crate) fn open(&self, offset: usize, associated: &[u8], sealed: &[u8]) -> Result<Vec<u8>, FormatError> {

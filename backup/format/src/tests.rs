@@ -12,9 +12,9 @@ fn pack_id() -> PackId {
 
 /// A pack with the slot 7.
 fn pack(key: &MasterKey) -> (Vec<u8>, Entry) {
-    let mut writer = PackWriter::new(key, pack_id(), "pack");
+    let mut writer = PackWriter::new(key, pack_id(), "pack", None);
     let entry = writer.push(7, key.hash_slot(&[9; SLOT_BYTES]), &Compressed::new(vec![9; SLOT_BYTES].into()));
-    (writer.finish(), entry)
+    (writer.finish().into(), entry)
 }
 
 fn manifest(entry: Entry) -> Manifest {
@@ -76,7 +76,7 @@ fn a_pack_stays_within_its_limits() {
     let key = MasterKey::generate();
     let noise: Vec<u8> = (0..SLOT_BYTES / 256).flat_map(|_| random::<256>()).collect();
     for item in [noise.to_vec(), vec![1; SLOT_BYTES]].map(|content| Compressed::new(content.into())) {
-        let (mut writer, mut count) = (PackWriter::new(&key, pack_id(), "pack"), 0);
+        let (mut writer, mut count) = (PackWriter::new(&key, pack_id(), "pack", None), 0);
         while !writer.is_full() {
             writer.push(count, [0; 16], &item);
             count += 1;
@@ -86,6 +86,22 @@ fn a_pack_stays_within_its_limits() {
         assert!(object.len() <= PACK_BYTES_MAX);
         assert_eq!(PackReader::new(&key, "pack").table(tail, &object[tail..]).unwrap().entries.len(), count as usize);
     }
+}
+
+#[test]
+fn a_pack_takes_the_memory_of_another_only_when_nothing_refers_to_that() {
+    let key = MasterKey::generate();
+    let write = |fill, finished| {
+        let (mut writer, slot) = (PackWriter::new(&key, pack_id(), "pack", finished), vec![fill; SLOT_BYTES]);
+        writer.push(7, key.hash_slot(&slot), &Compressed::new(slot.into()));
+        writer.finish()
+    };
+    let first = write(1, None);
+    let (address, content) = (first.as_ptr(), first.to_vec());
+    let second = write(2, Some(first.clone()));
+    assert!(first == content && second != content);
+    let third = write(2, Some(first));
+    assert!(third == second && third.as_ptr() == address && address.addr().is_multiple_of(4096));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-/// What one system call writes. It stays in the processor's cache from its copy to its write.
+/// What one system call writes. A longer write would delay those of volumes on the same disk.
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
 const ALIGNMENT: usize = 4096;
 
@@ -53,8 +53,11 @@ fn aligned_buffer(length: usize) -> (Vec<u8>, usize) {
 }
 
 fn write(mut file: File, content: &[u8]) -> io::Result<()> {
-    let (mut buffer, start) = aligned_buffer(PIECE_BYTES);
-    for piece in content.chunks(PIECE_BYTES) {
+    let is_aligned = content.as_ptr().addr().is_multiple_of(ALIGNMENT);
+    let (in_place, rest) = content.split_at(if is_aligned { content.len() / ALIGNMENT * ALIGNMENT } else { 0 });
+    in_place.chunks(PIECE_BYTES).try_for_each(|piece| file.write_all(piece))?;
+    let (mut buffer, start) = aligned_buffer(rest.len().next_multiple_of(ALIGNMENT).min(PIECE_BYTES));
+    for piece in rest.chunks(PIECE_BYTES) {
         let aligned = &mut buffer[start..start + piece.len().next_multiple_of(ALIGNMENT)];
         aligned[..piece.len()].copy_from_slice(piece);
         file.write_all(aligned)?;
@@ -83,5 +86,17 @@ mod tests {
             assert!(try_read(&path, range.start as u64..range.end as u64).unwrap() == content[range]);
         }
         assert_eq!(try_read(&path, 7..end as u64 + 1), None);
+    }
+
+    #[test]
+    fn an_object_is_the_same_wherever_it_is_in_memory() {
+        let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+        let (mut memory, start) = aligned_buffer(2 * PIECE_BYTES);
+        memory.iter_mut().enumerate().for_each(|(at, byte)| *byte = (at % 251) as u8);
+        for (shift, length) in [(0, PIECE_BYTES), (0, PIECE_BYTES + ALIGNMENT + 5), (1, PIECE_BYTES + 5), (0, 5)] {
+            let (path, content) =
+                (directory.path().join(format!("{shift}-{length}")), &memory[start + shift..][..length]);
+            assert!(try_create(&path, content).unwrap() && fs::read(&path).unwrap() == content, "{path:?}");
+        }
     }
 }

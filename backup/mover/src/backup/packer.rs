@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use holdfast_format::{Compressed, Entry, Hash, PackWriter, random};
 use holdfast_repository::{BackupId, PackId, Store as _};
 use holdfast_types::id::VolumeId;
@@ -27,13 +28,24 @@ pub(super) struct Packer {
     run: BackupId,
     /// By [`Kind`].
     open: [Option<PackWriter>; 2],
-    uploads: JoinSet<Result<(), Error>>,
+    /// Each returns its pack.
+    uploads: JoinSet<Result<Bytes, Error>>,
+    /// A pack that is in the store, for its memory.
+    uploaded: Option<Bytes>,
     lengths: BTreeMap<PackId, u64>,
 }
 
 impl Packer {
     pub(super) fn new(store: Arc<BackupStore>, line: VolumeId, run: BackupId) -> Packer {
-        Packer { store, line, run, open: [None, None], uploads: JoinSet::new(), lengths: BTreeMap::new() }
+        Packer {
+            store,
+            line,
+            run,
+            open: [None, None],
+            uploads: JoinSet::new(),
+            uploaded: None,
+            lengths: BTreeMap::new(),
+        }
     }
 
     pub(super) async fn push(
@@ -47,7 +59,7 @@ impl Packer {
         let pack = open.get_or_insert_with(|| {
             let first = if let Kind::Slot = kind { number } else { PackId::PAGES };
             let id = PackId { run: self.run, first, salt: random() };
-            PackWriter::new(&self.store.key, id, &self.store.line(self.line).pack_key(id))
+            PackWriter::new(&self.store.key, id, &self.store.line(self.line).pack_key(id), self.uploaded.take())
         });
         let entry = pack.push(number, hash, item);
         if let Some(full) = open.take_if(|pack| pack.is_full()) {
@@ -69,13 +81,13 @@ impl Packer {
 
     async fn upload(&mut self, pack: PackWriter) -> Result<(), Error> {
         if self.uploads.len() == UPLOADS_MAX {
-            self.uploads.join_next().await.map(joined).transpose()?;
+            self.uploaded = self.uploads.join_next().await.map(joined).transpose()?;
         }
         let (id, content) = (pack.id(), pack.finish());
         self.lengths.insert(id, content.len() as u64);
         let (store, name) = (Arc::clone(&self.store), self.store.line(self.line).pack_key(id));
         // The name is random, so an object that exists is from an attempt whose reply was lost.
-        self.uploads.spawn(async move { store.objects.create(&name, content.into()).await.map(drop) });
+        self.uploads.spawn(async move { store.objects.create(&name, content.clone()).await.map(|_| content) });
         Ok(())
     }
 }

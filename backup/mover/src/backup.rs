@@ -24,8 +24,9 @@ use crate::snapshot::PAGE;
 use crate::store::REQUESTS_MAX;
 use crate::{BackupStore, Error, Snapshot};
 
-/// Reads of up to 1 MiB that are under way or wait to be packed.
-const READS_MAX: usize = 8;
+/// Slots (8 MiB) and reads that are under way or wait to be packed.
+const SLOTS_MAX: usize = 128;
+const READS_MAX: usize = 32;
 
 /// One attempt to make a backup. All attempts of a backup must read the same snapshot.
 pub struct Run<S> {
@@ -106,7 +107,7 @@ async fn copy<S: Snapshot>(
     own.retain(|pack, _| pack.run == run.backup && !pass.damaged.contains(pack));
     let planner = Planner::new(pass, &*run.snapshot, Resumed::new(store, run.line, &own));
     let mut writer = Writer::new(store, pass, run.backup, own);
-    let pace = Arc::new(Pace::new(run.read_limit));
+    let (pace, per_read) = (Arc::new(Pace::new(run.read_limit)), slots::per_read(run.read_limit));
 
     let pages =
         stream::try_unfold(planner, |mut planner| async move { Ok(planner.next().await?.map(|page| (page, planner))) });
@@ -114,13 +115,13 @@ async fn copy<S: Snapshot>(
     let mut reads = pages
         .map_ok(|page| pass.with_parent(store, page))
         .try_buffered(REQUESTS_MAX)
-        .map_ok(|page| stream::iter(slots::reads(page)).map(Ok::<_, Stop>))
+        .map_ok(|page| stream::iter(slots::reads(page, per_read)).map(Ok::<_, Stop>))
         .try_flatten()
         .map_ok(|read| {
             let task = tokio::spawn(read.run(Arc::clone(store), Arc::clone(&run.snapshot), Arc::clone(&pace)));
             async { joined(task.await) }
         })
-        .try_buffered(READS_MAX)
+        .try_buffered(READS_MAX.min(SLOTS_MAX / per_read))
         .boxed();
     while let Some(read) = reads.try_next().await? {
         copied.read_bytes += read.bytes;

@@ -1,5 +1,6 @@
 //! Reads slots from the snapshot, compares them with the parent's, and compresses those that differ.
 
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -14,6 +15,9 @@ use crate::snapshot::SLOT;
 use crate::{BackupStore, Error, Snapshot};
 
 const READ_SLOTS_MAX: usize = REQUEST_BYTES_MAX as usize / SLOT_BYTES;
+/// A backup with a limit divides it into about this many reads. The requests of volumes wait behind a read, at the disk and
+/// for a processor, so short ones delay them less.
+const READS_PER_SECOND: u64 = 800;
 static ZEROES: [u8; SLOT_BYTES] = [0; SLOT_BYTES];
 
 /// Adjacent slots of one page.
@@ -36,10 +40,16 @@ pub(super) enum Slot {
     New(Hash, Compressed),
 }
 
+/// The most slots of one read, for a limit in bytes per second.
+pub(super) fn per_read(limit: Option<NonZeroU64>) -> usize {
+    let slots = limit.map_or(u64::MAX, |limit| limit.get() / READS_PER_SECOND / SLOT);
+    slots.clamp(1, READ_SLOTS_MAX as u64) as usize
+}
+
 /// The reads of a page. There is at least one, so that the page is completed in its order.
-pub(super) fn reads(page: Page) -> impl Iterator<Item = Read> {
+pub(super) fn reads(page: Page, per_read: usize) -> impl Iterator<Item = Read> {
     let slots: Vec<u32> = page.allocated.iter().copied().filter(|slot| page.is_read(*slot)).collect();
-    let runs = slots.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(READ_SLOTS_MAX));
+    let runs = slots.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(per_read));
     let mut runs: Vec<Range<u32>> = runs.map(|run| run[0]..run[0] + run.len() as u32).collect();
     runs.resize(runs.len().max(1), 0..0);
     let (page, count) = (Arc::new(page), runs.len());

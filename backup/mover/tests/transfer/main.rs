@@ -6,7 +6,9 @@ mod volume;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::num::NonZeroU64;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use holdfast_format::{SLOT_BYTES, UserKey};
 use holdfast_mover::{BackupStore, Depth, Error, Location, OnDamage, Options, verify};
@@ -18,6 +20,18 @@ fn flip(file: &Path, at: usize) {
     let mut content = fs::read(file).unwrap();
     content[at] ^= 1;
     fs::write(file, content).unwrap();
+}
+
+#[tokio::test]
+async fn a_backup_with_a_limit_reads_in_short_pieces() {
+    for (limit_mib, slots) in [(0, 16), (20, 1), (100, 2), (10_000, 16)] {
+        let (mut volume, mut backups) = (Volume::new(4 << 20), Backups::new().await);
+        backups.read_limit = NonZeroU64::new(limit_mib << 20);
+        volume.write(0..41);
+        let (_, copied) = backups.create(&mut volume).await;
+        let longest = volume.longest_read.load(Ordering::Relaxed);
+        assert_eq!((longest, copied.read_bytes), (slots * SLOT, 41 * SLOT), "{limit_mib} MiB/s");
+    }
 }
 
 #[tokio::test]

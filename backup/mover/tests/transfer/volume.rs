@@ -1,6 +1,7 @@
 //! A sparse volume in memory, with snapshots, and a directory with its backups.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,6 +35,8 @@ pub struct Volume {
     pub has_no_base: bool,
     /// Reads fail from this offset on.
     pub fails_from: Option<u64>,
+    /// The length of the longest read of all its snapshots.
+    pub longest_read: Arc<AtomicU64>,
 }
 
 impl Volume {
@@ -88,6 +91,7 @@ impl Snapshot for Volume {
 
     async fn read(&self, range: Range<u64>) -> Result<Bytes, Error> {
         assert!(range.end <= self.size_bytes && range.end - range.start <= 1 << 20, "{range:?}");
+        self.longest_read.fetch_max(range.end - range.start, Ordering::Relaxed);
         if self.fails_from.is_some_and(|offset| range.end > offset) {
             return Err(Error::Snapshot("no replica answers".into()));
         }
@@ -116,6 +120,7 @@ pub struct Backups {
     pub directory: TempDir,
     pub key: UserKey,
     pub store: Arc<BackupStore>,
+    pub read_limit: Option<NonZeroU64>,
     clock: AtomicU64,
 }
 
@@ -124,7 +129,7 @@ impl Backups {
         let (directory, key) = (tempfile::tempdir().unwrap(), UserKey::generate());
         let location = Location::Directory(directory.path().into());
         let store = Arc::new(BackupStore::create(&location, &key, Options::default()).await.unwrap().0);
-        Backups { directory, key, store, clock: 0.into() }
+        Backups { directory, key, store, read_limit: None, clock: 0.into() }
     }
 
     pub fn new_id(&self) -> BackupId {
@@ -157,7 +162,7 @@ impl Backups {
             is_resumed,
             summary,
             snapshot,
-            read_limit: None,
+            read_limit: self.read_limit,
             done_bytes: Arc::default(),
         };
         holdfast_mover::back_up(&self.store, run).await

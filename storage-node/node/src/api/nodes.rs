@@ -74,8 +74,12 @@ pub(super) async fn probe(tls: TlsConfigs, address: String) -> Option<v1::ProbeR
 
 /// `None` if the node does not answer in time.
 pub(super) async fn status(tls: TlsConfigs, address: String) -> Option<v1::StatusResponse> {
-    let channel = channel::connect(&address, &tls, PEER_WITHIN).await.ok()?;
-    let answer = tokio::time::timeout(PEER_WITHIN, NodeClient::new(channel).status(v1::StatusRequest {})).await;
+    status_within(PEER_WITHIN, tls, address).await
+}
+
+async fn status_within(limit: Duration, tls: TlsConfigs, address: String) -> Option<v1::StatusResponse> {
+    let channel = channel::connect(&address, &tls, limit).await.ok()?;
+    let answer = tokio::time::timeout(limit, NodeClient::new(channel).status(v1::StatusRequest {})).await;
     Some(answer.ok()?.ok()?.into_inner())
 }
 
@@ -108,10 +112,7 @@ async fn ask_for_status(services: &Services, nodes: &mut [v1::ClusterNode]) -> B
             if !connected {
                 return None;
             }
-            let channel = channel::connect(&address, &tls, STATUS_WITHIN).await.ok()?;
-            let mut client = NodeClient::new(channel);
-            let answer = tokio::time::timeout(STATUS_WITHIN, client.status(v1::StatusRequest {})).await;
-            Some(answer.ok()?.ok()?.into_inner())
+            status_within(STATUS_WITHIN, tls, address).await
         }));
     }
     let (mut hashes, mut with_catalogue) = (BTreeMap::new(), BTreeSet::new());

@@ -43,6 +43,9 @@ pub const TESTS: &str = "holdfast-e2e";
 /// Builds the image and returns its name.
 pub fn run(workspace: &Workspace, is_shipped: bool) -> Result<String> {
     let how = if is_shipped { Build::Shipped } else { Build::Optimised };
+    // Not only after the programs, which may take a quarter of an hour.
+    let daemon = Step::program(workspace, "docker version", "docker", &["version"]).output();
+    daemon.context("no docker daemon answers: start one, or let `cargo xtask cluster up` do that")?;
     build(workspace, how, &PROGRAMS)?;
     docker(workspace, how, &workspace.target, &PROGRAMS, "Dockerfile", &name(workspace)?)
 }

@@ -16,8 +16,6 @@ use crate::{fio, median};
 const MIB: f64 = 1_048_576.0;
 const SLOT_BYTES: f64 = 65_536.0;
 const FIO_FOR: Duration = Duration::from_secs(3);
-/// Runs of the full backup and of what it is compared with, in turn.
-const TURNS: usize = 3;
 
 struct Bench<'a> {
     dir: &'a Path,
@@ -35,28 +33,38 @@ struct Timed {
     output: Value,
 }
 
-pub fn run(dir: &Path, stores: &Path, holdfast: &Path, size_mib: u64) -> Result<()> {
+/// `turns`: runs of which each figure is the median, except for restic and incremental backups.
+pub fn run(dir: &Path, stores: &Path, holdfast: &Path, size_mib: u64, turns: u32) -> Result<()> {
     fio::require(&["fio", "restic", "time"])?;
-    // With space for a restored volume.
-    let cluster = Cluster::start(dir.join("cluster"), holdfast, 2 * size_mib + 1024, &[])?;
+    // With space for a restored volume, and for the slots that change after each snapshot.
+    let cluster = Cluster::start(dir.join("cluster"), holdfast, 2 * size_mib + 512 * u64::from(turns), &[])?;
     let volume = Volume::create("volume", Access::Socket, cluster, size_mib, &[])?;
     let bench = Bench { dir, stores, holdfast, volume, size_mib };
     // A restore needs capacity for two further volumes, which share their data.
     bench.volume.cluster.holdfast(&["cluster", "set", "--overcommit", "300"])?;
     bench.backup("store", &["key", "new", "--output", "key"])?;
     let first_write = fio::fill(&bench.volume, dir, size_mib)? / MIB;
-    let write = bench.fio("write 1M sequential QD8")?.bytes_per_second / MIB;
-    let turn = |_| Ok((bench.fio("read 1M sequential QD8")?.bytes_per_second / MIB, bench.full("store", &[])?));
-    let (reads, fulls): (Vec<f64>, Vec<Timed>) = (0..TURNS).map(turn).collect::<Result<_>>()?;
-    let id = fulls[TURNS - 1].output["backup"].as_str().context("the backup has no identifier")?.to_owned();
+    let writes = (0..turns).map(|_| Ok(bench.fio("write 1M sequential QD8")?.bytes_per_second / MIB));
+    let write = median(writes.collect::<Result<_>>()?, |rate| *rate);
+    let turn = |_| {
+        bench.empty_store("store")?;
+        let read = bench.fio("read 1M sequential QD8")?.bytes_per_second / MIB;
+        Ok((read, bench.backup("store", &["create", NAME, "--json"])?))
+    };
+    let (reads, fulls): (Vec<f64>, Vec<Timed>) = (0..turns).map(turn).collect::<Result<_>>()?;
+    let id = fulls[fulls.len() - 1].output["backup"].as_str().context("the backup has no identifier")?.to_owned();
     let (read, full) = (median(reads, |rate| *rate), median(fulls, |full| full.seconds));
     println!(
         "{size_mib} MiB of random data; the volume reads {read:.0} MiB/s and writes {write:.0} MiB/s, the first time {first_write:.0}"
     );
     bench.print("full backup", &full, "the volume's read", read);
-    let restored = bench.backup("store", &["restore", &id, "--volume", "restored"])?;
+    let restore = |turn| {
+        let name = format!("restored-{turn}");
+        let restored = bench.backup("store", &["restore", &id, "--volume", &name])?;
+        bench.volume.cluster.holdfast(&["volume", "delete", &name]).map(|_| restored)
+    };
+    let restored = median((0..turns).map(restore).collect::<Result<_>>()?, |restored| restored.seconds);
     bench.print("restore to a volume", &restored, "the volume's write", write);
-    bench.volume.cluster.holdfast(&["volume", "delete", "restored"])?;
     bench.backup("store", &["restore", &id, "--to", "image"])?;
     bench.print(
         "restic, from a file with that data",
@@ -65,7 +73,7 @@ pub fn run(dir: &Path, stores: &Path, holdfast: &Path, size_mib: u64) -> Result<
         size_mib as f64 / full.seconds,
     );
     println!("backup without a change: {:.2} s", bench.backup("store", &["create", "bench"])?.seconds);
-    bench.under_load()
+    bench.under_load(turns)
 }
 
 /// Backs up a volume that has one block in each page of the backup's map, which is what takes memory.
@@ -85,19 +93,20 @@ pub fn sparse(dir: &Path, holdfast: &Path, volume: Volume, size_mib: u64) -> Res
 
 impl Bench<'_> {
     /// Compares the latency of writes with and without a full backup, then backs up what they have changed.
-    fn under_load(&self) -> Result<()> {
+    fn under_load(&self, turns: u32) -> Result<()> {
         let base = "before";
         self.volume.cluster.holdfast(&["snapshot", "create", NAME, base])?;
         let turn = |_| {
+            self.empty_store("second")?;
             let alone = self.fio("write 4k QD1")?.p99_us;
             let (beside, full) = thread::scope(|scope| {
-                let full = scope.spawn(|| self.full("second", &["--max-read-bps", "100Mi"]));
+                let full = scope.spawn(|| self.backup("second", &["create", NAME, "--max-read-bps", "100Mi"]));
                 (self.fio("write 4k QD1"), full.join().expect("the thread does not panic"))
             });
             ensure!(full?.seconds > FIO_FOR.as_secs_f64(), "the backup ended before the writes: raise --size-mib");
             Ok((alone, beside?.p99_us))
         };
-        let (alone, beside): (Vec<f64>, Vec<f64>) = (0..TURNS).map(turn).collect::<Result<_>>()?;
+        let (alone, beside): (Vec<f64>, Vec<f64>) = (0..turns).map(turn).collect::<Result<_>>()?;
         let [alone, beside] = [alone, beside].map(|runs| median(runs, |p99| *p99));
         println!("p99 of writes beside a backup at 100 MiB/s: {beside:.0} µs, {:.2} of that without", beside / alone);
 
@@ -116,13 +125,12 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Backs up to a new store.
-    fn full(&self, store: &str, options: &[&str]) -> Result<Timed> {
+    /// Nothing is measured meanwhile: deleting a store keeps its disk busy.
+    fn empty_store(&self, store: &str) -> Result<()> {
         if self.stores.join(store).exists() {
             std::fs::remove_dir_all(self.stores.join(store))?;
         }
-        self.backup(store, &["store", "create"])?;
-        self.backup(store, &[&["create", NAME, "--json"], options].concat())
+        self.backup(store, &["store", "create"]).map(drop)
     }
 
     fn fio(&self, name: &str) -> Result<fio::Measurement> {

@@ -108,7 +108,7 @@ fn main() -> Result<()> {
     fio::require(&["fio"])?;
     if arguments.backup {
         let stores = builder.tempdir_in(arguments.stores.as_deref().unwrap_or(dir))?;
-        return backup::run(dir, stores.path(), holdfast, arguments.size_mib);
+        return backup::run(dir, stores.path(), holdfast, arguments.size_mib, arguments.turns);
     }
     if arguments.failover {
         return failover::run(dir, holdfast, arguments.size_mib, arguments.rate_mib);

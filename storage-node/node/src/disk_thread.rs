@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use holdfast_shard::{Effects, Event, Shard};
@@ -19,13 +20,14 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use tokio::sync::oneshot;
 
+use crate::backlog::Backlog;
 use crate::clock;
 use crate::control::Answer;
 use crate::served::{HAND_OVER_WITHIN, Served};
 
 const WAKER: Token = Token(0);
 const DISK: Token = Token(1);
-/// Events that may wait for a shard. It takes all of them at each step.
+/// Events that may wait for a shard. It moves all of them to its backlog before each step.
 const EVENTS_MAX: usize = 8192;
 /// Their data.
 const EVENT_BYTES_MAX: usize = 64 << 20;
@@ -74,7 +76,16 @@ impl DiskThread {
         let (events, queued) = sync_channel(EVENTS_MAX);
         let (probes, asked) = sync_channel(PROBES_MAX);
         let bytes = Arc::default();
-        let shard = ShardLoop { served, queued, asked, bytes: Arc::clone(&bytes), results, notify, stop_at: None };
+        let shard = ShardLoop {
+            served,
+            queued,
+            backlog: Backlog::default(),
+            asked,
+            bytes: Arc::clone(&bytes),
+            results,
+            notify,
+            stop_at: None,
+        };
         let thread = std::thread::Builder::new().name(format!("shard-{number}")).spawn(move || shard.run(poll));
         let thread = thread.context("start the thread of a disk")?;
         Ok(DiskThread {
@@ -158,6 +169,7 @@ impl DiskThread {
 struct ShardLoop {
     served: Served,
     queued: Receiver<Queued>,
+    backlog: Backlog,
     asked: Receiver<oneshot::Sender<Answer>>,
     bytes: Arc<AtomicUsize>,
     results: SyncSender<Results>,
@@ -185,6 +197,7 @@ impl ShardLoop {
         while !self.is_done() {
             let deadline = [self.served.shard().and_then(Shard::deadline), self.stop_at];
             let timeout = deadline.into_iter().flatten().min().map(|at| at.since(clock::now()));
+            let timeout = if self.backlog.is_empty() { timeout } else { Some(Duration::ZERO) };
             match waiter.wait(&mut poll, &mut readiness, timeout) {
                 Err(error) if error.kind() != std::io::ErrorKind::Interrupted => return Err(error).context("epoll"),
                 _ => {}
@@ -223,15 +236,14 @@ impl ShardLoop {
     }
 
     fn take_events(&mut self) -> Vec<Event> {
-        let mut events = Vec::new();
         // At most as many as the queue can have: the sender may be as fast as this thread.
         for (event, bytes) in self.queued.try_iter().take(EVENTS_MAX) {
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
             if let Event::Stop = event {
                 self.stop_at.get_or_insert(clock::now() + HAND_OVER_WITHIN);
             }
-            events.push(event);
+            self.backlog.push(event, bytes);
         }
-        events
+        self.backlog.take()
     }
 }

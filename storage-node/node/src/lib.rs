@@ -4,6 +4,7 @@
 
 mod addresses;
 mod api;
+mod backlog;
 mod change_feed;
 mod clock;
 mod config;

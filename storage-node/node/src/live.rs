@@ -23,6 +23,7 @@ use holdfast_types::time::Timestamp;
 use mio::Events;
 use tokio::sync::oneshot;
 
+use crate::backlog::Backlog;
 use crate::change_feed::ChangePublisher;
 use crate::clock;
 use crate::control::Answer;
@@ -56,8 +57,8 @@ pub(crate) struct Live {
     pub(crate) first: Option<Served>,
     pub(crate) others: Vec<DiskThread>,
     results: Receiver<Results>,
-    /// Events for the first disk's shard, for its next step.
-    events: Vec<Event>,
+    /// Events for the first disk's shard, for its next steps.
+    events: Backlog,
     routes: Routes,
     pub(crate) transport: Transport,
     pub(crate) peers: Peers,
@@ -86,7 +87,7 @@ impl Live {
             first,
             others,
             results,
-            events: Vec::new(),
+            events: Backlog::default(),
             routes: Routes::default(),
             transport,
             peers,
@@ -113,7 +114,8 @@ impl Live {
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         let transport = self.transport.deadline().map(|since_boot| Timestamp::ZERO + since_boot);
         let shard = self.shard().and_then(Shard::deadline);
-        [shard, transport, self.peers.deadline()].into_iter().flatten().min()
+        let backlog = (!self.events.is_empty()).then_some(Timestamp::ZERO);
+        [backlog, shard, transport, self.peers.deadline()].into_iter().flatten().min()
     }
 
     /// The hosts whose agents are connected.
@@ -154,7 +156,7 @@ impl Live {
         self.receive_frames(readiness);
         self.take_results(publisher)?;
         for round in 1.. {
-            let mut events = std::mem::take(&mut self.events);
+            let mut events = self.events.take();
             events.append(&mut completions);
             // Read after the last event was received: an answer that waited in a queue must not appear fresh.
             let now = clock::now();
@@ -195,7 +197,7 @@ impl Live {
 
     /// Hands over the groups that this node leads.
     pub(crate) fn stop(&mut self) {
-        self.events.push(Event::Stop);
+        self.events.push(Event::Stop, 0);
         self.others.iter_mut().for_each(|other| other.send(Event::Stop));
     }
 
@@ -354,7 +356,7 @@ impl Live {
     /// Passes on an event that its sender repeats if it is lost, to the shard of one disk. `bytes`: the data in it.
     fn offer(&mut self, number: u8, event: Event, bytes: usize) {
         if self.is_on_this_thread(number) {
-            self.events.push(event);
+            self.events.push(event, bytes);
         } else if let Some(other) = self.others.iter_mut().find(|other| other.number == number) {
             other.offer(event, bytes);
         }
@@ -362,14 +364,14 @@ impl Live {
 
     /// Passes on an event to the shards of all disks.
     fn notify_all(&mut self, event: impl Fn() -> Event) {
-        self.events.push(event());
+        self.events.push(event(), 0);
         self.others.iter_mut().for_each(|other| other.send(event()));
     }
 
     /// Passes on an event to the shards of all disks but this one.
     fn notify_others(&mut self, number: u8, event: impl Fn() -> Event) {
         if !self.is_on_this_thread(number) {
-            self.events.push(event());
+            self.events.push(event(), 0);
         }
         self.others.iter_mut().filter(|other| other.number != number).for_each(|other| other.send(event()));
     }
@@ -392,7 +394,7 @@ impl Live {
         let event = Event::Admin { token: self.next_token, request };
         match self.others.iter_mut().find(|other| other.number == number) {
             Some(other) => other.send(event),
-            None => self.events.push(event),
+            None => self.events.push(event, 0),
         }
     }
 

@@ -7,6 +7,7 @@
 mod deadlines;
 mod groups;
 pub(crate) mod intents;
+mod notices;
 mod options;
 mod peers;
 mod pending;
@@ -42,6 +43,7 @@ use crate::metadata_group::MetadataGroup;
 use crate::shard::deadlines::Deadlines;
 use crate::shard::groups::with_replica;
 use crate::shard::intents::Orders;
+use crate::shard::notices::Notices;
 pub use crate::shard::options::{ScrubOptions, ShardOptions};
 use crate::shard::recovery::LogRecovery;
 use crate::shard::repair::Repairs;
@@ -121,6 +123,8 @@ pub struct Shard {
     pub(crate) noting: Noting,
     /// The next deadline of each group, as of the end of the last step.
     deadlines: Deadlines,
+    /// What the groups have not heard yet about other nodes.
+    notices: Notices,
     /// Set by [`Event::Stop`]: groups led here since then whose next leader is not known yet.
     handing_over: Option<BTreeSet<GroupId>>,
 }
@@ -152,6 +156,7 @@ impl Shard {
             lives,
             noting: Noting::default(),
             deadlines: Deadlines::default(),
+            notices: Notices::default(),
             handing_over: None,
         };
         for group in recovered {
@@ -176,7 +181,8 @@ impl Shard {
     pub fn deadline(&self) -> Option<Timestamp> {
         let metadata = self.metadata.as_ref().and_then(MetadataGroup::retry_at);
         let disk = [self.core.idle_at(), self.core.space_retry_at(), self.repairs.deadline(), self.scrub.deadline()];
-        [self.deadlines.first(), metadata, self.core.pairs.deadline()].into_iter().chain(disk).flatten().min()
+        let notices = (!self.notices.is_empty()).then_some(self.core.now);
+        [self.deadlines.first(), notices, metadata, self.core.pairs.deadline()].into_iter().chain(disk).flatten().min()
     }
 
     /// Records a clean shutdown on the disk. No disk operation may be in flight any more.

@@ -95,7 +95,8 @@ impl Shard {
 
     /// Calls the groups of which the deadline has come.
     pub(super) fn on_group_deadlines(&mut self) {
-        while let Some(group) = self.deadlines.pop_due(self.core.now) {
+        for _ in 0..self.options.groups_per_step {
+            let Some(group) = self.deadlines.pop_due(self.core.now) else { break };
             if let Some(volume) = self.volumes.get_mut(&group) {
                 volume.on_deadline(&mut self.core);
             }

@@ -22,6 +22,9 @@ pub struct ShardOptions {
     pub drift_ppm: u32,
     /// Spreads elections, and is the start of generated identifiers. The event loop passes a random one.
     pub seed: u128,
+    /// The most groups whose deadlines one step handles, and the most that it notifies of events of other nodes. The next
+    /// step is then due at once.
+    pub groups_per_step: usize,
     pub scrub: ScrubOptions,
     /// Wall clock at the start, in seconds; 0: unknown. Boot epochs start there, so that they rise even if the disk was
     /// set back.
@@ -40,6 +43,7 @@ impl ShardOptions {
             lease: Duration::from_millis(300),
             drift_ppm: 500,
             seed,
+            groups_per_step: 16,
             scrub: ScrubOptions::PRODUCT,
             started: 0,
             trusts_disk: false,

@@ -15,9 +15,10 @@ impl Shard {
     pub(super) fn on_peer_connected(&mut self, node: NodeId, version: u16) {
         self.core.on_peer_connected(node, version);
         self.on_peer_met(node, version);
-        self.on_node_changed(node);
+        let groups = self.groups();
+        self.on_node_changed(node, &groups);
         self.repairs.on_peer_connected(self.core.now);
-        for group in self.groups() {
+        for group in groups {
             with_replica!(self, group, |replica, context| replica.on_peer_connected(context, node));
         }
         if let Some(metadata) = &mut self.metadata {
@@ -112,16 +113,21 @@ impl Shard {
     }
 
     pub(super) fn on_pair_events(&mut self) {
-        for event in self.core.pairs.take_events() {
+        self.core.pairs.take_events().into_iter().for_each(|event| self.notices.add(event));
+        if self.notices.needs_pass() {
+            self.notices.begin(self.groups());
+        }
+        let (groups, events) = self.notices.take(self.options.groups_per_step);
+        for event in events {
             match event {
                 PairEvent::Suspected(node) => {
-                    self.on_node_changed(node);
-                    for group in self.groups() {
+                    self.on_node_changed(node, &groups);
+                    for &group in &groups {
                         with_replica!(self, group, |replica, context| replica.on_suspect(context, node));
                     }
                 }
                 PairEvent::SupportChanged(node) => {
-                    for group in self.groups() {
+                    for &group in &groups {
                         with_replica!(self, group, |replica, context| replica.on_peer_connected(context, node));
                     }
                 }
@@ -129,11 +135,13 @@ impl Shard {
         }
     }
 
-    /// A node connected or was suspected, which affects the volumes led here that have a replica on it.
-    fn on_node_changed(&mut self, node: NodeId) {
+    /// A node connected or was suspected, which affects those of the groups that are led here and have a replica on it.
+    fn on_node_changed(&mut self, node: NodeId, groups: &[GroupId]) {
         self.core.effects.changed.cluster = true;
-        for volume in self.volumes.values_mut().filter(|volume| volume.serving()) {
-            if volume.replica.directory().values().any(|home| *home == node) {
+        for group in groups {
+            if let Some(volume) = self.volumes.get_mut(group).filter(|volume| volume.serving())
+                && volume.replica.directory().values().any(|home| *home == node)
+            {
                 volume.on_replicas_changed(&mut self.core);
             }
         }

@@ -4,6 +4,7 @@
 
 mod attaching;
 mod clones;
+mod crowds;
 mod deposed;
 mod failing;
 mod hostile;

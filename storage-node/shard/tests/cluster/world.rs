@@ -46,6 +46,10 @@ pub struct Cluster {
     starts: u64,
     /// The disk of this node does not answer reads any more, and fails every write.
     pub failing: Option<usize>,
+    /// The option of each node from its next start on.
+    pub groups_per_step: usize,
+    /// The most groups that have sent messages of consensus in one step.
+    pub widest_step: usize,
 }
 
 pub fn node(number: usize) -> NodeId {
@@ -88,6 +92,8 @@ impl Cluster {
             stopped: BTreeSet::new(),
             starts: 0,
             failing: None,
+            groups_per_step: ShardOptions::new(0).groups_per_step,
+            widest_step: 0,
         };
         cluster.connect_all();
         cluster.found(initial_members_of_cluster());
@@ -239,6 +245,11 @@ impl Cluster {
             assert!(effects.failed.is_none() || self.failing == Some(number), "the disk does not fail");
             self.answers.extend(effects.admin);
             self.replies.extend(effects.clients);
+            let groups = effects.peers.iter().filter_map(|(_, message)| match message {
+                PeerMessage::Raft { group, .. } => Some(group),
+                _ => None,
+            });
+            self.widest_step = self.widest_step.max(groups.collect::<BTreeSet<_>>().len());
             for (to, message) in effects.peers {
                 // A changed message may contain a member that does not exist.
                 let to = (0..self.shards.len()).find(|number| node(*number) == to);
@@ -294,7 +305,8 @@ impl Cluster {
 
     /// Opens the node's disk as a start of the node would.
     pub fn open(&self, number: usize) -> Result<Shard, ShardError> {
-        Shard::open(options(number, self.versions[number], self.starts), &self.devices[number], self.now)
+        let options = options(number, self.versions[number], self.starts);
+        Shard::open(ShardOptions { groups_per_step: self.groups_per_step, ..options }, &self.devices[number], self.now)
     }
 
     /// Stops all processes at the same time and starts them again, with what their disks have flushed.

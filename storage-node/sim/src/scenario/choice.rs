@@ -100,7 +100,11 @@ fn choose_host(root: &Prng, prng: &mut Prng, number: u8, cluster: ClusterId, dri
     Store::format(&disk, &format).map_err(|error| wrong(&error))?;
     let shown = Timestamp(prng.below(1_000_000_000_000));
     let clock = Clock::new(Timestamp(0), shown, 0);
-    let shard = ShardOptions { drift_ppm, scrub: SCRUB, ..ShardOptions::new(0) };
+    let mut shard = ShardOptions { drift_ppm, scrub: SCRUB, ..ShardOptions::new(0) };
+    // A simulated host has far fewer groups than one step of the product handles.
+    if root.split("groups per step", 0).percent(20) {
+        shard.groups_per_step = 1;
+    }
     let own = root.split("machine", u64::from(number));
     Ok(Host::new(End::Node(number), disk, format, clock, shard, own))
 }

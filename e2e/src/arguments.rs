@@ -72,7 +72,7 @@ pub enum Lane {
     Postgres,
     /// Storage nodes, disks and replicas are added and removed; needs four workers
     Scale,
-    /// A storage node has several devices, which are added, grown, removed and replaced while pods write
+    /// Disks have several shards; a storage node has several devices, which are added, grown, removed and replaced
     Disks,
     /// Measures the steps from a new claim to its running pod, ten times in a row and fifty times at once
     Startup,

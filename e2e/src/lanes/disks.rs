@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::command::{kubectl, on_node};
 use crate::environment::{Environment, SOON};
-use crate::lanes::Cases;
+use crate::lanes::{Cases, shards};
 use crate::objects::{self, CLUSTER, Mode, SYSTEM};
 use crate::progress::now_ms;
 use crate::wait::{Seen, until};
@@ -29,7 +29,8 @@ struct Host<'a> {
 
 pub async fn run(cases: &mut Cases<'_>) {
     let mut host = Host { environment: cases.environment, node: String::new() };
-    let _ = cases.case("disks begin", async || host.begin().await).await
+    let _ = cases.case("disks with shards", async || shards::run(host.environment).await).await
+        && cases.case("disks begin", async || host.begin().await).await
         && cases.case("disks added", async || host.written(Host::added).await).await
         && cases.case("disks grown", async || host.written(Host::grown).await).await
         && cases.case("disks removed", async || host.written(Host::removed).await).await

@@ -12,6 +12,7 @@ mod postgres;
 mod recovery;
 mod sanity;
 mod scale;
+mod shards;
 mod smoke;
 mod snapshots;
 mod startup;

@@ -123,7 +123,7 @@ pub struct Shard {
     pub(crate) noting: Noting,
     /// The next deadline of each group, as of the end of the last step.
     deadlines: Deadlines,
-    /// What the groups have not heard yet about other nodes.
+    /// What the groups have not heard yet about other nodes and this disk.
     notices: Notices,
     /// Set by [`Event::Stop`]: groups led here since then whose next leader is not known yet.
     handing_over: Option<BTreeSet<GroupId>>,
@@ -206,7 +206,7 @@ impl Shard {
             self.on_event(event);
         }
         self.on_deadlines();
-        self.on_pair_events();
+        self.drive_notices();
         self.process_pending();
         self.drive_repairs();
         self.drive_scrub();
@@ -248,13 +248,7 @@ impl Shard {
     }
 
     fn on_deadlines(&mut self) {
-        let disk_stalled = self.core.disk_stalled();
-        if disk_stalled {
-            for group in self.groups() {
-                with_replica!(self, group, |replica, context| replica.yield_leadership(context));
-            }
-        }
-        self.send_heartbeats(disk_stalled);
+        self.send_heartbeats();
         let now = self.core.now;
         if let Some(metadata) = self.metadata.as_mut().filter(|m| m.retry_at().is_some_and(|at| at <= now)) {
             metadata.on_retry();

@@ -1,5 +1,7 @@
 //! The groups with a replica on this disk: volumes and the catalogue.
 
+use std::collections::BTreeMap;
+
 use holdfast_metadata::Catalogue;
 use holdfast_replica::Replica;
 use holdfast_replica::replica::checkpointed_state;
@@ -31,9 +33,14 @@ macro_rules! with_replica {
 }
 pub(super) use with_replica;
 
+/// The metadata group is the last one.
+pub(super) fn all_groups(volumes: &BTreeMap<GroupId, VolumeGroup>, metadata: Option<&MetadataGroup>) -> Vec<GroupId> {
+    volumes.keys().copied().chain(metadata.map(MetadataGroup::group)).collect()
+}
+
 impl Shard {
     pub(super) fn groups(&self) -> Vec<GroupId> {
-        self.volumes.keys().copied().chain(self.metadata.as_ref().map(MetadataGroup::group)).collect()
+        all_groups(&self.volumes, self.metadata.as_ref())
     }
 
     pub(super) fn has_replica(&self, group: GroupId) -> bool {

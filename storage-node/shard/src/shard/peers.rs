@@ -8,19 +8,16 @@ use holdfast_replica::{rebuild, wire};
 use holdfast_types::id::{GroupId, NodeId, ReplicaId};
 
 use crate::shard::Shard;
-use crate::shard::groups::with_replica;
+use crate::shard::groups::{all_groups, with_replica};
+use crate::shard::notices::Notice;
 use crate::shard::repair::Slot;
 
 impl Shard {
     pub(super) fn on_peer_connected(&mut self, node: NodeId, version: u16) {
         self.core.on_peer_connected(node, version);
         self.on_peer_met(node, version);
-        let groups = self.groups();
-        self.on_node_changed(node, &groups);
         self.repairs.on_peer_connected(self.core.now);
-        for group in groups {
-            with_replica!(self, group, |replica, context| replica.on_peer_connected(context, node));
-        }
+        self.notices.add(Notice::Connected(node));
         if let Some(metadata) = &mut self.metadata {
             metadata.on_peer_connected(node);
             self.core.touched.insert(metadata.group());
@@ -101,10 +98,15 @@ impl Shard {
         self.damaged.entry((group, replica)).or_insert_with(|| reason.to_owned());
     }
 
-    /// Sends the heartbeats that are due, and how far this disk is.
-    pub(super) fn send_heartbeats(&mut self, disk_stalled: bool) {
-        let boot = self.core.boot();
-        for due in self.core.pairs.on_deadline(self.core.now) {
+    /// Sends the heartbeats that are due, and how far this disk is. While the disk stalls, the groups try to give up
+    /// their leadership as often.
+    pub(super) fn send_heartbeats(&mut self) {
+        let (boot, disk_stalled) = (self.core.boot(), self.core.disk_stalled());
+        let heartbeats = self.core.pairs.on_deadline(self.core.now);
+        if disk_stalled && !heartbeats.is_empty() {
+            self.notices.add(Notice::DiskStalled);
+        }
+        for due in heartbeats {
             let disk_full = self.core.store.is_full();
             let heartbeat = PeerMessage::Heartbeat { sequence: due.sequence, boot, disk_stalled, disk_full };
             self.core.effects.peers.push((due.to, heartbeat));
@@ -112,25 +114,25 @@ impl Shard {
         }
     }
 
-    pub(super) fn on_pair_events(&mut self) {
-        self.core.pairs.take_events().into_iter().for_each(|event| self.notices.add(event));
-        if self.notices.needs_pass() {
-            self.notices.begin(self.groups());
-        }
-        let (groups, events) = self.notices.take(self.options.groups_per_step);
-        for event in events {
-            match event {
-                PairEvent::Suspected(node) => {
-                    self.on_node_changed(node, &groups);
-                    for &group in &groups {
-                        with_replica!(self, group, |replica, context| replica.on_suspect(context, node));
+    /// Notifies the next groups.
+    pub(super) fn drive_notices(&mut self) {
+        self.core.pairs.take_events().into_iter().for_each(|event| self.notices.add(Notice::Pair(event)));
+        let all = || all_groups(&self.volumes, self.metadata.as_ref());
+        let (groups, notices) = self.notices.take(self.options.groups_per_step, all);
+        let disk_stalled = self.core.disk_stalled();
+        for notice in notices {
+            if let Notice::Connected(node) | Notice::Pair(PairEvent::Suspected(node)) = notice {
+                self.on_node_changed(node, &groups);
+            }
+            for &group in &groups {
+                with_replica!(self, group, |replica, context| match notice {
+                    Notice::Pair(PairEvent::Suspected(node)) => replica.on_suspect(context, node),
+                    Notice::Connected(node) | Notice::Pair(PairEvent::SupportChanged(node)) => {
+                        replica.on_peer_connected(context, node);
                     }
-                }
-                PairEvent::SupportChanged(node) => {
-                    for &group in &groups {
-                        with_replica!(self, group, |replica, context| replica.on_peer_connected(context, node));
-                    }
-                }
+                    Notice::DiskStalled if disk_stalled => replica.yield_leadership(context),
+                    Notice::DiskStalled => {}
+                });
             }
         }
     }

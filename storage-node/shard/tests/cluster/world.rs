@@ -46,6 +46,8 @@ pub struct Cluster {
     starts: u64,
     /// The disk of this node does not answer reads any more, and fails every write.
     pub failing: Option<usize>,
+    /// The disk of this node answers nothing any more.
+    pub hanging: Option<usize>,
     /// The option of each node from its next start on.
     pub groups_per_step: usize,
     /// The most groups that have sent messages of consensus in one step.
@@ -92,6 +94,7 @@ impl Cluster {
             stopped: BTreeSet::new(),
             starts: 0,
             failing: None,
+            hanging: None,
             groups_per_step: ShardOptions::new(0).groups_per_step,
             widest_step: 0,
         };
@@ -255,7 +258,7 @@ impl Cluster {
                 let to = (0..self.shards.len()).find(|number| node(*number) == to);
                 self.network.extend(to.map(|to| (number, to, message)));
             }
-            if effects.device.is_empty() {
+            if effects.device.is_empty() || self.hanging == Some(number) {
                 return;
             }
             events = match self.failing == Some(number) {

@@ -114,7 +114,7 @@ fn main() -> Result<()> {
         return failover::run(dir, holdfast, arguments.size_mib, arguments.rate_mib);
     }
     if let Some(scale) = arguments.scale {
-        return scale::run(scale, dir, holdfast, Duration::from_secs(arguments.seconds.into()));
+        return scale::run(scale, dir, holdfast, Duration::from_secs(arguments.seconds.into()), arguments.turns);
     }
     let report = compare(dir, &arguments)?;
     if arguments.json {

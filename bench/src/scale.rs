@@ -6,15 +6,15 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 
 use crate::cluster::Cluster;
 use crate::jobs::JOBS;
-use crate::processes::{output, peak_mib, resident_mib, signal};
+use crate::processes::{Usage, output, peak_mib, resident_mib, signal};
 use crate::targets::over_nbd;
 use crate::volume::{Access, Volume};
-use crate::{backup, fio, shards};
+use crate::{backup, fio, in_turn, shards};
 
 const TIB_MIB: u64 = 1 << 20;
 const WRITERS: usize = 50;
@@ -29,7 +29,7 @@ pub enum Scale {
     Volumes,
     /// Random writes to 1 GiB, 1 TiB and 10 TiB
     Sizes,
-    /// The time to create the first and the last of 10,000 volumes
+    /// The time to create the first and the last of 10,000 volumes, and of their elections after a pause of a node
     Catalogue,
     /// Backups of sparse volumes of 1 TiB and 10 TiB
     Backups,
@@ -37,11 +37,11 @@ pub enum Scale {
     Shards,
 }
 
-pub fn run(scale: Scale, dir: &Path, holdfast: &Path, length: Duration) -> Result<()> {
+pub fn run(scale: Scale, dir: &Path, holdfast: &Path, length: Duration, turns: u32) -> Result<()> {
     match scale {
         Scale::Volumes => volumes(dir, holdfast),
-        Scale::Sizes => sizes(dir, holdfast, length),
-        Scale::Shards => shards::run(dir, holdfast, length),
+        Scale::Sizes => sizes(dir, holdfast, length, turns),
+        Scale::Shards => shards::run(dir, holdfast, length, turns),
         Scale::Catalogue => catalogue(dir, holdfast),
         Scale::Backups => [1, 10].into_iter().try_for_each(|tib| {
             let dir = tempfile::tempdir_in(dir)?;
@@ -81,22 +81,28 @@ fn volumes(dir: &Path, holdfast: &Path) -> Result<()> {
     Ok(())
 }
 
-fn sizes(dir: &Path, holdfast: &Path, length: Duration) -> Result<()> {
-    let mut smallest = None;
-    for (name, size_mib) in [("1 GiB", 1024), ("1 TiB", TIB_MIB), ("10 TiB", 10 * TIB_MIB)] {
-        let dir = tempfile::tempdir_in(dir)?;
-        let volume = sparse(dir.path(), holdfast, size_mib, "3")?;
-        let rate = |job: usize| fio::run(&volume, &JOBS[job], dir.path(), size_mib, length).map(|found| found.rate);
-        let rates = [rate(0)?, rate(1)?];
-        let first = *smallest.get_or_insert(rates);
+fn sizes(dir: &Path, holdfast: &Path, length: Duration, turns: u32) -> Result<()> {
+    let sizes = [("1 GiB", 1024), ("1 TiB", TIB_MIB), ("10 TiB", 10 * TIB_MIB)];
+    let start = |(name, size_mib): (&str, u64)| {
+        let dir = dir.join(name.replace(' ', ""));
+        std::fs::create_dir(&dir)?;
+        Ok((sparse(&dir, holdfast, size_mib, "3")?, size_mib))
+    };
+    let volumes: Vec<(Volume, u64)> = sizes.into_iter().map(start).collect::<Result<_>>()?;
+    let rates = |job| {
+        let run = |(volume, size_mib): &(Volume, u64)| Ok(fio::run(volume, job, dir, *size_mib, length)?.rate);
+        in_turn(&volumes, turns, run, |rate| *rate)
+    };
+    let (single, many) = (rates(&JOBS[0])?, rates(&JOBS[1])?);
+    for (number, (name, _)) in sizes.into_iter().enumerate() {
         println!(
             "{name}: {:.0} and {:.0} writes per second, 1 and 32 at a time; each takes {:.2} and {:.2} times as long as \
              with 1 GiB (at most 1.2); {:.0} MiB of memory (at most 300)",
-            rates[0],
-            rates[1],
-            first[0] / rates[0],
-            first[1] / rates[1],
-            volume.cluster.most_of_a_node(peak_mib)?,
+            single[number],
+            many[number],
+            single[0] / single[number],
+            many[0] / many[number],
+            volumes[number].0.cluster.most_of_a_node(peak_mib)?,
         );
     }
     Ok(())
@@ -130,7 +136,28 @@ fn catalogue(dir: &Path, holdfast: &Path) -> Result<()> {
         last / first,
         cluster.most_of_a_node(resident_mib)?,
     );
+    for node in cluster.nodes()? {
+        let pid = cluster.pid(&node)?;
+        signal("-STOP", pid)?;
+        thread::sleep(Duration::from_secs(1));
+        signal("-CONT", pid)?;
+        println!("pause of {node} for a second: the elections end within {} s", busy_seconds(&cluster)?);
+    }
     Ok(())
+}
+
+/// Waits for a second in which the cluster takes less than a fifth of a processor, and returns the number of those before.
+fn busy_seconds(cluster: &Cluster) -> Result<u32> {
+    const SECONDS_MAX: u32 = 120;
+    let processes = cluster.processes()?;
+    for seconds in 0..SECONDS_MAX {
+        let before = Usage::now(&processes)?;
+        thread::sleep(Duration::from_secs(1));
+        if Usage::now(&processes)?.since(&before).own < 0.2 {
+            return Ok(seconds);
+        }
+    }
+    bail!("the storage nodes are still busy after {SECONDS_MAX} s")
 }
 
 fn create_all(cluster: &Cluster, numbers: Range<usize>, size: &str) -> Result<()> {

@@ -18,7 +18,6 @@ use crate::{fio, in_turn};
 const SHARDS: [usize; 3] = [1, 2, 4];
 const VOLUMES: usize = 4;
 const VOLUME_MIB: u64 = 128;
-const TURNS: u32 = 3;
 
 struct Sharded {
     cluster: Cluster,
@@ -32,11 +31,11 @@ struct Run {
     busiest_us: f64,
 }
 
-pub fn run(dir: &Path, holdfast: &Path, length: Duration) -> Result<()> {
+pub fn run(dir: &Path, holdfast: &Path, length: Duration, turns: u32) -> Result<()> {
     let clusters = SHARDS.iter().map(|shards| Sharded::start(dir, holdfast, *shards)).collect::<Result<Vec<_>>>()?;
     for job in JOBS.iter().filter(|job| job.depth == 32) {
         println!("{}, on each of {VOLUMES} volumes", job.name);
-        let runs = in_turn(&clusters, TURNS, |cluster| cluster.measure(job, length), |run| run.rate)?;
+        let runs = in_turn(&clusters, turns, |cluster| cluster.measure(job, length), |run| run.rate)?;
         for (shards, Run { rate, nodes_us, busiest_us }) in SHARDS.iter().zip(runs) {
             println!(
                 "  shards: {shards}; {rate:.0} per second; each takes {nodes_us:.1} µs of processor time in all storage \

@@ -130,8 +130,7 @@ impl PackWriter {
 
     pub fn finish(mut self) -> Bytes {
         let offset = self.object.len();
-        self.object.extend_from_slice(&self.table.encode());
-        self.cipher.seal_from(offset, &mut self.object, TABLE);
+        self.cipher.append(&mut self.object, TABLE, &self.table.encode());
         self.object.put_u32_le(offset as u32);
         self.object.freeze()
     }

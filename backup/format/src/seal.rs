@@ -36,9 +36,9 @@ impl Cipher {
     }
 
     /// Appends the sealed message to the object. Its offset there is the nonce.
-    pub(crate) fn append(&self, object: &mut Vec<u8>, associated: &[u8], message: &[u8]) {
-        let offset = object.len();
-        object.extend_from_slice(message);
+    pub(crate) fn append(&self, object: &mut (impl BufMut + AsMut<[u8]>), associated: &[u8], message: &[u8]) {
+        let offset = object.as_mut().len();
+        object.put_slice(message);
         self.seal_from(offset, object, associated);
     }
 

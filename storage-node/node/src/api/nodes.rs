@@ -1,7 +1,6 @@
 //! Lists the storage nodes with what they report about themselves. Runs at the metadata leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use holdfast_api::channel;
 use holdfast_api::v1;
@@ -17,9 +16,6 @@ use tonic::Status;
 
 use super::services::{PEER_WITHIN, Services};
 use super::{convert, health};
-
-/// A node that does not answer within this time is shown without what only it knows.
-const STATUS_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, Status> {
     let catalogue = services.catalogue().await?;
@@ -74,12 +70,8 @@ pub(super) async fn probe(tls: TlsConfigs, address: String) -> Option<v1::ProbeR
 
 /// `None` if the node does not answer in time.
 pub(super) async fn status(tls: TlsConfigs, address: String) -> Option<v1::StatusResponse> {
-    status_within(PEER_WITHIN, tls, address).await
-}
-
-async fn status_within(limit: Duration, tls: TlsConfigs, address: String) -> Option<v1::StatusResponse> {
-    let channel = channel::connect(&address, &tls, limit).await.ok()?;
-    let answer = tokio::time::timeout(limit, NodeClient::new(channel).status(v1::StatusRequest {})).await;
+    let channel = channel::connect(&address, &tls, PEER_WITHIN).await.ok()?;
+    let answer = tokio::time::timeout(PEER_WITHIN, NodeClient::new(channel).status(v1::StatusRequest {})).await;
     Some(answer.ok()?.ok()?.into_inner())
 }
 
@@ -112,7 +104,7 @@ async fn ask_for_status(services: &Services, nodes: &mut [v1::ClusterNode]) -> B
             if !connected {
                 return None;
             }
-            status_within(STATUS_WITHIN, tls, address).await
+            status(tls, address).await
         }));
     }
     let (mut hashes, mut with_catalogue) = (BTreeMap::new(), BTreeSet::new());

@@ -240,6 +240,10 @@ impl Chunks {
                 None,
             );
         }
+        if entry.lost & hidden != 0 {
+            // The overlay has the blocks, but only a checkpoint replaces what is lost. An idle group would take none.
+            self.request_checkpoint_for_repairs(*group);
+        }
         let result = RepairResult::Repaired { blocks: taken.count_ones(), missing: requested & copy.bad };
         if layer.is_empty() || self.keep_repaired(*group, layer) { result } else { RepairResult::Full }
     }

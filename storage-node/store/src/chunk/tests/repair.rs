@@ -515,6 +515,25 @@ fn a_scrub_finds_every_kind_of_rot_and_all_is_repaired() {
     }
 }
 
+/// There is nothing to take from a copy. Without a checkpoint, every pass would find the page again.
+#[test]
+fn a_lost_page_whose_blocks_were_all_overwritten_is_replaced_by_a_checkpoint() {
+    let mut fixture = prepared(9);
+    let place = leaf(&mut fixture, 1);
+    rot(&fixture, place);
+    fixture.reopen();
+    fixture.apply(group(0), vec![zero(LEAF_BLOCKS, LEAF_BLOCKS)]);
+    fixture.process_pending();
+    assert_eq!(fixture.requested, []);
+    scrub(&mut fixture);
+    assert_eq!(fixture.chunks.counters().repaired_blocks, 0);
+    assert_eq!(fixture.requested, [group(0)]);
+    finish(&mut fixture);
+    let before = fixture.chunks.counters();
+    scrub(&mut fixture);
+    assert_eq!(fixture.chunks.counters(), before);
+}
+
 /// A checkpoint that repairs a lost page does not know the totals of the map until a scrub has counted it.
 #[test]
 fn a_snapshot_taken_before_the_map_is_counted_is_counted_with_it() {

@@ -221,6 +221,10 @@ impl World {
         let mut bytes = [0; 16];
         self.prng.fill(&mut bytes);
         let disk = DiskId::from_bytes(bytes).expect("sixteen random bytes are not all zeroes");
+        // The others still know the former disk as full.
+        if self.hosts[number].lacks_space() {
+            self.hosts[number].space_since = Some(self.now);
+        }
         self.hosts[number].wipe(disk).expect("an empty disk can be formatted");
         self.after(lasts, Timer::Register(number, REGISTRATIONS));
         self.kill_next_leader = self.coin();

@@ -149,8 +149,10 @@ impl Pairs {
         }
         let again = pair.their_boot != 0 && boot > pair.their_boot;
         pair.their_boot = boot;
-        if again || disk_stalled {
-            // The leaders on that node have stopped, or should stop: groups that followed one elect another.
+        // The leaders on that node have stopped, or should stop: groups that followed one elect another.
+        if again {
+            self.suspect_anew(from);
+        } else if disk_stalled {
             self.suspect(from);
         }
         let pair = self.pairs.get_mut(&from)?;
@@ -186,7 +188,7 @@ impl Pairs {
 
     /// A connection to the node closed. The node is only suspected; no promise ends.
     pub fn on_closed(&mut self, node: NodeId) {
-        self.suspect(node);
+        self.suspect_anew(node);
     }
 
     /// Starts to exchange heartbeats with the node, because it now shares a group with this one.
@@ -250,6 +252,14 @@ impl Pairs {
 
     pub fn take_events(&mut self) -> Vec<PairEvent> {
         std::mem::take(&mut self.events)
+    }
+
+    /// Also reports a node that is suspected already: while its disk stalled, groups may have followed its leaders again.
+    fn suspect_anew(&mut self, node: NodeId) {
+        if let Some(pair) = self.pairs.get_mut(&node) {
+            pair.suspect_at = None;
+            self.events.push(PairEvent::Suspected(node));
+        }
     }
 
     fn suspect(&mut self, node: NodeId) {

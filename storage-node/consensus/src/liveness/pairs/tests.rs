@@ -186,3 +186,16 @@ fn nothing_is_promised_in_the_epoch_of_distrusted_replicas() {
     assert!(giver.on_heartbeat(at(2000), node(2), 1, false) > Some(none));
     assert!(giver.epoch_for(node(3)) > none, "the same for a node that is watched later");
 }
+
+/// A leader whose disk stalls still sends entries, and its followers sleep again. Only a further event wakes them.
+#[test]
+fn the_end_of_a_node_that_is_suspected_already_is_reported() {
+    let suspected = vec![PairEvent::Suspected(node(2))];
+    let mut pairs = pairs(1);
+    pairs.on_heartbeat(at(1000), node(2), 1, true);
+    assert_eq!(pairs.take_events(), suspected);
+    pairs.on_closed(node(2));
+    assert_eq!(pairs.take_events(), suspected);
+    pairs.on_heartbeat(at(1050), node(2), 2, true);
+    assert_eq!(pairs.take_events(), suspected);
+}

@@ -240,19 +240,21 @@ impl Chunks {
                 None,
             );
         }
-        if entry.lost & hidden != 0 {
-            // The overlay has the blocks, but only a checkpoint replaces what is lost. An idle group would take none.
+        // A checkpoint makes the repair durable, or frees the space for it. It also replaces lost blocks that the overlay
+        // has. An idle group would take none.
+        let needs_checkpoint = !layer.is_empty() || entry.lost & hidden != 0;
+        let kept = layer.is_empty() || self.keep_repaired(*group, layer);
+        if needs_checkpoint {
             self.request_checkpoint_for_repairs(*group);
         }
         let result = RepairResult::Repaired { blocks: taken.count_ones(), missing: requested & copy.bad };
-        if layer.is_empty() || self.keep_repaired(*group, layer) { result } else { RepairResult::Full }
+        if kept { result } else { RepairResult::Full }
     }
 
-    /// Stores repaired blocks below the overlay, and requests the checkpoint that makes them durable.
+    /// Stores repaired blocks below the overlay; false if there is no space for them.
     fn keep_repaired(&mut self, group: GroupId, layer: Layer) -> bool {
         let needed = layer.blocks_needed();
         if self.available_blocks() < needed + self.kept(1) || self.repaired_bytes + layer.bytes() > REPAIRED_BYTES_MAX {
-            self.request_checkpoint_for_repairs(group);
             return false;
         }
         let found = self.groups.get_mut(&group).expect("it was found by the caller");
@@ -260,7 +262,6 @@ impl Chunks {
         found.repaired.overlay(layer);
         self.reserved_blocks += found.repaired.blocks_needed() - blocks;
         self.repaired_bytes += found.repaired.bytes() - bytes;
-        self.request_checkpoint_for_repairs(group);
         true
     }
 

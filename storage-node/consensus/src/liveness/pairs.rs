@@ -14,6 +14,8 @@
 //! 2. An epoch is never used again after it was raised: it starts with this node's boot epoch.
 //! 3. A promise never ends early; `withdraw` only gives later promises another epoch.
 //! 4. No promise is made in an epoch with count 0, see [`SupportEpoch::NONE_COUNT`].
+//! 5. The end of a node is reported if anything was heard from it since the last report, even if it is still suspected.
+//!    A group that hears its leader goes to sleep again, and only a report wakes it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -87,8 +89,10 @@ struct Pair {
     promised: Timestamp,
     /// The other node's boot epoch, from its newest heartbeat; 0 before the first.
     their_boot: u64,
-    /// When the node is suspected unless a heartbeat arrives before; `None` while it is suspected.
+    /// When the node is reported unless a heartbeat arrives before; `None` if nothing was heard since the last report.
     suspect_at: Option<Timestamp>,
+    /// The node was reported, and has sent no heartbeat with a working disk since.
+    suspected: bool,
 }
 
 impl Pairs {
@@ -130,7 +134,7 @@ impl Pairs {
     }
 
     pub fn is_suspected(&self, node: NodeId) -> bool {
-        self.pairs.get(&node).is_none_or(|pair| pair.suspect_at.is_none())
+        self.pairs.get(&node).is_none_or(|pair| pair.suspected)
     }
 
     /// A heartbeat arrived; returns the epoch to answer with. `None`: the node is not watched, or the heartbeat was
@@ -149,10 +153,8 @@ impl Pairs {
         }
         let again = pair.their_boot != 0 && boot > pair.their_boot;
         pair.their_boot = boot;
-        // The leaders on that node have stopped, or should stop: groups that followed one elect another.
-        if again {
-            self.suspect_anew(from);
-        } else if disk_stalled {
+        if again || (disk_stalled && !pair.suspected) {
+            // The leaders on that node have stopped, or should stop: groups that followed one elect another.
             self.suspect(from);
         }
         let pair = self.pairs.get_mut(&from)?;
@@ -163,10 +165,18 @@ impl Pairs {
         if pair.beat_at + heartbeat / 2 <= now {
             pair.next_heartbeat = pair.next_heartbeat.min(now);
         }
-        if !disk_stalled && pair.suspect_at.replace(now + lease).is_none() {
+        pair.suspect_at = Some(now + lease);
+        if !disk_stalled && std::mem::take(&mut pair.suspected) {
             self.events.push(PairEvent::SupportChanged(from));
         }
         Some(self.epoch_for(from))
+    }
+
+    /// A replica on the node sent a message. That ends no suspicion and postpones none, see invariant 5.
+    pub fn on_heard(&mut self, now: Timestamp, from: NodeId) {
+        if let Some(pair) = self.pairs.get_mut(&from) {
+            pair.suspect_at.get_or_insert(now + self.options.lease);
+        }
     }
 
     /// The node answered the heartbeat with that sequence.
@@ -188,7 +198,7 @@ impl Pairs {
 
     /// A connection to the node closed. The node is only suspected; no promise ends.
     pub fn on_closed(&mut self, node: NodeId) {
-        self.suspect_anew(node);
+        self.suspect(node);
     }
 
     /// Starts to exchange heartbeats with the node, because it now shares a group with this one.
@@ -204,6 +214,7 @@ impl Pairs {
             promised: Timestamp::ZERO,
             their_boot: 0,
             suspect_at: Some(now + lease),
+            suspected: false,
         });
     }
 
@@ -254,18 +265,11 @@ impl Pairs {
         std::mem::take(&mut self.events)
     }
 
-    /// Also reports a node that is suspected already: while its disk stalled, groups may have followed its leaders again.
-    fn suspect_anew(&mut self, node: NodeId) {
-        if let Some(pair) = self.pairs.get_mut(&node) {
-            pair.suspect_at = None;
-            self.events.push(PairEvent::Suspected(node));
-        }
-    }
-
     fn suspect(&mut self, node: NodeId) {
         if let Some(pair) = self.pairs.get_mut(&node)
             && pair.suspect_at.take().is_some()
         {
+            pair.suspected = true;
             self.events.push(PairEvent::Suspected(node));
         }
     }

@@ -257,6 +257,7 @@ impl World {
         let receiver = self.nodes.get_mut(&to).expect("up");
         match packet {
             Packet::Raft(message) => {
+                receiver.pairs.on_heard(now, node(from));
                 receiver.call(|raft, liveness| raft.on_message(now, liveness, replica(from), message));
             }
             Packet::Heartbeat { sequence, boot } => {

@@ -54,6 +54,7 @@ impl Shard {
             // on the network: those are of another build, since the sender's certificate proves that it is a node of
             // this cluster.
             PeerMessage::Raft { group, from: sender, to, meta, payload } => {
+                self.core.pairs.on_heard(self.core.now, from);
                 self.note_missing(group, to);
                 with_replica!(self, group, |replica, context| {
                     if to == replica.id()
@@ -119,8 +120,10 @@ impl Shard {
         self.core.pairs.take_events().into_iter().for_each(|event| self.notices.add(Notice::Pair(event)));
         let all = || all_groups(&self.volumes, self.metadata.as_ref());
         let (groups, notices) = self.notices.take(self.options.groups_per_step, all);
-        let disk_stalled = self.core.disk_stalled();
         for notice in notices {
+            if notice == Notice::DiskStalled && !self.core.disk_stalled() {
+                continue;
+            }
             if let Notice::Connected(node) | Notice::Pair(PairEvent::Suspected(node)) = notice {
                 self.on_node_changed(node, &groups);
             }
@@ -130,8 +133,7 @@ impl Shard {
                     Notice::Connected(node) | Notice::Pair(PairEvent::SupportChanged(node)) => {
                         replica.on_peer_connected(context, node);
                     }
-                    Notice::DiskStalled if disk_stalled => replica.yield_leadership(context),
-                    Notice::DiskStalled => {}
+                    Notice::DiskStalled => replica.yield_leadership(context),
                 });
             }
         }

@@ -10,6 +10,7 @@ mod failing;
 mod hostile;
 mod setback;
 mod snapshots;
+mod suspected;
 mod versions;
 mod waiting;
 mod world;

@@ -196,6 +196,10 @@ fn the_end_of_a_node_that_is_suspected_already_is_reported() {
     assert_eq!(pairs.take_events(), suspected);
     pairs.on_closed(node(2));
     assert_eq!(pairs.take_events(), suspected);
+    pairs.on_closed(node(2));
+    assert_eq!(pairs.take_events(), [], "nothing was heard since");
+    pairs.on_heard(at(1020), node(2));
+    assert!(pairs.is_suspected(node(2)));
     pairs.on_heartbeat(at(1050), node(2), 2, true);
     assert_eq!(pairs.take_events(), suspected);
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
+use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::jobs::JOBS;
@@ -141,7 +142,11 @@ fn catalogue(dir: &Path, holdfast: &Path) -> Result<()> {
         signal("-STOP", pid)?;
         thread::sleep(Duration::from_secs(1));
         signal("-CONT", pid)?;
-        println!("pause of {node} for a second: the elections end within {} s", busy_seconds(&cluster)?);
+        let seconds = busy_seconds(&cluster)?;
+        let volumes: Vec<Value> = serde_json::from_str(&cluster.holdfast(&["volume", "list", "--json"])?)?;
+        let led = volumes.iter().filter(|volume| volume["leader"].is_string()).count();
+        ensure!(led == VOLUMES, "after a pause of {node}, only {led} of {VOLUMES} volumes have a leader");
+        println!("pause of {node} for a second: the elections end within {seconds} s");
     }
     Ok(())
 }

@@ -75,15 +75,13 @@ impl Stored {
 
     /// Checks that everything is as the released version has reported and read it.
     fn check(&self) {
-        // Only the leader of a volume lists its snapshots.
-        let now = wait_for("every volume has a leader", || {
-            let volumes = self.cluster.json(&["volume", "list", "--json"]).as_array().expect("volumes").clone();
-            volumes
-                .iter()
-                .all(|volume| volume["leader"].as_str().is_some_and(|name| !name.is_empty()))
-                .then_some(volumes)
-        });
         let then = self.expected["volumes"].as_array().expect("volumes");
+        for volume in then {
+            // Only the leader of a volume lists its snapshots.
+            self.cluster.leader(volume["name"].as_str().expect("a name"));
+        }
+        let now = self.cluster.json(&["volume", "list", "--json"]);
+        let now = now.as_array().expect("volumes");
         let lasting = |volume: &Value| LASTING.map(|field| volume[field].clone());
         assert_eq!(now.iter().map(lasting).collect::<Vec<_>>(), then.iter().map(lasting).collect::<Vec<_>>());
         let replicas_of = |volume: &Value| {

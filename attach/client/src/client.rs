@@ -9,13 +9,14 @@ use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_types::log::{Position, Term};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::session::{
-    Epoch, Formatted, Instance, Refusal, Reply, Request, SESSION_WINDOW, Session, Stamp,
+    Claim, Epoch, Formatted, Instance, Refusal, Reply, Request, SESSION_WINDOW, Session, Stamp,
 };
 
 use crate::effect::ClientEffect;
 use crate::locality::Locality;
 use crate::options::{ClientOptions, Mode};
 use crate::outstanding::{Outstanding, UNRECORDED};
+use crate::reach::Reach;
 use crate::search::Search;
 
 /// How often the wait before another resend to the same leader is doubled.
@@ -98,6 +99,7 @@ pub struct Client {
     /// The replicas, the connected ones among them, and the leader as far as it is known.
     search: Search,
     locality: Locality,
+    reach: Reach,
     /// Every submitted request that is not completed; empty once the client has ended.
     outstanding: Outstanding,
     /// Set by [`Client::set_formatted`], and by a detach once nothing is outstanding; reset by the answer.
@@ -140,6 +142,7 @@ impl Client {
             opened: None,
             search: Search::new(options.replicas, options.seed, now),
             locality: Locality::default(),
+            reach: Reach::default(),
             outstanding: Outstanding::new(),
             control: None,
             detach_requested: false,
@@ -210,6 +213,8 @@ impl Client {
         if reply.volume() != self.volume || self.has_ended() || !self.search.is_replica(from) {
             return;
         }
+        self.reach.on_heard(from);
+        self.locality.on_heard(from);
         match reply {
             Reply::Attached { instance, epoch, session, geometry, formatted, .. } => {
                 if instance == self.instance && self.phase == Phase::Opening {
@@ -232,6 +237,9 @@ impl Client {
                     self.send_everything(now);
                 }
                 self.judge_refusal();
+                if let Some(leader) = leader.filter(|leader| *leader != from) {
+                    self.maybe_ask_to_lead(now, from, term, leader);
+                }
             }
             Reply::Leading { term, .. } => {
                 if self.search.on_leading(from, term) {
@@ -420,6 +428,20 @@ impl Client {
             // withdrawn: the status shows that, and restoring the permission resolves it.
             (Refusal::AttachedElsewhere { .. } | Refusal::NotAllowed { .. }, _) => {}
         }
+    }
+
+    /// Asks a follower to lead if the leader that it names has been out of reach for long.
+    fn maybe_ask_to_lead(&mut self, now: Timestamp, follower: NodeId, term: Term, leader: NodeId) {
+        let is_relevant = self.has_work() && term >= self.search.term();
+        if !is_relevant || !self.reach.on_named(now, follower, term, leader, self.search.is_connected(leader)) {
+            return;
+        }
+        self.locality.on_unreached(leader);
+        let claim = match (&self.opened, self.mode) {
+            (&Some(Opened { epoch, .. }), _) | (None, Mode::Resume { epoch }) => Claim::Holds(epoch),
+            (None, Mode::Attach { take_over }) => Claim::Attaches { instance: self.instance, take_over },
+        };
+        self.effects.push(ClientEffect::Send { to: follower, request: Request::Lead { volume: self.volume, claim } });
     }
 
     /// Accepts a refusal of the opening once most replicas report that the node that sent it leads.

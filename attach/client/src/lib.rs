@@ -20,6 +20,7 @@ mod effect;
 mod locality;
 mod options;
 mod outstanding;
+mod reach;
 mod search;
 
 pub use client::{Client, FormattedBusy, Phase, Status};

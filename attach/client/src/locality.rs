@@ -16,6 +16,8 @@ const RELIABLE_AFTER: Duration = Duration::from_secs(60);
 pub(crate) struct Locality {
     /// The connected nodes on this host.
     nodes: BTreeSet<NodeId>,
+    /// Those of them that were out of reach while they led, and have sent nothing since. They are not asked for.
+    unreached: BTreeSet<NodeId>,
     /// When to ask; `None` while the leader is local.
     ask_at: Option<Timestamp>,
     /// Since when the leader is local, if it was asked for.
@@ -31,6 +33,15 @@ impl Locality {
 
     pub fn on_closed(&mut self, node: NodeId) {
         self.nodes.remove(&node);
+        self.unreached.remove(&node);
+    }
+
+    pub fn on_unreached(&mut self, node: NodeId) {
+        self.unreached.extend(self.nodes.get(&node));
+    }
+
+    pub fn on_heard(&mut self, node: NodeId) {
+        self.unreached.remove(&node);
     }
 
     /// The leader has answered a request. Returns the node to which it is to hand over.
@@ -49,7 +60,7 @@ impl Locality {
             return None;
         }
         self.ask_at = Some(now + WAIT_MIN);
-        replicas.iter().copied().find(|node| self.nodes.contains(node))
+        replicas.iter().copied().find(|node| self.nodes.contains(node) && !self.unreached.contains(node))
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use holdfast_attach_client::Client;
 use holdfast_types::id::NodeId;
 use holdfast_types::time::Timestamp;
-use holdfast_wire_protocol::session::{HOLDER_BYTES_MAX, LOCAL_VERSION, Reply, Request};
+use holdfast_wire_protocol::session::{HOLDER_BYTES_MAX, Reply, Request};
 use holdfast_wire_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, socket_name};
 use holdfast_wire_transport::resolver::Resolver;
 use holdfast_wire_transport::{
@@ -259,7 +259,7 @@ impl Peers {
         let class = if matches!(request, Request::Io { .. }) { Class::Data } else { Class::Control };
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let Some(connection) = peer.connection.filter(|_| peer.connected_at.is_some()) else { return };
-        if matches!(request, Request::Local { .. }) && peer.version < LOCAL_VERSION {
+        if peer.version < request.first_version() {
             return;
         }
         let encoded = request.encode();

@@ -49,6 +49,8 @@ pub enum MessageBody<C> {
     },
     /// The leader asks the receiver to stand for election immediately; the leader has already renounced its lease.
     TransferNow,
+    /// A follower asks its leader for the leadership.
+    TransferRequest,
     /// A replica that lost a part of its log asks for the entries below `at`, and for the entry at `at` unless it has
     /// that one (`held`).
     Recall {

@@ -413,6 +413,7 @@ impl<C: Command> Raft<C> {
                 }
             }
             MessageBody::TransferNow => self.on_transfer_now(liveness, from, term),
+            MessageBody::TransferRequest => self.on_transfer_request(liveness, from, term),
             MessageBody::Recall { at, held } => self.on_recall(from, at, held),
             MessageBody::Recalled { at, previous, entries } => self.on_recalled(from, at, previous, entries),
         }

@@ -24,6 +24,8 @@ mod recovered_log;
 mod slowness;
 mod state_machine;
 
+use std::collections::BTreeMap;
+
 use holdfast_storage_node_consensus::{
     Body, Configuration, Effect, Message, MessageBody, Options, Raft, Restored, Status,
 };
@@ -100,6 +102,8 @@ pub struct Replica<S> {
     checkpoints: Checkpoints,
     /// What this replica remembers while it leads; the default while it does not.
     leadership: Leadership,
+    /// Members that a client did not reach while they led, and when this replica last asked them for the leadership.
+    unreached: BTreeMap<ReplicaId, Timestamp>,
     /// The rebuilds that this replica serves, and its own.
     rebuilds: Rebuilds<S>,
     /// Why the disk failed, as reported by the shard; the next `process_pending` stops the replica with this reason.
@@ -167,6 +171,7 @@ impl<S: StateMachine> Replica<S> {
             },
             checkpoints: Checkpoints { durable: checkpoint.index, ..Checkpoints::default() },
             leadership: Leadership::default(),
+            unreached: BTreeMap::new(),
             rebuilds: Rebuilds::new(installing_to, now),
             disk_failure: None,
             stopped: None,

@@ -20,6 +20,7 @@ const TRANSFER_NOW: u8 = 5;
 const RECALL: u8 = 6;
 const RECALLED: u8 = 7;
 const ABSTENTION: u8 = 8;
+const TRANSFER_REQUEST: u8 = 9;
 
 const SUBMITTED: u8 = 0;
 const MISMATCH: u8 = 1;
@@ -54,6 +55,7 @@ pub fn encode(message: &Message<LogCommand>) -> (Bytes, Bytes) {
         MessageBody::Append { .. } => APPEND,
         MessageBody::AppendReply { .. } => APPEND_REPLY,
         MessageBody::TransferNow => TRANSFER_NOW,
+        MessageBody::TransferRequest => TRANSFER_REQUEST,
         MessageBody::Recall { .. } => RECALL,
         MessageBody::Recalled { .. } => RECALLED,
     };
@@ -83,7 +85,7 @@ pub fn encode(message: &Message<LogCommand>) -> (Bytes, Bytes) {
             out.put_u64_le(support.count);
         }
         MessageBody::Abstention { pre } => out.put_u8(u8::from(*pre)),
-        MessageBody::TransferNow => {}
+        MessageBody::TransferNow | MessageBody::TransferRequest => {}
         MessageBody::Recall { at, held } => {
             put_position(&mut out, *at);
             out.put_u8(u8::from(*held));
@@ -205,6 +207,7 @@ pub fn decode(meta: &Bytes, payload: &Bytes) -> Result<Message<LogCommand>, Deco
         }
         ABSTENTION => MessageBody::Abstention { pre: reader.flag("pre")? },
         TRANSFER_NOW => MessageBody::TransferNow,
+        TRANSFER_REQUEST => MessageBody::TransferRequest,
         RECALL => MessageBody::Recall { at: reader.position("at")?, held: reader.flag("held")? },
         RECALLED => {
             let at = reader.position("at")?;
@@ -248,6 +251,7 @@ mod tests {
             reply(AppendResult::Full { last: LogIndex(2), of: Shortage::Passing }),
             reply(AppendResult::Full { last: LogIndex(2), of: Shortage::Data }),
             MessageBody::TransferNow,
+            MessageBody::TransferRequest,
             MessageBody::Recall { at: position, held: true },
             MessageBody::Recalled { at: position, previous: position, entries: vec![write(9, b"one"), write(10, b"")] },
         ]

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use holdfast_storage_node_volume::Volume;
-use holdfast_wire_protocol::session::{Epoch, Request};
+use holdfast_wire_protocol::session::{Claim, Epoch, Request};
 
 /// The role of the client at the other end of a connection; decides what the client may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,11 +33,12 @@ pub(crate) enum Denial {
 pub(crate) fn judge(role: &ClientRole, volume: &Volume, request: &Request) -> Result<(), Denial> {
     let ClientRole::NodeAgent(host) = role else { return Ok(()) };
     let epoch = match request {
-        Request::Attach { .. } => return Err(Denial::Attach),
+        Request::Attach { .. } | Request::Lead { claim: Claim::Attaches { .. }, .. } => return Err(Denial::Attach),
         Request::OpenSession { epoch, .. }
         | Request::Detach { epoch, .. }
         | Request::SetFormatted { epoch, .. }
-        | Request::Local { epoch, .. } => *epoch,
+        | Request::Local { epoch, .. }
+        | Request::Lead { claim: Claim::Holds(epoch), .. } => *epoch,
         Request::Io { stamp, .. } => stamp.epoch,
     };
     if epoch > volume.epoch() {

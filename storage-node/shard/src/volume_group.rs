@@ -153,6 +153,12 @@ impl VolumeGroup {
             }
             return;
         }
+        if let Request::Lead { claim, .. } = request {
+            if access::judge(role, self.state(), &request).is_ok() {
+                self.on_lead(core, client, claim);
+            }
+            return;
+        }
         let new = self.clients.insert(client);
         // A client that searches for the leader may have outdated addresses.
         if new || self.serving.is_none() {
@@ -401,6 +407,10 @@ fn fail(core: &mut Core, token: u64, error: AdminError) {
 pub(crate) fn instance(request: &Request) -> Option<Instance> {
     match request {
         Request::Attach { instance, .. } | Request::OpenSession { instance, .. } => Some(*instance),
-        Request::Detach { .. } | Request::SetFormatted { .. } | Request::Local { .. } | Request::Io { .. } => None,
+        Request::Detach { .. }
+        | Request::SetFormatted { .. }
+        | Request::Local { .. }
+        | Request::Lead { .. }
+        | Request::Io { .. } => None,
     }
 }

@@ -119,6 +119,7 @@ impl Model {
             }
             Request::Detach { epoch, .. } | Request::SetFormatted { epoch, .. } => stale(epoch),
             Request::Local { .. } => unreachable!("all nodes of these tests are equally far away"),
+            Request::Lead { .. } => Reply::Leading { volume: volume(), term: Term(self.term) },
             Request::Io { stamp, operation, .. } => {
                 let current = stamp.epoch.0 == self.epoch && stamp.session.0 == self.session && self.holder.is_some();
                 let result = match operation {

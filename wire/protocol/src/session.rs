@@ -42,6 +42,8 @@ pub const REASON_BYTES_MAX: usize = 1024;
 
 /// The first version of the protocol with [`Request::Local`].
 pub const LOCAL_VERSION: u16 = 6;
+/// The first version of the protocol with [`Request::Lead`].
+pub const LEAD_VERSION: u16 = 7;
 
 /// Maximum number of outstanding mutations of a session: `sequence < oldest + WINDOW`.
 pub const SESSION_WINDOW: u64 = 1024;
@@ -53,6 +55,15 @@ pub enum Formatted {
     None,
     Formatting,
     Formatted,
+}
+
+/// Why a client may use a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Claim {
+    /// It holds the attachment with this epoch.
+    Holds(Epoch),
+    /// It waits for the answer to a [`Request::Attach`] with these fields.
+    Attaches { instance: Instance, take_over: bool },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +100,12 @@ pub enum Request {
         epoch: Epoch,
         node: NodeId,
     },
+    /// The client does not reach the leader, and asks the receiver to lead instead. The only reply is
+    /// [`Refusal::Stale`], if the claimed epoch has ended. Since [`LEAD_VERSION`].
+    Lead {
+        volume: VolumeId,
+        claim: Claim,
+    },
     /// `seen` is the highest (term, index) that the client has seen in a reply; a node behind it refuses. Reads and
     /// flushes carry a stamp too: their epoch and session are checked. Their sequence is not recorded; it may be any
     /// number with the top bit set that the client uses to match the reply.
@@ -108,7 +125,21 @@ impl Request {
             | Request::Detach { volume, .. }
             | Request::SetFormatted { volume, .. }
             | Request::Local { volume, .. }
+            | Request::Lead { volume, .. }
             | Request::Io { volume, .. } => *volume,
+        }
+    }
+
+    /// The first version of the protocol with this request. An older node would close the connection.
+    pub fn first_version(&self) -> u16 {
+        match self {
+            Request::Attach { .. }
+            | Request::OpenSession { .. }
+            | Request::Detach { .. }
+            | Request::SetFormatted { .. }
+            | Request::Io { .. } => 1,
+            Request::Local { .. } => LOCAL_VERSION,
+            Request::Lead { .. } => LEAD_VERSION,
         }
     }
 }

@@ -52,6 +52,9 @@ pub(crate) struct Leading {
     reads: VecDeque<PendingRead>,
     /// The leadership transfer in progress; proposals are refused meanwhile.
     transfer: Option<Transfer>,
+    /// A follower's request for the leadership is ignored before this time, so that requests cannot keep the group
+    /// electing or refusing proposals: for the patience of a quorum after the election, and after each request.
+    requests_from: Timestamp,
     /// True once the lease was given up in favour of a transfer target: another leader may be elected without waiting
     /// for it. This term has no lease again.
     renounced: bool,
@@ -101,6 +104,7 @@ impl Leading {
             round_requested: false,
             reads: VecDeque::new(),
             transfer: None,
+            requests_from: check_quorum_at,
             renounced: false,
             lease_until: None,
             check_quorum_at: Some(check_quorum_at),
@@ -249,6 +253,23 @@ impl<C: Command> Raft<C> {
         leading.transfer = Some(Transfer { to, until, notified: false });
         self.maybe_notify_successor();
         Ok(())
+    }
+
+    /// Asks the leader to transfer the leadership to this replica, if it could stand for election. No answer follows.
+    pub fn request_transfer(&mut self) {
+        if let Some(leader) = self.leader.filter(|_| !self.is_leader() && self.can_stand()) {
+            self.send(leader, MessageBody::TransferRequest);
+        }
+    }
+
+    pub(crate) fn on_transfer_request(&mut self, liveness: &mut dyn Liveness, from: ReplicaId, term: Term) {
+        let (now, patience) = (self.now, self.quorum_patience());
+        let State::Leader(leading) = &mut self.state else { return };
+        if term == self.hard_state.term && now >= leading.requests_from {
+            leading.requests_from = now + patience;
+            // If it is refused, the follower is asked again, or another one.
+            let _ = self.transfer(now, liveness, from);
+        }
     }
 
     pub(crate) fn on_leader_deadline(&mut self, liveness: &mut dyn Liveness) {

@@ -1,5 +1,7 @@
 //! What a replica does for clients and for its group while it leads, and what it remembers only for that time.
 
+use std::time::Duration;
+
 use holdfast_storage_node_consensus::{Configuration, PeerStatus, ProgressState, Raft, Refusal};
 use holdfast_storage_node_store::chunk::Need;
 use holdfast_storage_node_store::device::BLOCK_BYTES;
@@ -15,6 +17,9 @@ use crate::replica::{Context, Replica, StateMachine};
 
 /// Committed entries that a replica may lack if it is to lead for the sake of speed: about what is in flight under load.
 const HAND_OVER_BEHIND_MAX: u64 = 32;
+/// For this long, a slow leader does not hand over to a replica that its client did not reach: the client would fetch the
+/// leadership back, with a pause of seconds each time.
+const UNREACHED_FOR: Duration = Duration::from_secs(300);
 
 /// What belongs to one leadership of this replica. Replaced by the default as soon as the core reports that the
 /// leadership is lost, so that nothing of it reaches the next one.
@@ -54,7 +59,9 @@ impl<S: StateMachine> Replica<S> {
         let is_measured = slowness.on_flushed(context.now, |voter| raft.flushed_at(voter));
         slowness.on_log(context.now, raft.last_index(), || following_voters(raft).chain([raft.id()]).collect());
         if is_measured && slowness.slow_voters(context.now).any(|voter| voter == raft.id()) {
-            let successors = following_voters(raft).filter(|voter| !slowness.is_suspect(*voter));
+            let is_reached =
+                |voter| self.unreached.get(&voter).is_none_or(|at| context.now.since(*at) >= UNREACHED_FOR);
+            let successors = following_voters(raft).filter(|voter| !slowness.is_suspect(*voter) && is_reached(*voter));
             if let Some(successor) = successors.max_by_key(|voter| raft.flushed_at(*voter)) {
                 // If it is refused, the next measurement tries again.
                 self.call(context, |raft, now, view| _ = raft.transfer(now, view, successor));
@@ -196,6 +203,18 @@ impl<S: StateMachine> Replica<S> {
         let mut result = Ok(());
         self.call(context, |raft, now, view| result = raft.transfer(now, view, best.replica));
         matches!(result, Ok(()) | Err(Refusal::Transferring))
+    }
+
+    /// Asks the leader to hand over to this replica, for a client that does not reach the leader. Does nothing if only
+    /// the leader's disk has space: it would get the leadership back with the first write.
+    pub fn request_leadership(&mut self, context: &mut Context<'_>) {
+        let Some(leader) = self.raft.leader().filter(|leader| *leader != self.id) else { return };
+        if context.store.is_full() && self.node_of(leader).is_none_or(|node| !context.full.contains(&node)) {
+            return;
+        }
+        self.unreached.retain(|member, _| self.raft.configuration().is_member(*member));
+        self.unreached.insert(leader, context.now);
+        self.call(context, |raft, _, _| raft.request_transfer());
     }
 
     /// As [`Replica::hand_over_to`], for a leader that has clients: they wait until the other replica has every entry.

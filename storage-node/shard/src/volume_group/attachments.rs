@@ -7,7 +7,7 @@ use bytes::Bytes;
 use holdfast_storage_node_replica::LogCommand;
 use holdfast_storage_node_volume::{Command, Name, Outcome};
 use holdfast_types::block::Error;
-use holdfast_wire_protocol::session::{self, Epoch, Reply, Request};
+use holdfast_wire_protocol::session::{self, Claim, Epoch, Reply, Request};
 
 use crate::access::{self, ClientRole, Denial};
 use crate::admin::{AdminError, AttachVolume};
@@ -77,13 +77,35 @@ impl VolumeGroup {
             Request::SetFormatted { epoch, formatted, .. } => {
                 Command::SetFormatted { epoch: *epoch, formatted: *formatted }
             }
-            Request::Io { .. } | Request::Local { .. } => unreachable!("on_client handles these"),
+            Request::Io { .. } | Request::Local { .. } | Request::Lead { .. } => {
+                unreachable!("on_client handles these")
+            }
         };
         let command = LogCommand { header: command.encode(), payload: Bytes::new() };
         if !core.has_memory_for(command.header.len()) {
             return self.turn_away(core, client);
         }
         self.propose(core, command, Proposal::Attachment { client, request });
+    }
+
+    /// A client that does not reach the leader asks this replica to lead. The state here may be out of date, which at
+    /// worst moves the leadership in vain; but an epoch that has ended in it has ended for good.
+    pub(super) fn on_lead(&mut self, core: &mut Core, client: ClientId, claim: Claim) {
+        let (present_epoch, attachment) = (self.state().epoch(), self.state().attachment());
+        let is_entitled = match claim {
+            Claim::Holds(epoch) if epoch < present_epoch || epoch == present_epoch && attachment.is_none() => {
+                let reason = session::Refusal::Stale { epoch };
+                let reply = Reply::Refused { volume: self.volume(), instance: None, reason };
+                return core.effects.clients.push((client, reply));
+            }
+            Claim::Holds(epoch) => epoch == present_epoch,
+            Claim::Attaches { instance, take_over } => {
+                take_over || attachment.is_none_or(|attachment| attachment.instance == instance)
+            }
+        };
+        if is_entitled && !core.disk_stalled() {
+            self.replica.request_leadership(&mut core.context());
+        }
     }
 
     /// Requests proof that this replica leads. Continues in [`VolumeGroup::on_attach_ready`], or fails if the
@@ -167,7 +189,9 @@ impl VolumeGroup {
                     Request::OpenSession { epoch, .. }
                     | Request::Detach { epoch, .. }
                     | Request::SetFormatted { epoch, .. } => *epoch,
-                    Request::Attach { .. } | Request::Local { .. } | Request::Io { .. } => state.epoch(),
+                    Request::Attach { .. } | Request::Local { .. } | Request::Lead { .. } | Request::Io { .. } => {
+                        state.epoch()
+                    }
                 };
                 refused(session::Refusal::Stale { epoch })
             }

@@ -12,6 +12,7 @@ mod replacing;
 mod setback;
 mod snapshots;
 mod suspected;
+mod unreached;
 mod versions;
 mod waiting;
 mod world;

@@ -7,7 +7,9 @@ use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_types::log::Term;
 
 use super::kind;
-use super::{Epoch, Formatted, HOLDER_BYTES_MAX, Instance, REASON_BYTES_MAX, Refusal, Reply, Request, Session, Stamp};
+use super::{
+    Claim, Epoch, Formatted, HOLDER_BYTES_MAX, Instance, REASON_BYTES_MAX, Refusal, Reply, Request, Session, Stamp,
+};
 use crate::wire::{DecodeError, Encoded, no_payload};
 
 impl Request {
@@ -46,6 +48,10 @@ impl Request {
                 meta.put_u64_le(epoch.0);
                 meta.put_slice(&node.to_bytes());
                 kind::LOCAL
+            }
+            Request::Lead { volume, claim } => {
+                put_volume(&mut meta, *volume);
+                put_claim(&mut meta, *claim)
             }
             Request::Io { volume, stamp, seen, operation } => {
                 put_volume(&mut meta, *volume);
@@ -107,6 +113,11 @@ impl Request {
             kind::LOCAL => {
                 let epoch = Epoch(reader.u64("epoch")?);
                 Request::Local { volume, epoch, node: reader.id("node", NodeId::from_bytes)? }
+            }
+            kind::LEAD_FOR_HOLDER => Request::Lead { volume, claim: Claim::Holds(Epoch(reader.u64("epoch")?)) },
+            kind::LEAD_FOR_ATTACH => {
+                let instance = Instance(reader.u128("instance")?);
+                Request::Lead { volume, claim: Claim::Attaches { instance, take_over: reader.flag("take_over")? } }
             }
             _ => {
                 let stamp = Stamp {
@@ -288,6 +299,21 @@ impl Reply {
         reader.end()?;
         no_payload(message, &payload)?;
         Ok(reply)
+    }
+}
+
+/// Returns the kind of the request.
+fn put_claim(meta: &mut BytesMut, claim: Claim) -> u16 {
+    match claim {
+        Claim::Holds(epoch) => {
+            meta.put_u64_le(epoch.0);
+            kind::LEAD_FOR_HOLDER
+        }
+        Claim::Attaches { instance, take_over } => {
+            meta.put_u128_le(instance.0);
+            meta.put_u8(u8::from(take_over));
+            kind::LEAD_FOR_ATTACH
+        }
     }
 }
 

@@ -21,6 +21,8 @@ kinds! {
     DETACH = 0x0103, "Detach";
     SET_FORMATTED = 0x0104, "SetFormatted";
     LOCAL = 0x0105, "Local";
+    LEAD_FOR_HOLDER = 0x0106, "LeadForHolder";
+    LEAD_FOR_ATTACH = 0x0107, "LeadForAttach";
     READ = 0x0111, "Read";
     WRITE = 0x0112, "Write";
     WRITE_ZEROES = 0x0113, "WriteZeroes";

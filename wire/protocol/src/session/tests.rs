@@ -53,6 +53,14 @@ fn requests_have_these_bytes() {
     golden_request(Request::Detach { volume: volume(), epoch }, 0x0103, &format!("{VOLUME}0201000000000000"), b"");
     let local = Request::Local { volume: volume(), epoch, node: NodeId::from_bytes([0xab; 16]).unwrap() };
     golden_request(local, 0x0105, &format!("{VOLUME}0201000000000000{}", "ab".repeat(16)), b"");
+    let lead = |claim| Request::Lead { volume: volume(), claim };
+    golden_request(lead(Claim::Holds(epoch)), 0x0106, &format!("{VOLUME}0201000000000000"), b"");
+    golden_request(
+        lead(Claim::Attaches { instance, take_over: true }),
+        0x0107,
+        &format!("{VOLUME}{INSTANCE_7}01"),
+        b"",
+    );
     for (formatted, code) in [(Formatted::None, "00"), (Formatted::Formatting, "01"), (Formatted::Formatted, "02")] {
         let set = Request::SetFormatted { volume: volume(), epoch, formatted };
         golden_request(set, 0x0104, &format!("{VOLUME}0201000000000000{code}"), b"");
@@ -169,7 +177,7 @@ fn every_decode_error_names_the_cause() {
     assert_eq!(decode(meta.clone(), b"xy"), Err(DecodeError::UnexpectedPayload { message: "Detach", length: 2 }));
     let zero: Bytes = [&[0; 16], &meta[16..]].concat().into();
     assert_eq!(decode(zero, b""), Err(DecodeError::Field(FieldError::ZeroId { message: "Detach", field: "volume" })));
-    assert_eq!(Request::decode(0x0106, meta.clone(), Bytes::new()), Err(DecodeError::UnknownKind { kind: 0x0106 }));
+    assert_eq!(Request::decode(0x0108, meta.clone(), Bytes::new()), Err(DecodeError::UnknownKind { kind: 0x0108 }));
     // A reply is not decoded as a request, nor the other way round.
     assert_eq!(Reply::decode(kind, meta, Bytes::new()), Err(DecodeError::UnknownKind { kind }));
 }
@@ -280,6 +288,10 @@ fn any_request() -> impl Strategy<Value = Request> {
             instance: Instance(instance)
         }),
         (any_volume(), any::<u64>()).prop_map(|(volume, epoch)| Request::Detach { volume, epoch: Epoch(epoch) }),
+        (any_volume(), any::<(u64, u128, Option<bool>)>()).prop_map(|(volume, (epoch, instance, take_over))| {
+            let attaches = |take_over| Claim::Attaches { instance: Instance(instance), take_over };
+            Request::Lead { volume, claim: take_over.map_or(Claim::Holds(Epoch(epoch)), attaches) }
+        }),
         (any_volume(), any::<u64>(), any_formatted()).prop_map(|(volume, epoch, formatted)| Request::SetFormatted {
             volume,
             epoch: Epoch(epoch),

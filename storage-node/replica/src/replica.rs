@@ -44,6 +44,7 @@ use crate::replica::membership::{Membership, View};
 use crate::replica::persistence::PersistQueue;
 use crate::replica::rebuilding::Rebuilds;
 use crate::replica::recovered_log::{RecoveredLog, StoredLog};
+use crate::replica::slowness::Slowness;
 
 pub use crate::replica::context::{Answer, Context, Fetch, Output};
 pub use crate::replica::group_state::{
@@ -102,6 +103,8 @@ pub struct Replica<S> {
     checkpoints: Checkpoints,
     /// What this replica remembers while it leads; the default while it does not.
     leadership: Leadership,
+    /// How fast the voters are, as measured while this replica leads.
+    slowness: Slowness,
     /// Members that a client did not reach while they led, and when this replica last asked them for the leadership.
     unreached: BTreeMap<ReplicaId, Timestamp>,
     /// The rebuilds that this replica serves, and its own.
@@ -171,6 +174,7 @@ impl<S: StateMachine> Replica<S> {
             },
             checkpoints: Checkpoints { durable: checkpoint.index, ..Checkpoints::default() },
             leadership: Leadership::default(),
+            slowness: Slowness::default(),
             unreached: BTreeMap::new(),
             rebuilds: Rebuilds::new(installing_to, now),
             disk_failure: None,
@@ -244,7 +248,10 @@ impl<S: StateMachine> Replica<S> {
     pub fn deadline(&self) -> Option<Timestamp> {
         match self.stopped {
             None => {
-                [self.raft.deadline(), self.rebuilds.deadline(), self.checkpoints.due_at].into_iter().flatten().min()
+                [self.raft.deadline(), self.leadership.deadline(), self.rebuilds.deadline(), self.checkpoints.due_at]
+                    .into_iter()
+                    .flatten()
+                    .min()
             }
             Some(_) if holdfast_testkit_planted::is(Bug::SuccessorAskedOnce) => None,
             Some(_) => self.raft.retiring_deadline(),
@@ -276,6 +283,7 @@ impl<S: StateMachine> Replica<S> {
             return self.raft.on_retiring_deadline(context.now);
         }
         self.call(context, |raft, now, view| raft.on_deadline(now, view));
+        self.continue_hand_over(context);
         self.rebuilds.on_deadline(context.now);
     }
 
@@ -285,6 +293,7 @@ impl<S: StateMachine> Replica<S> {
             self.call(context, |raft, now, view| raft.on_suspect(now, view, peer));
             self.stop_serving_rebuild(context, peer);
         }
+        self.continue_hand_over(context);
     }
 
     pub fn on_peer_connected(&mut self, context: &mut Context<'_>, node: NodeId) {
@@ -382,6 +391,7 @@ impl<S: StateMachine> Replica<S> {
             Effect::Serving(term) => outputs.push(Output::Serving(term)),
             Effect::LostLeadership(term) => {
                 self.leadership = Leadership::default();
+                self.slowness.on_lost_leadership();
                 self.stop_serving_rebuilds(context);
                 outputs.push(Output::LostLeadership(term));
             }

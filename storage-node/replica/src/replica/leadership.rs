@@ -1,5 +1,6 @@
 //! What a replica does for clients and for its group while it leads, and what it remembers only for that time.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_storage_node_consensus::{Configuration, PeerStatus, ProgressState, Raft, Refusal};
@@ -12,7 +13,6 @@ use holdfast_types::time::Timestamp;
 
 use crate::change::{self, Change};
 use crate::codec::{Directory, LogCommand};
-use crate::replica::slowness::Slowness;
 use crate::replica::{Context, Replica, StateMachine};
 
 /// Committed entries that a replica may lack if it is to lead for the sake of speed: about what is in flight under load.
@@ -20,6 +20,9 @@ const HAND_OVER_BEHIND_MAX: u64 = 32;
 /// For this long, a slow leader does not hand over to a replica that its client did not reach: the client would fetch the
 /// leadership back, with a pause of seconds each time.
 const UNREACHED_FOR: Duration = Duration::from_secs(300);
+/// For this long, a slow leader accepts no proposals so that its successor gets every entry. One transfer is too short
+/// for what may wait on a slow link; the writes among that are answered meanwhile.
+const HAND_OVER_MAX: Duration = Duration::from_secs(15);
 
 /// What belongs to one leadership of this replica. Replaced by the default as soon as the core reports that the
 /// leadership is lost, so that nothing of it reaches the next one.
@@ -35,7 +38,15 @@ pub(super) struct Leadership {
     /// The node that has to be upgraded before the pending membership change or version can proceed. Set or reset by
     /// every attempt to change the configuration.
     outdated: Option<NodeId>,
-    slowness: Slowness,
+    /// The successor of this leader, which is slow, and until when transfers to it are repeated. Proposals are refused
+    /// meanwhile.
+    handing_over: Option<(ReplicaId, Timestamp)>,
+}
+
+impl Leadership {
+    pub fn deadline(&self) -> Option<Timestamp> {
+        self.handing_over.map(|(_, until)| until)
+    }
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -45,27 +56,64 @@ impl<S: StateMachine> Replica<S> {
         self.leadership.outdated
     }
 
-    /// The nodes whose replicas make entries durable much later than the fastest one; only known to a leader.
+    /// The nodes whose replicas make entries durable much later than the fastest one; only known to a leader. If all
+    /// followers are late, that is the leader while it tries to hand over, and otherwise they are.
     pub fn slow_nodes(&self, now: Timestamp) -> Vec<NodeId> {
-        self.leadership.slowness.slow_voters(now).filter_map(|voter| self.node_of(voter)).collect()
+        let mut voters: BTreeSet<ReplicaId> = self.slowness.slow_voters(now).collect();
+        if self.slowness.is_remote(now) {
+            match self.leadership.handing_over {
+                Some(_) => voters.extend([self.id]),
+                None => voters.extend(following_voters(&self.raft)),
+            }
+        }
+        voters.into_iter().filter_map(|voter| self.node_of(voter)).collect()
     }
 
-    /// Times the voters. A leader applies and answers only what is durable on its own disk, so it hands over if it is slow.
+    /// Times the voters. A leader answers only what is durable on its own disk and has crossed its own link, so it hands
+    /// over if either is slow.
     pub(super) fn watch_slowness(&mut self, context: &mut Context<'_>) {
         if !self.raft.is_leader() {
             return;
         }
-        let (raft, slowness) = (&self.raft, &mut self.leadership.slowness);
-        let is_measured = slowness.on_flushed(context.now, |voter| raft.flushed_at(voter));
-        slowness.on_log(context.now, raft.last_index(), || following_voters(raft).chain([raft.id()]).collect());
-        if is_measured && slowness.slow_voters(context.now).any(|voter| voter == raft.id()) {
-            let is_reached =
-                |voter| self.unreached.get(&voter).is_none_or(|at| context.now.since(*at) >= UNREACHED_FOR);
-            let successors = following_voters(raft).filter(|voter| !slowness.is_suspect(*voter) && is_reached(*voter));
-            if let Some(successor) = successors.max_by_key(|voter| raft.flushed_at(*voter)) {
-                // If it is refused, the next measurement tries again.
-                self.call(context, |raft, now, view| _ = raft.transfer(now, view, successor));
-            }
+        let (now, raft, slowness) = (context.now, &self.raft, &mut self.slowness);
+        let is_measured = slowness.on_flushed(now, raft.id(), |voter| raft.flushed_at(voter));
+        // One with a full disk declines entries, and is reported for that.
+        let has_space =
+            |voter: &ReplicaId| self.membership.directory().get(voter).is_none_or(|node| !context.full.contains(node));
+        slowness
+            .on_log(now, raft.last_index(), || following_voters(raft).filter(has_space).chain([raft.id()]).collect());
+        if is_measured && self.leadership.handing_over.is_none() {
+            self.maybe_start_hand_over(context);
+        }
+        self.continue_hand_over(context);
+    }
+
+    fn maybe_start_hand_over(&mut self, context: &Context<'_>) {
+        let now = context.now;
+        let is_trial = self.slowness.is_trial_due(now);
+        if !is_trial && self.slowness.slow_voters(now).all(|voter| voter != self.id) {
+            return;
+        }
+        let is_reached = |voter| self.unreached.get(&voter).is_none_or(|at| now.since(*at) >= UNREACHED_FOR);
+        let successors =
+            following_voters(&self.raft).filter(|voter| !self.slowness.is_suspect(*voter) && is_reached(*voter));
+        let successors =
+            successors.filter(|voter| self.node_of(*voter).is_some_and(|node| !context.full.contains(&node)));
+        // Without one, the next measurement tries again.
+        let Some(successor) = successors.max_by_key(|voter| self.raft.flushed_at(*voter)) else { return };
+        self.leadership.handing_over = Some((successor, now + HAND_OVER_MAX));
+        if is_trial {
+            self.slowness.on_trial(now);
+        }
+    }
+
+    /// Starts the next transfer of a slow leader unless one runs, or gives the hand-over up.
+    pub(super) fn continue_hand_over(&mut self, context: &mut Context<'_>) {
+        self.leadership.handing_over.take_if(|(successor, until)| {
+            *until <= context.now || following_voters(&self.raft).all(|voter| voter != *successor)
+        });
+        if let Some((successor, _)) = self.leadership.handing_over {
+            self.call(context, |raft, now, view| _ = raft.transfer(now, view, successor));
         }
     }
 
@@ -73,6 +121,9 @@ impl<S: StateMachine> Replica<S> {
     pub fn propose(&mut self, context: &mut Context<'_>, command: LogCommand) -> Result<Position, Refusal> {
         if self.stopped.is_some() {
             return Err(Refusal::NotLeader { leader: None });
+        }
+        if self.leadership.handing_over.is_some() && self.raft.is_leader() {
+            return Err(Refusal::Transferring);
         }
         let version = S::version(&command);
         if version > self.applied.configuration.version && self.raft.is_leader() {
@@ -85,9 +136,10 @@ impl<S: StateMachine> Replica<S> {
         if self.queue.is_stalled() {
             return Err(Refusal::Busy); // The log here is full: the waiting appends come first.
         }
-        let mut result = Err(Refusal::NotLeader { leader: None });
+        let (mut result, bytes) = (Err(Refusal::NotLeader { leader: None }), command.payload.len());
         self.call(context, |raft, now, view| result = raft.propose(now, view, command));
         if result.is_ok() {
+            self.slowness.on_proposed(bytes);
             self.queue.on_proposed(need.blocks);
         }
         result.map(|index| Position { term: self.raft.term(), index })
@@ -221,8 +273,7 @@ impl<S: StateMachine> Replica<S> {
     pub fn hand_over_if_current(&mut self, context: &mut Context<'_>, node: NodeId) {
         let (status, peers) = (self.raft.status(), self.peers_on(node));
         let is_current = |peer: &PeerStatus| {
-            peer.flushed.0 + HAND_OVER_BEHIND_MAX >= status.committed.0
-                && !self.leadership.slowness.is_suspect(peer.replica)
+            peer.flushed.0 + HAND_OVER_BEHIND_MAX >= status.committed.0 && !self.slowness.is_suspect(peer.replica)
         };
         let is_ready = status.peers.iter().any(|peer| peers.first() == Some(&peer.replica) && is_current(peer));
         if is_ready && !context.full.contains(&node) {
@@ -240,9 +291,9 @@ impl<S: StateMachine> Replica<S> {
     }
 }
 
-/// The other voters that a leader sends its entries to as they come.
+/// The other voters that follow the log. One that is probed counts: a slow one misses the deadline of most answers.
 fn following_voters(raft: &Raft<LogCommand>) -> impl Iterator<Item = ReplicaId> {
     let peers = raft.status().peers.into_iter();
-    let following = peers.filter(|peer| peer.reachable && peer.state == ProgressState::Replicate);
+    let following = peers.filter(|peer| peer.reachable && peer.state != ProgressState::NeedsDelta);
     following.map(|peer| peer.replica).filter(|peer| raft.configuration().is_voter(*peer))
 }

@@ -2,6 +2,10 @@
 //!
 //! The leader times one entry after the other at every voter, itself included, so a slow disk and a slow link count the
 //! same. Voters are only compared with each other: if all are slow, none is. Pure.
+//!
+//! If all followers are late, the leader is *remote*: either its own link is slow, or the followers are. It cannot tell
+//! which, so it hands over as a *trial*. If its link is the cause, the next leader finds it slow and keeps the
+//! leadership. If the leadership returns, the followers count as slow, and further trials become rare.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,10 +23,19 @@ const MEASUREMENT_MAX: Duration = Duration::from_secs(2);
 const LATE_FACTOR: u32 = 3;
 const LATE_MIN: Duration = Duration::from_millis(50);
 /// A voter changes between slow and normal after this many measurements in a row, over at least [`CHANGE_AFTER`].
-const CHANGE_MEASUREMENTS: u32 = 8;
+/// So many of the longest measurements fit into that time.
+const CHANGE_MEASUREMENTS: u32 = 5;
 const CHANGE_AFTER: Duration = Duration::from_secs(10);
 /// Without writes for this long, nothing is known any more.
 const KNOWN_FOR: Duration = Duration::from_secs(300);
+/// A voter that does not follow the log keeps its verdict for this long: a slow one often misses a heartbeat.
+const UNMEASURED_MAX: Duration = Duration::from_secs(60);
+/// From this many bytes per second on, followers that are all late may only wait behind the group's own writes, as they
+/// would with any leader. Two followers take a sixth of a link of 1 Gbit/s at this rate.
+const BUSY_BYTES_PER_SECOND: f64 = (10 << 20) as f64;
+/// The wait after the first trial; doubled after each further one.
+const TRIAL_WAIT_MIN: Duration = Duration::from_secs(60);
+const TRIAL_WAIT_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Default)]
 pub(super) struct Slowness {
@@ -31,7 +44,12 @@ pub(super) struct Slowness {
     started_at: Timestamp,
     /// The end of the log at the last call; the next measurement times a later entry.
     last: LogIndex,
-    voters: BTreeMap<ReplicaId, Verdict>,
+    /// With the start of the last measurement of each.
+    voters: BTreeMap<ReplicaId, (Verdict, Timestamp)>,
+    /// Whether the leader was remote in the last measurement.
+    was_remote: bool,
+    /// All that outlasts a leadership.
+    trials: Trials,
 }
 
 #[derive(Debug)]
@@ -39,6 +57,8 @@ struct Measurement {
     index: LogIndex,
     /// How long each voter has taken; `None` while it has not flushed the entry.
     durations: BTreeMap<ReplicaId, Option<Duration>>,
+    /// Data proposed since the start.
+    proposed_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,15 +68,49 @@ struct Verdict {
     contradicted: Option<(Timestamp, u32)>,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+struct Trials {
+    /// Slow means that this replica is remote when it leads.
+    remoteness: Verdict,
+    /// Trials since that verdict.
+    count: u32,
+    next_at: Timestamp,
+}
+
 impl Slowness {
     pub fn slow_voters(&self, now: Timestamp) -> impl Iterator<Item = ReplicaId> {
         let is_known = now.since(self.started_at) < KNOWN_FOR;
-        self.voters.iter().filter(move |(_, verdict)| is_known && verdict.is_slow).map(|(voter, _)| *voter)
+        self.voters.iter().filter(move |(_, (verdict, _))| is_known && verdict.is_slow).map(|(voter, _)| *voter)
     }
 
     /// Whether the voter is slow, or was late in the last measurement.
     pub fn is_suspect(&self, voter: ReplicaId) -> bool {
-        self.voters.get(&voter).is_some_and(|verdict| verdict.is_slow || verdict.contradicted.is_some())
+        self.voters.get(&voter).is_some_and(|(verdict, _)| verdict.is_slow || verdict.contradicted.is_some())
+    }
+
+    /// Whether all followers have been late for long, and still are.
+    pub fn is_remote(&self, now: Timestamp) -> bool {
+        self.was_remote && self.trials.remoteness.is_slow && now.since(self.started_at) < KNOWN_FOR
+    }
+
+    pub fn is_trial_due(&self, now: Timestamp) -> bool {
+        self.is_remote(now) && now >= self.trials.next_at
+    }
+
+    pub fn on_trial(&mut self, now: Timestamp) {
+        let wait = TRIAL_WAIT_MIN.saturating_mul(2u32.saturating_pow(self.trials.count)).min(TRIAL_WAIT_MAX);
+        self.trials.next_at = now + wait;
+        self.trials.count = self.trials.count.saturating_add(1);
+    }
+
+    pub fn on_lost_leadership(&mut self) {
+        *self = Slowness { trials: self.trials, ..Slowness::default() };
+    }
+
+    pub fn on_proposed(&mut self, bytes: usize) {
+        if let Some(measurement) = &mut self.measurement {
+            measurement.proposed_bytes += bytes;
+        }
     }
 
     /// Starts to time the last entry of the log, if that is new and a measurement is due. `voters`: those that follow the
@@ -65,14 +119,14 @@ impl Slowness {
         let is_new = std::mem::replace(&mut self.last, last) < last;
         if is_new && self.measurement.is_none() && now.since(self.started_at) >= MEASURE_EVERY {
             let durations: BTreeMap<_, _> = voters().into_iter().map(|voter| (voter, None)).collect();
-            self.voters.retain(|voter, _| durations.contains_key(voter));
-            self.measurement = Some(Measurement { index: last, durations });
+            self.voters.retain(|voter, (_, at)| durations.contains_key(voter) || now.since(*at) < UNMEASURED_MAX);
+            self.measurement = Some(Measurement { index: last, durations, proposed_bytes: 0 });
             self.started_at = now;
         }
     }
 
     /// Notes how far each voter has flushed. Returns whether that has ended a measurement.
-    pub fn on_flushed(&mut self, now: Timestamp, flushed: impl Fn(ReplicaId) -> LogIndex) -> bool {
+    pub fn on_flushed(&mut self, now: Timestamp, leader: ReplicaId, flushed: impl Fn(ReplicaId) -> LogIndex) -> bool {
         let Some(measurement) = &mut self.measurement else { return false };
         let elapsed = now.since(self.started_at);
         for (voter, duration) in &mut measurement.durations {
@@ -81,13 +135,34 @@ impl Slowness {
             }
         }
         let is_over = elapsed >= MEASUREMENT_MAX || measurement.durations.values().all(Option::is_some);
-        let Some(Measurement { durations, .. }) = self.measurement.take_if(|_| is_over) else { return false };
-        let fastest = durations.values().flatten().min().copied().unwrap_or(elapsed);
-        for (voter, duration) in durations {
-            let is_late = duration.unwrap_or(elapsed) >= LATE_MIN.max(fastest * LATE_FACTOR);
-            self.voters.entry(voter).or_default().on_measured(self.started_at, is_late);
-        }
+        let Some(measurement) = self.measurement.take_if(|_| is_over) else { return false };
+        self.judge(&measurement, leader, elapsed);
         true
+    }
+
+    fn judge(&mut self, measurement: &Measurement, leader: ReplicaId, elapsed: Duration) {
+        let durations = || measurement.durations.iter().map(|(voter, duration)| (*voter, duration.unwrap_or(elapsed)));
+        let of_followers = || durations().filter(|(voter, _)| *voter != leader).map(|(_, duration)| duration);
+        let is_late = |duration: Duration, fastest: Duration| duration >= LATE_MIN.max(fastest * LATE_FACTOR);
+        let fastest = durations().map(|(_, duration)| duration).min().unwrap_or(elapsed);
+        // With one follower, every write crosses the same link whichever of the two leads.
+        let fastest_follower = of_followers().min().filter(|_| of_followers().count() > 1);
+        let all_late_from = fastest_follower.filter(|duration| is_late(*duration, fastest));
+        for (voter, duration) in durations() {
+            let (verdict, measured_at) = self.voters.entry(voter).or_default();
+            verdict.on_measured(self.started_at, is_late(duration, all_late_from.unwrap_or(fastest)));
+            *measured_at = self.started_at;
+        }
+        if fastest_follower.is_none() {
+            self.was_remote = false;
+            return;
+        }
+        let is_busy = measurement.proposed_bytes as f64 >= BUSY_BYTES_PER_SECOND * elapsed.as_secs_f64();
+        self.was_remote = all_late_from.is_some() && !is_busy;
+        self.trials.remoteness.on_measured(self.started_at, self.was_remote);
+        if !self.trials.remoteness.is_slow {
+            (self.trials.count, self.trials.next_at) = (0, Timestamp::ZERO);
+        }
     }
 }
 
@@ -114,6 +189,10 @@ mod tests {
         slowness: Slowness,
         now: Timestamp,
         last: u64,
+        /// The number of a voter that does not follow the log.
+        absent: Option<u8>,
+        /// Further data that is proposed with each entry.
+        load_bytes: usize,
     }
 
     impl Group {
@@ -124,11 +203,13 @@ mod tests {
             for _ in 0..seconds {
                 self.now = self.now + Duration::from_secs(1);
                 self.last += 1;
-                self.slowness.on_log(self.now, LogIndex(self.last), || voters.into());
+                let following = voters.into_iter().filter(|voter| Some(number(*voter)) != self.absent);
+                self.slowness.on_log(self.now, LogIndex(self.last), || following.collect());
+                self.slowness.on_proposed(self.load_bytes);
                 for elapsed in 0..1000 {
                     let is_done = |voter| milliseconds[usize::from(number(voter)) - 1] <= elapsed;
                     let flushed = |voter| LogIndex(self.last - u64::from(!is_done(voter)));
-                    self.slowness.on_flushed(self.now + Duration::from_millis(elapsed), flushed);
+                    self.slowness.on_flushed(self.now + Duration::from_millis(elapsed), voters[0], flushed);
                 }
             }
             self.slowness.slow_voters(self.now).map(number).collect()
@@ -142,6 +223,42 @@ mod tests {
         assert_eq!(group.write(1, [2, 200, 5]), [2]);
         assert_eq!(group.write(10, [2, 2, 2]), [2]);
         assert_eq!(group.write(1, [2, 2, 2]), [0; 0]);
+    }
+
+    #[test]
+    fn a_voter_that_does_not_follow_keeps_its_verdict_for_a_minute() {
+        let mut group = Group::default();
+        group.write(11, [2, 200, 5]);
+        group.absent = Some(2);
+        assert_eq!(group.write(59, [2, 200, 5]), [2]);
+        assert_eq!(group.write(1, [2, 200, 5]), [0; 0]);
+    }
+
+    #[test]
+    fn trials_of_a_remote_leader_become_rare_until_it_is_near_again() {
+        let mut group = Group::default();
+        let trial_seconds = |group: &mut Group, seconds: u32| {
+            let is_tried = |_: &u32| {
+                assert_eq!(group.write(1, [2, 200, 150]), [0; 0]);
+                let is_due = group.slowness.is_trial_due(group.now);
+                if is_due {
+                    group.slowness.on_trial(group.now);
+                    group.slowness.on_lost_leadership();
+                }
+                is_due
+            };
+            (0..seconds).filter(is_tried).collect::<Vec<_>>()
+        };
+        assert_eq!(trial_seconds(&mut group, 200), [10, 70, 190]);
+        group.write(11, [2; 3]);
+        assert_eq!(trial_seconds(&mut group, 20), [10]);
+    }
+
+    #[test]
+    fn a_leader_that_fills_its_link_is_not_remote() {
+        let mut group = Group { load_bytes: 8 << 20, ..Group::default() };
+        assert_eq!(group.write(30, [2, 200, 150]), [0; 0]);
+        assert!(!group.slowness.is_remote(group.now));
     }
 
     #[test]

@@ -2,73 +2,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use holdfast_attach_client::{Client, ClientEffect, ClientOptions, Mode, Phase};
+use holdfast_attach_client::Phase;
 use holdfast_storage_node_shard::{ClientId, ClientRole};
-use holdfast_types::block::{Operation, Request as BlockRequest, RequestId};
-use holdfast_types::log::Term;
 use holdfast_wire_protocol::session::{Claim, Epoch, Instance, Request};
 
+use crate::host::Host;
 use crate::snapshots::Writer;
 use crate::world::{Cluster, node};
-
-/// A client that writes one block after the other. Its connection to a node has the number of that node.
-struct Host {
-    client: Client,
-    /// Nodes that get none of its requests.
-    unreached: Vec<usize>,
-    writes_done: u64,
-}
-
-impl Host {
-    fn attach(cluster: &Cluster, connected: &[usize]) -> Host {
-        let (replicas, mode) = ((0..3).map(node).collect(), Mode::Attach { take_over: false });
-        let options = ClientOptions::new(cluster.volume, replicas, "host".into(), Instance(77), mode);
-        let mut client = Client::new(options, cluster.now);
-        connected.iter().for_each(|number| client.on_connected(cluster.now, node(*number)));
-        Host { client, unreached: Vec::new(), writes_done: 0 }
-    }
-
-    /// Returns the number of writes that were acknowledged meanwhile.
-    fn write_for(&mut self, cluster: &mut Cluster, seconds: u64) -> u64 {
-        let (until, done_before) = (cluster.now + Duration::from_secs(seconds), self.writes_done);
-        while cluster.now < until {
-            let status = self.client.status();
-            if status.phase == Phase::Serving && status.outstanding == 0 {
-                let operation = Operation::Write { offset: 0, data: Bytes::from(vec![1; 4096]) };
-                self.client.submit(cluster.now, BlockRequest { id: RequestId(self.writes_done), operation });
-            }
-            self.client.on_deadline(cluster.now);
-            self.carry_out(cluster);
-            cluster.pass(Duration::from_millis(50));
-            for (ClientId(number), reply) in std::mem::take(&mut cluster.replies) {
-                if !self.unreached.contains(&(number as usize)) {
-                    self.client.on_reply(cluster.now, node(number as usize), reply);
-                }
-            }
-        }
-        self.writes_done - done_before
-    }
-
-    fn carry_out(&mut self, cluster: &mut Cluster) {
-        for effect in self.client.take_effects() {
-            match effect {
-                ClientEffect::Send { to, request } => {
-                    let number = (0..3).find(|number| node(*number) == to).unwrap();
-                    if !self.unreached.contains(&number) {
-                        cluster.request(number, ClientId(number as u64), request);
-                    }
-                }
-                ClientEffect::Complete(completion) => self.writes_done += u64::from(completion.result.is_ok()),
-                _ => {}
-            }
-        }
-    }
-}
-
-fn term(cluster: &Cluster) -> Term {
-    cluster.shards[cluster.leader().unwrap()].report().volumes[0].replica.term
-}
 
 #[test]
 fn a_host_without_a_connection_to_the_leader_attaches_and_writes() {
@@ -88,9 +28,9 @@ fn a_silent_leader_on_the_same_host_is_replaced_and_returns_only_when_it_answers
     assert!(host.write_for(&mut cluster, 2) > 0);
     host.unreached.push(local);
     assert!(host.write_for(&mut cluster, 4) > 1);
-    let moved_in = term(&cluster);
+    let moved_in = cluster.term();
     assert!(host.write_for(&mut cluster, 20) > 50);
-    assert_eq!(term(&cluster), moved_in);
+    assert_eq!(cluster.term(), moved_in);
 
     host.unreached.clear();
     host.client.on_connected(cluster.now, node(local));
@@ -106,9 +46,9 @@ fn a_slow_leader_does_not_hand_back_to_replicas_out_of_reach() {
     let mut host = Host::attach(&cluster, &[follower]);
     // It tries the third replica once.
     host.write_for(&mut cluster, 30);
-    let settled_in = term(&cluster);
+    let settled_in = cluster.term();
     assert!(host.write_for(&mut cluster, 30) > 30);
-    assert_eq!((cluster.leader(), term(&cluster)), (Some(follower), settled_in));
+    assert_eq!((cluster.leader(), cluster.term()), (Some(follower), settled_in));
 }
 
 #[test]

@@ -15,6 +15,7 @@ use holdfast_storage_node_store::ops::{DeviceError, DeviceOp};
 use holdfast_storage_node_store::store::Store;
 use holdfast_storage_node_store::superblock::FormatOptions;
 use holdfast_types::id::{ClusterId, DiskId, GroupId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::log::Term;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::PROTOCOL_VERSION;
 use holdfast_wire_protocol::peer::PeerMessage;
@@ -55,12 +56,24 @@ pub struct Cluster {
     pub slow: Option<usize>,
     /// The operations of that disk, with the times at which they complete.
     delayed: VecDeque<(Timestamp, DeviceOp)>,
+    /// The messages from and to one node take longer.
+    pub slow_link: Option<SlowLink>,
+    /// Those messages, by the time at which they arrive.
+    on_slow_link: VecDeque<(Timestamp, (usize, usize, PeerMessage))>,
     /// The option of each node from its next start on.
     pub groups_per_step: usize,
     /// The most groups that have sent messages of consensus in one step.
     pub widest_step: usize,
     /// Waits check their condition after each message, so that a test can act in the middle of an exchange.
     pub one_message_per_turn: bool,
+}
+
+#[derive(Clone, Copy)]
+pub struct SlowLink {
+    pub node: usize,
+    pub delay: Duration,
+    /// The time for each KiB of entries. They wait for each other, and other messages overtake them.
+    pub per_kib: Duration,
 }
 
 pub fn node(number: usize) -> NodeId {
@@ -110,6 +123,8 @@ impl Cluster {
             hanging: None,
             slow: None,
             delayed: VecDeque::new(),
+            slow_link: None,
+            on_slow_link: VecDeque::new(),
             groups_per_step: ShardOptions::new(0).groups_per_step,
             widest_step: 0,
             one_message_per_turn: false,
@@ -238,6 +253,11 @@ impl Cluster {
         self.running().into_iter().find(|number| self.shards[*number].leads(group))
     }
 
+    /// The term of that leader.
+    pub fn term(&self) -> Term {
+        self.shards[self.leader().unwrap()].report().volumes[0].replica.term
+    }
+
     /// Sends all requests in one step; returns the tokens of the answers.
     pub fn send_requests(&mut self, number: usize, requests: Vec<AdminRequest>) -> Vec<u64> {
         let first = self.token + 1;
@@ -300,7 +320,9 @@ impl Cluster {
             for (to, message) in effects.peers {
                 // A changed message may contain a member that does not exist.
                 let to = (0..self.shards.len()).find(|number| node(*number) == to);
-                self.network.extend(to.map(|to| (number, to, message)));
+                if let Some(to) = to {
+                    self.send(number, to, message);
+                }
             }
             if effects.device.is_empty() || self.hanging == Some(number) {
                 return;
@@ -314,6 +336,21 @@ impl Cluster {
                 false => effects.device.iter().map(|op| perform(&self.devices[number], op)).collect(),
             };
         }
+    }
+
+    fn send(&mut self, from: usize, to: usize, message: PeerMessage) {
+        let Some(link) = self.slow_link.filter(|link| [from, to].contains(&link.node)) else {
+            return self.network.push_back((from, to, message));
+        };
+        let mut at = self.now + link.delay;
+        if let PeerMessage::Raft { payload, .. } = &message {
+            let mut before = self.on_slow_link.iter().rev();
+            let last =
+                before.find(|(_, (a, b, sent))| (*a, *b) == (from, to) && matches!(sent, PeerMessage::Raft { .. }));
+            at = last.map_or(at, |(last_at, _)| at.max(*last_at)) + link.per_kib * (payload.len() >> 10) as u32;
+        }
+        let place = self.on_slow_link.partition_point(|(other, _)| *other <= at);
+        self.on_slow_link.insert(place, (at, (from, to, message)));
     }
 
     /// Delivers all messages on the network, then advances the time to the next deadline of a shard.
@@ -333,9 +370,13 @@ impl Cluster {
         }
         let running = self.running();
         let deadlines = running.iter().filter_map(|number| self.shards[*number].deadline());
-        let due = deadlines.chain(self.delayed.front().map(|(at, _)| *at)).min().expect("heartbeats");
+        let arrivals = [self.delayed.front().map(|(at, _)| *at), self.on_slow_link.front().map(|(at, _)| *at)];
+        let due = deadlines.chain(arrivals.into_iter().flatten()).min().expect("heartbeats");
         // At least a little later than the last step, so that the time always advances.
         self.now = due.max(self.now + Duration::from_micros(100));
+        while let Some((_, message)) = self.on_slow_link.pop_front_if(|(at, _)| *at <= self.now) {
+            self.network.push_back(message);
+        }
         while let Some((number, (_, op))) = self.slow.zip(self.delayed.pop_front_if(|(at, _)| *at <= self.now)) {
             let completion = perform(&self.devices[number], &op);
             self.step(number, vec![completion]);

@@ -1,0 +1,68 @@
+//! [`Host`]: a real client that keeps writing to the volume of a cluster.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_attach_client::{Client, ClientEffect, ClientOptions, Mode, Phase};
+use holdfast_storage_node_shard::ClientId;
+use holdfast_types::block::{Operation, Request as BlockRequest, RequestId};
+use holdfast_wire_protocol::session::Instance;
+
+use crate::world::{Cluster, node};
+
+/// Its connection to a node has the number of that node.
+pub struct Host {
+    pub client: Client,
+    /// Nodes that get none of its requests.
+    pub unreached: Vec<usize>,
+    /// Writes in flight, each to a block of its own.
+    pub depth: u64,
+    writes_done: u64,
+}
+
+impl Host {
+    pub fn attach(cluster: &Cluster, connected: &[usize]) -> Host {
+        let (replicas, mode) = ((0..3).map(node).collect(), Mode::Attach { take_over: false });
+        let options = ClientOptions::new(cluster.volume, replicas, "host".into(), Instance(77), mode);
+        let mut client = Client::new(options, cluster.now);
+        connected.iter().for_each(|number| client.on_connected(cluster.now, node(*number)));
+        Host { client, unreached: Vec::new(), depth: 1, writes_done: 0 }
+    }
+
+    /// Returns the number of writes that were acknowledged meanwhile.
+    pub fn write_for(&mut self, cluster: &mut Cluster, seconds: u64) -> u64 {
+        let (until, done_before) = (cluster.now + Duration::from_secs(seconds), self.writes_done);
+        while cluster.now < until {
+            let status = self.client.status();
+            for waiting in (status.outstanding..self.depth).filter(|_| status.phase == Phase::Serving) {
+                let number = self.writes_done + waiting;
+                let operation = Operation::Write { offset: number % 256 * 4096, data: Bytes::from(vec![1; 4096]) };
+                self.client.submit(cluster.now, BlockRequest { id: RequestId(number), operation });
+            }
+            self.client.on_deadline(cluster.now);
+            self.carry_out(cluster);
+            cluster.pass(Duration::from_millis(50));
+            for (ClientId(number), reply) in std::mem::take(&mut cluster.replies) {
+                if !self.unreached.contains(&(number as usize)) {
+                    self.client.on_reply(cluster.now, node(number as usize), reply);
+                }
+            }
+        }
+        self.writes_done - done_before
+    }
+
+    fn carry_out(&mut self, cluster: &mut Cluster) {
+        for effect in self.client.take_effects() {
+            match effect {
+                ClientEffect::Send { to, request } => {
+                    let number = (0..3).find(|number| node(*number) == to).unwrap();
+                    if !self.unreached.contains(&number) {
+                        cluster.request(number, ClientId(number as u64), request);
+                    }
+                }
+                ClientEffect::Complete(completion) => self.writes_done += u64::from(completion.result.is_ok()),
+                _ => {}
+            }
+        }
+    }
+}

@@ -83,6 +83,9 @@ pub struct StorageNode {
     /// Time after the start for which a disk may be missing before its replicas are created elsewhere
     #[arg(long, hide = true, value_name = "SECONDS", default_value_t = 60)]
     pub missing_after: u64,
+    /// Time for which a disk may hang, or lack space below it, before its replicas move to other disks
+    #[arg(long, hide = true, value_name = "SECONDS", default_value_t = 600)]
+    pub stalled_after: u64,
     /// Accept a disk whose content is older than other nodes remember
     ///
     /// Use it only after all nodes were restored from backups.

@@ -27,6 +27,22 @@ fn a_disk_that_hangs_is_named_for_its_volume_its_node_and_itself() {
 }
 
 #[test]
+fn the_replica_of_a_disk_that_hangs_for_long_moves_to_another_node() {
+    let cluster = Cluster::start(&["--nodes", "4"]);
+    let workload = Workload::start_on(&cluster, 256, 1);
+    let volume = cluster.volume_with_leader("v");
+    let mut nodes = volume["replicas"].as_array().expect("a list").iter().map(|replica| &replica["node"]);
+    let node = nodes.find(|node| **node != volume["leader"]).and_then(|node| node.as_str()).expect("a follower");
+    let options = ["--device-fault", "hang on=flush after=30", "--stalled-after", "10"];
+    let _node = cluster.spawn_node(node, cluster.take_over_node(node), &options);
+    cluster.wait_volume("v", "the replica has moved", |volume| {
+        let replicas = volume["replicas"].as_array().expect("a list");
+        volume["health"] == "healthy" && replicas.iter().all(|replica| replica["node"] != node)
+    });
+    assert_eq!(workload.stop().end, End::Stopped);
+}
+
+#[test]
 fn a_disk_that_is_pulled_while_it_is_idle_has_failed() {
     let cluster = Cluster::start(&[]);
     cluster.must(&["volume", "create", "v", "--size", "16Mi"]);

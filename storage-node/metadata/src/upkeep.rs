@@ -164,13 +164,23 @@ fn start_replacement(catalogue: &Catalogue, observations: &Observations, fresh_r
     let active_replacements = count_active_replacements(catalogue, observations);
     changes.into_iter().find_map(|(volume, member_change)| {
         let placement = catalogue.placement(volume)?;
-        let new = choose_target(catalogue, observations, &placement, member_change, active_replacements).ok()?;
-        let new = new.map(|(node, disk)| Member { replica: fresh_replica, node, disk });
-        let planned_at = catalogue.revision();
-        let replace =
-            ReplaceReplica { volume, old: member_change.old(), new, planned_at, lost: false, instead_of: None };
-        Some(Command::ReplaceReplica(replace)).filter(|command| lint::check(catalogue, command).is_ok())
+        plan_change(catalogue, observations, &placement, member_change, active_replacements, fresh_replica)
     })
+}
+
+fn plan_change(
+    catalogue: &Catalogue,
+    observations: &Observations,
+    placement: &Placement<'_>,
+    member_change: MemberChange,
+    active_replacements: usize,
+    fresh_replica: ReplicaId,
+) -> Option<Command> {
+    let new = choose_target(catalogue, observations, placement, member_change, active_replacements).ok()?;
+    let new = new.map(|(node, disk)| Member { replica: fresh_replica, node, disk });
+    let (volume, planned_at) = (placement.volume, catalogue.revision());
+    let replace = ReplaceReplica { volume, old: member_change.old(), new, planned_at, lost: false, instead_of: None };
+    Some(Command::ReplaceReplica(replace)).filter(|command| lint::check(catalogue, command).is_ok())
 }
 
 /// Number of volumes whose replacement is making progress. One that is blocked does not count.
@@ -206,17 +216,22 @@ fn retarget_replacement(
         if !is_refused && !observations.is_gone(catalogue, member.node) {
             return None;
         }
-        let (node, disk) = plan_elsewhere(catalogue, &placement)?;
-        let replace = ReplaceReplica {
-            volume,
-            old: placement.replacement?.old,
-            new: Some(Member { replica: fresh_replica, node, disk }),
-            planned_at: catalogue.revision(),
-            lost: false,
-            instead_of: Some(member.replica),
-        };
-        Some(Command::ReplaceReplica(replace)).filter(|command| lint::check(catalogue, command).is_ok())
+        send_elsewhere(catalogue, &placement, fresh_replica)
     })
+}
+
+/// Creates the new replica of a replacement on another disk than planned.
+fn send_elsewhere(catalogue: &Catalogue, placement: &Placement<'_>, fresh_replica: ReplicaId) -> Option<Command> {
+    let (node, disk) = plan_elsewhere(catalogue, placement)?;
+    let replace = ReplaceReplica {
+        volume: placement.volume,
+        old: placement.replacement?.old,
+        new: Some(Member { replica: fresh_replica, node, disk }),
+        planned_at: catalogue.revision(),
+        lost: false,
+        instead_of: Some(placement.incoming()?.member.replica),
+    };
+    Some(Command::ReplaceReplica(replace)).filter(|command| lint::check(catalogue, command).is_ok())
 }
 
 /// If the disk or node of a new replica is gone, and the replica is not needed any more or cannot be placed elsewhere,
@@ -325,6 +340,27 @@ pub fn give_up(catalogue: &Catalogue, node: NodeId, volume: VolumeId, replica: R
     };
     let command = Command::ReplaceReplica(removal);
     (member.node == node && created && lint::check(catalogue, &command).is_ok()).then_some(command)
+}
+
+/// The next command that moves a replica off a disk that has been stalled for long. The disk keeps its state, because it
+/// may recover, and each replica on it stays until its successor has caught up. A replica without which the others have
+/// no quorum is not moved: the move could not end, and would only keep those of other volumes waiting.
+pub fn leave_stalled_disk(catalogue: &Catalogue, disk: DiskId, fresh_replica: ReplicaId) -> Option<Command> {
+    let observations = Observations::default();
+    let active_replacements = count_active_replacements(catalogue, &observations);
+    let volumes = [catalogue.metadata_id()].into_iter().chain(catalogue.volumes().keys().copied());
+    volumes.filter_map(|volume| catalogue.placement(volume)).find_map(|placement| {
+        if placement.incoming().is_some_and(|new| new.member.disk == disk) {
+            return send_elsewhere(catalogue, &placement, fresh_replica);
+        }
+        let stalled = placement.members.iter().find(|location| location.disk == Some(disk))?;
+        let (left, needed) = observations.quorum(catalogue, &placement);
+        if left <= needed {
+            return None;
+        }
+        let change = MemberChange::Replace(*stalled);
+        plan_change(catalogue, &observations, &placement, change, active_replacements, fresh_replica)
+    })
 }
 
 /// Changes that the volume's members still need, and what blocks each of them; `Ok` if nothing does.

@@ -62,6 +62,8 @@ pub struct Config {
     /// How long after the start a disk may be missing before its replicas are created elsewhere: the kernel may find it
     /// late.
     pub missing_after: Duration,
+    /// How long a disk may hang, or lack space below it, before its replicas move to other disks.
+    pub stalled_after: Duration,
     /// Trusts the disk's contents even if other nodes remember a later state of them.
     pub trust_disk: bool,
     /// Faults to inject into the devices, in the store's fault language: one text for all of them, or one for each.
@@ -240,6 +242,7 @@ pub(crate) mod tests {
             scrub_every: Duration::from_secs(1),
             scan_every: Duration::from_secs(1),
             missing_after: Duration::from_secs(1),
+            stalled_after: Duration::from_secs(600),
             trust_disk: false,
             device_faults: Vec::new(),
         }

@@ -157,6 +157,7 @@ pub enum AdminReply {
     Usage {
         usage: Usage,
         lost: Vec<(GroupId, ReplicaId)>,
+        stall: Option<Stall>,
     },
     Failed(AdminError),
 }
@@ -239,7 +240,7 @@ pub struct ShardReport {
     pub peers: Vec<(NodeId, bool, bool)>,
 }
 
-/// A disk that makes nothing durable, and has not failed.
+/// A disk on which operations wait, and which has not failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stall {
     pub duration: Duration,

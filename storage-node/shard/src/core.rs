@@ -197,16 +197,16 @@ pub(crate) struct Core {
     pub(crate) waiting_bytes: usize,
     /// Groups with clients whose writes were rejected because of that limit. Taken when half of the memory is free.
     pub(crate) turned_away: BTreeSet<GroupId>,
-    /// Disk operations in flight: raised by [`Core::submit`], lowered by [`Core::on_completion`].
-    operations: usize,
+    /// Disk operations in flight, and since when: added by [`Core::submit`], removed by [`Core::on_completion`].
+    operations: BTreeMap<OpId, Timestamp>,
     /// When a disk operation last completed, or the first one in flight was submitted.
     progress_at: Timestamp,
     /// When the store last requested a disk operation.
     busy_at: Timestamp,
     /// When a write last failed because the storage below the disk was out of space, or was last retried.
     refused_at: Timestamp,
-    /// Since when the log waits for space below the disk.
-    log_blocked_since: Option<Timestamp>,
+    /// Since when writes of the log or of a checkpoint wait for space below the disk.
+    refused_since: Option<Timestamp>,
     /// The last token used, for reads and proposals of all groups. Never reused while the process lives.
     next_token: u64,
 }
@@ -239,11 +239,11 @@ impl Core {
             watched: BTreeSet::new(),
             waiting_bytes: 0,
             turned_away: BTreeSet::new(),
-            operations: 0,
+            operations: BTreeMap::new(),
             progress_at: now,
             busy_at: now,
             refused_at: now,
-            log_blocked_since: None,
+            refused_since: None,
             next_token: 0,
         }
     }
@@ -309,21 +309,21 @@ impl Core {
         if !operations.is_empty() {
             self.busy_at = self.now;
         }
-        if self.operations == 0 {
+        if self.operations.is_empty() {
             self.progress_at = self.now;
         }
-        self.operations += operations.len();
+        self.operations.extend(operations.iter().map(|operation| (operation.id(), self.now)));
         self.effects.device.extend(operations);
     }
 
     pub(crate) fn on_completion(&mut self, id: OpId, result: Result<Bytes, DeviceError>) {
-        self.operations -= 1;
+        self.operations.remove(&id);
         self.progress_at = self.now;
         if matches!(result, Err(DeviceError::NoSpaceBelow { .. })) {
             self.refused_at = self.now;
         }
         self.store.on_completion(id, result);
-        self.log_blocked_since = self.store.log_lacks_space().then(|| self.log_blocked_since.unwrap_or(self.now));
+        self.refused_since = self.store.lacks_space_below().then(|| self.refused_since.unwrap_or(self.now));
     }
 
     /// When to retry writes that failed because the storage below the disk was out of space.
@@ -339,15 +339,16 @@ impl Core {
     /// Whether the disk hangs, or the log waits for space below the disk. The node must then give up its leaderships
     /// even if the rest of it works, so that peers do not wait.
     pub(crate) fn disk_stalled(&self) -> bool {
-        let hangs = self.operations > 0 && self.now.since(self.progress_at) >= DISK_STALLED_AFTER;
+        let hangs = self.disk_is_busy() && self.now.since(self.progress_at) >= DISK_STALLED_AFTER;
         hangs || self.store.log_lacks_space()
     }
 
-    /// For how long the disk has completed no write or has hung, if that is long enough to be reported.
+    /// For how long the disk has refused a write or left an operation unanswered, if that is long enough to be reported.
+    /// Other operations may succeed meanwhile, such as the reads of the scrub.
     pub(crate) fn stall(&self) -> Option<Stall> {
-        let hung_since = (self.operations > 0).then_some(self.progress_at);
-        let lacks_space = self.log_blocked_since.is_some();
-        let duration = self.now.since(self.log_blocked_since.or(hung_since)?);
+        let hung_since = self.operations.values().min().copied();
+        let lacks_space = self.refused_since.is_some();
+        let duration = self.now.since(self.refused_since.or(hung_since)?);
         (duration >= STALL_REPORTED_AFTER).then_some(Stall { duration, lacks_space })
     }
 
@@ -362,7 +363,7 @@ impl Core {
 
     /// Whether disk operations are in flight.
     pub(crate) fn disk_is_busy(&self) -> bool {
-        self.operations > 0
+        !self.operations.is_empty()
     }
 
     pub(crate) fn next_token(&mut self) -> u64 {

@@ -455,8 +455,8 @@ reasons! {
     }
     DiskStalled "DiskStalled" {
         [Explain]
-            "a disk has made nothing durable for ten seconds or more: it does not answer, or the storage below it is \
-             full; its replicas neither lead nor confirm writes"
+            "for ten seconds or more, a disk has not answered, or the storage below it has been full; after ten minutes \
+             its replicas move to other disks"
             => "check the device, its controller and its free space; if it does not recover, replace the disk";
     }
     NodeSlow "NodeSlow" {

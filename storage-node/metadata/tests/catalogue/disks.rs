@@ -111,6 +111,29 @@ impl Plane {
         panic!("the maintenance never finishes");
     }
 
+    /// The disk reports no free space.
+    fn stall(&mut self, number: u64) {
+        let capacity_bytes = self.catalogue.disks()[&disk(number)].capacity_bytes;
+        self.apply(&Command::UpdateDisk(UpdateDisk {
+            disk: disk(number),
+            capacity_bytes,
+            free_bytes: 0,
+            failed: false,
+        }));
+    }
+
+    /// Starts the moves off a stalled disk that are possible now, and returns their number.
+    fn leave(&mut self, number: u64) -> usize {
+        let mut count = 0;
+        self.fresh += 1;
+        while let Some(command) = upkeep::leave_stalled_disk(&self.catalogue, disk(number), replica(self.fresh)) {
+            self.apply(&command);
+            self.fresh += 1;
+            count += 1;
+        }
+        count
+    }
+
     fn state(&self, number: u64) -> DiskState {
         self.catalogue.disks()[&disk(number)].state
     }
@@ -221,4 +244,45 @@ fn only_a_further_disk_needs_the_newer_version() {
     let text = String::from_utf8(first.clone()).expect("text");
     assert!(!text.contains("number"), "older versions can read it: {text}");
     assert_eq!((Command::version(&first), Command::version(&second)), (1, SEVERAL_DISKS_VERSION));
+}
+
+#[test]
+fn replicas_leave_a_stalled_disk_a_few_at_a_time_and_the_disk_stays() {
+    let mut plane = Plane::new();
+    plane.stall(LARGE);
+    (0..9).for_each(|number| drop(plane.create(number)));
+    let before: Vec<Member> = (0..9).map(|number| plane.member(number)).collect();
+    plane.stall(SMALL);
+    assert_eq!(plane.leave(SMALL), 0, "no other disk has space");
+    plane.register(20, 0, 400, 2);
+    assert_eq!(plane.leave(SMALL), 1 + upkeep::REPLACEMENTS_MAX, "the catalogue does not wait for volumes");
+    plane.check_moved(&before, 20, 20);
+    plane.run();
+    assert_eq!(plane.leave(SMALL), 9 - upkeep::REPLACEMENTS_MAX);
+    plane.run();
+    plane.check_moved(&before, SMALL, 20);
+    assert_eq!(plane.state(SMALL), DiskState::Active);
+}
+
+#[test]
+fn a_move_to_a_stalled_disk_goes_elsewhere() {
+    let mut plane = Plane::new();
+    plane.create(0);
+    let before = [plane.member(0)];
+    plane.stall(LARGE);
+    assert_eq!(plane.leave(LARGE), 1);
+    plane.stall(SMALL);
+    plane.register(20, 0, 400, 2);
+    plane.leave(SMALL);
+    plane.run();
+    plane.check_moved(&before, LARGE, 20);
+}
+
+#[test]
+fn a_replica_that_the_quorum_needs_stays_on_a_stalled_disk() {
+    let mut plane = Plane::new();
+    plane.create(0);
+    plane.apply(&Command::SetDiskState(SetDiskState { disk: disk(1), state: DiskState::Failed }));
+    plane.stall(LARGE);
+    assert_eq!(plane.leave(LARGE), 0);
 }

@@ -10,6 +10,7 @@ use holdfast_types::units::format_size_down;
 use holdfast_wire_api::v1;
 
 use super::convert;
+use crate::config::Config;
 
 const SLOT_BYTES: u64 = 64 << 10;
 const BLOCK_BYTES: u64 = 4 << 10;
@@ -92,14 +93,17 @@ pub(super) fn disk_reasons(disk: &str, health: &v1::DiskHealth) -> Vec<v1::Reaso
 }
 
 /// `subject`: the disk, or a volume with a replica on it.
-pub(super) fn stalled(node: &str, stall: Stall, subject: String) -> v1::Reason {
-    let duration = format_age(stall.duration);
+pub(super) fn stalled(config: &Config, stall: Stall, subject: String) -> v1::Reason {
+    let (node, duration, limit) = (&config.name, format_age(stall.duration), format_age(config.stalled_after));
     let (cause, action) = if stall.lacks_space {
         ("the storage below it is full", "free space in the file system or thin pool below the disk")
     } else {
         ("it does not answer", "check the device and its controller; if it does not recover, replace the disk")
     };
-    let message = format!("the disk of {node} has made nothing durable for {duration}: {cause}");
+    let message = format!(
+        "the disk of {node} has been stalled for {duration}: {cause}; after {limit} its replicas move, if another disk \
+         has space and the other replicas are a quorum"
+    );
     convert::reason(Reason::DiskStalled, message, action, subject)
 }
 

@@ -121,7 +121,7 @@ fn disks(page: &mut Page, disks: &[(Labels, &ShardReport)]) {
     }
     disk_counters(page, disks);
     let stalled = gauge(|disk| disk.stall.map_or(0.0, |stall| stall.duration.as_secs_f64()));
-    let help = "For how long the disk has made nothing durable although it has work; 0 below ten seconds";
+    let help = "For how long the disk has not answered, or has lacked space below it; 0 below ten seconds";
     page.gauge("holdfast_disk_stalled_seconds", help, stalled);
     let running = gauge(|disk| truth(disk.scrub.running));
     page.gauge("holdfast_disk_scrub_running", "Whether a scrub is running", running);

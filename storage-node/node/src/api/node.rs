@@ -177,40 +177,41 @@ impl Node for Services {
         } else {
             None
         };
-        let replicas = reports.iter().map(|volume| {
-            let replica = &volume.replica;
-            v1::LocalReplica {
-                volume_id: volume.volume.to_string(),
-                replica_id: replica.replica.to_string(),
-                role: convert::role(replica).into(),
-                term: replica.term.0,
-                leader_node_id: replica.leader.map(|leader| leader.to_string()).unwrap_or_default(),
-                serving: replica.serving,
-                last_index: replica.last.0,
-                flushed_index: replica.flushed.0,
-                committed_index: replica.committed.0,
-                applied_index: replica.applied.0,
-                checkpointed_index: replica.checkpointed.0,
-                size_bytes: volume.size_bytes,
-                epoch: volume.epoch.0,
-                attached_to: volume.holder.clone().unwrap_or_default(),
-                stopped: replica.stopped.as_ref().map(|reason| stopped(reason)).or_else(|| {
-                    Some(health::stalled(&self.config.name, volume.stall?, format!("volume/{}", volume.name)))
-                }),
-                outdated_node_id: replica.outdated.map(|node| node.to_string()).unwrap_or_default(),
-                lagging_replica_ids: volume.lagging.iter().map(ToString::to_string).collect(),
-                repair: Some(health::repair(&volume.repair)),
-                may_vote: replica.may_vote,
-                rebuilding: replica.rebuilding,
-                rebuilds: volume
-                    .rebuilds
-                    .iter()
-                    .map(|(replica, progress)| convert::rebuild(*replica, progress))
-                    .collect(),
-                snapshots: if request.with_snapshots { snapshots::all(volume) } else { Vec::new() },
-                contents: if request.with_snapshots { health::contents(volume) } else { Vec::new() },
-            }
-        });
+        let replicas =
+            reports.iter().map(|volume| {
+                let replica = &volume.replica;
+                v1::LocalReplica {
+                    volume_id: volume.volume.to_string(),
+                    replica_id: replica.replica.to_string(),
+                    role: convert::role(replica).into(),
+                    term: replica.term.0,
+                    leader_node_id: replica.leader.map(|leader| leader.to_string()).unwrap_or_default(),
+                    serving: replica.serving,
+                    last_index: replica.last.0,
+                    flushed_index: replica.flushed.0,
+                    committed_index: replica.committed.0,
+                    applied_index: replica.applied.0,
+                    checkpointed_index: replica.checkpointed.0,
+                    size_bytes: volume.size_bytes,
+                    epoch: volume.epoch.0,
+                    attached_to: volume.holder.clone().unwrap_or_default(),
+                    stopped: replica.stopped.as_ref().map(|reason| stopped(reason)).or_else(|| {
+                        Some(health::stalled(&self.config, volume.stall?, format!("volume/{}", volume.name)))
+                    }),
+                    outdated_node_id: replica.outdated.map(|node| node.to_string()).unwrap_or_default(),
+                    lagging_replica_ids: volume.lagging.iter().map(ToString::to_string).collect(),
+                    repair: Some(health::repair(&volume.repair)),
+                    may_vote: replica.may_vote,
+                    rebuilding: replica.rebuilding,
+                    rebuilds: volume
+                        .rebuilds
+                        .iter()
+                        .map(|(replica, progress)| convert::rebuild(*replica, progress))
+                        .collect(),
+                    snapshots: if request.with_snapshots { snapshots::all(volume) } else { Vec::new() },
+                    contents: if request.with_snapshots { health::contents(volume) } else { Vec::new() },
+                }
+            });
         Ok(Response::new(v1::ListReplicasResponse { replicas: replicas.collect(), holders }))
     }
 
@@ -384,7 +385,7 @@ fn disk_problems(services: &Services, disk: &v1::DiskStatus, report: &ShardRepor
     let name = &services.config.name;
     let mut reasons =
         disk.health.iter().flat_map(|found| health::disk_reasons(&disk.disk_id, found)).collect::<Vec<_>>();
-    reasons.extend(report.stall.map(|stall| health::stalled(name, stall, format!("disk/{}", report.disk))));
+    reasons.extend(report.stall.map(|stall| health::stalled(&services.config, stall, format!("disk/{}", report.disk))));
     if report.set_back.is_some() {
         // Its replicas have to catch up as those of a damaged log do, but for another reason: replace the reason.
         let of_log = [Reason::LogDamaged, Reason::LogRepaired].map(Reason::code);

@@ -184,12 +184,14 @@ async fn request(services: &Services, index: usize, view: &DiskView) -> Option<v
     match view.state {
         DiskState::Formatted(_) => {
             let usage = services.ask_disk(index, AdminRequest::Usage).await;
-            let Ok(AdminReply::Usage { usage, lost }) = usage else { return None };
+            let Ok(AdminReply::Usage { usage, lost, stall }) = usage else { return None };
             let taken = usage.data_used + usage.data_reserved;
             services.note_filling(disk, taken, usage.data_total);
             Some(v1::RegisterRequest {
                 capacity_bytes: usage.data_total,
-                free_bytes: usage.data_total.saturating_sub(taken),
+                // No replica is placed on a disk that cannot write it.
+                free_bytes: if stall.is_some() { 0 } else { usage.data_total.saturating_sub(taken) },
+                disk_stalled: stall.is_some_and(|stall| stall.duration >= services.config.stalled_after),
                 lost_replicas: lost.into_iter().take(LOST_REPLICAS_MAX).map(lost_replica).collect(),
                 ..request
             })

@@ -9,7 +9,7 @@ use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
 use holdfast_wire_api::v1;
 use tonic::Status;
 
-use super::services::Services;
+use super::services::{Services, new_replica_id};
 use super::{convert, lookup, nodes};
 
 /// Records a node, its addresses and one of its disks in the catalogue; see `Register` of the service.
@@ -54,9 +54,10 @@ pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -
         Some(known) if known.state.is_gone() => {
             return Err(convert::refused(&Refusal::DiskRetired { disk }));
         }
-        // Changes of less than a sixty-fourth of the capacity do not affect placement.
+        // Changes of less than a sixty-fourth of the capacity do not affect placement, unless nothing is free.
         Some(known)
             if known.free_bytes.abs_diff(free_bytes) > capacity_bytes / 64
+                || (known.free_bytes == 0) != (free_bytes == 0)
                 || known.capacity_bytes != capacity_bytes
                 || request.disk_failed =>
         {
@@ -77,7 +78,24 @@ pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -
             tracing::debug!(%status, %volume, %replica, "cannot give up a lost replica yet");
         }
     }
+    if request.disk_stalled && catalogue.disks().get(&disk).is_some_and(|known| known.node == node) {
+        leave_stalled_disk(services, disk).await?;
+    }
     Ok(response(&catalogue, node))
+}
+
+/// Starts as many moves as may run at a time. The next registration starts further ones, if the disk is still stalled.
+async fn leave_stalled_disk(services: &Services, disk: DiskId) -> Result<(), Status> {
+    for _ in 0..upkeep::REPLACEMENTS_MAX {
+        let command = upkeep::leave_stalled_disk(&*services.catalogue().await?, disk, new_replica_id()?);
+        let Some(command) = command else { break };
+        if let Err(status) = services.change(command).await {
+            tracing::debug!(%status, %disk, "cannot move a replica off a stalled disk yet");
+            break;
+        }
+        tracing::info!(%disk, "moving a replica off a stalled disk");
+    }
+    Ok(())
 }
 
 fn response(catalogue: &Catalogue, node: NodeId) -> v1::RegisterResponse {

@@ -55,7 +55,8 @@ impl Shard {
             (AdminRequest::Usage, _) => {
                 let usage = self.core.store.usage();
                 let lost = self.damaged.keys().copied().collect();
-                self.core.effects.admin.push((token, AdminReply::Usage { usage, lost }));
+                let stall = self.core.stall();
+                self.core.effects.admin.push((token, AdminReply::Usage { usage, lost, stall }));
             }
             (AdminRequest::Bootstrap { initial_members }, _) => self.bootstrap(token, &initial_members),
             (AdminRequest::Attach(attach), _) => {

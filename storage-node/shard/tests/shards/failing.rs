@@ -119,6 +119,46 @@ fn a_leader_with_a_slow_disk_hands_over_and_is_named_by_the_next_one() {
 }
 
 #[test]
+fn a_disk_is_stalled_while_only_its_checkpoints_lack_space_below_it() {
+    let mut cluster = Cluster::new();
+    let mut writer = Writer::attach(&mut cluster, 1);
+    let leader = cluster.leader().unwrap();
+    let full = (leader + 1) % 3;
+    writer.write_and_wait(&mut cluster, 100, 1);
+    cluster.full_below = Some(full);
+    // A checkpoint follows a discard.
+    let discard = writer.ask(&cluster, Operation::Discard { offset: 0, length: 1 << 16 });
+    cluster.step(leader, vec![discard]);
+    cluster.pass(Duration::from_secs(40));
+    let stall = cluster.shards[full].report().stall.unwrap();
+    assert!(stall.lacks_space && stall.duration >= Duration::from_secs(30), "{stall:?}");
+    cluster.full_below = None;
+    cluster.pass(Duration::from_secs(2));
+    assert_eq!(cluster.shards[full].report().stall, None);
+}
+
+#[test]
+fn a_disk_is_stalled_while_one_operation_hangs_and_others_succeed() {
+    let mut cluster = Cluster::new();
+    let mut writer = Writer::attach(&mut cluster, 1);
+    writer.write_and_wait(&mut cluster, 0, 1);
+    let discard = writer.ask(&cluster, Operation::Discard { offset: 1 << 20, length: 1 << 16 });
+    cluster.step(cluster.leader().unwrap(), vec![discard]);
+    // After the checkpoint, the block is read from the disk.
+    cluster.pass(Duration::from_secs(6));
+    let leader = cluster.leader().unwrap();
+    cluster.hanging = Some(leader);
+    let read = writer.start_read(&cluster, 1);
+    cluster.step(leader, vec![read]);
+    cluster.hanging = None;
+    for _ in 0..30 {
+        writer.write_and_wait(&mut cluster, 9, 2);
+        cluster.pass(Duration::from_millis(350));
+    }
+    assert!(cluster.shards[leader].report().stall.is_some_and(|stall| !stall.lacks_space));
+}
+
+#[test]
 fn discarded_blocks_of_an_idle_volume_are_free_within_ten_seconds() {
     let mut cluster = Cluster::new();
     let mut writer = Writer::attach(&mut cluster, 1);

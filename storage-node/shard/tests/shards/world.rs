@@ -52,6 +52,8 @@ pub struct Cluster {
     pub failing: Option<usize>,
     /// The disk of this node answers nothing any more.
     pub hanging: Option<usize>,
+    /// The storage below the disk of this node has no space for what is written outside the log.
+    pub full_below: Option<usize>,
     /// The disk of this node takes [`SLOW_OPERATION`] for each operation.
     pub slow: Option<usize>,
     /// The operations of that disk, with the times at which they complete.
@@ -121,6 +123,7 @@ impl Cluster {
             starts: 0,
             failing: None,
             hanging: None,
+            full_below: None,
             slow: None,
             delayed: VecDeque::new(),
             slow_link: None,
@@ -333,8 +336,19 @@ impl Cluster {
             }
             events = match self.failing == Some(number) {
                 true => effects.device.iter().filter_map(refuse).collect(),
-                false => effects.device.iter().map(|op| perform(&self.devices[number], op)).collect(),
+                false => effects.device.iter().map(|op| self.perform_or_lack_space(number, op)).collect(),
             };
+        }
+    }
+
+    fn perform_or_lack_space(&self, number: usize, op: &DeviceOp) -> Event {
+        match op {
+            DeviceOp::Write { id, offset, data, .. } if self.full_below == Some(number) && !id.is_wal() => {
+                let error =
+                    DeviceError::NoSpaceBelow { offset: *offset, length: data.len() as u64, reason: "full".into() };
+                Event::Device { id: *id, result: Err(error) }
+            }
+            _ => perform(&self.devices[number], op),
         }
     }
 

@@ -2816,6 +2816,10 @@ pub struct RegisterRequest {
     /// remaining ones are a quorum.
     #[prost(bool, tag = "12")]
     pub disk_missing: bool,
+    /// The disk has not answered, or has refused writes for lack of space below it, for so long that its replicas are to
+    /// move to other disks. It stays in use, in case it recovers.
+    #[prost(bool, tag = "13")]
+    pub disk_stalled: bool,
 }
 /// A replica that cannot be used any more.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

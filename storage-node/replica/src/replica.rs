@@ -16,6 +16,7 @@ mod applying;
 mod checkpoints;
 mod context;
 mod group_state;
+mod invariants;
 mod leadership;
 mod membership;
 mod persistence;
@@ -276,6 +277,7 @@ impl<S: StateMachine> Replica<S> {
         }
         self.membership.on_sender(from, node, self.raft.leader());
         self.call(context, |raft, now, view| raft.on_message(now, view, from, message));
+        self.assert_invariants();
     }
 
     pub fn on_deadline(&mut self, context: &mut Context<'_>) {
@@ -285,6 +287,7 @@ impl<S: StateMachine> Replica<S> {
         self.call(context, |raft, now, view| raft.on_deadline(now, view));
         self.continue_hand_over(context);
         self.rebuilds.on_deadline(context.now);
+        self.assert_invariants();
     }
 
     /// The node does not respond: all replicas of this group on it are suspected.
@@ -294,18 +297,21 @@ impl<S: StateMachine> Replica<S> {
             self.stop_serving_rebuild(context, peer);
         }
         self.continue_hand_over(context);
+        self.assert_invariants();
     }
 
     pub fn on_peer_connected(&mut self, context: &mut Context<'_>, node: NodeId) {
         for peer in self.peers_on(node) {
             self.call(context, |raft, now, view| raft.on_peer_connected(now, view, peer));
         }
+        self.assert_invariants();
     }
 
     /// The disk failed: stops leading and acknowledging.
     pub fn on_disk_failed(&mut self, context: &mut Context<'_>, reason: &str) {
         self.call(context, |raft, now, view| raft.step_down(now, view));
         self.disk_failure = Some(reason.to_owned());
+        self.assert_invariants();
     }
 
     /// The disk may have an older state than this replica has reported to the others: its votes and acknowledgements do
@@ -314,6 +320,7 @@ impl<S: StateMachine> Replica<S> {
     /// does not end it.
     pub fn distrust(&mut self, context: &mut Context<'_>) {
         self.call(context, |raft, now, view| raft.distrust(now, view));
+        self.assert_invariants();
     }
 
     /// Executes the effects of all calls since the last `process_pending`. Called once per batch of events, so that
@@ -335,10 +342,12 @@ impl<S: StateMachine> Replica<S> {
             self.raft.step_down(context.now, &mut view);
             self.ask_successors(outputs);
         }
+        self.assert_settled();
     }
 
     /// Of the effects of a stopped replica, only the requests to take over its leadership are carried out.
     fn ask_successors(&mut self, outputs: &mut Vec<Output<S::Outcome>>) {
+        assert!(self.stopped.is_some());
         for effect in self.raft.take_effects() {
             if let Effect::Send { to, message, .. } = effect
                 && matches!(message.body, MessageBody::TransferNow)
@@ -349,6 +358,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn execute_pending(&mut self, context: &mut Context<'_>, outputs: &mut Vec<Output<S::Outcome>>) {
+        assert!(self.stopped.is_none());
         self.watch_slowness(context);
         self.discard_log_if_space_is_needed(context);
         self.submit_appends(context.store, outputs);

@@ -253,6 +253,16 @@ impl Core {
         Context { now: *now, pairs, store, permits, reads, full }
     }
 
+    /// What holds between two steps.
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.due.is_empty(), "every deadline that may have changed is read");
+        assert!(self.outcomes.is_empty() && self.own_intents.is_empty(), "these are handled within the step");
+        assert!(!self.watched.contains(&self.node), "a shard sends itself no heartbeats");
+        assert!(self.reads.last_key_value().is_none_or(|(token, _)| *token <= self.next_token));
+        debug_assert!(self.connected.iter().all(|node| !self.closed_at.contains_key(node)));
+        debug_assert!(self.connected.iter().all(|node| self.versions.contains_key(node)));
+    }
+
     /// Whether writes of this size may wait on this node.
     pub(crate) fn has_memory_for(&self, bytes: usize) -> bool {
         self.waiting_bytes + bytes <= WAITING_BYTES_MAX || holdfast_testkit_planted::is(Bug::WaitingUnbounded)
@@ -317,7 +327,8 @@ impl Core {
     }
 
     pub(crate) fn on_completion(&mut self, id: OpId, result: Result<Bytes, DeviceError>) {
-        self.operations.remove(&id);
+        let submitted_at = self.operations.remove(&id);
+        assert!(submitted_at.is_some(), "only an operation in flight completes");
         self.progress_at = self.now;
         if matches!(result, Err(DeviceError::NoSpaceBelow { .. })) {
             self.refused_at = self.now;

@@ -163,11 +163,13 @@ impl MetadataGroup {
             | AdminRequest::ReadSnapshot { .. }
             | AdminRequest::Measure { .. } => unreachable!("answered by the volume's replica"),
         }
+        self.assert_invariants();
     }
 
     /// The replica is not needed any more, and its data is being deleted.
     pub(crate) fn on_deleted(&mut self, core: &mut Core) {
         self.stop_serving(core);
+        self.assert_invariants();
     }
 
     /// A node has answered an intent.
@@ -179,9 +181,11 @@ impl MetadataGroup {
         if let Some(command) = executor::on_reply(self.catalogue(), from, reply) {
             self.propose(core, &command, Proposal::Answer);
         }
+        self.assert_invariants();
     }
 
     fn propose(&mut self, core: &mut Core, command: &Command, proposal: Proposal) {
+        assert!(self.serving);
         let command = LogCommand { header: Bytes::from(command.encode()), payload: Bytes::new() };
         match (self.replica.propose(&mut core.context(), command), proposal) {
             (Ok(position), proposal) => {
@@ -205,6 +209,7 @@ impl MetadataGroup {
     }
 
     fn read(&mut self, core: &mut Core, read: Read) {
+        assert!(self.serving);
         let token = core.next_token();
         self.reads.insert(token, read);
         if self.replica.read(&mut core.context(), token).is_err() {
@@ -289,7 +294,9 @@ impl MetadataGroup {
             let mut outputs = Vec::new();
             self.replica.process_pending(&mut core.context(), &mut outputs);
             if outputs.is_empty() {
-                return self.pass_on_addresses(core);
+                self.pass_on_addresses(core);
+                assert!(!self.serving || self.replica.leader() == Some(self.replica.id()), "it still leads");
+                return self.assert_invariants();
             }
             for output in outputs {
                 self.on_output(core, output);
@@ -335,6 +342,7 @@ impl MetadataGroup {
     }
 
     fn on_applied(&mut self, core: &mut Core, position: Position, outcome: Outcome) {
+        assert!(position.index <= self.replica.applied().index);
         self.check_due = true;
         core.effects.changed.cluster |= self.serving;
         match self.proposals.remove(&position.index) {
@@ -363,6 +371,19 @@ impl MetadataGroup {
         self.retry_at = None;
     }
 
+    fn assert_invariants(&self) {
+        let is_upkeep = |(_, proposal): &&(Term, Proposal)| matches!(proposal, Proposal::Upkeep);
+        let is_check = |read: &&Read| matches!(read, Read::Intents);
+        debug_assert_eq!(self.proposals.values().filter(is_upkeep).count(), usize::from(self.keeping_up));
+        debug_assert_eq!(self.reads.values().filter(is_check).count(), usize::from(self.checking));
+        if self.serving {
+            assert!(self.stopped.is_none(), "a stopped replica does not serve");
+        } else {
+            assert!(self.proposals.is_empty() && self.reads.is_empty(), "only a leader has requests");
+            assert!(self.retry_at.is_none(), "only a leader sends intents");
+        }
+    }
+
     fn refuse(&self, core: &mut Core, token: u64) {
         let leader = self.replica.leader().filter(|leader| *leader != self.replica.id());
         let leader = leader.and_then(|leader| self.replica.node_of(leader));
@@ -370,6 +391,7 @@ impl MetadataGroup {
     }
 
     fn send_due(&mut self, core: &mut Core) {
+        assert!(self.serving);
         let mut due = executor::due(self.catalogue());
         // A node of an older version does not know this intent, nor the log entry that follows from it. Computed again
         // when the node is back.

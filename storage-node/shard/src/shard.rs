@@ -205,6 +205,7 @@ impl Shard {
     /// Processes events that happened together, with the time sampled after the last of them, and returns what to carry
     /// out.
     pub fn step(&mut self, events: Vec<Event>, now: Timestamp) -> Effects {
+        debug_assert!(now >= self.core.now, "time does not go back");
         self.core.now = now;
         for event in events {
             self.on_event(event);
@@ -232,7 +233,16 @@ impl Shard {
         if std::mem::take(&mut self.core.groups_changed) {
             self.core.effects.groups = Some(self.groups());
         }
+        self.assert_invariants();
         std::mem::take(&mut self.core.effects)
+    }
+
+    /// What holds between two steps. Each group has asserted its own invariants when it was processed.
+    fn assert_invariants(&self) {
+        self.core.assert_invariants();
+        self.deadlines.assert_invariants();
+        assert!(self.metadata.as_ref().is_none_or(|metadata| metadata.group().is_metadata()));
+        debug_assert_eq!(self.core.waiting_bytes, self.volumes.values().map(VolumeGroup::waiting_bytes).sum::<usize>());
     }
 
     fn on_event(&mut self, event: Event) {

@@ -12,6 +12,7 @@
 //!    later leader may have granted what the request refers to.
 
 mod attachments;
+mod invariants;
 mod io;
 mod proposals;
 mod snapshots;
@@ -123,6 +124,11 @@ impl VolumeGroup {
         self.stopped.as_deref()
     }
 
+    /// This group's part of the shard's count.
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         self.replica.deadline().into_iter().chain(self.write_pause.as_ref().map(WritePause::until)).min()
     }
@@ -145,6 +151,7 @@ impl VolumeGroup {
     }
 
     pub(crate) fn on_client(&mut self, core: &mut Core, client: ClientId, role: &ClientRole, request: Request) {
+        assert_eq!(request.volume(), self.volume(), "the shard passes a request to its volume");
         if let Request::Local { epoch, node, .. } = request {
             let is_attached = self.state().attachment().is_some() && self.state().epoch() == epoch;
             let is_allowed = is_attached && access::judge(role, self.state(), &request).is_ok();
@@ -181,6 +188,7 @@ impl VolumeGroup {
                 request => self.on_attachment(core, client, request),
             },
         }
+        self.assert_invariants(core);
     }
 
     pub(crate) fn on_client_closed(&mut self, core: &mut Core, client: ClientId) {
@@ -197,6 +205,7 @@ impl VolumeGroup {
             write_pause.forget(client);
         }
         self.count_waiting(core);
+        self.assert_invariants(core);
     }
 
     /// The volume is deleted: waiting clients learn that this node has no replica of it.
@@ -208,6 +217,7 @@ impl VolumeGroup {
             let reason = session::Refusal::UnknownVolume;
             core.effects.clients.push((client, Reply::Refused { volume, instance: None, reason }));
         }
+        self.assert_invariants(core);
     }
 
     /// Something changed about the volume's replicas. When all of them are current again, that is reported as another
@@ -222,12 +232,13 @@ impl VolumeGroup {
         // Done once: each attempt to propose an entry that waits for the lease makes the replica request the lease
         // again.
         self.work_off_backlog(core);
-        self.count_waiting(core);
         let mut outputs = Vec::new();
         loop {
             self.replica.process_pending(&mut core.context(), &mut outputs);
             if outputs.is_empty() {
-                return self.notice_whole(core);
+                self.count_waiting(core);
+                self.notice_whole(core);
+                return self.assert_settled(core);
             }
             for output in outputs.drain(..) {
                 self.on_output(core, output);
@@ -285,6 +296,8 @@ impl VolumeGroup {
     }
 
     fn on_serving(&mut self, core: &mut Core, term: Term) {
+        assert!(self.serving.is_none(), "the former leadership has ended");
+        self.assert_invariants(core);
         self.serving = Some(term);
         self.on_replicas_changed(core);
         let (volume, geometry, limits) = (self.volume(), self.state().geometry(), self.limits());

@@ -36,7 +36,7 @@ struct Consequences {
 impl<S: StateMachine> Replica<S> {
     /// Applies everything that is committed and durable here.
     pub(super) fn apply(&mut self, store: &mut Store, outputs: &mut Vec<Output<S::Outcome>>) {
-        if self.rebuilds.installing() {
+        if self.rebuilds.installing() || self.stopped.is_some() {
             return;
         }
         let mut late = None;
@@ -44,6 +44,7 @@ impl<S: StateMachine> Replica<S> {
             let index = self.applied.position.index.next();
             let entry = self.raft.entry(index).expect("a committed entry above the applied one is in the log").clone();
             let position = entry.position;
+            assert!(position.term >= self.applied.position.term, "the terms of a log do not fall");
             let Some(Consequences { mutations, mut keeping }) = self.apply_entry(entry, outputs) else { return };
             if !mutations.is_empty() {
                 store.apply(self.group, index.0, mutations);

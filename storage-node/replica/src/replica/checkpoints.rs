@@ -53,8 +53,9 @@ impl<S: StateMachine> Replica<S> {
     pub fn on_checkpoint_done(&mut self, context: &mut Context<'_>, index: u64) {
         self.checkpoints.is_running = false;
         if self.on_install_done(context, index) {
-            return;
+            return self.assert_invariants();
         }
+        assert!(LogIndex(index) >= self.checkpoints.durable, "checkpoints do not go back");
         self.checkpoints.durable = LogIndex(index);
         self.freeze_for_rebuilds(context);
         self.report_checkpoint(context);
@@ -69,6 +70,7 @@ impl<S: StateMachine> Replica<S> {
         if is_wal_nearly_full(context.store) {
             self.release_log(context, self.checkpoints.durable);
         }
+        self.assert_invariants();
     }
 
     /// Starts a checkpoint if the disk asked for one, if it frees discarded blocks, or if a start would have to apply too
@@ -146,6 +148,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Releases the records on the disk that the durable checkpoint covers. Those in memory may have to stay longer.
     pub(super) fn release_on_disk(&mut self, context: &mut Context<'_>, to: LogIndex) {
+        assert!(to <= self.checkpoints.durable, "the log is released only up to a durable checkpoint");
         if self.queue.may_release_records() {
             context.store.release(self.group, to.0);
         }

@@ -47,6 +47,11 @@ impl Leadership {
     pub fn deadline(&self) -> Option<Timestamp> {
         self.handing_over.map(|(_, until)| until)
     }
+
+    pub fn is_empty(&self) -> bool {
+        let Leadership { serving_when_applied, promotion_mark, outdated, handing_over } = self;
+        serving_when_applied.is_none() && promotion_mark.is_none() && outdated.is_none() && handing_over.is_none()
+    }
 }
 
 impl<S: StateMachine> Replica<S> {

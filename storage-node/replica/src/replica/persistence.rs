@@ -112,8 +112,22 @@ impl PersistQueue {
         })
     }
 
+    pub fn assert_invariants(&self) {
+        if let (Some(oldest), Some(newest)) = (self.in_flight.front(), self.in_flight.back()) {
+            assert!(self.persisted < oldest.step, "a step in flight is not durable");
+            assert!(oldest.append <= newest.append && newest.append <= self.newest, "steps are in order");
+        }
+        assert!(self.waiting.back().is_none_or(|append| append.sequence <= self.newest));
+        assert!(self.truncating.is_none_or(|append| append <= self.newest));
+    }
+
     /// All appends up to this number are durable. Returns the newest persist step that became durable by that.
     pub fn on_flushed(&mut self, append: u64) -> Option<PersistSequence> {
+        assert!(append <= self.newest, "only submitted appends are flushed");
+        assert!(
+            self.waiting.front().is_none_or(|waiting| append < waiting.sequence),
+            "a waiting append is not flushed"
+        );
         let mut persisted = None;
         while self.in_flight.front().is_some_and(|step| step.append <= append) {
             persisted = self.in_flight.pop_front().map(|step| step.step);
@@ -143,6 +157,7 @@ impl PersistQueue {
 
     /// Queues a persist step of the core as appends. `checkpoint` is the index of the last durable checkpoint.
     fn push<S: StateMachine>(&mut self, raft: &Raft<LogCommand>, checkpoint: LogIndex, persist: Persist<LogCommand>) {
+        assert!(persist.sequence > self.persisted, "steps are queued in order");
         self.proposed_blocks = 0;
         let hard_state = self.due_hard_state(raft, &persist);
         let mut append = self.next_append();
@@ -242,6 +257,7 @@ impl<S: StateMachine> Replica<S> {
         if let Some(persisted) = self.queue.on_flushed(store_sequence) {
             self.call(context, |raft, now, view| raft.on_persisted(now, view, persisted));
         }
+        self.assert_invariants();
     }
 
     pub(super) fn persist(

@@ -87,6 +87,15 @@ impl<S> Rebuilds<S> {
         self.own.is_installing()
     }
 
+    pub fn serves_any(&self) -> bool {
+        !self.served.is_empty()
+    }
+
+    pub fn assert_invariants(&self) {
+        self.own.assert_invariants();
+        assert!(self.fetches.unanswered.last_key_value().is_none_or(|(number, _)| *number <= self.fetches.last_number));
+    }
+
     pub fn deadline(&self) -> Option<Timestamp> {
         self.served.deadline().into_iter().chain(self.own.deadline()).min()
     }
@@ -151,10 +160,12 @@ impl<S: StateMachine> Replica<S> {
                 self.on_sender_message(context, from, *id, message)
             }
         }
+        self.assert_invariants();
     }
 
     /// The store's answer to an [`Output::Fetch`].
     pub fn on_fetched(&mut self, context: &mut Context<'_>, request: u64, answer: Answer) {
+        debug_assert!(request <= self.rebuilds.fetches.last_number, "only a query that was made is answered");
         let Some(of) = self.rebuilds.fetches.unanswered.remove(&request) else { return };
         match (of, answer) {
             (None, Answer::Changes(result)) => {
@@ -171,6 +182,7 @@ impl<S: StateMachine> Replica<S> {
             }
             (None, Answer::Slot(_)) => {}
         }
+        self.assert_invariants();
     }
 
     /// Executes the steps of all rebuilds that follow from the events since the last call.

@@ -19,6 +19,10 @@ impl Deadlines {
         self.by_time.first().map(|(at, _)| *at)
     }
 
+    pub(super) fn assert_invariants(&self) {
+        assert_eq!(self.by_time.len(), self.by_group.len());
+    }
+
     /// Replaces the deadline of a group.
     pub(super) fn set(&mut self, group: GroupId, deadline: Option<Timestamp>) {
         let former = match deadline {

@@ -51,6 +51,7 @@ impl Shard {
     /// Starts a group that is on the disk.
     pub(crate) fn add_group(&mut self, recovered: RecoveredGroup) -> Result<(), ShardError> {
         let group = recovered.group;
+        assert!(!self.has_replica(group), "a disk has one replica of a group");
         if let Some(Damage::Checkpoint { reason }) = &recovered.damage {
             self.damaged.insert((group, recovered.replica), reason.clone());
             return Ok(());

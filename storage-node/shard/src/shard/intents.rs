@@ -110,6 +110,7 @@ impl Shard {
     }
 
     fn on_create(&mut self, from: NodeId, intent: Intent, create: CreateReplica) {
+        assert_eq!(intent.revision, self.orders.revision, "stale intents are not carried out");
         if create.disk != self.core.store.superblock().disk {
             return self.answer(from, &intent, IntentResult::Refused(Obstacle::DiskUnknown));
         }
@@ -217,6 +218,7 @@ impl Shard {
     }
 
     fn on_delete(&mut self, from: NodeId, intent: Intent, delete: &DeleteReplica) {
+        assert_eq!(intent.revision, self.orders.revision, "stale intents are not carried out");
         if delete.disk != self.core.store.superblock().disk {
             // The disk with the replica is not on this node; it may come back.
             return self.answer(from, &intent, IntentResult::Refused(Obstacle::DiskUnknown));

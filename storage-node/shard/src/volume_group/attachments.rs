@@ -42,6 +42,7 @@ impl VolumeGroup {
 
     /// This replica leads, and has applied every attachment that was granted before the request.
     pub(super) fn on_doubt_ready(&mut self, core: &mut Core, doubted: Doubted) {
+        assert!(self.serving.is_some());
         let Doubted { client, role, request } = doubted;
         match access::judge(&role, self.state(), &request) {
             Err(denial) => self.deny(core, client, &request, &denial),
@@ -62,6 +63,7 @@ impl VolumeGroup {
     }
 
     pub(super) fn on_attachment(&mut self, core: &mut Core, client: ClientId, request: Request) {
+        assert!(self.serving.is_some());
         let command = match &request {
             Request::Attach { holder, instance, take_over, .. } => match Name::new(holder.clone()) {
                 Ok(holder) => Command::Attach { holder, instance: *instance, take_over: *take_over },
@@ -106,6 +108,7 @@ impl VolumeGroup {
         if is_entitled && !core.disk_stalled() {
             self.replica.request_leadership(&mut core.context());
         }
+        self.assert_invariants(core);
     }
 
     /// Requests proof that this replica leads. Continues in [`VolumeGroup::on_attach_ready`], or fails if the
@@ -125,9 +128,11 @@ impl VolumeGroup {
             self.reads.remove(&read);
             fail(core, token, self.led_elsewhere());
         }
+        self.assert_invariants(core);
     }
 
     pub(super) fn on_attach_ready(&mut self, core: &mut Core, attaching: Attaching) {
+        assert!(self.serving.is_some());
         let token = attaching.token;
         if self.attachment_under_way() {
             return fail(core, token, AdminError::AttachmentUnderWay);
@@ -146,6 +151,7 @@ impl VolumeGroup {
             return fail(core, token, AdminError::AttachmentUnderWay);
         }
         self.propose_order(core, token, &Command::Detach { epoch }, Order::Detach { epoch });
+        self.assert_invariants(core);
     }
 
     /// Whether an attachment or detachment is not applied yet. The control API's next one is decided only when the

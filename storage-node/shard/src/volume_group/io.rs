@@ -56,6 +56,7 @@ impl VolumeGroup {
         seen: Position,
         operation: Operation,
     ) {
+        assert!(self.serving.is_some());
         if seen.term > self.replica.term() {
             // The client has met a later leader: this one is deposed and does not know it yet.
             return self.send_not_leader(core, client);
@@ -80,6 +81,7 @@ impl VolumeGroup {
 
     /// Handles a write, write-zeroes or discard that the volume's geometry allows.
     fn on_write(&mut self, core: &mut Core, write: PausedWrite) {
+        assert!(self.serving.is_some());
         if !core.has_memory_for(operation_bytes(&write.operation)) {
             return self.turn_away(core, write.client);
         }
@@ -117,6 +119,7 @@ impl VolumeGroup {
 
     /// This replica led when the client's read arrived, and has applied everything that was written before.
     pub(super) fn on_client_read_ready(&mut self, core: &mut Core, token: u64) {
+        assert!(self.serving.is_some());
         let Some(Read::Client(ClientRead { requester, stamp, read_for })) = self.reads.get(&token) else { return };
         let size_bytes = self.state().geometry().size_bytes;
         match read_for {
@@ -159,6 +162,7 @@ impl VolumeGroup {
             }
             ReadPurpose::Rebuild { .. } | ReadPurpose::Admin { .. } => unreachable!("answered elsewhere"),
         }
+        self.assert_invariants(core);
     }
 
     pub(super) fn answer(&self, core: &mut Core, requester: Requester, result: Result<Bytes, Error>) {

@@ -50,6 +50,7 @@ impl VolumeGroup {
 
     /// Proposes an entry after those that wait already.
     pub(super) fn propose(&mut self, core: &mut Core, command: LogCommand, proposal: Proposal) {
+        assert!(self.serving.is_some());
         self.backlog.push_back(command, proposal);
         self.work_off_backlog(core);
     }
@@ -60,7 +61,8 @@ impl VolumeGroup {
             match self.replica.propose(&mut core.context(), command.clone()) {
                 Ok(position) => {
                     let proposal = self.backlog.remove_front();
-                    self.proposals.insert(position.index, (position.term, proposal));
+                    let former = self.proposals.insert(position.index, (position.term, proposal));
+                    assert!(former.is_none_or(|(term, _)| term < position.term), "a term has one entry at an index");
                 }
                 // Tried again when the next message or completion arrives; the order is kept.
                 Err(Refusal::NoLease | Refusal::Busy | Refusal::Transferring) => return,
@@ -89,6 +91,7 @@ impl VolumeGroup {
 
     /// An entry of the group was applied here: answers the requester, if the entry was proposed here.
     pub(super) fn on_applied(&mut self, core: &mut Core, position: Position, outcome: &Outcome) {
+        assert!(position.index <= self.replica.applied().index);
         core.stragglers += u64::from(*outcome == Outcome::Fenced);
         if self.serving.is_some() {
             self.publish(core, outcome);

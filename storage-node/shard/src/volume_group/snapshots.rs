@@ -38,10 +38,12 @@ impl VolumeGroup {
             // The paused writes follow the snapshot in the log.
             self.release_writes(core);
         }
+        self.assert_invariants(core);
     }
 
     pub(crate) fn on_delete_snapshot(&mut self, core: &mut Core, token: u64, snapshot: SnapshotId) {
         self.on_snapshot_order(core, token, &Command::DeleteSnapshot { snapshot });
+        self.assert_invariants(core);
     }
 
     fn on_snapshot_order(&mut self, core: &mut Core, token: u64, command: &Command) {
@@ -67,6 +69,7 @@ impl VolumeGroup {
             None => self.write_pause = Some(WritePause::new(snapshot, core.now, within)),
         }
         core.effects.admin.push((token, AdminReply::WritesPaused));
+        self.assert_invariants(core);
     }
 
     /// Handles the deadline of paused writes. The replica's own deadlines are handled separately.
@@ -75,6 +78,7 @@ impl VolumeGroup {
             self.lapsed = Some(write_pause.snapshot);
             self.release_writes(core);
         }
+        self.assert_invariants(core);
     }
 
     /// Ends the pause, and handles the paused writes as if they arrived now.

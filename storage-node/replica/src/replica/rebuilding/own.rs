@@ -71,6 +71,11 @@ impl<S> OwnRebuild<S> {
         self.installing_to > 0 || self.accepted.is_some() || self.receiver.is_some() || self.pending.is_some()
     }
 
+    pub fn assert_invariants(&self) {
+        assert!(self.accepted.is_none() || self.receiver.is_none(), "a rebuild has started, or waits to start");
+        assert!(self.accepted.is_none() || self.pending.is_none(), "no offer is accepted while an install ends");
+    }
+
     pub fn deadline(&self) -> Option<Timestamp> {
         let receiver = self.receiver.as_ref().filter(|_| self.pending.is_none()).and_then(Receiver::deadline);
         receiver.into_iter().chain(self.again_at).min()
@@ -305,6 +310,8 @@ impl<S: StateMachine> Replica<S> {
 
     /// The installed state is durable here: replaces the state in memory by it.
     fn on_installed(&mut self, context: &mut Context<'_>, pending: Pending<S>) {
+        assert!(!self.raft.is_leader(), "the state of a leader is not replaced");
+        assert!(pending.offer.position.index >= self.checkpoints.durable, "an install does not go back");
         let Pending { offer, snapshot, state_machine } = pending;
         let position = offer.position;
         let log_continues = self.raft.position_at(position.index) == Some(position);

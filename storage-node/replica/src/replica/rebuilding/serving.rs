@@ -97,6 +97,10 @@ impl ServedRebuilds {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.peers.is_empty()
+    }
+
     pub fn deadline(&self) -> Option<Timestamp> {
         let served = self.peers.values().filter_map(|served| match served {
             Served::Waiting { at, .. } => Some(*at),

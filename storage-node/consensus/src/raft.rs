@@ -390,7 +390,12 @@ impl<C: Command> Raft<C> {
             return;
         }
         if self.failed {
-            return self.on_message_while_retiring(&message);
+            // Only the term matters: a later one shows that the others elect a leader. No replica has entered the term of
+            // a pre-vote.
+            if message.term > self.hard_state.term && !matches!(message.body, MessageBody::Vote { pre: true, .. }) {
+                self.retiring = None;
+            }
+            return;
         }
         let Message { term, body } = message;
         match body {
@@ -416,14 +421,6 @@ impl<C: Command> Raft<C> {
             MessageBody::TransferRequest => self.on_transfer_request(liveness, from, term),
             MessageBody::Recall { at, held } => self.on_recall(from, at, held),
             MessageBody::Recalled { at, previous, entries } => self.on_recalled(from, at, previous, entries),
-        }
-    }
-
-    /// After `step_down`, only the term of a message matters: a later one shows that the others elect a leader.
-    /// No replica has entered the term of a pre-vote.
-    pub fn on_message_while_retiring(&mut self, message: &Message<C>) {
-        if message.term > self.hard_state.term && !matches!(message.body, MessageBody::Vote { pre: true, .. }) {
-            self.retiring = None;
         }
     }
 

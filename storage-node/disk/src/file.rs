@@ -203,21 +203,21 @@ impl FileDevice {
             .map_err(|error| self.explain(error))
     }
 
-    /// Fails if the device is smaller than it was when it was opened. Linux sets the size of a disk that was pulled, or
+    /// The error that shows that the device has disappeared, if it has. Linux sets the size of a disk that was pulled, or
     /// whose controller was given up, to zero.
-    pub fn check_size(&self) -> io::Result<()> {
-        let (expected, bytes) = (self.start + self.bytes, current_bytes(&self.file).map_err(mark_if_gone)?);
-        if bytes < expected {
-            let path = self.path.display();
-            return Err(gone(io::Error::other(format!("{path} has shrunk from {expected} to {bytes} bytes"))));
+    pub fn disappearance(&self) -> Option<io::Error> {
+        let (expected, path) = (self.start + self.bytes, self.path.display());
+        match usable_bytes(&self.file) {
+            Ok(bytes) if bytes >= expected => None,
+            Ok(bytes) => Some(gone(io::Error::other(format!("{path} has shrunk from {expected} to {bytes} bytes")))),
+            Err(error) => Some(mark_if_gone(error)).filter(is_gone),
         }
-        Ok(())
     }
 
     /// Marks the error of an operation if the device has disappeared. Beyond the end of a device, reads return nothing
     /// and writes fail as if a file system were full.
     pub(crate) fn explain(&self, error: io::Error) -> io::Error {
-        self.check_size().err().filter(is_gone).unwrap_or_else(|| mark_if_gone(error))
+        self.disappearance().unwrap_or_else(|| mark_if_gone(error))
     }
 
     /// Calls `work` with `data`, or with an aligned copy where direct I/O does not accept the address of `data`.
@@ -263,26 +263,20 @@ impl Device for FileDevice {
     }
 }
 
-/// The size of a file or device, in whole blocks.
-pub fn usable_bytes(mut file: &File) -> io::Result<u64> {
-    // Seeking to the end gives the size of a block device; its metadata states 0.
-    let bytes = io::Seek::seek(&mut file, io::SeekFrom::End(0))?;
-    Ok(bytes - bytes % BLOCK_BYTES as u64)
-}
-
-/// The size of a file or device. Unlike a seek, this takes no lock that a reader of a hanging device may hold.
-fn current_bytes(file: &File) -> io::Result<u64> {
+/// The size of a file or device, in whole blocks. Unlike a seek, this takes no lock that a reader of a hanging device may
+/// hold.
+pub fn usable_bytes(file: &File) -> io::Result<u64> {
     const BLKGETSIZE64: libc::Ioctl = libc::_IOR::<usize>(0x12, 114);
     let metadata = file.metadata()?;
-    if metadata.is_file() {
-        return Ok(metadata.len());
-    }
-    let mut bytes: u64 = 0;
+    let mut bytes = metadata.len();
+    // The metadata of a block device states 0.
     // SAFETY: the descriptor is open for the length of the call, which writes one u64 to the address that it gets.
-    match unsafe { libc::ioctl(file.as_raw_fd(), BLKGETSIZE64, &raw mut bytes) } {
-        0 => Ok(bytes),
-        _ => Err(io::Error::last_os_error()),
+    if metadata.file_type().is_block_device()
+        && unsafe { libc::ioctl(file.as_raw_fd(), BLKGETSIZE64, &raw mut bytes) } != 0
+    {
+        return Err(io::Error::last_os_error());
     }
+    Ok(bytes - bytes % BLOCK_BYTES as u64)
 }
 
 /// Marks the errors of a device that has disappeared, so that the store does not regard its blocks as damaged.
@@ -505,7 +499,7 @@ mod tests {
     fn a_write_to_a_pulled_device_is_not_taken_for_a_lack_of_space_needs_root() {
         let pulled = Loop::new();
         let device = FileDevice::open(&pulled.path).unwrap();
-        device.check_size().unwrap();
+        assert!(device.disappearance().is_none());
         File::create(pulled.directory.path().join("image")).unwrap();
         assert!(Command::new("losetup").arg("--set-capacity").arg(&pulled.path).status().unwrap().success());
         let error = device.write_at(0, &[0; BLOCK_BYTES]).unwrap_err();

@@ -143,7 +143,7 @@ fn a_device_that_has_lost_its_size_is_gone_and_neither_damaged_nor_full() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("disk");
     let device = std::sync::Arc::new(file::FileDevice::create(&path, 1 << 20).unwrap());
-    device.check_size().unwrap();
+    assert!(device.disappearance().is_none());
     std::fs::File::options().write(true).open(&path).unwrap().set_len(0).unwrap();
     let full = device.explain(std::io::Error::from_raw_os_error(libc::ENOSPC));
     assert!(holdfast_storage_node_store::device::is_gone(&full), "{full}");

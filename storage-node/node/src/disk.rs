@@ -13,7 +13,7 @@ use holdfast_storage_node_disk::driver_for;
 use holdfast_storage_node_disk::fault::{FaultDevice, Faults};
 use holdfast_storage_node_disk::thread::ThreadDriver;
 use holdfast_storage_node_shard::{Shard, ShardOptions};
-use holdfast_storage_node_store::device::{Device, Region, is_gone};
+use holdfast_storage_node_store::device::{Device, Region};
 use holdfast_storage_node_store::group::OpenError;
 use holdfast_storage_node_store::ops::{DeviceError, DeviceOp, OpId};
 use holdfast_storage_node_store::parts::Layout;
@@ -194,7 +194,7 @@ impl Disk {
             return None;
         }
         self.size_checked_at = now;
-        self.medium.file.check_size().err().filter(is_gone).map(|error| error.to_string())
+        self.medium.file.disappearance().map(|error| error.to_string())
     }
 
     /// See [`Driver::is_ready`].
@@ -240,7 +240,7 @@ impl Disk {
         let failed = FailedDisk { disk: superblock.disk, reason };
         let number = self.node.disk_number(superblock.node).expect("checked when the disk was opened");
         // The directory may be on the same disk; the metadata plane is notified too.
-        let has_disappeared = self.medium.file.check_size().is_err_and(|error| is_gone(&error));
+        let has_disappeared = self.medium.file.disappearance().is_some();
         if !has_disappeared && let Err(error) = records::write(&self.records.join(FailedDisk::file(number)), &failed) {
             tracing::error!("failed to record the disk failure, the next start would use the disk again: {error:#}");
         }

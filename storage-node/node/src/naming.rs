@@ -17,7 +17,7 @@ pub(crate) fn name_in_reply(reply: &mut Reply, node_of: NodeOf<'_>) {
 pub(crate) fn name_in_answer(answer: &mut AdminReply, node_of: NodeOf<'_>) {
     match answer {
         AdminReply::Report(report) => name_in_report(report, node_of),
-        AdminReply::Volumes(volumes) => volumes.iter_mut().for_each(|volume| name_in_volume(volume, node_of)),
+        AdminReply::Volumes { volumes, .. } => volumes.iter_mut().for_each(|volume| name_in_volume(volume, node_of)),
         AdminReply::Failed(
             AdminError::NotLeader { leader: Some(node) }
             | AdminError::Outdated { node }

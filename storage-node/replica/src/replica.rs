@@ -272,11 +272,9 @@ impl<S: StateMachine> Replica<S> {
         from: ReplicaId,
         message: Message<LogCommand>,
     ) {
-        if self.stopped.is_some() {
-            return self.raft.on_message_while_retiring(&message);
-        }
         self.membership.on_sender(from, node, self.raft.leader());
-        self.call(context, |raft, now, view| raft.on_message(now, view, from, message));
+        // The core of a stopped replica has stepped down, and only notes whether a successor stands for election.
+        self.call_even_if_stopped(context, |raft, now, view| raft.on_message(now, view, from, message));
         self.assert_invariants();
     }
 
@@ -338,8 +336,7 @@ impl<S: StateMachine> Replica<S> {
             // Other groups need the permits and the space that the rebuilds of peers take.
             self.stop_serving_rebuilds(context);
             // Followers sleep as long as the node of their leader is alive, so a leader has to say that it stops.
-            let mut view = View { pairs: context.pairs, directory: self.membership.directory(), reads: context.reads };
-            self.raft.step_down(context.now, &mut view);
+            self.call_even_if_stopped(context, |raft, now, view| raft.step_down(now, view));
             self.ask_successors(outputs);
         }
         self.assert_settled();
@@ -421,11 +418,18 @@ impl<S: StateMachine> Replica<S> {
     /// Passes an event to the core, which asks `View` about nodes.
     fn call(&mut self, context: &mut Context<'_>, call: impl FnOnce(&mut Raft<LogCommand>, Timestamp, &mut View<'_>)) {
         if self.stopped.is_none() {
-            let directory = self.membership.directory();
-            let mut view = View { pairs: context.pairs, directory, reads: context.reads };
-            call(&mut self.raft, context.now, &mut view);
-            self.membership.refresh(self.raft.configuration(), self.raft.leader());
+            self.call_even_if_stopped(context, call);
         }
+    }
+
+    fn call_even_if_stopped(
+        &mut self,
+        context: &mut Context<'_>,
+        call: impl FnOnce(&mut Raft<LogCommand>, Timestamp, &mut View<'_>),
+    ) {
+        let mut view = View { pairs: context.pairs, directory: self.membership.directory(), reads: context.reads };
+        call(&mut self.raft, context.now, &mut view);
+        self.membership.refresh(self.raft.configuration(), self.raft.leader());
     }
 
     fn stop(&mut self, how: Stopped, reason: String, outputs: &mut Vec<Output<S::Outcome>>) {

@@ -152,7 +152,11 @@ pub enum AdminReply {
     SnapshotData(Bytes),
     Measured(Space),
     Report(Box<ShardReport>),
-    Volumes(Vec<VolumeReport>),
+    /// `stall`: that of the disk with these replicas.
+    Volumes {
+        volumes: Vec<VolumeReport>,
+        stall: Option<Stall>,
+    },
     /// `lost`: replicas of which the disk has no usable data left.
     Usage {
         usage: Usage,
@@ -282,8 +286,6 @@ pub struct ReplicaReport {
 #[derive(Clone, Debug)]
 pub struct VolumeReport {
     pub volume: VolumeId,
-    /// That of the replica's disk.
-    pub stall: Option<Stall>,
     /// If this replica leads: the shards whose replicas make writes durable much later than the fastest one.
     pub slow: Vec<NodeId>,
     pub name: String,

@@ -177,41 +177,42 @@ impl Node for Services {
         } else {
             None
         };
-        let replicas =
-            reports.iter().map(|volume| {
-                let replica = &volume.replica;
-                v1::LocalReplica {
-                    volume_id: volume.volume.to_string(),
-                    replica_id: replica.replica.to_string(),
-                    role: convert::role(replica).into(),
-                    term: replica.term.0,
-                    leader_node_id: replica.leader.map(|leader| leader.to_string()).unwrap_or_default(),
-                    serving: replica.serving,
-                    last_index: replica.last.0,
-                    flushed_index: replica.flushed.0,
-                    committed_index: replica.committed.0,
-                    applied_index: replica.applied.0,
-                    checkpointed_index: replica.checkpointed.0,
-                    size_bytes: volume.size_bytes,
-                    epoch: volume.epoch.0,
-                    attached_to: volume.holder.clone().unwrap_or_default(),
-                    stopped: replica.stopped.as_ref().map(|reason| stopped(reason)).or_else(|| {
-                        Some(health::stalled(&self.config, volume.stall?, format!("volume/{}", volume.name)))
-                    }),
-                    outdated_node_id: replica.outdated.map(|node| node.to_string()).unwrap_or_default(),
-                    lagging_replica_ids: volume.lagging.iter().map(ToString::to_string).collect(),
-                    repair: Some(health::repair(&volume.repair)),
-                    may_vote: replica.may_vote,
-                    rebuilding: replica.rebuilding,
-                    rebuilds: volume
-                        .rebuilds
-                        .iter()
-                        .map(|(replica, progress)| convert::rebuild(*replica, progress))
-                        .collect(),
-                    snapshots: if request.with_snapshots { snapshots::all(volume) } else { Vec::new() },
-                    contents: if request.with_snapshots { health::contents(volume) } else { Vec::new() },
-                }
-            });
+        let replicas = reports.iter().map(|(volume, stall)| {
+            let replica = &volume.replica;
+            v1::LocalReplica {
+                volume_id: volume.volume.to_string(),
+                replica_id: replica.replica.to_string(),
+                role: convert::role(replica).into(),
+                term: replica.term.0,
+                leader_node_id: replica.leader.map(|leader| leader.to_string()).unwrap_or_default(),
+                serving: replica.serving,
+                last_index: replica.last.0,
+                flushed_index: replica.flushed.0,
+                committed_index: replica.committed.0,
+                applied_index: replica.applied.0,
+                checkpointed_index: replica.checkpointed.0,
+                size_bytes: volume.size_bytes,
+                epoch: volume.epoch.0,
+                attached_to: volume.holder.clone().unwrap_or_default(),
+                stopped: replica
+                    .stopped
+                    .as_ref()
+                    .map(|reason| stopped(reason))
+                    .or_else(|| Some(health::stalled(&self.config, (*stall)?, format!("volume/{}", volume.name)))),
+                outdated_node_id: replica.outdated.map(|node| node.to_string()).unwrap_or_default(),
+                lagging_replica_ids: volume.lagging.iter().map(ToString::to_string).collect(),
+                repair: Some(health::repair(&volume.repair)),
+                may_vote: replica.may_vote,
+                rebuilding: replica.rebuilding,
+                rebuilds: volume
+                    .rebuilds
+                    .iter()
+                    .map(|(replica, progress)| convert::rebuild(*replica, progress))
+                    .collect(),
+                snapshots: if request.with_snapshots { snapshots::all(volume) } else { Vec::new() },
+                contents: if request.with_snapshots { health::contents(volume) } else { Vec::new() },
+            }
+        });
         Ok(Response::new(v1::ListReplicasResponse { replicas: replicas.collect(), holders }))
     }
 

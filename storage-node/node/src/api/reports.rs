@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_storage_node_metadata::Catalogue;
-use holdfast_storage_node_shard::{AdminReply, AdminRequest, ReplicaReport, ShardReport, VolumeReport};
+use holdfast_storage_node_shard::{AdminReply, AdminRequest, ReplicaReport, ShardReport, Stall, VolumeReport};
 use holdfast_types::id::{NodeId, VolumeId};
 use tonic::Status;
 
@@ -125,21 +125,27 @@ impl Services {
 
     /// Reports the replica of this volume; of two, the one that serves or votes.
     pub async fn volume(&self, volume: VolumeId) -> Result<Option<VolumeReport>, Status> {
-        Ok(self.volumes(&[volume]).await?.into_iter().max_by_key(|report| rank(&report.replica)))
+        Ok(self
+            .volumes(&[volume])
+            .await?
+            .into_iter()
+            .map(|(report, _)| report)
+            .max_by_key(|report| rank(&report.replica)))
     }
 
-    /// Reports the replicas of these volumes on all disks, or of all volumes if the list is empty.
-    pub async fn volumes(&self, volumes: &[VolumeId]) -> Result<Vec<VolumeReport>, Status> {
+    /// Reports the replicas of these volumes on all disks, or of all volumes if the list is empty, each with the
+    /// stall of its disk.
+    pub async fn volumes(&self, volumes: &[VolumeId]) -> Result<Vec<(VolumeReport, Option<Stall>)>, Status> {
         let mut found = Vec::new();
         for (index, view) in self.disks().await?.into_iter().enumerate() {
             if let DiskState::Formatted(_) = view.state {
                 match self.ask_disk(index, AdminRequest::Volumes { volumes: volumes.to_vec() }).await? {
-                    AdminReply::Volumes(reports) => found.extend(reports),
+                    AdminReply::Volumes { volumes, stall } => found.extend(volumes.into_iter().map(|it| (it, stall))),
                     reply => return Err(Status::internal(format!("unexpected answer: {reply:?}"))),
                 }
             }
         }
-        found.sort_by_key(|report| report.volume);
+        found.sort_by_key(|(report, _)| report.volume);
         Ok(found)
     }
 }

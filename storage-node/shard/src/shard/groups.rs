@@ -83,8 +83,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Distrusts the replicas here, which may have forgotten votes and entries. Exempt is a sole voter,
-    /// because no other one could heal it.
+    /// Distrusts the replicas here, which may have forgotten votes and entries. Exempt is a sole voter, because no other
+    /// one could heal it.
     pub(crate) fn distrust_replicas(&mut self) {
         for group in self.groups() {
             let mut distrusted = false;

@@ -101,8 +101,7 @@ impl Shard {
         self.damaged.entry((group, replica)).or_insert_with(|| reason.to_owned());
     }
 
-    /// Sends the heartbeats that are due. While the disk stalls, the groups try to give up
-    /// their leadership as often.
+    /// Sends the heartbeats that are due. While the disk stalls, the groups try to give up their leadership as often.
     pub(super) fn send_heartbeats(&mut self) {
         let (boot, disk_stalled) = (self.core.boot(), self.core.disk_stalled());
         let heartbeats = self.core.pairs.on_deadline(self.core.now);

@@ -155,7 +155,6 @@ impl Shard {
             let hashes = hashes.chain(self.core.store.map_hash(group.replica.group()));
             VolumeReport {
                 volume: volume.id(),
-                stall: self.core.stall(),
                 slow: group.replica.slow_nodes(self.core.now),
                 name: volume.name().to_string(),
                 replica: replica(&group.replica, group.serving(), group.stopped()),

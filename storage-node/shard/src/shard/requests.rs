@@ -49,8 +49,8 @@ impl Shard {
                 self.core.effects.admin.push((token, AdminReply::Report(report)));
             }
             (AdminRequest::Volumes { volumes }, _) => {
-                let reports = self.report_volumes(&volumes);
-                self.core.effects.admin.push((token, AdminReply::Volumes(reports)));
+                let (volumes, stall) = (self.report_volumes(&volumes), self.core.stall());
+                self.core.effects.admin.push((token, AdminReply::Volumes { volumes, stall }));
             }
             (AdminRequest::Usage, _) => {
                 let usage = self.core.store.usage();

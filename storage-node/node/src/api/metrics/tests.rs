@@ -29,7 +29,6 @@ fn report() -> ShardReport {
         volumes: vec![VolumeReport {
             volume,
             name: "data".into(),
-            stall: None,
             slow: Vec::new(),
             replica: leader(group, peer),
             size_bytes: 1 << 20,

@@ -13,6 +13,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use holdfast_storage_node_router::Backlog;
 use holdfast_storage_node_shard::{Effects, Event, Shard};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_transport::Waiter;
@@ -20,7 +21,6 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use tokio::sync::oneshot;
 
-use crate::backlog::Backlog;
 use crate::clock;
 use crate::control::Answer;
 use crate::served::{HAND_OVER_WITHIN, Served};
@@ -208,8 +208,8 @@ impl ShardLoop {
                 events.extend(self.served.completions());
             }
             // Read after the last event was received: an answer that waited in a queue must not appear fresh.
-            let mut effects = self.served.step(events, clock::now());
-            let failed = effects.failed.take();
+            let effects = self.served.step(events, clock::now());
+            let failed = effects.failed.clone();
             if !effects.is_empty() {
                 // The other thread has ended only if the process is about to.
                 let _ = self.results.send((self.served.number, effects));

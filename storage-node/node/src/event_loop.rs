@@ -29,6 +29,7 @@ use crate::disks::Disks;
 use crate::live::Live;
 use crate::peers::Peers;
 use crate::served::HAND_OVER_WITHIN;
+use crate::sockets::Sockets;
 use crate::{clock, random_bytes};
 
 const WAKER: Token = Token(0);
@@ -177,7 +178,7 @@ impl EventLoop {
         let others =
             others.into_iter().map(|served| DiskThread::start(served, sender.clone(), Arc::clone(&self.waker)));
         let others = others.collect::<Result<Vec<DiskThread>>>()?;
-        self.live = Some(Live::new(self.node, cluster, first, others, results, transport, peers));
+        self.live = Some(Live::new(self.node, cluster, first, others, results, Sockets { transport, peers }));
         Ok(())
     }
 
@@ -230,24 +231,24 @@ impl EventLoop {
                     Answer::Done
                 }
                 (Call::Credentials(credentials), Some(live)) => {
-                    match live.transport.set_identity(credentials.0, credentials.1) {
+                    match live.sockets.transport.set_identity(credentials.0, credentials.1) {
                         Ok(()) => Answer::Done,
                         Err(error) => Answer::Refused(error.to_string()),
                     }
                 }
                 (Call::Credentials(_), None) => Answer::Done,
                 (_, None) => Answer::Refused(self.unused()),
-                (Call::Learn(addresses), Some(live)) => match live.peers.learn(&addresses) {
+                (Call::Learn(addresses), Some(live)) => match live.sockets.peers.learn(&addresses) {
                     Ok(()) => Answer::Done,
                     Err(error) => Answer::Refused(format!("{error:#}")),
                 },
                 (Call::TryAddresses(addresses), Some(live)) => {
-                    live.peers.also_try(&addresses);
+                    live.sockets.peers.also_try(&addresses);
                     Answer::Done
                 }
-                (Call::Links, Some(live)) => Answer::Links(live.peers.links(clock::now())),
+                (Call::Links, Some(live)) => Answer::Links(live.sockets.peers.links(clock::now())),
                 (Call::Holders, Some(live)) => Answer::Holders(live.connected_holders()),
-                (Call::Addresses, Some(live)) => Answer::Addresses(live.peers.addresses()),
+                (Call::Addresses, Some(live)) => Answer::Addresses(live.sockets.peers.addresses()),
                 (Call::Shard(request), Some(live)) => {
                     live.ask(None, request, answer);
                     continue;

@@ -4,9 +4,7 @@
 
 mod addresses;
 mod api;
-mod backlog;
 mod change_feed;
-mod client_queue;
 mod clock;
 mod config;
 mod control;
@@ -17,13 +15,12 @@ mod disks;
 mod event_loop;
 mod live;
 mod medium;
-mod naming;
 mod peers;
 mod records;
 pub mod recover;
-mod routes;
 mod served;
 mod sharding;
+mod sockets;
 
 pub use config::{Config, ConfigError, Join};
 

@@ -12,9 +12,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_storage_node_shard::NodeAddress;
-use holdfast_types::id::{NODE_DISKS_MAX, NodeId};
+use holdfast_types::id::NodeId;
 use holdfast_types::time::Timestamp;
-use holdfast_wire_protocol::peer::disks::{self, Disks};
 use holdfast_wire_transport::resolver::Resolver;
 use holdfast_wire_transport::{CloseReason, ConnectionId, LARGE_LOST, PeerIdentity, PeerRole, Transport};
 
@@ -48,9 +47,6 @@ struct Peer {
     is_narrow: bool,
     /// The connection that is in use; its greeting is complete.
     connection: Option<ConnectionId>,
-    /// The protocol version of that connection, and the disks that the node has reported on it.
-    version: u16,
-    disks: Disks,
     /// A connection that is being opened.
     connecting: Option<ConnectionId>,
     retry_at: Timestamp,
@@ -71,8 +67,6 @@ impl Peer {
             trouble: None,
             is_narrow: false,
             connection: None,
-            version: 0,
-            disks: Disks(0),
             connecting: None,
             retry_at: Timestamp::ZERO,
             retry_after: RETRY_MIN,
@@ -177,34 +171,8 @@ impl Peers {
         self.book.iter().map(|(node, address)| (node, address.clone())).collect()
     }
 
-    pub(crate) fn connection(&self, node: NodeId) -> Option<ConnectionId> {
-        self.peers.get(&node).and_then(|peer| peer.connection)
-    }
-
-    /// The node of a shard, which may be this one, and the number of its disk.
-    pub(crate) fn locate(&self, shard: NodeId) -> Option<(NodeId, u8)> {
-        if self.peers.contains_key(&shard) {
-            return Some((shard, 0));
-        }
-        if let Some(number) = self.node.disk_number(shard) {
-            return Some((self.node, number));
-        }
-        // The identifier of a node is as far from that of its shard as the other way round.
-        let found = (1..NODE_DISKS_MAX).find(|number| self.peers.contains_key(&shard.of_disk(*number)));
-        found.map(|number| (shard.of_disk(number), number))
-    }
-
-    /// Whether the node knows which of its disks a message is for.
-    pub(crate) fn knows_disks(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.version >= disks::VERSION)
-    }
-
-    /// Records which disks the connected node serves. Returns the former ones and the protocol version.
-    pub(crate) fn note_disks(&mut self, node: NodeId, served: Disks) -> (Disks, u16) {
-        match self.peers.get_mut(&node) {
-            Some(peer) => (std::mem::replace(&mut peer.disks, served), peer.version),
-            None => (served, 0),
-        }
+    pub(crate) fn knows(&self, node: NodeId) -> bool {
+        self.peers.contains_key(&node)
     }
 
     /// When `connect_due` has something to do.
@@ -252,22 +220,16 @@ impl Peers {
         peer.connecting = Some(transport.connect(address, Some(expected), clock::since_boot(now)));
     }
 
-    /// Returns the connection that this one replaces.
-    pub(crate) fn on_connected(
-        &mut self,
-        node: NodeId,
-        connection: ConnectionId,
-        version: u16,
-    ) -> Option<ConnectionId> {
+    /// The connection replaces any former one.
+    pub(crate) fn on_connected(&mut self, node: NodeId, connection: ConnectionId) {
         let peer = self.peers.entry(node).or_insert_with(Peer::new);
-        peer.version = version;
         peer.connecting = None;
         peer.retry_after = RETRY_MIN;
         peer.changed_at = clock::now();
         peer.trouble = None;
         peer.reported_address = None;
         tracing::info!(%node, %connection, "peer connected");
-        peer.connection.replace(connection)
+        peer.connection = Some(connection);
     }
 
     pub(crate) fn on_closed(&mut self, connection: ConnectionId, reason: &CloseReason, now: Timestamp) {

@@ -82,10 +82,6 @@ impl Served {
         events.extend(self.disk.poll_gone(now).map(|reason| Event::DeviceGone { reason }));
         let mut effects = shard.step(events, now);
         self.disk.submit(std::mem::take(&mut effects.device));
-        if effects.failed.is_some() {
-            // Requests for its groups go to another disk of the node, once that has a replica.
-            effects.groups = Some(Vec::new());
-        }
         if let Some(SetBack { noticed_by, .. }) = effects.set_back.take() {
             tracing::error!(
                 disk = %shard.superblock().disk,

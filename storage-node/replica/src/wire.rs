@@ -30,6 +30,25 @@ const DATA_FULL: u8 = 3;
 /// The largest header of one entry in bytes; more than any state machine needs.
 const ENTRY_HEADER_BYTES_MAX: usize = 64 << 10;
 
+/// The entries `(previous, last]` that the leader of a term sends in one append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AppendedEntries {
+    pub term: Term,
+    pub previous: LogIndex,
+    pub last: LogIndex,
+}
+
+/// Reads which entries a message has without decoding them; `None` if it is no append, or an empty one.
+pub fn appended_entries(meta: &Bytes) -> Option<AppendedEntries> {
+    let mut reader = Reader::new("consensus message", meta);
+    reader.u8("kind").ok().filter(|kind| *kind == APPEND)?;
+    let term = Term(reader.u64("term").ok()?);
+    let previous = reader.position("previous").ok()?.index;
+    reader.u64("commit").and_then(|_| reader.u64("round")).ok()?;
+    let count = reader.u32("entries").ok().filter(|count| *count > 0)?;
+    Some(AppendedEntries { term, previous, last: LogIndex(previous.0.checked_add(u64::from(count))?) })
+}
+
 fn payload_of(entry: &Entry<LogCommand>) -> &Bytes {
     static EMPTY: Bytes = Bytes::new();
     match &entry.body {

@@ -26,5 +26,5 @@ pub use admin::{
 pub use core::{Changed, ClientId, Effects, NodeAddress, ReplicaNodes, WAITING_BYTES_MAX};
 pub use lives::SetBack;
 pub use recover::{RestoreCatalogueError, restore_catalogue};
-pub use shard::{Event, ScrubOptions, Shard, ShardError, ShardOptions};
+pub use shard::{Event, INFLIGHT_BYTES_MAX, ScrubOptions, Shard, ShardError, ShardOptions};
 pub use volume_group::BEHIND_MAX;

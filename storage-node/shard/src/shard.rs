@@ -44,7 +44,7 @@ use crate::shard::deadlines::Deadlines;
 use crate::shard::groups::with_replica;
 use crate::shard::intents::Orders;
 use crate::shard::notices::Notices;
-pub use crate::shard::options::{ScrubOptions, ShardOptions};
+pub use crate::shard::options::{INFLIGHT_BYTES_MAX, ScrubOptions, ShardOptions};
 use crate::shard::recovery::LogRecovery;
 use crate::shard::repair::Repairs;
 use crate::shard::scrub::Scrubbing;
@@ -52,7 +52,7 @@ use crate::shard::set_back::{Noting, begin_life};
 use crate::volume_group::VolumeGroup;
 
 /// What happened. A shard is triggered only by one of these, or by its deadline.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Event {
     /// `version`: the highest protocol version that both nodes support.
     PeerConnected {

@@ -3,8 +3,9 @@
 //!
 //! What it is: messages over [`Network`], one connection per pair of ends. A blocked link loses nothing: the kernels
 //! send the messages again, and these arrive late and in order once the link works, unless the connection was given up
-//! meanwhile. A stopped process still has a kernel that accepts its messages, up to a buffer; a message that finds the
-//! buffer full is dropped by its sender, as the product's transport does. What it is not: TLS, frames, priorities. Who
+//! meanwhile. A stopped process still has a kernel that accepts its messages, up to a buffer; a storage node's message
+//! that finds the buffer of its class full is refused, as by the product's transport. What it is not: TLS, frames,
+//! priorities. Who
 //! drives it: the world's loop.
 //!
 //! Invariants: an end gets no event of a connection before `Connected` and none after `Closed`; of the messages of one
@@ -13,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use holdfast_storage_node_router::{Class, SendError};
 use holdfast_testkit_random::Prng;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::wire::Encoded;
@@ -22,12 +24,22 @@ use crate::network::{Link, Network};
 /// The product's transport refuses longer ones, so no process may send them.
 const META_BYTES_MAX: usize = 256 << 10;
 const PAYLOAD_BYTES_MAX: usize = (4 << 20) + (64 << 10);
+/// What the queue for data has beyond the buffer that a router fills: for a reply with data, and for short replies.
+const DATA_SPARE_BYTES: usize = 256 << 10;
 
 /// One process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
     Node(u8),
     Client(u32),
+}
+
+impl End {
+    /// The number of the host with the first disk of a storage node.
+    pub fn first_host(self) -> usize {
+        let End::Node(number) = self else { panic!("{self:?} has no disk") };
+        usize::from(number)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -45,14 +57,8 @@ pub enum Arrival {
 enum Packet {
     Open,
     Opened,
-    Message(Encoded),
+    Message(Class, Encoded),
     Close,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SendError {
-    Closed,
-    Full,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,8 +66,6 @@ pub struct Statistics {
     pub messages: u64,
     pub opened: u64,
     pub closed: u64,
-    /// Messages that found a full buffer.
-    pub dropped: u64,
     /// Messages that arrived only after a blocked link worked again.
     pub delayed: u64,
 }
@@ -82,10 +86,10 @@ pub struct Connections {
     blocked: BTreeSet<Pair>,
     /// What waits for a blocked link.
     awaiting_link: BTreeMap<Pair, VecDeque<(Connection, Packet)>>,
-    /// Bytes that are on their way, by direction.
-    under_way: BTreeMap<Pair, usize>,
+    /// Bytes that are on their way, by direction and class.
+    under_way: BTreeMap<Pair, BTreeMap<Class, usize>>,
     /// The part of these bytes that a stopped process has not read.
-    untaken: BTreeMap<Pair, usize>,
+    untaken: BTreeMap<(Pair, Class), usize>,
     buffer_bytes: usize,
     ready: VecDeque<(End, End, Connection, Arrival)>,
     next: u64,
@@ -93,7 +97,7 @@ pub struct Connections {
 }
 
 impl Connections {
-    /// A direction accepts a message while fewer than `buffer_bytes` are on their way in it.
+    /// A direction accepts a message while fewer than `buffer_bytes` of its class are on their way in it.
     pub fn new(prng: Prng, link: Link, buffer_bytes: usize) -> Connections {
         assert!(link == Link { loss_ppm: 0, duplicate_ppm: 0, reorder_ppm: 0, ..link }, "TCP hides these");
         Connections {
@@ -142,6 +146,23 @@ impl Connections {
         self.open.contains_key(&(from, to))
     }
 
+    pub fn is_current(&self, from: End, to: End, connection: Connection) -> bool {
+        self.open.get(&(from, to)) == Some(&connection)
+    }
+
+    pub fn buffer_bytes(&self) -> usize {
+        self.buffer_bytes
+    }
+
+    /// The bytes of data that are on their way.
+    pub fn queued_bytes(&self, from: End, to: End) -> usize {
+        self.under_way.get(&(from, to)).and_then(|classes| classes.get(&Class::Data)).copied().unwrap_or(0)
+    }
+
+    pub fn sockets_of(&self, end: End) -> Vec<(End, Connection)> {
+        self.open.iter().filter(|((holder, _), _)| *holder == end).map(|((_, peer), open)| (*peer, *open)).collect()
+    }
+
     pub fn is_opening(&self, from: End, to: End) -> bool {
         self.opening.contains_key(&(from, to))
     }
@@ -175,7 +196,14 @@ impl Connections {
 
     /// # Errors
     /// The message is lost: there is no connection, or its buffer is full.
-    pub fn send(&mut self, now: Timestamp, from: End, to: End, message: Encoded) -> Result<(), SendError> {
+    pub fn send(
+        &mut self,
+        now: Timestamp,
+        from: End,
+        to: End,
+        class: Class,
+        message: Encoded,
+    ) -> Result<(), SendError> {
         assert!(
             message.meta.len() <= META_BYTES_MAX && message.payload.len() <= PAYLOAD_BYTES_MAX,
             "a message of kind {} with {} + {} bytes fits no frame",
@@ -185,15 +213,15 @@ impl Connections {
         );
         let Some(connection) = self.open.get(&(from, to)).copied() else { return Err(SendError::Closed) };
         let bytes = message.meta.len() + message.payload.len();
-        let under_way = self.under_way.entry((from, to)).or_default();
-        // An agent keeps what its transport does not accept; a node drops it.
-        if *under_way >= self.buffer_bytes && matches!(from, End::Node(_)) {
-            self.statistics.dropped += 1;
+        let under_way = self.under_way.entry((from, to)).or_default().entry(class).or_default();
+        let bytes_max = self.buffer_bytes + if class == Class::Bulk { 0 } else { DATA_SPARE_BYTES };
+        // An agent keeps what its transport does not accept.
+        if *under_way >= bytes_max && matches!(from, End::Node(_)) {
             return Err(SendError::Full);
         }
         *under_way += bytes;
         self.statistics.messages += 1;
-        self.put(now, from, to, connection, Packet::Message(message));
+        self.put(now, from, to, connection, Packet::Message(class, message));
         Ok(())
     }
 
@@ -224,7 +252,7 @@ impl Connections {
             self.close(now, end, peer);
         }
         self.opening.retain(|(holder, _), _| *holder != end);
-        self.untaken.retain(|(_, to), _| *to != end);
+        self.untaken.retain(|((_, to), _), _| *to != end);
         self.under_way.retain(|(_, to), _| *to != end);
     }
 
@@ -241,7 +269,7 @@ impl Connections {
         for (from, to) in gone {
             self.drop_awaiting_link(from, to);
         }
-        self.untaken.retain(|(from, to), _| *from != end && *to != end);
+        self.untaken.retain(|((from, to), _), _| *from != end && *to != end);
         self.under_way.retain(|(from, to), _| *from != end && *to != end);
     }
 
@@ -253,10 +281,9 @@ impl Connections {
     /// SIGCONT, once the process has read what waited.
     pub fn resume(&mut self, end: End) {
         self.stopped.remove(&end);
-        let taken: Vec<Pair> = self.untaken.keys().copied().filter(|(_, to)| *to == end).collect();
-        for pair in taken {
-            let bytes = self.untaken.remove(&pair).unwrap_or(0);
-            self.arrived(pair, bytes);
+        let taken: Vec<_> = self.untaken.extract_if(.., |((_, to), _), _| *to == end).collect();
+        for ((pair, class), bytes) in taken {
+            self.arrived(pair, class, bytes);
         }
     }
 
@@ -290,11 +317,11 @@ impl Connections {
             return;
         }
         let bytes = match &packet {
-            Packet::Message(message) => message.meta.len() + message.payload.len(),
+            Packet::Message(_, message) => message.meta.len() + message.payload.len(),
             _ => 0,
         };
         let between_nodes = matches!((from, to), (End::Node(_), End::Node(_)));
-        if between_nodes && matches!(packet, Packet::Message(_)) {
+        if between_nodes && matches!(packet, Packet::Message(..)) {
             self.network.send(now, from, to, bytes + 64, (connection, packet));
         } else {
             self.network.send_in_order(now, from, to, bytes + 64, (connection, packet));
@@ -326,12 +353,12 @@ impl Connections {
                 self.ready.push_back((to, from, connection, Arrival::Connected));
             }
             Packet::Opened => self.put(now, to, from, connection, Packet::Close),
-            Packet::Message(message) => {
+            Packet::Message(class, message) => {
                 let bytes = message.meta.len() + message.payload.len();
                 if self.stopped.contains(&to) && current {
-                    *self.untaken.entry((from, to)).or_default() += bytes;
+                    *self.untaken.entry(((from, to), class)).or_default() += bytes;
                 } else {
-                    self.arrived((from, to), bytes);
+                    self.arrived((from, to), class, bytes);
                 }
                 if current {
                     self.ready.push_back((to, from, connection, Arrival::Message(message)));
@@ -353,14 +380,14 @@ impl Connections {
 
     fn drop_awaiting_link(&mut self, from: End, to: End) {
         for (_, packet) in self.awaiting_link.remove(&(from, to)).unwrap_or_default() {
-            if let Packet::Message(message) = packet {
-                self.arrived((from, to), message.meta.len() + message.payload.len());
+            if let Packet::Message(class, message) = packet {
+                self.arrived((from, to), class, message.meta.len() + message.payload.len());
             }
         }
     }
 
-    fn arrived(&mut self, pair: Pair, bytes: usize) {
-        if let Some(under_way) = self.under_way.get_mut(&pair) {
+    fn arrived(&mut self, pair: Pair, class: Class, bytes: usize) {
+        if let Some(under_way) = self.under_way.get_mut(&pair).and_then(|classes| classes.get_mut(&class)) {
             *under_way = under_way.saturating_sub(bytes);
         }
     }

@@ -153,6 +153,10 @@ impl SimDisk {
         }
     }
 
+    pub fn options(&self) -> DiskOptions {
+        self.options
+    }
+
     pub fn statistics(&self) -> Statistics {
         self.statistics
     }
@@ -258,6 +262,11 @@ impl SimDisk {
         let mut media = self.media().clone();
         media.crash(CrashMode::KeepAll, &mut Prng::new(0));
         Image(media)
+    }
+
+    /// What a read returns now, also where that is not durable.
+    pub fn readable_image(&self) -> Image {
+        Image(self.media().clone())
     }
 
     /// Restores what this disk, or another one, contained at that time. Only without power.

@@ -28,6 +28,10 @@ pub struct Plan {
     pub fragile: usize,
     /// A host whose disk has failed, or is about to fail, until the disk is replaced.
     pub doomed: Option<usize>,
+    /// The fewest replicas that a volume may get. Below three, no fault destroys data.
+    pub replicas_min: u8,
+    /// The most replicas that a group has had or was to get.
+    pub replicas_max: u8,
     /// How often each kind has occurred.
     pub occurred: BTreeMap<FaultKind, u64>,
     /// Before this time no other disk is emptied: replicas leave one disk at a time.
@@ -114,19 +118,30 @@ pub enum FaultKind {
     /// A host loses power and returns with an empty disk: a new member, whose replicas are recreated. The same host as
     /// the one whose log becomes corrupt.
     DiskWiped,
-    /// A write or a flush fails: nothing is served from that disk any more, and the host returns with an empty one. In
-    /// place of a wiped disk, for the same reason.
+    /// A write or a flush fails: nothing is served from that disk any more, while its process lives on. The host returns
+    /// with an empty disk, in half of the runs only after all other faults have ended and the volumes have worked without
+    /// it. In place of a wiped disk, for the same reason.
     DiskFailed,
+    /// The same with a disk that disappears without a failed write.
+    DiskPulled,
+    /// The same with a disk that completes nothing any more.
+    DiskHangsForEver,
     /// A host loses power and returns with an earlier state of its disk: somebody has restored a snapshot of it. In
     /// place of a wiped disk, for the same reason. Until this is noticed no other host loses power, and with it what it
     /// remembers of that disk.
     SetBack,
+    /// The same with the memory of the host: its process continues from the earlier state. Its clock does not go back.
+    MemoryRestored,
+    /// An agent sends a frame that cannot be decoded, so that the node closes the connection.
+    Garbage,
+    /// A volume is to have another number of replicas; sometimes a leader is killed in the middle of the change.
+    ReplicaCount,
     /// The replicas of a node are moved elsewhere; sometimes a leader is killed in the middle of the change.
     MembershipChange,
 }
 
 impl FaultKind {
-    pub const ALL: [FaultKind; 36] = [
+    pub const ALL: [FaultKind; 41] = [
         FaultKind::Kill,
         FaultKind::PowerLoss,
         FaultKind::PowerLossOfAll,
@@ -161,7 +176,12 @@ impl FaultKind {
         FaultKind::Snapshot,
         FaultKind::DiskWiped,
         FaultKind::DiskFailed,
+        FaultKind::DiskPulled,
+        FaultKind::DiskHangsForEver,
         FaultKind::SetBack,
+        FaultKind::MemoryRestored,
+        FaultKind::Garbage,
+        FaultKind::ReplicaCount,
         FaultKind::MembershipChange,
     ];
 
@@ -190,7 +210,7 @@ impl FaultKind {
     ];
 
     /// Some seeds get one of these in addition to what they choose.
-    pub const STRUCTURAL: [FaultKind; 10] = [
+    pub const STRUCTURAL: [FaultKind; 15] = [
         FaultKind::TornHeader,
         FaultKind::TornStart,
         FaultKind::SlowVolume,
@@ -201,6 +221,21 @@ impl FaultKind {
         FaultKind::LostCopy,
         FaultKind::LateLeader,
         FaultKind::SetBack,
+        FaultKind::MemoryRestored,
+        FaultKind::DiskPulled,
+        FaultKind::DiskHangsForEver,
+        FaultKind::Garbage,
+        FaultKind::ReplicaCount,
+    ];
+
+    /// One of these occurs in a run at most.
+    pub const LOSING_A_DISK: [FaultKind; 6] = [
+        FaultKind::DiskWiped,
+        FaultKind::DiskFailed,
+        FaultKind::DiskPulled,
+        FaultKind::DiskHangsForEver,
+        FaultKind::SetBack,
+        FaultKind::MemoryRestored,
     ];
 
     pub fn named(name: &str) -> Option<FaultKind> {
@@ -215,7 +250,25 @@ impl FaultKind {
                 | FaultKind::Detach
                 | FaultKind::Resize
                 | FaultKind::Snapshot
+                | FaultKind::ReplicaCount
                 | FaultKind::MembershipChange
+        )
+    }
+
+    /// Whether the fault destroys data or a replica, which only a volume with three replicas is sure to survive.
+    pub fn destroys(self) -> bool {
+        matches!(
+            self,
+            FaultKind::RottenLog
+                | FaultKind::RottenLogInUse
+                | FaultKind::RottenData
+                | FaultKind::RottenAtOneStart
+                | FaultKind::RottenForATime
+                | FaultKind::LostCopy
+                | FaultKind::DiskWiped
+                | FaultKind::DiskFailed
+                | FaultKind::DiskPulled
+                | FaultKind::DiskHangsForEver
         )
     }
 }

@@ -1,4 +1,5 @@
-//! One simulated host: a clock, a disk and the storage node's process, with the event loop of a [`Shard`].
+//! One simulated host: a clock, a disk and the event loop of its [`Shard`]. A storage node with several disks is several
+//! hosts with the same end of connections, which start and stop together.
 //!
 //! What it is: what `holdfast-storage-node` does around its shard, with simulated parts: it collects events, reads the clock
 //! after the last of them, steps the shard once for all of them, and takes time for that. What it is not: the part that
@@ -6,13 +7,15 @@
 
 mod damage;
 mod doubles;
+mod memory;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_storage_node_shard::{AdminRequest, ClientId, ClientRole, Effects, Event, Shard, ShardOptions};
+use holdfast_storage_node_router::Backlog;
+use holdfast_storage_node_shard::{Effects, Event, ReplicaReport, Shard, ShardOptions};
 use holdfast_storage_node_store::device::{BLOCK_BYTES, Device};
 use holdfast_storage_node_store::ops::{DeviceError, DeviceOp, OpId};
 use holdfast_storage_node_store::store::Store;
@@ -21,14 +24,14 @@ use holdfast_testkit_planted::Bug;
 use holdfast_testkit_random::Prng;
 use holdfast_types::id::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
 use holdfast_types::time::Timestamp;
-use holdfast_wire_protocol::peer::{DiskLife, PeerMessage};
-use holdfast_wire_protocol::session::Request;
+use holdfast_wire_protocol::peer::DiskLife;
 use holdfast_wire_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN};
 
 use crate::clock::Clock;
-use crate::connections::{Arrival, End};
+use crate::connections::End;
 use crate::disk::{CrashMode, CutDisk, DiskOptions, Image, SectorFault, SimDisk};
 use crate::host::damage::{LOG_WRITES_KEPT, Spoiling};
+use crate::host::memory::{Call, Inputs, Memory};
 
 /// How long a step takes, at least and at most; events that arrive meanwhile wait for the next one.
 const STEP_MIN: Duration = Duration::from_micros(1);
@@ -65,20 +68,14 @@ pub struct Kept {
     pub image: Image,
     pub life: DiskLife,
     pub replicas: BTreeSet<ReplicaId>,
-}
-
-/// The other end of a connection.
-#[derive(Clone, Debug)]
-pub enum Peer {
-    /// `version`: the highest that both ends support.
-    Node { node: NodeId, version: u16 },
-    /// With the role in its certificate.
-    Client(ClientRole),
+    pub memory: Option<Memory>,
 }
 
 pub struct Host {
     pub end: End,
     pub node: NodeId,
+    /// Distinguishes the disk from the others of its node.
+    pub disk_number: u8,
     pub disk_id: DiskId,
     pub disk: SimDisk,
     /// How its disks are formatted, and how large they are.
@@ -94,6 +91,11 @@ pub struct Host {
     pub jump: Option<(Timestamp, Duration)>,
     /// A fault was injected that may make the disk fail.
     pub may_fail: bool,
+    /// The disk completes nothing until it is replaced.
+    pub hangs_for_ever: bool,
+    /// The inputs of its shard are recorded, so that its memory can be copied.
+    pub records_inputs: bool,
+    inputs: Option<Inputs>,
     /// Other data has taken the disk's free space.
     pub disk_full: bool,
     /// An image of its disk, until the disk is rolled back to it.
@@ -132,13 +134,11 @@ pub struct Host {
     passing: Vec<u64>,
     /// How many blocks its disks damaged, by kind.
     pub damaged_blocks: BTreeMap<SectorFault, u64>,
-    inbox: Vec<Event>,
-    /// When the first event of the inbox arrived.
-    inbox_since: Timestamp,
+    backlog: Backlog,
+    completions: Vec<Event>,
+    /// When the first event that waits arrived.
+    waiting_since: Timestamp,
     busy_until: Timestamp,
-    clients: BTreeMap<ClientId, End>,
-    client_ids: BTreeMap<End, ClientId>,
-    next_client: u64,
     /// The number of steps without an event, in the second that began at this time.
     idle_steps: (Timestamp, u32),
 }
@@ -146,6 +146,7 @@ pub struct Host {
 impl Host {
     pub fn new(
         end: End,
+        disk_number: u8,
         disk: SimDisk,
         format: FormatOptions,
         clock: Clock,
@@ -154,7 +155,8 @@ impl Host {
     ) -> Host {
         Host {
             end,
-            node: format.node,
+            node: format.node.of_disk(disk_number),
+            disk_number,
             disk_id: format.disk,
             disk,
             format,
@@ -165,6 +167,9 @@ impl Host {
             stopped_at: Timestamp::ZERO,
             jump: None,
             may_fail: false,
+            hangs_for_ever: false,
+            records_inputs: false,
+            inputs: None,
             disk_full: false,
             kept: None,
             was_set_back: SetBack::Never,
@@ -187,12 +192,10 @@ impl Host {
             spoiling: None,
             passing: Vec::new(),
             damaged_blocks: BTreeMap::new(),
-            inbox: Vec::new(),
-            inbox_since: Timestamp::ZERO,
+            backlog: Backlog::default(),
+            completions: Vec::new(),
+            waiting_since: Timestamp::ZERO,
             busy_until: Timestamp::ZERO,
-            clients: BTreeMap::new(),
-            client_ids: BTreeMap::new(),
-            next_client: 0,
             idle_steps: (Timestamp::ZERO, 0),
         }
     }
@@ -206,31 +209,52 @@ impl Host {
         self.format.cluster
     }
 
+    /// The identifier under which its replicas are members of groups.
+    pub fn shard_id(&self) -> NodeId {
+        self.format.node
+    }
+
     pub fn is_serving(&self) -> bool {
-        self.shard.is_some() && !self.stopped && self.failed.is_none()
+        self.shard.is_some() && !self.stopped && self.failed.is_none() && !self.hangs_for_ever
+    }
+
+    /// Whether its first disk was formatted while its clock was ahead, so that the next one has a lower boot epoch.
+    pub fn had_clock_ahead(&self) -> bool {
+        self.format.boot_epoch > BOOTS_MAX
+    }
+
+    fn has_events(&self) -> bool {
+        !(self.backlog.is_empty() && self.completions.is_empty())
     }
 
     /// When the process steps next.
     pub fn next_step(&self) -> Option<Timestamp> {
         let shard = self.shard.as_ref().filter(|_| !self.stopped)?;
-        let at = if self.inbox.is_empty() { self.clock.when(shard.deadline()?) } else { self.inbox_since };
+        let at = if self.has_events() { self.waiting_since } else { self.clock.when(shard.deadline()?) };
         Some(at.max(self.busy_until))
     }
 
-    /// Starts the process. Returns false if power failed meanwhile.
+    /// The host has power again, and its clock starts anew.
+    pub fn power_on(&mut self, now: Timestamp) {
+        if self.power == Power::Off {
+            let shown = Timestamp(self.prng.below(BOOT_SHOWN_MAX));
+            self.clock.reboot(now, shown);
+            self.power = Power::Killed;
+        }
+    }
+
+    /// Opens the shard. Returns false if power failed meanwhile.
     ///
     /// # Errors
     /// The disk's shard cannot be opened; the text has all causes.
     pub fn boot(&mut self, now: Timestamp) -> Result<bool, String> {
         assert!(self.shard.is_none() && self.failed.is_none(), "a process runs, or its disk has failed");
-        if self.power == Power::Off {
-            let shown = Timestamp(self.prng.below(BOOT_SHOWN_MAX));
-            self.clock.reboot(now, shown);
-        }
         self.boots += 1;
         self.options.version = if self.boots <= self.older_boots { PROTOCOL_VERSION_MIN } else { PROTOCOL_VERSION };
         // The upper half, so that the identifiers counted from it are never those of another host or boot.
         self.options.seed = u128::from(self.prng.next_u64()) << 64;
+        let inputs =
+            self.records_inputs.then(|| Inputs::new(self.options, self.disk.readable_image(), self.clock.read(now)));
         let device = CutDisk::new(&self.disk, self.start_writes_left.take().unwrap_or(u64::MAX - 1));
         let opened = Shard::open(self.options, &device, self.clock.read(now));
         let has_power = device.has_power();
@@ -244,15 +268,38 @@ impl Host {
         self.table = table..table + 2 * BLOCK_BYTES as u64 * u64::from(self.format.groups_max);
         self.found_damage |= shard.report().log_damage.groups > 0;
         self.shard = Some(shard);
+        self.inputs = inputs;
+        if self.hangs_for_ever {
+            self.disk.hang();
+        }
         self.set_disk_full(self.disk_full);
         self.power = Power::On;
         self.busy_until = now;
         Ok(true)
     }
 
-    pub fn keep_image(&mut self) {
+    /// Returns whether the image was taken.
+    pub fn keep_image(&mut self, with_memory: bool) -> bool {
         let life = self.shard.as_ref().expect("only a running process knows the state of its disk").disk_life();
-        self.kept = Some(Kept { image: self.disk.image(), life, replicas: self.replicas() });
+        let memory = if with_memory { self.copy_memory() } else { None };
+        if memory.is_some() == with_memory {
+            self.kept =
+                Some(Kept { image: self.disk.image(), life, replicas: self.replicas(), memory });
+        }
+        self.kept.is_some()
+    }
+
+    /// The running replicas of volumes and of the catalogue.
+    pub fn replica_reports(&self) -> Vec<ReplicaReport> {
+        let Some(report) = self.shard.as_ref().map(Shard::report) else { return Vec::new() };
+        report.volumes.into_iter().map(|volume| volume.replica).chain(report.metadata).collect()
+    }
+
+    /// From now on the disk is neither slow nor does it hang, unless it does so for ever.
+    pub fn recover_disk(&mut self, now: Timestamp) {
+        if !self.hangs_for_ever {
+            self.disk.recover(now);
+        }
     }
 
     /// The replicas of the host, also the damaged ones; none while its process does not run.
@@ -282,6 +329,7 @@ impl Host {
 
     pub fn set_disk_full(&mut self, full: bool) {
         self.disk_full = full;
+        self.record(|| Call::SetDiskFull(full));
         if let Some(shard) = &mut self.shard {
             shard.set_disk_full(full);
         }
@@ -293,10 +341,9 @@ impl Host {
         self.stopped = false;
         self.jump = None;
         self.power = power;
-        self.inbox.clear();
-        self.clients.clear();
-        self.client_ids.clear();
-        self.next_client = 0;
+        self.backlog = Backlog::default();
+        self.completions.clear();
+        self.inputs = None;
         let torn = self.disk.crash(mode);
         self.note_damage(SectorFault::Torn, torn);
     }
@@ -327,6 +374,7 @@ impl Host {
         self.lost.clear();
         self.failed = None;
         self.may_fail = false;
+        self.hangs_for_ever = false;
         Ok(())
     }
 
@@ -364,74 +412,21 @@ impl Host {
         self.disk.submit(now, op);
     }
 
-    pub fn push(&mut self, now: Timestamp, event: Event) {
+    /// `bytes`: the data in the event.
+    pub fn push(&mut self, now: Timestamp, event: Event, bytes: usize) {
         if self.shard.is_some() {
-            if self.inbox.is_empty() {
-                self.inbox_since = now;
+            if !self.has_events() {
+                self.waiting_since = now;
             }
-            self.inbox.push(event);
+            match event {
+                Event::Device { .. } => self.completions.push(event),
+                event => self.backlog.push(event, bytes),
+            }
         }
-    }
-
-    pub fn ask(&mut self, now: Timestamp, token: u64, request: AdminRequest) {
-        self.push(now, Event::Admin { token, request });
     }
 
     pub fn on_completion(&mut self, now: Timestamp, id: OpId, result: Result<Bytes, DeviceError>) {
-        self.push(now, Event::Device { id, result });
-    }
-
-    /// # Errors
-    /// The bytes are not a valid message: no simulated peer sends such.
-    pub fn on_arrival(&mut self, now: Timestamp, from: End, peer: Peer, arrival: Arrival) -> Result<(), String> {
-        if self.shard.is_none() {
-            return Ok(());
-        }
-        let event = match (peer, arrival) {
-            (Peer::Node { node, version }, Arrival::Connected) => Event::PeerConnected { node, version },
-            (Peer::Node { node, .. }, Arrival::Closed) => Event::PeerClosed(node),
-            (Peer::Node { node, .. }, Arrival::Message(message)) => {
-                let message =
-                    PeerMessage::decode(message.kind, message.meta, message.payload).map_err(|e| e.to_string())?;
-                Event::Peer { from: node, message }
-            }
-            (Peer::Client(_), Arrival::Connected) => {
-                self.next_client += 1;
-                let client = ClientId(self.next_client);
-                self.clients.insert(client, from);
-                self.client_ids.insert(from, client);
-                return Ok(());
-            }
-            (Peer::Client(_), Arrival::Closed) => match self.forget_client(from) {
-                Some(client) => Event::ClientClosed(client),
-                None => return Ok(()),
-            },
-            (Peer::Client(role), Arrival::Message(message)) => {
-                let Some(client) = self.client_ids.get(&from).copied() else { return Ok(()) };
-                let request =
-                    Request::decode(message.kind, message.meta, message.payload).map_err(|e| e.to_string())?;
-                Event::Client { client, role, request }
-            }
-        };
-        self.push(now, event);
-        Ok(())
-    }
-
-    pub fn client_end(&self, client: ClientId) -> Option<End> {
-        self.clients.get(&client).copied()
-    }
-
-    /// This end has closed the connection.
-    pub fn drop_client(&mut self, now: Timestamp, end: End) {
-        if let Some(client) = self.forget_client(end) {
-            self.push(now, Event::ClientClosed(client));
-        }
-    }
-
-    fn forget_client(&mut self, end: End) -> Option<ClientId> {
-        let client = self.client_ids.remove(&end)?;
-        self.clients.remove(&client);
-        Some(client)
+        self.push(now, Event::Device { id, result }, 0);
     }
 
     /// Steps the shard with the events that arrived.
@@ -439,8 +434,10 @@ impl Host {
     /// # Errors
     /// The shard asks to be stepped again and again without a reason.
     pub fn step(&mut self, now: Timestamp) -> Result<Effects, String> {
-        let events = std::mem::take(&mut self.inbox);
-        let sampled_at = self.sampled_at(now, events.is_empty());
+        let mut events = self.backlog.take();
+        events.append(&mut self.completions);
+        let shown = self.clock.read(self.sampled_at(now, events.is_empty()));
+        self.record(|| Call::Step(events.clone(), shown));
         let shard = self.shard.as_mut().expect("only a running process steps");
         if events.is_empty() {
             let second = Duration::from_secs(1);
@@ -454,19 +451,17 @@ impl Host {
             }
         }
         let count = events.len() as u32;
-        let effects = shard.step(events, self.clock.read(sampled_at));
+        let effects = shard.step(events, shown);
         self.busy_until = now + self.prng.duration(STEP_MIN, STEP_MAX) + STEP_MIN * count;
         if let Some(reason) = &effects.failed {
             self.failed = Some(reason.clone());
         }
         Ok(effects)
     }
-}
 
-impl Host {
     /// When the clock is read: after the last event was received.
     fn sampled_at(&self, now: Timestamp, empty: bool) -> Timestamp {
-        if holdfast_testkit_planted::is(Bug::NowTakenBeforeStop) && !empty { self.inbox_since } else { now }
+        if holdfast_testkit_planted::is(Bug::NowTakenBeforeStop) && !empty { self.waiting_since } else { now }
     }
 }
 

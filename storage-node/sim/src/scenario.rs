@@ -10,6 +10,7 @@ mod cluster;
 mod content;
 mod diagnosis;
 mod evidence;
+mod variety;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub const OPERATIONS_MIN: u64 = 2_000;
 pub const FAULTS_MIN: u64 = 3;
 
 /// Events that must occur in some of many seeds; otherwise the success of these seeds proves little.
-pub const MARKS: [&str; 23] = [
+pub const MARKS: [&str; 30] = [
     "a second leader",
     "a restart",
     "a checkpoint",
@@ -50,6 +51,13 @@ pub const MARKS: [&str; 23] = [
     "writes to a clone",
     "a damaged replica given up",
     "a disk that was rolled back noticed",
+    "a message waiting for its connection",
+    "a volume with one replica",
+    "a volume with two replicas",
+    "a volume with four replicas",
+    "a replica on a further disk",
+    "volumes serving beside a lost disk",
+    "a disk replaced after its clock was ahead",
 ];
 
 /// How long faults occur, at least and at most.
@@ -66,6 +74,8 @@ pub struct Options {
     pub verbose: bool,
     /// A fault in addition to those that the seed chooses.
     pub also: Option<FaultKind>,
+    /// Every node has one disk, and every volume three or five replicas.
+    pub is_uniform: bool,
 }
 
 /// What a run has shown.
@@ -99,6 +109,7 @@ pub fn run(seed: u64, options: Options) -> Result<Report, Failure> {
     scenario.set_up()?;
     scenario.chaos()?;
     scenario.heal()?;
+    scenario.changes_end()?;
     scenario.verify()?;
     scenario.compare()?;
     scenario.repaired()?;
@@ -149,7 +160,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// Ends all faults: every outstanding request must finish.
+    /// Ends all faults: every outstanding request must finish, and every volume must serve new ones. A disk that is lost may
+    /// be replaced only after that.
     fn heal(&mut self) -> Result<(), Failure> {
         self.world.log(|| "healing".to_owned());
         self.world.heal();
@@ -168,9 +180,10 @@ impl Scenario {
         for target in 0..self.world.targets.len() {
             self.world.attach_new(target);
         }
-        let before: u64 = self.world.targets.iter().map(|target| target.completed).sum();
+        let before: Vec<u64> = self.world.targets.iter().map(|target| target.completed).collect();
         self.world.start_work();
-        let goes_on = |world: &World| world.targets.iter().map(|target| target.completed).sum::<u64>() >= before + 200;
+        let goes_on =
+            |world: &World| world.targets.iter().zip(&before).all(|(target, before)| target.completed >= before + 100);
         if !self.world.run_until(self.world.now + HEAL_MAX, goes_on)? {
             return Err(self.stuck("the workload does not continue after the healing"));
         }
@@ -178,6 +191,11 @@ impl Scenario {
         if !self.world.run_until(self.world.now + HEAL_MAX, quiet)? {
             return Err(self.stuck("the last requests are not answered"));
         }
+        if self.world.plan.doomed.is_some() {
+            self.world.marks.insert("volumes serving beside a lost disk");
+            self.world.heal_lost_disk();
+        }
+        self.world.check_clients()?;
         if self.world.has_unnoticed() {
             return Err(Failure::Incorrect("a node does not notice that its disk was rolled back".to_owned()));
         }

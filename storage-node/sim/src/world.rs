@@ -12,6 +12,7 @@ mod connecting;
 mod nodes;
 mod oracle;
 mod requests;
+mod routing;
 mod strikes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 use holdfast_storage_node_metadata::catalogue::DiskState;
 use holdfast_storage_node_metadata::command::{Command, SetDiskState};
+use holdfast_storage_node_router::Router;
 use holdfast_storage_node_shard::AdminReply;
 use holdfast_types::id::{GroupId, ReplicaId, VolumeId};
 use holdfast_types::log::{LogIndex, Term};
@@ -28,6 +30,7 @@ use crate::connections::{Connections, End};
 use crate::faults::Plan;
 use crate::host::Host;
 use crate::workload::{Agent, Late, Mix, Target};
+use crate::world::routing::Socket;
 use crate::world::strikes::agents::LateAttachment;
 use holdfast_testkit_random::Prng;
 
@@ -68,14 +71,14 @@ pub enum Timer {
     TimeOut(End, End),
     /// A node registers its new disk with the metadata plane, and repeats that this many times.
     Register(usize, u32),
-    /// Nodes report lost replicas to the metadata plane.
+    /// Nodes report lost replicas and failed disks to the metadata plane.
     Report,
     /// The disk that failed is replaced.
     Replace,
     /// A node's disk accepts replicas again.
     Keep(usize),
-    /// A disk is rolled back to an earlier state.
-    SetBack,
+    /// A disk is rolled back to an earlier state; if that is not fair now, it is tried this many times more.
+    SetBack(u32),
     /// Damage that lasts for a time ends.
     Restored(usize),
     /// An attachment that a former leader does not know of advances.
@@ -107,8 +110,10 @@ pub struct World {
     /// Choices made while the world runs: faults, their duration, and requests of the load.
     pub prng: Prng,
     pub connections: Connections,
-    /// The storage nodes, by their number. None is ever removed.
+    /// The first disks of the storage nodes, by the number of the node, and then their further disks. None is ever removed.
     pub hosts: Vec<Host>,
+    /// The storage nodes whose processes run or are stopped.
+    routers: BTreeMap<End, Router<Socket>>,
     /// The volumes that agents write to, by their number. None is ever removed; a clone joins when agents may use it.
     pub targets: Vec<Target>,
     /// All agents that ever ran, by number; see [`Agent::alive`].
@@ -162,6 +167,7 @@ impl World {
             prng,
             connections,
             hosts,
+            routers: BTreeMap::new(),
             targets: Vec::new(),
             agents: BTreeMap::new(),
             pace,
@@ -288,7 +294,11 @@ impl World {
                 self.on_timer(timer)
             }
             Source::Delivery => match self.connections.deliver(self.now) {
-                Some((to, from, _, arrival)) => self.on_arrival(to, from, arrival),
+                Some((to, from, connection, arrival)) => {
+                    self.on_arrival(to, from, connection, arrival)?;
+                    // The sender's connection has space again.
+                    self.route(from, |_, _| {})
+                }
                 None => Ok(()),
             },
             Source::Disk(number) => {
@@ -320,7 +330,7 @@ impl World {
             Timer::Fault => self.strike(),
             Timer::Restart(number) => return self.restart(number),
             Timer::Resume(number) => self.resume(number),
-            Timer::DiskRecovers(number) => self.hosts[number].disk.recover(self.now),
+            Timer::DiskRecovers(number) => self.hosts[number].recover_disk(self.now),
             Timer::DisksHaveSpace => self.free_disks(),
             Timer::Register(number, times) => {
                 let command = self.registration(number);
@@ -331,11 +341,13 @@ impl World {
             }
             Timer::Report => {
                 self.give_up_lost();
+                self.report_failed_disks();
+                self.note_placements();
                 self.after(REPORT_EVERY, Timer::Report);
             }
             Timer::Restored(number) => self.hosts[number].restore(),
             Timer::LateAttachment => self.advance_late_attachment(),
-            Timer::SetBack => self.set_disk_back(),
+            Timer::SetBack(attempts_left) => self.set_disk_back(attempts_left),
             Timer::Replace => self.replace_disk(),
             Timer::Keep(number) => {
                 let disk = self.hosts[number].disk_id;

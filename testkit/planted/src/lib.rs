@@ -146,6 +146,10 @@ bugs! {
     ForgetfulLeaderKeepsEntries,
     /// A leader that stops asks one successor once.
     SuccessorAskedOnce,
+    /// A node starts every read that a client asks for, and closes the connection if the replies do not fit into its queue.
+    RepliesUnlimited,
+    /// A node does not forget a connection that it has closed itself.
+    ClosedConnectionKept,
     /// The boot epoch of a new disk may be below that of the disk that it replaces.
     BootEpochFalls,
     /// Volumes that cannot be repaired now use up the limit of concurrent replacements, which delays those that can.

@@ -10,7 +10,8 @@ use holdfast_wire_protocol::PROTOCOL_VERSION;
 const ELECTION_JITTER: Duration = Duration::from_millis(150);
 /// Several entries are copied into one message. An entry that fills a slot travels alone, and is not copied.
 const APPEND_BYTES_MAX: usize = 128 << 10;
-const INFLIGHT_BYTES_MAX: usize = 8 << 20;
+/// The entries that a leader may have under way to one follower.
+pub const INFLIGHT_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ShardOptions {

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_attach_client::Mode;
+use holdfast_storage_node_metadata::catalogue::Volume;
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, AttachVolume, ShardReport};
 use holdfast_storage_node_store::chunk::Counters;
-use holdfast_types::id::GroupId;
+use holdfast_types::id::{GroupId, VolumeId};
 use holdfast_wire_protocol::session::Instance;
 
 use crate::disk::CrashMode;
@@ -19,8 +20,37 @@ use crate::world::{Failure, Timer, World};
 
 /// All corrupt data is found and repaired within this many passes.
 const PASSES_MAX: u32 = 6;
+/// A volume changes one member after the other, and each change takes a few seconds.
+const CHANGES_END_WITHIN: Duration = Duration::from_secs(60);
 
 impl Scenario {
+    /// Every change of members or of a size that the catalogue has recorded ends, or is planned again and ends.
+    pub(super) fn changes_end(&mut self) -> Result<(), Failure> {
+        let unfinished = |world: &World| -> Option<Vec<Volume>> {
+            let (_, catalogue) = world.catalogue()?;
+            let volumes = world.targets.iter().filter_map(|target| catalogue.volumes().get(&target.volume));
+            let is_unfinished = |volume: &&Volume| {
+                volume.replacement.is_some()
+                    || volume.members.len() != usize::from(volume.spec.replicas)
+                    || volume.provisioned_bytes != volume.spec.size_bytes
+            };
+            Some(volumes.filter(is_unfinished).cloned().collect())
+        };
+        let have_ended = |world: &World| unfinished(world).is_some_and(|volumes| volumes.is_empty());
+        if !self.world.poll_until(self.world.now + CHANGES_END_WITHIN, have_ended)? {
+            return Err(self.stuck(&format!("a recorded change does not end: {:?}", unfinished(&self.world))));
+        }
+        Ok(())
+    }
+
+    /// The number of replicas that the catalogue asks for.
+    pub(super) fn replica_count(&mut self, volume: VolumeId) -> Result<usize, Failure> {
+        match self.ask_leader(|| AdminRequest::Catalogue)? {
+            AdminReply::Catalogue(catalogue) => Ok(usize::from(catalogue.volumes()[&volume].spec.replicas)),
+            other => Err(Failure::Incorrect(format!("unexpected answer to a request for the catalogue: {other:?}"))),
+        }
+    }
+
     /// Reads everything of every volume, and once more through another leader.
     pub(super) fn verify(&mut self) -> Result<(), Failure> {
         self.note_lagging();
@@ -81,6 +111,9 @@ impl Scenario {
     /// Attaches as the control API does for a host whose own node should lead. That node is not the former leader.
     fn attach_elsewhere(&mut self, target: usize, former: Option<usize>) -> Result<u32, Failure> {
         let volume = self.world.targets[target].volume;
+        if self.replica_count(volume)? == 1 {
+            return Ok(self.world.attach_new(target));
+        }
         let until = self.world.now + HEAL_MAX;
         // A replica that is too far behind the leader does not take over: then the next one is tried.
         let mut attempt = 0;

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use holdfast_storage_node_router::SOCKET_BYTES;
 use holdfast_storage_node_shard::{ScrubOptions, ShardOptions};
 use holdfast_storage_node_store::device::Device;
 use holdfast_storage_node_store::store::Store;
@@ -19,6 +20,7 @@ use crate::faults::{FaultKind, Plan};
 use crate::host::Host;
 use crate::latency::Latency;
 use crate::network::Link;
+use crate::scenario::variety::Variety;
 use crate::scenario::{Options, Scenario, VolumeChoice};
 use crate::workload::Mix;
 use crate::world::{Failure, Pace, World};
@@ -34,6 +36,17 @@ const SCRUB: ScrubOptions = ScrubOptions {
 /// How often the fault of [`Options::also`] is added: a seed has some ten to thirty others to choose from.
 const ALSO_SHARE: usize = 8;
 
+/// The boot epoch of a disk that was formatted while the clock was years ahead.
+const BOOT_EPOCH_AHEAD: u64 = 1 << 40;
+
+/// What the hosts of a run have in common.
+#[derive(Clone, Copy)]
+struct Hardware {
+    cluster: ClusterId,
+    drift_ppm: u32,
+    boot_epoch: u64,
+}
+
 pub(super) fn identifier<T>(prng: &mut Prng, from: impl FnOnce([u8; 16]) -> Option<T>) -> T {
     let mut bytes = [0; 16];
     prng.fill(&mut bytes);
@@ -47,18 +60,27 @@ impl Scenario {
         let nodes = *prng.pick(&[3u8, 3, 4, 5]);
         let cluster = identifier(&mut prng, ClusterId::from_bytes);
         let drift_ppm = *prng.pick(&[500u32, 500, 5_000]);
+        let variety = if options.is_uniform { Variety::default() } else { Variety::choose(&root) };
+        let boot_epoch = if variety.has_clock_ahead { BOOT_EPOCH_AHEAD } else { 0 };
+        let hardware = Hardware { cluster, drift_ppm, boot_epoch };
         let mut hosts = Vec::new();
         for number in 0..nodes {
-            hosts.push(choose_host(&root, &mut prng, number, cluster, drift_ppm)?);
+            let node = identifier(&mut prng, NodeId::from_bytes);
+            hosts.push(choose_host(&root, &mut prng, hardware, (number, 0), node)?);
+        }
+        let mut further = root.split("further disks", 0);
+        for number in (0..nodes).take(variety.nodes_with_two_disks) {
+            hosts.push(choose_host(&root, &mut further, hardware, (number, 1), hosts[usize::from(number)].node)?);
         }
         let link = choose_link(&mut prng);
-        let buffer_bytes = *prng.pick(&[256usize << 10, 1 << 20, 16 << 20]);
+        let buffer_bytes = *prng.pick(&[64usize << 10, 512 << 10, SOCKET_BYTES]);
         let connections = Connections::new(root.split("network", 0), link, buffer_bytes);
         let pace = choose_pace(&mut prng);
-        let kinds = choose_faults(&root, &mut prng, &mut hosts, options.also);
+        let mut kinds = choose_faults(&root, &mut prng, &mut hosts, options.also);
+        variety.adapt(&mut kinds, &mut hosts);
         let pause_max = *prng.pick(&[Duration::from_millis(300), Duration::from_secs(1), Duration::from_secs(2)]);
         let lasts_max = *prng.pick(&[Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5)]);
-        let plan = Plan {
+        let mut plan = Plan {
             kinds,
             pause_min: Duration::from_millis(10),
             pause_max,
@@ -67,12 +89,17 @@ impl Scenario {
             link,
             drift_ppm: drift_ppm as i32,
             size_bytes_max: 8 << 20,
-            fragile: prng.below(u64::from(nodes)) as usize,
+            fragile: prng.below(hosts.len() as u64) as usize,
             doomed: None,
+            replicas_min: variety.replicas_min(),
+            replicas_max: 3,
             occurred: BTreeMap::new(),
             moves_until: Timestamp::ZERO,
         };
-        let volumes = (0..prng.between(1, 2)).map(|_| choose_volume(&mut prng, nodes)).collect();
+        let mut volumes: Vec<_> = (0..prng.between(1, 2)).map(|_| choose_volume(&mut prng, nodes)).collect();
+        variety.vary_replicas(&root, nodes, &mut volumes);
+        plan.replicas_max = volumes.iter().map(|volume| volume.replicas).fold(plan.replicas_max, u8::max);
+        hosts[plan.fragile].records_inputs = plan.kinds.contains(&FaultKind::MemoryRestored);
         let salt = prng.next_u64();
         let world = World::new(root.split("world", 0), connections, hosts, pace, plan, options.verbose);
         let started = world.now;
@@ -81,18 +108,25 @@ impl Scenario {
 }
 
 /// A host with a formatted disk, on which no process runs yet.
-fn choose_host(root: &Prng, prng: &mut Prng, number: u8, cluster: ClusterId, drift_ppm: u32) -> Result<Host, Failure> {
-    let node = identifier(prng, NodeId::from_bytes);
+fn choose_host(
+    root: &Prng,
+    prng: &mut Prng,
+    Hardware { cluster, drift_ppm, boot_epoch }: Hardware,
+    (number, disk_number): (u8, u8),
+    node: NodeId,
+) -> Result<Host, Failure> {
+    let serial = u64::from(u16::from_le_bytes([number, disk_number]));
     let disk_id = identifier(prng, DiskId::from_bytes);
     // Space for what a log full of small writes may need after a restart, before any of it is known to be committed: a
     // follower without this space accepts nothing more, and a bare quorum needs each of its followers.
     let megabytes = *prng.pick(&[512u64, 640]);
-    let disk = SimDisk::new(root.split("disk", u64::from(number)), DiskOptions::solid_state(megabytes << 20));
+    let disk = SimDisk::new(root.split("disk", serial), DiskOptions::solid_state(megabytes << 20));
     let format = FormatOptions {
         wal_segment_bytes: 5 << 20,
         wal_segments: *prng.pick(&[4, 8, 12]),
         groups_max: 64,
-        ..FormatOptions::new(cluster, node, disk_id)
+        boot_epoch,
+        ..FormatOptions::new(cluster, node.of_disk(disk_number), disk_id)
     };
     let wrong = |error: &dyn std::error::Error| Failure::Incorrect(format!("failed to format a disk: {error}"));
     // A used disk has to be erased first, as the error for a foreign disk says.
@@ -105,8 +139,8 @@ fn choose_host(root: &Prng, prng: &mut Prng, number: u8, cluster: ClusterId, dri
     if root.split("groups per step", 0).percent(20) {
         shard.groups_per_step = 1;
     }
-    let own = root.split("machine", u64::from(number));
-    Ok(Host::new(End::Node(number), disk, format, clock, shard, own))
+    let own = root.split("machine", serial);
+    Ok(Host::new(End::Node(number), disk_number, disk, format, clock, shard, own))
 }
 
 fn choose_link(prng: &mut Prng) -> Link {

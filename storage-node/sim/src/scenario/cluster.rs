@@ -50,7 +50,7 @@ impl Scenario {
                 other => return Err(Failure::Stuck(format!("unexpected answer to the bootstrap: {other:?}"))),
             }
         }
-        for number in 0..self.world.hosts.len() {
+        for number in 0..self.world.node_count() {
             let host = &self.world.hosts[number];
             let register = RegisterNode {
                 node: host.node,
@@ -60,8 +60,9 @@ impl Scenario {
                 zone: None,
             };
             self.change(Command::RegisterNode(register))?;
-            let register = self.world.registration(number);
-            self.change(register)?;
+        }
+        for number in 0..self.world.hosts.len() {
+            self.change(self.world.registration(number))?;
         }
         for (number, VolumeChoice { size_bytes, replicas }) in self.volumes.clone().into_iter().enumerate() {
             let volume = identifier(&mut prng, VolumeId::from_bytes);
@@ -114,8 +115,11 @@ impl Scenario {
         while self.world.now < until {
             match self.world.ask(number, request(), Duration::from_secs(2))? {
                 Some(AdminReply::Failed(AdminError::NotLeader { leader })) => {
-                    let hinted = leader.and_then(|node| self.world.hosts.iter().position(|m| m.node == node));
+                    let hinted = leader.and_then(|_| self.world.leader_of(GroupId::metadata(self.cluster)));
                     number = hinted.unwrap_or((number + 1) % self.world.hosts.len());
+                    self.world.run_for(Duration::from_millis(50))?;
+                }
+                Some(AdminReply::Failed(AdminError::Outdated { .. } | AdminError::VersionUnknown { .. })) => {
                     self.world.run_for(Duration::from_millis(50))?;
                 }
                 Some(reply) => return Ok(reply),

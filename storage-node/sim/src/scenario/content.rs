@@ -21,7 +21,7 @@ use holdfast_types::time::Timestamp;
 use crate::disk::{CrashMode, SimDisk};
 use crate::host::Power;
 use crate::scenario::{HEAL_MAX, Scenario};
-use crate::world::{CLONE_REPLICAS, Failure, World};
+use crate::world::{Failure, World};
 
 /// The answers of one replica for each block.
 type Blocks = Vec<Result<Bytes, ReadError>>;
@@ -40,7 +40,7 @@ impl Scenario {
     pub(super) fn compare_content(&mut self) -> Result<(), Failure> {
         let mut expected = Vec::new();
         for target in 0..self.world.targets.len() {
-            let copies = self.volumes.get(target).map_or(CLONE_REPLICAS, |volume| usize::from(volume.replicas));
+            let copies = self.replica_count(self.world.targets[target].volume)?;
             expected.push(self.keep_last(self.world.targets[target].volume, copies)?);
         }
         let clones = self.clones()?;

@@ -77,9 +77,6 @@ impl Scenario {
         if shards.map(|shard| shard.rebuild_counters().snapshots).sum::<u64>() > 0 {
             self.world.marks.insert("a snapshot copied by a rebuild");
         }
-        if self.world.connections.statistics().dropped > 0 {
-            self.world.marks.insert("a message dropped at a full buffer");
-        }
     }
 
     /// Records the replicas that needed more than the log has.

@@ -9,11 +9,13 @@ use crate::host::{Host, Power};
 use crate::workload::Mix;
 use holdfast_testkit_random::{MILLION, Prng};
 
+const UNIFORM: Options = Options { verbose: false, also: None, is_uniform: true };
+
 /// A planned change of the leader: no node waits for a lease to expire.
 #[test]
 fn a_leader_that_has_to_stop_hands_over_within_100_ms() {
     for seed in [1, 2, 3, 5, 8] {
-        let mut scenario = Scenario::new(seed, Options::default()).unwrap();
+        let mut scenario = Scenario::new(seed, UNIFORM).unwrap();
         scenario.set_up().unwrap();
         scenario.world.attach_new(0);
         scenario.world.start_work();
@@ -23,7 +25,7 @@ fn a_leader_that_has_to_stop_hands_over_within_100_ms() {
         let leader = scenario.world.hosts.iter().position(leads).expect("a leader");
         let world = &mut scenario.world;
         let start = world.now;
-        world.hosts[leader].push(start, Event::Stop);
+        world.hosts[leader].push(start, Event::Stop, 0);
         let over = |world: &World| {
             let shard = world.hosts[leader].shard.as_ref().expect("it runs");
             shard.is_handed_over() && world.hosts.iter().any(leads)
@@ -47,7 +49,7 @@ fn a_leader_that_has_to_stop_hands_over_within_100_ms() {
 fn runs_with_damaged_logs(damaged: usize, rot: impl Fn(&mut [Host], &mut Prng)) -> u32 {
     let mut runs = 0;
     for seed in 1..=12 {
-        let mut scenario = Scenario::new(seed, Options::default()).unwrap();
+        let mut scenario = Scenario::new(seed, UNIFORM).unwrap();
         if scenario.world.hosts.len() > 3 {
             continue;
         }
@@ -105,7 +107,7 @@ fn begin(scenario: &mut Scenario) -> Result<(), Failure> {
 
 /// Three hosts that have worked on the first volume, and are idle.
 fn worked() -> Result<Scenario, Failure> {
-    let mut scenarios = (1..).map(|seed| Scenario::new(seed, Options::default()));
+    let mut scenarios = (1..).map(|seed| Scenario::new(seed, UNIFORM));
     let small = |scenario: &Result<Scenario, _>| scenario.as_ref().is_ok_and(|it| it.world.hosts.len() == 3);
     let mut scenario = scenarios.find(small).expect("some seed has three hosts")?;
     begin(&mut scenario)?;

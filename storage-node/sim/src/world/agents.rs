@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use holdfast_attach_client::{ClientEffect, Mode, Phase};
+use holdfast_storage_node_router::{Class, SendError};
 use holdfast_types::block::Error;
 use holdfast_types::id::NodeId;
 use holdfast_types::time::Timestamp;
 
-use crate::connections::{End, SendError};
+use crate::connections::End;
 use crate::workload::{Agent, Target};
 use crate::world::oracle::check_refusal;
 use crate::world::{Failure, Timer, World};
@@ -33,7 +34,7 @@ impl World {
         match effect {
             ClientEffect::Send { to, request } => {
                 let to_end = self.end_of(to);
-                if self.connections.send(now, end, to_end, request.encode()) == Err(SendError::Full) {
+                if self.connections.send(now, end, to_end, Class::Data, request.encode()) == Err(SendError::Full) {
                     self.connections.close(now, end, to_end);
                     self.agents.get_mut(&number).expect("the agent exists").client.on_closed(now, to);
                 }

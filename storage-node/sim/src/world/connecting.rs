@@ -5,8 +5,7 @@ use std::time::Duration;
 use holdfast_types::id::NodeId;
 use holdfast_wire_protocol::session::{LOCAL_VERSION, Reply};
 
-use crate::connections::{Arrival, End};
-use crate::host::Peer;
+use crate::connections::{Arrival, Connection, End};
 use crate::world::{Failure, Timer, World};
 
 /// Interval at which a process checks for connections that it lacks.
@@ -15,8 +14,9 @@ const DIAL_EVERY: Duration = Duration::from_millis(20);
 const DIAL_PATIENCE: u32 = 10;
 
 impl World {
+    /// The process with this storage node or shard.
     pub fn end_of(&self, node: NodeId) -> End {
-        let host = self.hosts.iter().find(|host| host.node == node);
+        let host = self.hosts.iter().find(|host| host.shard_id() == node);
         host.expect("every node has a host in this world").end
     }
 
@@ -27,30 +27,19 @@ impl World {
         }
     }
 
-    pub(super) fn on_arrival(&mut self, to: End, from: End, arrival: Arrival) -> Result<(), Failure> {
+    pub(super) fn on_arrival(
+        &mut self,
+        to: End,
+        from: End,
+        connection: Connection,
+        arrival: Arrival,
+    ) -> Result<(), Failure> {
         match to {
-            End::Node(number) => {
-                // A newer connection to the same node has replaced the one that closed.
-                if matches!(arrival, Arrival::Closed)
-                    && self.node_at(from).is_some()
-                    && self.connections.is_open(to, from)
-                {
-                    return Ok(());
-                }
-                let own = self.hosts[usize::from(number)].version();
-                let peer = match from {
-                    End::Node(other) => {
-                        let other = &self.hosts[usize::from(other)];
-                        Peer::Node { node: other.node, version: own.min(other.version()) }
-                    }
-                    End::Client(client) => Peer::Client(self.agents[&client].role()),
-                };
-                self.hosts[usize::from(number)].on_arrival(self.now, from, peer, arrival).map_err(Failure::Incorrect)
-            }
+            End::Node(_) => self.on_arrival_at_node(to, from, connection, arrival),
             End::Client(number) => {
                 let (now, from_node) = (self.now, self.node_at(from));
                 // Agents are spread over the hosts. A node that is too old would not be sent the request.
-                let is_local = matches!(from, End::Node(host) if usize::from(host) == number as usize % self.hosts.len())
+                let is_local = matches!(from, End::Node(host) if usize::from(host) == number as usize % self.node_count())
                     && self.hosts.iter().all(|host| host.version() >= LOCAL_VERSION);
                 let Some(agent) = self.agents.get_mut(&number).filter(|agent| agent.alive) else { return Ok(()) };
                 let node = from_node.expect("agents connect to nodes only");
@@ -73,15 +62,43 @@ impl World {
         }
     }
 
+    fn on_arrival_at_node(
+        &mut self,
+        to: End,
+        from: End,
+        connection: Connection,
+        arrival: Arrival,
+    ) -> Result<(), Failure> {
+        let (own, socket) = (&self.hosts[to.first_host()], (from, connection));
+        match (arrival, from) {
+            (Arrival::Connected, End::Node(_)) => {
+                let other = &self.hosts[from.first_host()];
+                let (node, version) = (other.node, own.version().min(other.version()));
+                self.route(to, |router, sockets| router.on_node_connected(sockets, socket, node, version))
+            }
+            (Arrival::Connected, End::Client(agent)) => {
+                let role = self.agents[&agent].role();
+                self.route(to, |router, _| router.on_client_connected(socket, role))
+            }
+            // A node learns of the next connection of another one first.
+            (Arrival::Closed, End::Node(_)) if self.connections.is_open(to, from) => Ok(()),
+            (Arrival::Closed, _) => self.route(to, |router, _| router.on_closed(socket)),
+            (Arrival::Message(frame), _) => {
+                let now = own.clock.read(self.now);
+                self.route(to, |router, sockets| router.on_frame(sockets, now, socket, frame))
+            }
+        }
+    }
+
     /// Of each pair of nodes the lower one connects; agents connect to every replica of their volume.
     pub(super) fn dial(&mut self, end: End) {
         let needed: Vec<End> = match end {
             End::Node(number) => {
                 let host = &self.hosts[usize::from(number)];
-                if host.shard.is_none() {
+                if !self.routers.contains_key(&end) {
                     return;
                 }
-                if host.stopped { Vec::new() } else { (number + 1..self.hosts.len() as u8).map(End::Node).collect() }
+                if host.stopped { Vec::new() } else { (number + 1..self.node_count() as u8).map(End::Node).collect() }
             }
             End::Client(number) => {
                 let Some(agent) = self.agents.get(&number).filter(|agent| agent.alive) else { return };

@@ -4,16 +4,34 @@
 
 use std::time::Duration;
 
-use holdfast_storage_node_shard::{Effects, ReplicaNodes, ShardReport, VolumeReport};
+use holdfast_storage_node_router::Router;
+use holdfast_storage_node_shard::{Effects, ShardReport, VolumeReport};
 use holdfast_types::block::Error;
 use holdfast_types::id::{GroupId, VolumeId};
+use holdfast_wire_protocol::peer::disks::Disks;
 use holdfast_wire_protocol::session::Reply;
 
+use crate::connections::End;
 use crate::disk::CrashMode;
 use crate::host::{Host, Power};
+use crate::world::routing::Socket;
 use crate::world::{Failure, Timer, World, oracle};
 
 impl World {
+    pub fn node_count(&self) -> usize {
+        self.hosts.iter().filter(|host| host.disk_number == 0).count()
+    }
+
+    /// The numbers of all hosts that belong to the same storage node as this one.
+    pub fn hosts_of(&self, number: usize) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|other| self.hosts[*other].end == self.hosts[number].end).collect()
+    }
+
+    /// Whether the process of this host runs or is stopped, with or without the host's disk.
+    pub fn has_process(&self, number: usize) -> bool {
+        self.routers.contains_key(&self.hosts[number].end)
+    }
+
     /// The running replicas of a volume, with the numbers of their hosts.
     pub fn replicas_of(&self, volume: VolumeId) -> impl Iterator<Item = (usize, VolumeReport)> {
         let serving = self.hosts.iter().enumerate().filter(|(_, host)| host.is_serving());
@@ -29,9 +47,9 @@ impl World {
     }
 
     /// Carries out what the shard of this host asks for after a step.
-    pub(super) fn carry_out(&mut self, number: usize, effects: Effects) -> Result<(), Failure> {
+    pub(super) fn carry_out(&mut self, number: usize, mut effects: Effects) -> Result<(), Failure> {
         let (now, end) = (self.now, self.hosts[number].end);
-        if let Some(reason) = effects.failed {
+        if let Some(reason) = &effects.failed {
             self.log(|| format!("{end:?} gives up its disk: {reason}"));
             if !self.hosts[number].may_fail {
                 return Err(Failure::Incorrect(format!("{end:?} gives up an intact disk: {reason}")));
@@ -41,32 +59,19 @@ impl World {
             self.on_set_back_noticed(number)?;
         }
         let mut loses_power = false;
-        for op in effects.device {
+        for op in std::mem::take(&mut effects.device) {
             self.note(op.id().0);
             loses_power |= self.hosts[number].cuts_power(&op);
             self.hosts[number].submit(now, op);
         }
-        for (node, message) in effects.peers {
-            let to = self.end_of(node);
-            // A full or closed connection loses the message; a sender that needs an answer sends again.
-            let _ = self.connections.send(now, end, to, message.encode());
-        }
-        for (client, reply) in effects.clients {
+        for (client, reply) in &effects.clients {
             if matches!(reply, Reply::Io { result: Err(Error::NoSpace), .. }) && !self.may_refuse(number) {
                 return Err(Failure::Incorrect(format!("{end:?} refuses a write although there is space")));
             }
-            self.check_fence(number, client, &reply)?;
-            let Some(to) = self.hosts[number].client_end(client) else { continue };
-            if self.connections.send(now, end, to, reply.encode()).is_err() {
-                self.connections.close(now, end, to);
-                self.hosts[number].drop_client(now, to);
-            }
+            self.check_fence(number, *client, reply)?;
         }
-        for (client, ReplicaNodes { volume, term, nodes }) in effects.replicas {
-            let Some(to) = self.hosts[number].client_end(client) else { continue };
-            let replicas = nodes.into_iter().map(|node| (node, format!("{node}:7000"))).collect();
-            let _ = self.connections.send(now, end, to, Reply::Replicas { volume, term, replicas }.encode());
-        }
+        let disk = self.hosts[number].disk_number;
+        self.route(end, |router, sockets| router.on_effects(sockets, disk, &mut effects))?;
         for (token, reply) in effects.admin {
             if self.awaited.remove(&token) {
                 self.answers.insert(token, reply);
@@ -78,57 +83,79 @@ impl World {
         Ok(())
     }
 
+    /// Starts the process of a host, with all its disks that have not failed.
+    ///
     /// # Errors
-    /// The disk does not open, and no fault explains it.
+    /// A disk does not open, and no fault explains it.
     pub fn restart(&mut self, number: usize) -> Result<(), Failure> {
-        let host = &mut self.hosts[number];
-        if host.shard.is_some() || host.failed.is_some() {
+        if self.has_process(number) {
             return Ok(());
         }
-        let end = host.end;
-        match host.boot(self.now) {
-            Ok(true) => {}
-            Ok(false) => {
-                self.lose_at_start(number);
-                return Ok(());
+        let (end, mut disks) = (self.hosts[number].end, Vec::new());
+        for number in self.hosts_of(number) {
+            let host = &mut self.hosts[number];
+            host.power_on(self.now);
+            if host.failed.is_some() {
+                continue;
             }
-            Err(reason) if !host.may_fail => {
-                return Err(Failure::Incorrect(format!("the intact disk of {end:?} does not open: {reason}")));
+            match host.boot(self.now) {
+                Ok(true) => disks.push(host.disk_number),
+                Ok(false) => {
+                    self.lose_at_start(number);
+                    return Ok(());
+                }
+                Err(reason) if !host.may_fail => {
+                    return Err(Failure::Incorrect(format!("the intact disk of {end:?} does not open: {reason}")));
+                }
+                Err(reason) => host.failed = Some(reason),
             }
-            Err(reason) => {
-                host.failed = Some(reason);
-                return Ok(());
-            }
+            host.check_disk().map_err(Failure::Incorrect)?;
         }
-        self.hosts[number].check_disk().map_err(Failure::Incorrect)?;
-        self.log(|| format!("{end:?} starts"));
+        if !disks.is_empty() {
+            self.log(|| format!("{end:?} starts"));
+            let host = &self.hosts[number];
+            let router = Router::new(host.node, host.cluster(), Disks::of(disks), self.connections.buffer_bytes());
+            self.start_routing(end, router);
+        }
+        Ok(())
+    }
+
+    /// The process begins to listen and to connect.
+    pub(super) fn start_routing(&mut self, end: End, router: Router<Socket>) {
+        self.routers.insert(end, router);
+        self.deliver(end);
         self.connections.start(self.now, end);
         self.after(Duration::ZERO, Timer::Dial(end));
-        Ok(())
     }
 
     pub fn crash(&mut self, number: usize, power: Power, mode: CrashMode) {
         let end = self.hosts[number].end;
         self.log(|| format!("{end:?} crashes: {power:?} {mode:?}"));
-        self.hosts[number].crash(power, mode);
+        let numbers = self.hosts_of(number);
+        numbers.iter().for_each(|number| self.hosts[*number].crash(power, mode));
+        self.routers.remove(&end);
         if power == Power::Off {
             self.connections.vanish(end);
         } else {
             self.connections.kill(self.now, end);
         }
-        self.cancel(|timer| *timer == Timer::Dial(end) || *timer == Timer::Resume(number));
+        self.cancel(|timer| match timer {
+            Timer::Resume(number) => numbers.contains(number),
+            timer => *timer == Timer::Dial(end),
+        });
     }
 
     pub fn resume(&mut self, number: usize) {
         let end = self.hosts[number].end;
         if self.hosts[number].stopped {
             self.log(|| format!("{end:?} resumes"));
-            let now = self.now;
-            let host = &mut self.hosts[number];
-            host.stopped = false;
-            let stopped_at = host.stopped_at;
-            if let Some((_, by)) = host.jump.take().filter(|(from, _)| *from <= now) {
-                host.clock.jump(now, by);
+            let (now, stopped_at) = (self.now, self.hosts[number].stopped_at);
+            let jump = self.hosts[number].jump.filter(|(from, _)| *from <= now);
+            for host in self.hosts.iter_mut().filter(|host| host.end == end) {
+                (host.stopped, host.jump) = (false, None);
+                if let Some((_, by)) = jump {
+                    host.clock.jump(now, by);
+                }
             }
             self.connections.resume(end);
             // The host has not been notified yet which others have space again since it was stopped.
@@ -139,6 +166,22 @@ impl World {
             {
                 other.space_since = Some(now);
             }
+        }
+    }
+
+    /// Marks the placements that runs have to reach.
+    pub(super) fn note_placements(&mut self) {
+        let Some((_, catalogue)) = self.catalogue() else { return };
+        for volume in catalogue.volumes().values() {
+            self.marks.extend(match volume.members.len() {
+                1 => Some("a volume with one replica"),
+                2 => Some("a volume with two replicas"),
+                4 if volume.spec.replicas == 4 => Some("a volume with four replicas"),
+                _ => None,
+            });
+        }
+        if self.hosts.iter().any(|host| host.disk_number > 0 && !host.replicas().is_empty()) {
+            self.marks.insert("a replica on a further disk");
         }
     }
 

@@ -26,7 +26,8 @@ impl World {
     pub(super) fn check_fence(&self, number: usize, client: ClientId, reply: &Reply) -> Result<(), Failure> {
         let Reply::Io { volume, result: Err(Error::Fenced), .. } = reply else { return Ok(()) };
         let host = &self.hosts[number];
-        let Some(End::Client(agent)) = host.client_end(client) else { return Ok(()) };
+        let socket = self.routers[&host.end].clients().find(|(id, ..)| *id == client).map(|(_, socket, _)| socket);
+        let Some((End::Client(agent), _)) = socket else { return Ok(()) };
         let Some(epoch) = self.agents[&agent].epoch else { return Ok(()) };
         let known = self.replicas_of(*volume).find(|(copy, _)| *copy == number).map(|(_, copy)| copy.epoch);
         if known.is_some_and(|known| known < epoch) {
@@ -43,7 +44,7 @@ impl World {
         let was_full = |host: &Host| {
             host.lacks_space() || host.space_since.is_some_and(|since| self.now.since(since) < SPACE_KNOWN_WITHIN)
         };
-        let full: BTreeSet<NodeId> = self.hosts.iter().filter(|host| was_full(host)).map(|host| host.node).collect();
+        let full: BTreeSet<NodeId> = self.hosts.iter().filter(|host| was_full(host)).map(Host::shard_id).collect();
         // While a lost replica is recreated, a group may have two voters: the one that is full is half of them.
         let decides = |side: &[Member]| {
             let voters = side.iter().filter(|member| member.role == Role::Voter);
@@ -52,7 +53,7 @@ impl World {
             2 * short >= count && count > 0
         };
         let led = self.hosts[leader].shard.as_ref().map(|shard| shard.report().volumes).unwrap_or_default();
-        full.contains(&self.hosts[leader].node)
+        full.contains(&self.hosts[leader].shard_id())
             || full.len() > 1
             || led.iter().any(|volume| decides(&volume.replica.members) || decides(&volume.replica.outgoing))
     }

@@ -8,7 +8,7 @@ use holdfast_storage_node_shard::{AdminReply, AdminRequest};
 use crate::world::{Failure, World};
 
 /// Capacity of every disk for volumes.
-const CAPACITY_BYTES: u64 = 40 << 20;
+pub(super) const CAPACITY_BYTES: u64 = 40 << 20;
 
 impl World {
     /// Asks a node and waits for the answer; `None` if none arrived in time.
@@ -40,10 +40,14 @@ impl World {
         self.answers.remove(&token)
     }
 
-    /// Asks a node without waiting for the answer.
+    /// Asks the shard of a host without waiting for the answer.
     pub fn send_request(&mut self, number: usize, request: AdminRequest) -> u64 {
         self.next_token += 1;
-        self.hosts[number].ask(self.now, self.next_token, request);
+        let host = &self.hosts[number];
+        if let Some(router) = self.routers.get_mut(&host.end) {
+            router.ask(Some(host.disk_number), self.next_token, request);
+            self.deliver(host.end);
+        }
         self.next_token
     }
 
@@ -51,6 +55,12 @@ impl World {
     pub fn registration(&self, number: usize) -> Command {
         let host = &self.hosts[number];
         let (disk, node) = (host.disk_id, host.node);
-        Command::RegisterDisk(RegisterDisk { disk, node, capacity_bytes: CAPACITY_BYTES, only: true, number: 0 })
+        Command::RegisterDisk(RegisterDisk {
+            disk,
+            node,
+            capacity_bytes: CAPACITY_BYTES,
+            only: true,
+            number: host.disk_number,
+        })
     }
 }

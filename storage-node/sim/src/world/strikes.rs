@@ -6,6 +6,7 @@ pub(super) mod agents;
 mod disks;
 mod hosts;
 mod links;
+mod set_backs;
 mod snapshots;
 
 use std::time::Duration;
@@ -76,8 +77,10 @@ impl World {
             FaultKind::RottenCopy => self.rot_copy(number, lasts),
             FaultKind::LostCopy => self.lose_replica(lasts),
             FaultKind::DiskWiped => self.wipe_disk(lasts),
-            FaultKind::DiskFailed => self.fail_disk(lasts),
-            FaultKind::SetBack => self.keep_image(lasts),
+            FaultKind::DiskFailed | FaultKind::DiskPulled | FaultKind::DiskHangsForEver => self.fail_disk(kind, lasts),
+            FaultKind::SetBack | FaultKind::MemoryRestored => self.keep_image(kind, lasts),
+            FaultKind::Garbage => self.send_garbage(strike),
+            FaultKind::ReplicaCount => self.change_replica_count(target),
             FaultKind::AgentKill => self.resume_agent(target),
             FaultKind::AgentLoss => self.replace_agent(target),
             FaultKind::TakeOver => {
@@ -92,13 +95,12 @@ impl World {
         }
     }
 
-    /// Undoes everything that can be undone.
+    /// Undoes everything that can be undone, except the failure of a disk that is to stay.
     pub(crate) fn heal(&mut self) {
-        self.cancel(|timer| matches!(timer, Timer::Fault | Timer::LateAttachment | Timer::SetBack));
-        self.replace_disk();
+        self.cancel(|timer| matches!(timer, Timer::Fault | Timer::LateAttachment | Timer::SetBack(_)));
         self.kill_next_leader = false;
-        if self.wipes() > 0 {
-            self.register_fragile();
+        if self.plan.doomed.is_none() || self.timers.values().any(|timer| *timer == Timer::Replace) {
+            self.heal_lost_disk();
         }
         for (from, to) in self.connections.blocked() {
             self.connections.unblock(self.now, from, to);
@@ -117,7 +119,7 @@ impl World {
         }
         let now = self.now;
         let host = &mut self.hosts[number];
-        host.disk.recover(now);
+        host.recover_disk(now);
         host.spare();
         if host.shard.is_none() {
             self.cancel(|timer| *timer == Timer::Restart(number));

@@ -73,8 +73,12 @@ impl Disks {
         Disks(numbers.into_iter().fold(0, |bits, number| bits | 1 << number))
     }
 
+    pub fn contains(self, number: u8) -> bool {
+        number < NODE_DISKS_MAX && self.0 & 1 << number != 0
+    }
+
     pub fn numbers(self) -> impl Iterator<Item = u8> {
-        (0..NODE_DISKS_MAX).filter(move |number| self.0 & 1 << number != 0)
+        (0..NODE_DISKS_MAX).filter(move |number| self.contains(*number))
     }
 
     pub fn encode(self) -> Encoded {

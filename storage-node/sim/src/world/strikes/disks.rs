@@ -1,29 +1,29 @@
 //! Disks that are slow, full, corrupt or lost.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_storage_node_metadata::catalogue::{Disk, DiskState};
-use holdfast_storage_node_metadata::command::{Command, SetDiskState};
+use holdfast_storage_node_metadata::command::{Command, SetDiskState, SetVolumeReplicas, UpdateDisk};
 use holdfast_storage_node_metadata::{Catalogue, upkeep};
-use holdfast_storage_node_shard::{AdminRequest, Shard};
+use holdfast_storage_node_shard::{AdminRequest, Event, Shard};
 use holdfast_types::id::{DiskId, GroupId};
 
 use crate::disk::{CrashMode, Fault};
 use crate::faults::FaultKind;
-use crate::host::{Power, SetBack};
+use crate::host::Power;
+use crate::world::requests::CAPACITY_BYTES;
 use crate::world::strikes::Strike;
-use crate::world::{Failure, Timer, World};
+use crate::world::{Timer, World};
 
 /// With more of it, the fragile host would never be whole again in between.
 const ROTS_MAX: u64 = 2;
 /// Replicas that are lost beyond repair on the fragile host: each is recreated, which takes its time.
 const LOST_REPLICAS_MAX: u64 = 2;
 /// While replicas are being rebuilt, another wipe could hit the last whole one.
-const WIPES_MAX: u64 = 1;
+pub(super) const WIPES_MAX: u64 = 1;
 /// How often a node registers its new disk: for as long as the metadata plane may be unavailable.
 const REGISTRATIONS: u32 = 40;
-/// Time in which every node has received the state of this disk, which heartbeats contain.
-const REMEMBERED_WITHIN: Duration = Duration::from_millis(500);
 /// Time for a replica to be created, to catch up and to vote.
 const MOVE_MIN: Duration = Duration::from_secs(4);
 
@@ -123,8 +123,16 @@ impl World {
         }
     }
 
+    /// Reports the disks that have failed below a running process, as nodes do when they register.
+    pub(crate) fn report_failed_disks(&mut self) {
+        let has_failed = |number: &usize| self.hosts[*number].failed.is_some() && self.has_process(*number);
+        let Some(number) = self.plan.doomed.filter(has_failed) else { return };
+        let (disk, capacity_bytes) = (self.hosts[number].disk_id, CAPACITY_BYTES);
+        self.send_to_all(&Command::UpdateDisk(UpdateDisk { disk, capacity_bytes, free_bytes: 0, failed: true }));
+    }
+
     /// The leader of the metadata plane, and its catalogue.
-    fn catalogue(&self) -> Option<(usize, Catalogue)> {
+    pub(crate) fn catalogue(&self) -> Option<(usize, Catalogue)> {
         let plane = GroupId::metadata(self.hosts[0].cluster());
         let leader = self.leader_of(plane)?;
         let (_, _, state) = self.hosts[leader].shard.as_ref()?.encoded_state(plane)?;
@@ -132,7 +140,7 @@ impl World {
     }
 
     pub(super) fn wipes(&self) -> u64 {
-        self.occurred(FaultKind::DiskWiped) + self.occurred(FaultKind::DiskFailed) + self.occurred(FaultKind::SetBack)
+        FaultKind::LOSING_A_DISK.into_iter().map(|kind| self.occurred(kind)).sum()
     }
 
     pub(super) fn wipe_disk(&mut self, lasts: Duration) -> bool {
@@ -145,73 +153,31 @@ impl World {
         true
     }
 
-    pub(super) fn fail_disk(&mut self, lasts: Duration) -> bool {
+    pub(super) fn fail_disk(&mut self, kind: FaultKind, lasts: Duration) -> bool {
         let number = self.plan.fragile;
         if self.wipes() >= WIPES_MAX || self.hosts[number].shard.is_none() {
             return false;
         }
         let fault = if self.coin() { Fault::FlushError } else { Fault::WriteError };
-        self.hosts[number].disk.inject(fault);
-        self.hosts[number].may_fail = true;
+        let host = &mut self.hosts[number];
+        match kind {
+            FaultKind::DiskPulled => host.push(self.now, Event::DeviceGone { reason: "pulled".to_owned() }, 0),
+            FaultKind::DiskHangsForEver => {
+                host.hangs_for_ever = true;
+                host.disk.hang();
+            }
+            _ => host.disk.inject(fault),
+        }
+        host.may_fail = true;
         self.plan.doomed = Some(number);
-        self.after(lasts, Timer::Replace);
+        // Otherwise the disk stays until the volumes have shown that they work without it.
+        if self.coin() {
+            self.after(lasts, Timer::Replace);
+        }
         true
     }
 
-    /// Takes an image of the fragile host's disk, and restores it some time later.
-    pub(super) fn keep_image(&mut self, lasts: Duration) -> bool {
-        let host = &mut self.hosts[self.plan.fragile];
-        // Errors that pass would be permanent in the image.
-        if host.is_serving() && host.kept.is_none() && !host.has_passing_errors() {
-            host.keep_image();
-            self.after(lasts.max(REMEMBERED_WITHIN), Timer::SetBack);
-        }
-        false
-    }
-
-    pub(crate) fn set_disk_back(&mut self) {
-        let number = self.plan.fragile;
-        let Some(kept) = self.hosts[number].kept.take() else { return };
-        let node = self.hosts[number].node;
-        let mut others = self.hosts.iter().filter(|host| host.node != node);
-        let is_remembered = others.all(|host| {
-            let remembered = host.shard.as_ref().filter(|_| host.is_serving()).and_then(|it| it.remembers(node));
-            // One batch may have reached the disk before the node was notified of it.
-            remembered.is_some_and(|now| now.disk == kept.life.disk && now.flushed > kept.life.flushed + 1)
-        });
-        // The same condition as for a disk that is wiped: it has votes and entries of which there is no second copy.
-        if self.wipes() < WIPES_MAX
-            && is_remembered
-            // A replica that was removed since would exist again, and nothing would ask for it.
-            && kept.replicas.is_subset(&self.hosts[number].replicas())
-            && !self.is_rebuilding()
-            && self.lose(number, Power::Off, Duration::ZERO)
-        {
-            self.hosts[number].set_back(kept.image);
-            self.count(FaultKind::SetBack);
-        }
-    }
-
-    /// A node reports that its disk was rolled back.
-    ///
-    /// # Errors
-    /// The disk was not rolled back.
-    pub(crate) fn on_set_back_noticed(&mut self, number: usize) -> Result<(), Failure> {
-        let host = &mut self.hosts[number];
-        if host.was_set_back == SetBack::Never {
-            return Err(Failure::Incorrect(format!("{:?} distrusts a disk that lost nothing", host.end)));
-        }
-        host.was_set_back = SetBack::Noticed;
-        self.marks.insert("a disk that was rolled back noticed");
-        Ok(())
-    }
-
-    /// Whether a disk was rolled back, and its node has not noticed yet.
-    pub(crate) fn has_unnoticed(&self) -> bool {
-        self.hosts.iter().any(|host| host.was_set_back == SetBack::Unnoticed)
-    }
-
-    fn is_rebuilding(&self) -> bool {
+    pub(super) fn is_rebuilding(&self) -> bool {
         let shards = self.hosts.iter().filter_map(|host| host.shard.as_ref());
         shards.flat_map(|shard| shard.report().volumes).any(|volume| volume.replica.rebuilding)
     }
@@ -225,6 +191,9 @@ impl World {
         if self.hosts[number].lacks_space() {
             self.hosts[number].space_since = Some(self.now);
         }
+        if self.hosts[number].had_clock_ahead() {
+            self.marks.insert("a disk replaced after its clock was ahead");
+        }
         self.hosts[number].wipe(disk).expect("an empty disk can be formatted");
         self.after(lasts, Timer::Register(number, REGISTRATIONS));
         self.kill_next_leader = self.coin();
@@ -233,7 +202,7 @@ impl World {
     /// Replaces the disk that failed by an empty one.
     pub(crate) fn replace_disk(&mut self) {
         let Some(number) = self.plan.doomed.take() else { return };
-        if self.hosts[number].shard.is_some() {
+        if self.has_process(number) {
             self.crash(number, Power::Off, CrashMode::Any);
         }
         self.cancel(|timer| *timer == Timer::Restart(number));
@@ -241,19 +210,43 @@ impl World {
         self.after(Duration::ZERO, Timer::Restart(number));
     }
 
-    pub(super) fn register_fragile(&mut self) {
-        self.after(Duration::from_secs(1), Timer::Register(self.plan.fragile, REGISTRATIONS));
+    /// Replaces a disk that has failed, and lets the fragile host register again if it has another disk.
+    pub(crate) fn heal_lost_disk(&mut self) {
+        self.replace_disk();
+        self.kill_next_leader = false;
+        if self.wipes() > 0 {
+            self.after(Duration::from_secs(1), Timer::Register(self.plan.fragile, REGISTRATIONS));
+        }
+    }
+
+    /// Asks for another number of replicas, for which there are enough nodes.
+    pub(super) fn change_replica_count(&mut self, target: usize) -> bool {
+        let Some((_, catalogue)) = self.catalogue().filter(|_| self.now >= self.plan.moves_until) else { return false };
+        let volume = self.targets[target].volume;
+        let Some(present) = catalogue.volumes().get(&volume).map(|volume| volume.spec.replicas) else { return false };
+        let nodes = usable_nodes(&catalogue, None) as u64;
+        let replicas = self.prng.between(u64::from(self.plan.replicas_min), nodes.max(3)) as u8;
+        if replicas == present {
+            return false;
+        }
+        self.plan.replicas_max = self.plan.replicas_max.max(replicas);
+        self.send_to_all(&Command::SetVolumeReplicas(SetVolumeReplicas {
+            volume,
+            replicas,
+            expected_generation: None,
+        }));
+        self.kill_next_leader = self.coin();
+        true
     }
 
     pub(super) fn move_replicas(&mut self, number: usize, lasts: Duration) -> bool {
-        let (disk, node) = (self.hosts[number].disk_id, self.hosts[number].node);
-        // An empty disk is removed permanently, so as many other hosts must have one as volumes have replicas. A
-        // requested change is not in the catalogue immediately, nor is a disk that was just added.
-        let is_other = |(_, entry): (&DiskId, &Disk)| entry.node != node && entry.state == DiskState::Active;
+        let disk = self.hosts[number].disk_id;
+        // An empty disk is removed permanently, so as many nodes must keep one as volumes have replicas. A requested
+        // change is not in the catalogue immediately, nor is a disk that was just added.
         let Some((_, catalogue)) = self.catalogue() else { return false };
-        let others = catalogue.disks().iter().filter(|entry| is_other(*entry)).count();
-        let replicas_max = catalogue.volumes().values().map(|volume| usize::from(volume.spec.replicas)).max();
-        if others < replicas_max.unwrap_or(0).max(3) || self.now < self.plan.moves_until {
+        if usable_nodes(&catalogue, Some(disk)) < usize::from(self.plan.replicas_max)
+            || self.now < self.plan.moves_until
+        {
             return false;
         }
         self.plan.moves_until = self.now + lasts.max(MOVE_MIN);
@@ -262,4 +255,10 @@ impl World {
         self.kill_next_leader = self.coin();
         true
     }
+}
+
+/// The nodes that have an active disk other than `without`.
+fn usable_nodes(catalogue: &Catalogue, without: Option<DiskId>) -> usize {
+    let is_usable = |(id, disk): &(&DiskId, &Disk)| Some(**id) != without && disk.state == DiskState::Active;
+    catalogue.disks().iter().filter(is_usable).map(|(_, disk)| disk.node).collect::<BTreeSet<_>>().len()
 }

@@ -64,13 +64,14 @@ impl World {
     }
 
     pub(crate) fn stop(&mut self, number: usize, lasts: Duration) -> bool {
-        let host = &mut self.hosts[number];
-        if host.shard.is_none() || host.stopped {
+        let end = self.hosts[number].end;
+        if !self.has_process(number) || self.hosts[number].stopped {
             return false;
         }
-        host.stopped = true;
-        host.stopped_at = self.now;
-        self.connections.stop(host.end);
+        for host in self.hosts.iter_mut().filter(|host| host.end == end) {
+            (host.stopped, host.stopped_at) = (true, self.now);
+        }
+        self.connections.stop(end);
         self.after(lasts, Timer::Resume(number));
         true
     }
@@ -79,7 +80,8 @@ impl World {
         let by = self.prng.duration(Duration::ZERO, JUMP_MAX);
         let stopped = self.stop(number, lasts.max(SUSPENDED_MIN));
         if stopped {
-            self.hosts[number].jump = Some((self.now + SUSPENDED_MIN, by));
+            let jump = Some((self.now + SUSPENDED_MIN, by));
+            self.hosts_of(number).into_iter().for_each(|number| self.hosts[number].jump = jump);
         }
         stopped
     }

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use holdfast_storage_node_router::Class;
 use holdfast_testkit_random::MILLION;
+use holdfast_wire_protocol::wire::Encoded;
 
 use crate::connections::End;
 use crate::faults::FaultKind;
@@ -54,6 +57,13 @@ impl World {
         true
     }
 
+    /// An agent sends a frame of a kind that no version has.
+    pub(super) fn send_garbage(&mut self, Strike { end, target, .. }: Strike) -> bool {
+        let Some(agent) = self.targets[target].agent else { return false };
+        let frame = Encoded { kind: u16::MAX, meta: Bytes::new(), payload: Bytes::new() };
+        self.connections.send(self.now, End::Client(agent), end, Class::Data, frame).is_ok()
+    }
+
     pub(crate) fn restore_link(&mut self, from: End, to: End) {
         let link = self.plan.link;
         self.connections.set_link(from, to, link);
@@ -74,6 +84,11 @@ impl World {
 
     fn others(&self, end: End) -> Vec<End> {
         let agents = self.agents.iter().filter(|(_, agent)| agent.alive).map(|(number, _)| End::Client(*number));
-        self.hosts.iter().map(|host| host.end).chain(agents).filter(|other| *other != end).collect()
+        self.hosts[..self.node_count()]
+            .iter()
+            .map(|host| host.end)
+            .chain(agents)
+            .filter(|other| *other != end)
+            .collect()
     }
 }

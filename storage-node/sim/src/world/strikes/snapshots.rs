@@ -113,7 +113,7 @@ impl World {
     pub(crate) fn is_beyond_repair(&self, clone: VolumeId) -> bool {
         let group = GroupId::first(clone);
         let has_lost = |member: &Member| {
-            let number = self.hosts.iter().position(|host| host.node == member.node);
+            let number = self.hosts.iter().position(|host| host.shard_id() == member.node);
             let is_there = self.replicas_of(clone).any(|(copy, _)| Some(copy) == number);
             let lost = number.is_some_and(|it| self.hosts[it].has_lost(group) || self.hosts[it].has_another_disk());
             member.role == Role::Voter && lost && !is_there

@@ -20,8 +20,6 @@ use holdfast_wire_protocol::session::{Refusal, Reply, Request, SESSION_WINDOW, S
 const CONNECTION_BYTES: usize = 64 << 20;
 /// The largest share of one volume: enough to keep a disk busy.
 const VOLUME_BYTES_MAX: usize = 16 << 20;
-/// Replies with data are queued for the socket while it has less than this. Every other reply waits behind them.
-pub(crate) const SOCKET_BYTES: usize = 2 * REQUEST_BYTES_MAX as usize;
 /// A started read counts as lost after this time: longer than a working disk takes for a whole share.
 const LOST_AFTER: Duration = Duration::from_secs(5);
 

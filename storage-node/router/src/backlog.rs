@@ -17,7 +17,7 @@ const EVENTS_MAX: usize = 16_384;
 const BYTES_MAX: usize = 16 << 20;
 
 #[derive(Default)]
-pub(crate) struct Backlog {
+pub struct Backlog {
     heartbeats: Vec<Event>,
     /// Each with the size of the data in it.
     others: VecDeque<(Event, usize)>,
@@ -28,7 +28,7 @@ pub(crate) struct Backlog {
 
 impl Backlog {
     /// `bytes`: the data in the event.
-    pub(crate) fn push(&mut self, event: Event, bytes: usize) {
+    pub fn push(&mut self, event: Event, bytes: usize) {
         match event {
             Event::Peer { message: PeerMessage::Heartbeat { .. } | PeerMessage::HeartbeatReply { .. }, .. }
                 if self.connections == 0 =>
@@ -45,7 +45,7 @@ impl Backlog {
     }
 
     /// The events of the next step.
-    pub(crate) fn take(&mut self) -> Vec<Event> {
+    pub fn take(&mut self) -> Vec<Event> {
         let mut events = std::mem::take(&mut self.heartbeats);
         let end = events.len() + STEP_EVENTS;
         while (events.len() < end || self.others.len() > EVENTS_MAX || self.bytes > BYTES_MAX)
@@ -58,7 +58,7 @@ impl Backlog {
         events
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.heartbeats.is_empty() && self.others.is_empty()
     }
 }

@@ -1,0 +1,56 @@
+//! [`Sockets`]: the connections of this process, as the router uses them.
+
+use holdfast_storage_node_router::{Class, CloseCause, Network, SendError};
+use holdfast_types::id::NodeId;
+use holdfast_wire_protocol::wire::Encoded;
+use holdfast_wire_transport::{self as transport, CloseReason, ConnectionId, Frame, Transport};
+
+use crate::clock;
+use crate::peers::Peers;
+
+pub(crate) struct Sockets {
+    pub(crate) transport: Transport,
+    pub(crate) peers: Peers,
+}
+
+impl Network for Sockets {
+    type Connection = ConnectionId;
+
+    fn knows(&self, node: NodeId) -> bool {
+        self.peers.knows(node)
+    }
+
+    fn address(&self, node: NodeId) -> Option<String> {
+        self.peers.address(node)
+    }
+
+    fn queued_bytes(&self, connection: ConnectionId) -> Option<usize> {
+        self.transport.queued_bytes(connection, transport::Class::Data)
+    }
+
+    fn send(&mut self, connection: ConnectionId, class: Class, message: Encoded) -> Result<(), SendError> {
+        let class = match class {
+            Class::Control => transport::Class::Control,
+            Class::Data => transport::Class::Data,
+            Class::Bulk => transport::Class::Bulk,
+        };
+        let Encoded { kind, meta, payload } = message;
+        match self.transport.send(connection, class, Frame { kind, meta, payload }) {
+            Ok(()) => Ok(()),
+            Err(transport::SendError::Closed) => Err(SendError::Closed),
+            Err(transport::SendError::Full) => Err(SendError::Full),
+            Err(error @ transport::SendError::TooLong) => {
+                tracing::error!(%connection, %error, "dropped a message that can never be sent");
+                Ok(())
+            }
+        }
+    }
+
+    fn close(&mut self, connection: ConnectionId, cause: CloseCause) {
+        if !matches!(cause, CloseCause::Replaced) {
+            tracing::warn!(%connection, "{cause}, closing the connection");
+        }
+        self.transport.close(connection);
+        self.peers.on_closed(connection, &CloseReason::Goodbye, clock::now());
+    }
+}

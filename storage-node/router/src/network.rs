@@ -1,0 +1,57 @@
+//! [`Network`]: what the router needs from the connections of its process.
+
+use std::fmt::Debug;
+
+use holdfast_types::id::NodeId;
+use holdfast_wire_protocol::wire::{DecodeError, Encoded};
+
+/// A connection has one queue for each class, and sends the first one that is not empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Class {
+    /// Heartbeats, and what nodes remember of each other's disks.
+    Control,
+    /// Messages of groups, and replies to clients.
+    Data,
+    /// Rebuilds and repairs.
+    Bulk,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SendError {
+    /// The end of the connection is reported next.
+    Closed,
+    /// The queue of the class has no space.
+    Full,
+}
+
+/// Why the router ends a connection.
+#[derive(Debug, thiserror::Error)]
+pub enum CloseCause {
+    #[error("the node has connected again")]
+    Replaced,
+    #[error("failed to decode a message: {0}")]
+    Undecodable(DecodeError),
+    #[error("the client does not receive its replies")]
+    RepliesUnread,
+}
+
+pub trait Network {
+    /// Never used for a second connection.
+    type Connection: Copy + Ord + Debug;
+
+    /// Whether the node has an address, or has connected since this process started.
+    fn knows(&self, node: NodeId) -> bool;
+
+    /// The address at which agents reach a node, which may be this one.
+    fn address(&self, node: NodeId) -> Option<String>;
+
+    /// The bytes of [`Class::Data`] that wait for the socket; `None` if the connection is not open.
+    fn queued_bytes(&self, connection: Self::Connection) -> Option<usize>;
+
+    /// # Errors
+    /// The message is not sent. While fewer than the router's `socket_bytes` are queued, data is never refused as full.
+    fn send(&mut self, connection: Self::Connection, class: Class, message: Encoded) -> Result<(), SendError>;
+
+    /// Ends the connection without reporting that to the router.
+    fn close(&mut self, connection: Self::Connection, cause: CloseCause);
+}

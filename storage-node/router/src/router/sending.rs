@@ -1,0 +1,179 @@
+//! What the shards return: messages to other nodes, replies to clients, and answers to the control API.
+
+use holdfast_storage_node_replica::wire;
+use holdfast_storage_node_shard::{AdminError, AdminReply, ClientId, Effects, Event, ReplicaNodes};
+use holdfast_testkit_planted::Bug;
+use holdfast_types::id::{GroupId, NODE_DISKS_MAX, NodeId};
+use holdfast_types::time::Timestamp;
+use holdfast_wire_protocol::peer::PeerMessage;
+use holdfast_wire_protocol::peer::disks::{self, BetweenDisks, Disks};
+use holdfast_wire_protocol::session::Reply;
+
+use crate::naming::{name_in_answer, name_in_reply};
+use crate::network::{Class, CloseCause, Network, SendError};
+use crate::router::{Client, Peer, Router};
+
+impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
+    /// Takes the messages, replies and groups from the effects of the shard of a disk. The answers to the control API stay
+    /// there, and name nodes in place of shards afterwards.
+    pub fn on_effects(&mut self, network: &mut impl Network<Connection = C>, disk: u8, effects: &mut Effects) {
+        assert!(self.disks.contains(disk), "disk {disk} has a shard");
+        // Requests for the groups of a failed disk go to another disk of the node, once that has a replica.
+        let groups = if effects.failed.is_some() { Some(Vec::new()) } else { effects.groups.take() };
+        if let Some(groups) = groups.filter(|_| self.disks != Disks::of([disk])) {
+            self.routes.update(disk, groups);
+        }
+        for (to, message) in effects.peers.drain(..) {
+            self.send_to_shard(network, disk, to, message);
+        }
+        for (client, mut reply) in effects.clients.drain(..) {
+            self.follow_leader(disk, &reply);
+            name_in_reply(&mut reply, &|shard| self.node_of(network, shard));
+            self.reply(network, client, reply);
+        }
+        for (client, replicas) in effects.replicas.drain(..) {
+            self.report_replicas(network, client, replicas);
+        }
+        for (token, answer) in &mut effects.admin {
+            let group = self.asked_groups.remove(token);
+            if let (Some(group), AdminReply::Failed(AdminError::NotLeader { leader })) = (group, &*answer) {
+                self.note_leader(disk, group, *leader);
+            }
+            name_in_answer(answer, &|shard| self.node_of(network, shard));
+        }
+        self.assert_invariants();
+    }
+
+    /// Moves what waits to the connections that have space, and starts the reads for which that makes space. Returns
+    /// whether any connection got more: then it is worth calling again after the sockets were written to.
+    pub fn fill_connections(&mut self, network: &mut impl Network<Connection = C>, now: Timestamp) -> bool {
+        let (socket_bytes, mut has_queued) = (self.socket_bytes, false);
+        let mut fill = |connection: C, take: &mut dyn FnMut() -> Option<_>| {
+            while network.queued_bytes(connection).is_some_and(|bytes| bytes < socket_bytes)
+                && let Some(message) = take()
+            {
+                let result = network.send(connection, Class::Data, message);
+                assert_eq!(result, Ok(()), "an open connection with a short queue takes the longest message");
+                has_queued = true;
+            }
+        };
+        self.waiting_peers.retain(|node| {
+            let Peer { connection, queue, .. } = self.peers.get_mut(node).expect("a peer that waits is connected");
+            fill(*connection, &mut || queue.take());
+            !queue.is_empty()
+        });
+        let mut reads = Vec::new();
+        self.reading_clients.retain(|id| {
+            let Client { connection, queue, .. } = self.clients.get_mut(id).expect("a client that reads is connected");
+            fill(*connection, &mut || queue.take_reply().map(|reply| reply.encode()));
+            reads.extend(queue.take_reads(now).into_iter().map(|request| (*id, request)));
+            !queue.is_empty()
+        });
+        reads.into_iter().for_each(|(client, request)| self.deliver_request(client, request, 0));
+        self.assert_invariants();
+        has_queued
+    }
+
+    /// Sends a message of the shard of disk `from` to another shard. A sender that needs an answer sends again if the
+    /// message is lost.
+    fn send_to_shard(
+        &mut self,
+        network: &mut impl Network<Connection = C>,
+        from: u8,
+        to: NodeId,
+        message: PeerMessage,
+    ) {
+        let Some((node, disk)) = self.locate(network, to) else { return };
+        if node == self.node {
+            let bytes = message.encode().payload.len();
+            return self.deliver(disk, Event::Peer { from: node.of_disk(from), message }, bytes);
+        }
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        if (from, disk) != (0, 0) && peer.version < disks::VERSION {
+            return;
+        }
+        let class = class_of(&message);
+        let frame = BetweenDisks { from, to: disk, message: message.encode() }.encode();
+        let is_congested = || network.queued_bytes(peer.connection).is_some_and(|bytes| bytes >= self.socket_bytes);
+        let is_accepted = if class == Class::Data && (!peer.queue.is_empty() || is_congested()) {
+            self.waiting_peers.insert(node);
+            match &message {
+                PeerMessage::Raft { group, to, meta, .. } => {
+                    peer.queue.push(Some((*group, *to)), frame, wire::appended_entries(meta))
+                }
+                PeerMessage::RepairRequest { group, to, .. } => peer.queue.push(Some((*group, *to)), frame, None),
+                _ => peer.queue.push(None, frame, None),
+            }
+        } else {
+            network.send(peer.connection, class, frame) != Err(SendError::Full)
+        };
+        self.dropped_messages += u64::from(!is_accepted);
+    }
+
+    fn reply(&mut self, network: &mut impl Network<Connection = C>, id: ClientId, reply: Reply) {
+        let Some(Client { connection, queue, .. }) = self.clients.get_mut(&id) else { return };
+        let (connection, is_unlimited) = (*connection, holdfast_testkit_planted::is(Bug::RepliesUnlimited));
+        let Some(reply) = (if is_unlimited { Some(reply) } else { queue.on_reply(reply) }) else {
+            self.reading_clients.insert(id);
+            return;
+        };
+        // Full: there are more short replies than the windows of all its volumes allow.
+        if network.send(connection, Class::Data, reply.encode()) == Err(SendError::Full) {
+            self.close(network, connection, CloseCause::RepliesUnread);
+        }
+    }
+
+    fn report_replicas(&mut self, network: &mut impl Network<Connection = C>, client: ClientId, nodes: ReplicaNodes) {
+        let ReplicaNodes { volume, term, nodes } = nodes;
+        let mut replicas: Vec<(NodeId, String)> = Vec::new();
+        for node in nodes.into_iter().map(|shard| self.node_of(network, shard)) {
+            // A replica whose address is not known yet is reported with the next change, or by the next leader.
+            let address = network.address(node).filter(|_| replicas.iter().all(|(known, _)| *known != node));
+            replicas.extend(address.map(|address| (node, address)));
+        }
+        if !replicas.is_empty() {
+            self.reply(network, client, Reply::Replicas { volume, term, replicas });
+        }
+    }
+
+    /// A replica may move from one disk of this node to another, and the leadership with it.
+    fn follow_leader(&mut self, disk: u8, reply: &Reply) {
+        match reply {
+            Reply::Leading { volume, .. } => self.routes.note_leader(GroupId::first(*volume), disk),
+            Reply::NotLeader { volume, leader, .. } => self.note_leader(disk, GroupId::first(*volume), *leader),
+            _ => {}
+        }
+    }
+
+    /// The shard of a disk has named the leader of a group.
+    fn note_leader(&mut self, disk: u8, group: GroupId, leader: Option<NodeId>) {
+        match leader.map(|leader| self.node.disk_number(leader)) {
+            Some(Some(leader)) => self.routes.note_leader(group, leader),
+            Some(None) => {}
+            None => self.routes.note_leaderless(group, disk),
+        }
+    }
+
+    fn node_of(&self, network: &impl Network, shard: NodeId) -> NodeId {
+        self.locate(network, shard).map_or(shard, |(node, _)| node)
+    }
+
+    /// The node of a shard, which may be this one, and the number of its disk.
+    fn locate(&self, network: &impl Network, shard: NodeId) -> Option<(NodeId, u8)> {
+        if let Some(disk) = self.node.disk_number(shard) {
+            return Some((self.node, disk));
+        }
+        // The identifier of a node is as far from that of its shard as the other way round.
+        let disk = (0..NODE_DISKS_MAX).find(|disk| network.knows(shard.of_disk(*disk)))?;
+        Some((shard.of_disk(disk), disk))
+    }
+}
+
+fn class_of(message: &PeerMessage) -> Class {
+    match message {
+        PeerMessage::Heartbeat { .. } | PeerMessage::HeartbeatReply { .. } => Class::Control,
+        PeerMessage::DiskLife { .. } | PeerMessage::DiskRemembered { .. } => Class::Control,
+        PeerMessage::Raft { .. } | PeerMessage::Control { .. } | PeerMessage::RepairRequest { .. } => Class::Data,
+        PeerMessage::Delta { .. } | PeerMessage::RepairReply { .. } => Class::Bulk,
+    }
+}

@@ -46,6 +46,8 @@ type Queued = (Event, usize);
 pub(crate) struct DiskThread {
     pub(crate) index: usize,
     pub(crate) number: u8,
+    /// The index of the device that has the disk.
+    pub(crate) device: usize,
     events: SyncSender<Queued>,
     /// Requests for the state of the disk.
     probes: SyncSender<oneshot::Sender<Answer>>,
@@ -67,7 +69,7 @@ pub(crate) fn results() -> (SyncSender<Results>, Receiver<Results>) {
 impl DiskThread {
     /// `notify` interrupts the wait of the thread with the sockets.
     pub(crate) fn start(served: Served, results: SyncSender<Results>, notify: Arc<Waker>) -> Result<DiskThread> {
-        let (index, number) = (served.index, served.number);
+        let (index, number, device) = (served.index, served.number, served.disk.place().device);
         let poll = Poll::new().context("epoll")?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER).context("eventfd")?);
         poll.registry()
@@ -91,6 +93,7 @@ impl DiskThread {
         Ok(DiskThread {
             index,
             number,
+            device,
             events,
             probes,
             bytes,

@@ -247,6 +247,13 @@ impl Live {
     fn carry_out(&mut self, number: u8, mut effects: Effects, publisher: &ChangePublisher) -> Result<()> {
         publisher.publish(std::mem::take(&mut effects.changed));
         self.router.on_effects(&mut self.sockets, number, &mut effects);
+        // A device with several shards has none of them on this thread.
+        if effects.set_back.is_some()
+            && let Some(device) = self.others.iter().find(|other| other.number == number).map(|other| other.device)
+        {
+            let same_device = self.others.iter_mut().filter(|other| other.device == device && other.number != number);
+            same_device.for_each(|other| other.send(Event::DeviceSetBack));
+        }
         for (token, reply) in effects.admin {
             // The caller may have stopped waiting.
             let _ = self.waiting.remove(&token).map(|answer| answer.send(Answer::Shard(reply)));

@@ -82,7 +82,7 @@ impl Served {
         events.extend(self.disk.poll_gone(now).map(|reason| Event::DeviceGone { reason }));
         let mut effects = shard.step(events, now);
         self.disk.submit(std::mem::take(&mut effects.device));
-        if let Some(SetBack { noticed_by, .. }) = effects.set_back.take() {
+        if let Some(SetBack { noticed_by, .. }) = effects.set_back {
             tracing::error!(
                 disk = %shard.superblock().disk,
                 %noticed_by,

@@ -29,6 +29,10 @@ use crate::lives::SetBack;
 /// second for one request, and failover must finish within one and a half seconds.
 const DISK_STALLED_AFTER: Duration = Duration::from_millis(500);
 
+/// The disk also hangs if one operation takes this long while others complete, such as a write to a full thin pool
+/// beside the reads of the scrub. A disk under overload is far below it.
+const OPERATION_STALLED_AFTER: Duration = Duration::from_secs(5);
+
 /// A shorter stall only moves the leaderships, and needs no person.
 const STALL_REPORTED_AFTER: Duration = Duration::from_secs(10);
 
@@ -351,7 +355,10 @@ impl Core {
     /// even if the rest of it works, so that peers do not wait.
     pub(crate) fn disk_stalled(&self) -> bool {
         let hangs = self.disk_is_busy() && self.now.since(self.progress_at) >= DISK_STALLED_AFTER;
-        hangs || self.store.log_lacks_space()
+        let is_overdue = |submitted_at: &Timestamp| self.now.since(*submitted_at) >= OPERATION_STALLED_AFTER;
+        let has_overdue =
+            || self.operations.values().any(is_overdue) && !holdfast_testkit_planted::is(Bug::CompletionsHideHang);
+        hangs || self.store.log_lacks_space() || has_overdue()
     }
 
     /// For how long the disk has refused a write or left an operation unanswered, if that is long enough to be reported.

@@ -34,8 +34,7 @@ use holdfast_wire_protocol::peer::{DISK_LIVES_VERSION, DiskLife};
 /// log is compared.
 const LIVES_MAX: usize = 64;
 /// Nodes whose disks are remembered: as many as fit into the notes. In a cluster that spreads its replicas, no node
-/// shares groups with more. Beyond this limit, this node does not remember the disk of a further peer, and so cannot
-/// notice that it was set back.
+/// shares groups with more. At this limit, a peer that shares a group takes the place of one that shares none.
 const REMEMBERED_MAX: usize = 768;
 const NOTES_VERSION: u8 = 1;
 const REMEMBERED_BYTES: usize = 56;
@@ -186,6 +185,18 @@ impl Lives {
     /// The present life, with a log that is durable up to `flushed`.
     pub(crate) fn own(&self, flushed: u64) -> DiskLife {
         DiskLife { disk: self.disk, life: self.life(), boot: self.boot, flushed }
+    }
+
+    /// Makes space for the disk of a peer that shares a group with this one, as those of `watched` do.
+    pub(crate) fn make_space_for(&mut self, node: NodeId, watched: &BTreeSet<NodeId>) {
+        let needs_space = self.remembered.len() == REMEMBERED_MAX && !self.remembered.contains_key(&node);
+        if needs_space
+            && watched.contains(&node)
+            && !holdfast_testkit_planted::is(Bug::StrangersFillMemory)
+            && let Some(stranger) = self.remembered.keys().copied().find(|known| !watched.contains(known))
+        {
+            self.remembered.remove(&stranger);
+        }
     }
 
     /// Records how far a peer's disk is. Returns whether that is another life than the one remembered.
@@ -444,6 +455,24 @@ mod tests {
         let mut lives = at.start(9);
         assert!(meet(&mut lives, &mut at, &mut one));
         assert!(!meet(&mut lives, &mut at, &mut other));
+    }
+
+    fn remembers_a_late_peer_with_a_shared_group() -> bool {
+        let (mut lives, life) = (peer(), DiskLife { disk: disk(9), life: 1, boot: 2, flushed: 3 });
+        let numbered = |number: usize| NodeId::from_bytes((number as u128 + 1).to_be_bytes()).unwrap();
+        let watched = BTreeSet::from([numbered(0), numbered(REMEMBERED_MAX + 1)]);
+        for node in (0..REMEMBERED_MAX + 2).map(numbered) {
+            lives.make_space_for(node, &watched);
+            lives.remember(node, life);
+        }
+        watched.iter().all(|node| lives.remembered_of(*node).is_some())
+    }
+
+    #[test]
+    fn a_full_memory_keeps_the_peers_that_share_a_group() {
+        assert!(remembers_a_late_peer_with_a_shared_group());
+        #[cfg(debug_assertions)]
+        assert!(!holdfast_testkit_planted::with(Bug::StrangersFillMemory, remembers_a_late_peer_with_a_shared_group));
     }
 
     #[test]

@@ -78,6 +78,8 @@ pub enum Event {
     DeviceGone {
         reason: String,
     },
+    /// Another shard of the same device has noticed that the device was set back to an older state.
+    DeviceSetBack,
     Admin {
         token: u64,
         request: AdminRequest,
@@ -249,6 +251,7 @@ impl Shard {
         match event {
             Event::Device { id, result } => self.core.on_completion(id, result),
             Event::DeviceGone { reason } => self.core.store.fail(DeviceError::Gone { reason }.to_string()),
+            Event::DeviceSetBack => self.on_device_set_back(),
             Event::Peer { from, message } => self.on_peer(from, message),
             Event::Client { client, role, request } => self.on_client(client, &role, request),
             Event::ClientClosed(client) => {

@@ -283,8 +283,7 @@ impl Host {
         let life = self.shard.as_ref().expect("only a running process knows the state of its disk").disk_life();
         let memory = if with_memory { self.copy_memory() } else { None };
         if memory.is_some() == with_memory {
-            self.kept =
-                Some(Kept { image: self.disk.image(), life, replicas: self.replicas(), memory });
+            self.kept = Some(Kept { image: self.disk.image(), life, replicas: self.replicas(), memory });
         }
         self.kept.is_some()
     }

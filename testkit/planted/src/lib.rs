@@ -144,6 +144,14 @@ bugs! {
     /// A distrusted leader keeps its own entries that are not committed, although other replicas may have different ones
     /// at the same positions.
     ForgetfulLeaderKeepsEntries,
+    /// A leader serves a client that has seen more of the leader's own term than the leader has applied.
+    LeaderBehindClientServes,
+    /// Disks that share no group with this one take all the space for remembered disks.
+    StrangersFillMemory,
+    /// An operation that never completes goes unnoticed while other operations of the disk complete.
+    CompletionsHideHang,
+    /// One of two voters refuses the other for entries that it has lost and that nobody else ever had.
+    LostEndBlocksPair,
     /// A leader that stops asks one successor once.
     SuccessorAskedOnce,
     /// A node starts every read that a client asks for, and closes the connection if the replies do not fit into its queue.

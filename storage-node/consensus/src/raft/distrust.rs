@@ -34,6 +34,8 @@
 //! one, has one of these voters, unless R was a quorum alone. Less than all would not do: in a change from {R, B} to
 //! {R, B, C}, no quorum is possible without R, yet R and C may have completed the change and gone on without B.
 //!
+//! A trusted voter that the group needs for a quorum abstains too, if a candidate lacks only entries that the voter has lost.
+//!
 //! Such a leader commits nothing before R is healed. So R is healed without a commit once it has the leader's log, whose
 //! configuration has no quorum without R, and all other voters have answered.
 
@@ -249,7 +251,7 @@ impl<C: Command> Raft<C> {
         self.save_hard_state(HardState { vote, ..self.hard_state });
     }
 
-    fn is_needed_for_quorum(&self) -> bool {
+    pub(crate) fn is_needed_for_quorum(&self) -> bool {
         let (configuration, own) = (self.configuration(), self.options.id);
         configuration.is_voter(own) && !configuration.is_quorum(|voter| voter != own)
     }

@@ -85,6 +85,14 @@ impl<C: Command> Raft<C> {
             return;
         }
         let up_to_date = last >= self.log.last().max(self.forgotten);
+        let lacks_only_lost_entries = !up_to_date && last >= self.log.last();
+        if lacks_only_lost_entries
+            && self.is_needed_for_quorum()
+            && !holdfast_testkit_planted::is(Bug::LostEndBlocksPair)
+        {
+            // Nobody else may ever have had them. If all other voters elect the candidate, none of them is committed.
+            return self.maybe_abstain(from, term, pre, last);
+        }
         if pre {
             let answered = if up_to_date { term } else { self.term() };
             self.send_in_term(from, answered, MessageBody::VoteReply { pre, granted: up_to_date });

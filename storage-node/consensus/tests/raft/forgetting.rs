@@ -208,9 +208,34 @@ fn a_lost_end_bars_votes_until_the_log_is_longer_than_before() {
     assert_eq!(votes_by_a_lost_end(), [Some(false), Some(true)]);
 }
 
+/// Whether one of two voters, whose log has lost its end after entry 2, abstains for a candidate whose log ends there.
+fn abstains_for_lost_end(candidate_index: u64) -> bool {
+    let mut disk = Disk::empty(configuration(&[1, 2], &[]));
+    disk.hard_state = HardState { term: Term(2), vote: None };
+    disk.entries = entries(1, &[1, 1, 2, 2]);
+    disk.lose(LogIndex(3), LogIndex(4));
+    let mut bench = Bench::start(disk);
+    let last = Position { term: Term(1), index: LogIndex(candidate_index) };
+    [true, false].into_iter().all(|pre| {
+        let sent = bench.answer(2, 3, MessageBody::Vote { pre, last, transfer: true });
+        sent.iter().any(|(_, message)| message.body == MessageBody::Abstention { pre })
+    })
+}
+
+#[test]
+fn one_of_two_voters_abstains_if_the_other_lacks_only_what_it_has_lost() {
+    assert!(abstains_for_lost_end(2));
+    assert!(!abstains_for_lost_end(1));
+}
+
 #[cfg(debug_assertions)]
 mod planted {
     use holdfast_testkit_planted::{Bug, with};
+
+    #[test]
+    fn a_lost_end_that_blocks_two_voters_is_found() {
+        assert!(!with(Bug::LostEndBlocksPair, || super::abstains_for_lost_end(2)));
+    }
 
     #[test]
     fn a_trusted_old_hard_state_is_found() {

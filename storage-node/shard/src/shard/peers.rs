@@ -103,9 +103,9 @@ impl Shard {
 
     /// Sends the heartbeats that are due. While the disk stalls, the groups try to give up their leadership as often.
     pub(super) fn send_heartbeats(&mut self) {
-        let (boot, disk_stalled) = (self.core.boot(), self.core.disk_stalled());
         let heartbeats = self.core.pairs.on_deadline(self.core.now);
-        if disk_stalled && !heartbeats.is_empty() {
+        let (boot, disk_stalled) = (self.core.boot(), !heartbeats.is_empty() && self.core.disk_stalled());
+        if disk_stalled {
             self.notices.add(Notice::DiskStalled);
         }
         for due in heartbeats {

@@ -113,6 +113,7 @@ impl Shard {
         if !heard {
             return self.send_remembered(from);
         }
+        self.lives.make_space_for(from, &self.core.watched);
         let due = if self.lives.remember(from, life) { Due::Now } else { Due::Later };
         self.noting.due = self.noting.due.max(due);
     }
@@ -171,6 +172,15 @@ impl Shard {
         }
         self.core.effects.set_back = self.lives.set_back().filter(|_| !trusts_disk);
         self.core.effects.changed.cluster = true;
+    }
+
+    /// Another shard of the same device was set back, so this one was too. The peers that can prove it may be away.
+    pub(crate) fn on_device_set_back(&mut self) {
+        // Otherwise this shard has noticed it by itself.
+        if !self.options.trusts_disk && self.set_back_now().is_none_or(|_| self.recovery.is_over()) {
+            self.distrust_replicas();
+            self.core.effects.changed.cluster = true;
+        }
     }
 
     /// Continues the handling of a set-back, and writes the notes when they are due. Called when all work of the step

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use holdfast_storage_node_replica::LogCommand;
 use holdfast_storage_node_store::group::ReadError;
 use holdfast_storage_node_volume::{AdmitError, ReadRange, Step};
+use holdfast_testkit_planted::Bug;
 use holdfast_types::block::{Error, Operation};
 use holdfast_types::log::Position;
 use holdfast_wire_protocol::session::{Reply, Session, Stamp};
@@ -57,8 +58,9 @@ impl VolumeGroup {
         operation: Operation,
     ) {
         assert!(self.serving.is_some());
-        if seen.term > self.replica.term() {
-            // The client has met a later leader: this one is deposed and does not know it yet.
+        let is_behind_client = seen > self.position() && !holdfast_testkit_planted::is(Bug::LeaderBehindClientServes);
+        if seen.term > self.replica.term() || is_behind_client {
+            // The client has met a later leader, or a later state of this one before its host was restored with its memory.
             return self.send_not_leader(core, client);
         }
         let requester = Requester::new(client, &stamp);
@@ -77,6 +79,11 @@ impl VolumeGroup {
             self.reads.remove(&token);
             self.send_not_leader(core, client);
         }
+    }
+
+    /// What a client has seen if it gets an answer now.
+    fn position(&self) -> Position {
+        Position { term: self.replica.term(), index: self.replica.applied().index }
     }
 
     /// Handles a write, write-zeroes or discard that the volume's geometry allows.
@@ -167,7 +174,7 @@ impl VolumeGroup {
 
     pub(super) fn answer(&self, core: &mut Core, requester: Requester, result: Result<Bytes, Error>) {
         let Requester { client, session, sequence } = requester;
-        let seen = Position { term: self.replica.term(), index: self.replica.applied().index };
+        let seen = self.position();
         core.effects.clients.push((client, Reply::Io { volume: self.volume(), session, sequence, seen, result }));
     }
 }

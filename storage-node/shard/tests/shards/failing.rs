@@ -96,6 +96,34 @@ fn a_planted_leader_that_asks_only_once_is_found() {
     must_find(Bug::SuccessorAskedOnce, replace_a_failed_leader_although_its_request_is_lost);
 }
 
+fn replace_a_leader_whose_write_hangs_beside_reads() {
+    let mut cluster = Cluster::new();
+    Writer::attach(&mut cluster, 1).write_and_wait(&mut cluster, 0, 7);
+    // Afterwards the block is read from the disk.
+    cluster.restart();
+    let (mut writer, leader) = (Writer::attach(&mut cluster, 2), cluster.leader().unwrap());
+    cluster.hanging_writes = Some(leader);
+    let write = writer.write(&cluster, 1, 8);
+    cluster.step(leader, vec![write]);
+    let until = cluster.now + Duration::from_secs(10);
+    while cluster.leader().is_none_or(|next| next == leader) {
+        assert!(cluster.now < until, "the leader stays");
+        let read = writer.start_read(&cluster, 1);
+        cluster.step(leader, vec![read]);
+        cluster.pass(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn a_leader_whose_write_hangs_is_replaced_although_its_reads_complete() {
+    replace_a_leader_whose_write_hangs_beside_reads();
+    #[cfg(debug_assertions)]
+    holdfast_testkit_planted::must_find(
+        holdfast_testkit_planted::Bug::CompletionsHideHang,
+        replace_a_leader_whose_write_hangs_beside_reads,
+    );
+}
+
 #[test]
 fn a_leader_with_a_slow_disk_hands_over_and_is_named_by_the_next_one() {
     let mut cluster = Cluster::new();

@@ -6,6 +6,7 @@ use holdfast_storage_node_metadata::command::{Command, SetVolumeReplicas};
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, Event};
 use holdfast_types::id::VolumeId;
 use holdfast_types::log::LogIndex;
+use holdfast_wire_protocol::session::{Reply, Request};
 
 use crate::replacing::{cluster_of, create_ready_volume, holders, wait_for_catalogue};
 use crate::snapshots::Writer;
@@ -112,6 +113,27 @@ fn a_disk_set_back_completes_no_quorum() {
     an_acknowledged_write_survives();
 }
 
+/// The third replica has been away since before the copy, so only another shard of the device notices the set-back.
+#[test]
+fn a_set_back_that_another_shard_of_the_device_notices_completes_no_quorum() {
+    let mut cluster = Cluster::new();
+    let mut writer = Writer::attach(&mut cluster, 1);
+    writer.write_and_wait(&mut cluster, 0, 1);
+    let [leader, follower, third] = roles(&cluster);
+    cluster.stop(third);
+    let copy = cluster.disk(follower);
+    writer.write_and_wait(&mut cluster, 0, 3);
+
+    cluster.stop(leader);
+    cluster.stop(follower);
+    cluster.replace_disk(follower, copy);
+    cluster.start(follower);
+    cluster.step(follower, vec![Event::DeviceSetBack]);
+    cluster.start(third);
+    check_that_the_volume_waits_for(leader, &mut cluster, writer);
+    cluster.run_until("the replica is rebuilt", |cluster| is_current(cluster, follower));
+}
+
 /// A volume with two replicas and a first write. Returns the nodes of its leader and its follower, and the third node.
 fn volume_with_two_replicas() -> (Cluster, Writer, [usize; 3]) {
     let mut cluster = cluster_of(3);
@@ -205,11 +227,32 @@ fn a_host_that_is_restored_with_its_memory_completes_no_quorum() {
     a_write_survives_a_restore_with_memory();
 }
 
+/// The clock continues from the snapshot too, so the lease holds, and the client comes before any other node.
+fn a_restored_leader_refuses_a_client_that_has_seen_more() {
+    let (mut snapshot, _) = cluster_at_the_snapshot();
+    let (mut cluster, mut writer) = cluster_at_the_snapshot();
+    writer.write_and_wait(&mut cluster, 0, 2);
+    let Some((_, Reply::Io { seen: latest, .. })) = cluster.replies.pop() else { panic!("the answer to the write") };
+    let mut read = writer.start_read(&snapshot, 1);
+    if let Event::Client { request: Request::Io { seen, .. }, .. } = &mut read {
+        *seen = latest;
+    }
+    snapshot.replies.clear();
+    snapshot.step(snapshot.leader().unwrap(), vec![read]);
+    assert!(matches!(snapshot.replies[..], [(_, Reply::NotLeader { .. })]), "{:?}", snapshot.replies);
+}
+
+#[test]
+fn a_leader_that_is_restored_with_its_memory_serves_no_old_data() {
+    a_restored_leader_refuses_a_client_that_has_seen_more();
+}
+
 #[cfg(debug_assertions)]
 #[test]
 fn planted_trust_in_what_was_set_back_is_found() {
     use holdfast_testkit_planted::{Bug, must_find};
 
+    must_find(Bug::LeaderBehindClientServes, a_restored_leader_refuses_a_client_that_has_seen_more);
     must_find(Bug::SetBackDiskTrusted, an_acknowledged_write_survives);
     must_find(Bug::OutdatedQuorumTrusted, a_write_survives_a_set_back_to_two_voters);
     must_find(Bug::RestoredMemoryTrusted, a_write_survives_a_restore_with_memory);

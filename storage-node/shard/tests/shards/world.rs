@@ -52,6 +52,8 @@ pub struct Cluster {
     pub failing: Option<usize>,
     /// The disk of this node answers nothing any more.
     pub hanging: Option<usize>,
+    /// The disk of this node answers nothing but reads any more.
+    pub hanging_writes: Option<usize>,
     /// The storage below the disk of this node has no space for what is written outside the log.
     pub full_below: Option<usize>,
     /// The disk of this node takes [`SLOW_OPERATION`] for each operation.
@@ -123,6 +125,7 @@ impl Cluster {
             starts: 0,
             failing: None,
             hanging: None,
+            hanging_writes: None,
             full_below: None,
             slow: None,
             delayed: VecDeque::new(),
@@ -311,7 +314,7 @@ impl Cluster {
 
     pub fn step(&mut self, number: usize, mut events: Vec<Event>) {
         loop {
-            let effects = self.shards[number].step(std::mem::take(&mut events), self.now);
+            let mut effects = self.shards[number].step(std::mem::take(&mut events), self.now);
             assert!(effects.failed.is_none() || self.failing == Some(number), "the disk does not fail");
             self.answers.extend(effects.admin);
             self.replies.extend(effects.clients);
@@ -327,6 +330,7 @@ impl Cluster {
                     self.send(number, to, message);
                 }
             }
+            effects.device.retain(|op| self.hanging_writes != Some(number) || matches!(op, DeviceOp::Read { .. }));
             if effects.device.is_empty() || self.hanging == Some(number) {
                 return;
             }

@@ -63,8 +63,6 @@ pub struct Agent {
     peers: Peers,
     /// `None` if the agent runs without a keeper and so serves no loop devices.
     devices: Option<Devices>,
-    /// When to start a lost keeper again, or to reconnect to it; `None` while it is connected or not needed.
-    keeper_due: Option<Timestamp>,
     /// Recorded attachments of volumes that are not in `volumes`. Read at the start, and removed when a command attaches
     /// the volume.
     records: BTreeMap<VolumeId, Record>,
@@ -119,7 +117,6 @@ impl Agent {
             poll,
             peers,
             devices: config.keeper.map(|keeper| Devices::new(keeper, config.state_directory, waker)),
-            keeper_due: None,
             records,
             volumes: BTreeMap::new(),
             by_token: BTreeMap::new(),
@@ -190,7 +187,7 @@ impl Agent {
             .chain(self.controls.deadline())
             .chain(self.peers.deadline())
             .chain(self.shutdown_deadline)
-            .chain(self.keeper_due)
+            .chain(self.keeper_due())
             .chain(self.idle_until)
             .min()
     }
@@ -221,7 +218,7 @@ impl Agent {
         self.peers.on_deadline(now);
         self.take_written_records(now);
         self.take_device_outcomes(now);
-        if self.keeper_due.is_some_and(|due| due <= now) {
+        if self.keeper_due().is_some_and(|due| due <= now) {
             self.restore_keeper(now);
         }
         self.take_peer_events(now);
@@ -233,10 +230,6 @@ impl Agent {
         // A client that was answered may already have sent its next command.
         let answered = self.answer_waiters(now);
         self.abandoned.clear();
-        // After everything that can have called the keeper.
-        if self.devices.as_mut().is_some_and(|devices| devices.keeper.take_needs_devices()) {
-            self.keeper_due.get_or_insert(now);
-        }
         answered || !self.dirty.is_empty()
     }
 
@@ -329,7 +322,7 @@ impl Agent {
                 PeerEvent::Closed(node) => (node, false),
             };
             for (id, volume) in &mut self.volumes {
-                if volume.attachment.spec.nodes.iter().all(|entry| entry.node != node) {
+                if !volume.attachment.nodes.contains(node) {
                     continue;
                 }
                 if let Some(client) = volume.client() {

@@ -15,6 +15,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use holdfast_attach_fuse::{Session, request_bytes_max};
+use holdfast_attach_handover::KEEPER_RETRY;
 use holdfast_attach_kernel::loop_device::{self, DeviceError, Removal, step};
 use holdfast_attach_kernel::{Recovery, check_host, nbd_device};
 use holdfast_attach_peers::clock;
@@ -33,8 +34,6 @@ use crate::sys;
 use crate::tokens::KEEPER;
 use crate::unanswered::{REQUEST_BYTES, Unanswered};
 
-/// Interval between attempts to reach or start a keeper for devices that have none.
-pub(crate) const KEEPER_RETRY: Duration = Duration::from_secs(1);
 /// Time for the kernel to notice the end of an nbd connection, before it is offered the next one.
 const RECONNECT_AFTER: Duration = Duration::from_millis(20);
 

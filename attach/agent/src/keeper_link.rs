@@ -1,7 +1,6 @@
 //! The agent's connection to the keeper. The agent starts a keeper if none runs and none is managed externally, sends
 //! it every device, and asks it once for the devices that an earlier agent left.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
@@ -10,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use holdfast_attach_handover::KeeperState;
 use holdfast_types::id::VolumeId;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketFlags, SocketType};
@@ -64,36 +64,14 @@ pub(crate) struct KeeperLink {
     version: u32,
     /// The keeper that this process has started, to be waited for when it exits.
     child: Option<Child>,
-    /// The keeper has not answered the last request in time. The connection stays, because the keeper's devices belong
-    /// to it, and carries no other request before that answer.
-    is_late: bool,
-    /// Devices that a late keeper still has to close.
-    unsent_drops: BTreeSet<VolumeId>,
-    /// The keeper may lack devices or their notes: the connection was lost, or a late keeper has answered.
-    needs_devices: bool,
+    /// Decides what follows from the events of the connection. It is connected exactly while there is a `socket`.
+    pub state: KeeperState,
 }
 
 impl KeeperLink {
     pub fn new(config: KeeperConfig) -> KeeperLink {
-        KeeperLink {
-            config,
-            socket: None,
-            version: KEEPER_VERSION_MIN,
-            child: None,
-            is_late: false,
-            unsent_drops: BTreeSet::new(),
-            needs_devices: false,
-        }
-    }
-
-    /// The keeper is managed externally, and restarted there.
-    pub fn is_external(&self) -> bool {
-        self.config.program.is_none()
-    }
-
-    /// An externally managed keeper is not connected, or does not answer.
-    pub fn is_disconnected(&self) -> bool {
-        self.is_external() && (self.socket.is_none() || self.is_late)
+        let state = KeeperState::new(config.program.is_none());
+        KeeperLink { config, socket: None, version: KEEPER_VERSION_MIN, child: None, state }
     }
 
     pub fn socket(&self) -> Option<BorrowedFd<'_>> {
@@ -120,7 +98,10 @@ impl KeeperLink {
                     }
                     std::thread::sleep(POLL_INTERVAL);
                 }
-                Err(error) if is_not_listening(&error) => return Ok(Vec::new()),
+                Err(error) if is_not_listening(&error) => {
+                    self.state.on_absent();
+                    return Ok(Vec::new());
+                }
                 Err(source) => return Err(self.unreachable(source)),
             }
         }
@@ -208,14 +189,11 @@ impl KeeperLink {
         }
     }
 
-    /// Has the keeper close its duplicates of the descriptors. Without a connection there is nothing to do, since the
-    /// next keeper never receives this device.
+    /// Has the keeper close its duplicates of the descriptors, now or once it answers again. Without a connection there is
+    /// nothing to do, since the next keeper never receives this device.
     pub fn drop_entry(&mut self, volume: VolumeId) -> Result<(), KeeperLinkError> {
-        if self.socket.is_none() {
+        if !self.state.on_device_closed(volume) {
             return Ok(());
-        }
-        if self.is_late {
-            self.unsent_drops.insert(volume);
         }
         match self.call(&Request::Drop { version: KEEPER_VERSION_MIN, volume }, &[])? {
             (Reply::Done, _) => Ok(()),
@@ -239,7 +217,7 @@ impl KeeperLink {
         while let Some(socket) = &self.socket {
             match packet::receive::<Reply>(socket, RecvFlags::DONTWAIT) {
                 Err(error) if is_unanswered(&error) => return,
-                Ok(Some(_)) if self.is_late => self.on_late_answer(),
+                Ok(Some(_)) if self.state.is_late() => self.on_late_answer(),
                 // Every other request waits for its reply, so anything else means that the connection has ended.
                 Ok(_) | Err(_) => self.disconnect(),
             }
@@ -247,31 +225,23 @@ impl KeeperLink {
     }
 
     fn on_late_answer(&mut self) {
-        self.is_late = false;
-        self.needs_devices = true;
-        for volume in std::mem::take(&mut self.unsent_drops) {
+        for volume in self.state.on_late_answer() {
             if let Err(error) = self.drop_entry(volume) {
                 tracing::warn!(%volume, %error, "the keeper failed to release a device");
             }
         }
     }
 
-    /// Whether all devices have to be sent to a keeper again; true once for each cause.
-    pub fn take_needs_devices(&mut self) -> bool {
-        std::mem::take(&mut self.needs_devices)
-    }
-
     /// The only way to lose the connection.
     fn disconnect(&mut self) {
         tracing::warn!("lost the connection to the keeper");
         self.socket = None;
-        self.is_late = false;
-        self.unsent_drops.clear();
-        self.needs_devices = true;
+        self.state.on_lost();
     }
 
     fn connected(&mut self, socket: OwnedFd) {
         self.socket = Some(socket);
+        self.state.on_connected();
         self.version = KEEPER_VERSION_MIN;
     }
 
@@ -302,7 +272,7 @@ impl KeeperLink {
         let failed = |source: io::Error| KeeperLinkError::Io { path: path.clone(), source };
         let ended = || io::Error::from(io::ErrorKind::NotConnected);
         let socket = self.socket.as_ref().ok_or_else(|| failed(ended()))?;
-        if self.is_late {
+        if self.state.is_late() {
             return Err(failed(io::ErrorKind::TimedOut.into()));
         }
         if let Err(error) = packet::send(socket, request, descriptors, SendFlags::empty()) {
@@ -312,7 +282,7 @@ impl KeeperLink {
         let answer = packet::receive::<Reply>(socket, RecvFlags::empty()).and_then(|answer| answer.ok_or_else(ended));
         match &answer {
             Ok(_) => {}
-            Err(error) if is_unanswered(error) => self.is_late = true,
+            Err(error) if is_unanswered(error) => self.state.on_unanswered(),
             Err(_) => self.disconnect(),
         }
         answer.map_err(failed)

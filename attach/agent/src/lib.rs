@@ -4,8 +4,9 @@
 //!
 //! The agent combines parts that make their own decisions: a [`holdfast_attach_client::Client`] per volume, the
 //! [`holdfast_attach_peers::Peers`] to the nodes, a [`holdfast_attach_nbd::Session`] per NBD connection, all on one thread with one
-//! `mio::Poll`. It decides only which clients to accept, and what to remember across its own
-//! restart. It is not a Kubernetes component: the CSI driver and administrators use its control socket.
+//! `mio::Poll`. What it leaves for the next agent is decided in [`holdfast_attach_handover`]. It decides only which
+//! clients to accept, and when to record an epoch.
+//! It is not a Kubernetes component: the CSI driver and administrators use its control socket.
 //!
 //! Invariants:
 //! 1. A restarted agent resumes the epoch that the state directory records, with a new session; it attaches no volume

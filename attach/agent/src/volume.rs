@@ -13,7 +13,6 @@ mod status;
 use holdfast_attach_client::{Client, ClientEffect};
 use holdfast_attach_control::{Code, Failure, VolumeSpec};
 use holdfast_attach_kernel::loop_device::{DeviceError, Removal};
-use holdfast_attach_peers::NODES_MAX;
 use holdfast_types::block::Geometry;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::session::{Epoch, Instance};
@@ -43,8 +42,6 @@ pub(crate) struct Volume {
     /// Size and block size. `None` until the first session opens or a device is adopted; changes when the volume is
     /// resized.
     geometry: Option<Geometry>,
-    /// The nodes of the replicas have changed since the device's note was written.
-    is_note_outdated: bool,
 }
 
 impl Volume {
@@ -63,7 +60,6 @@ impl Volume {
             nbd: NbdServer::new(id, token_base),
             device: DeviceSlot::new(id, Token(token_base)),
             geometry: None,
-            is_note_outdated: false,
         };
         if !volume.attachment.is_fenced() {
             if let Some(path) = &volume.attachment.spec.nbd_socket {
@@ -91,9 +87,7 @@ impl Volume {
     /// What the keeper stores for the next agent.
     pub fn note(&self) -> DeviceNote {
         let geometry = self.geometry.expect("a volume with a device has a geometry");
-        let mut spec = self.attachment.spec.clone();
-        // A search may have heard of more nodes than an agent starts with; the newest ones are last.
-        spec.nodes.drain(..spec.nodes.len().saturating_sub(NODES_MAX));
+        let spec = VolumeSpec { nodes: self.attachment.nodes.noted().to_vec(), ..self.attachment.spec.clone() };
         DeviceNote {
             epoch: self.attachment.record().expect("a volume with a device has a record").epoch,
             size_bytes: geometry.size_bytes,
@@ -220,17 +214,15 @@ impl Volume {
 
     /// Lets the next agent search for the replicas where they are now.
     fn update_note(&mut self, context: &mut Context<'_>) {
-        let Some(device) = self.device.device().filter(|device| self.is_note_outdated && !device.is_making()) else {
-            return;
-        };
-        if let Some(devices) = context.devices.as_deref_mut()
+        let device = self.device.device().filter(|device| !device.is_making());
+        if self.attachment.nodes.take_note_due(device.is_some())
+            && let Some((device, devices)) = device.zip(context.devices.as_deref_mut())
             && let Err(error) = device.replace_note(self.note().to_json(), devices)
         {
             // A keeper gets all notes again when it is back.
             let volume = self.attachment.spec.volume;
             tracing::warn!(%volume, error = error.text(), "failed to record where the replicas are for the next agent");
         }
-        self.is_note_outdated = false;
     }
 
     /// Executes what the client has decided. Returns whether there was anything.
@@ -278,13 +270,11 @@ impl Volume {
                 ClientEffect::Replicas(nodes) => {
                     if let Some(replicas) = self.attachment.replicas() {
                         replicas.replace(context.now, context.peers, nodes);
-                        self.is_note_outdated = true;
                     }
                 }
                 ClientEffect::MoreReplicas(nodes) => {
                     if let Some(replicas) = self.attachment.replicas() {
                         replicas.extend(context.now, context.peers, nodes);
-                        self.is_note_outdated = true;
                     }
                 }
             }

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use holdfast_attach_peers::{AttachMode, NODES_MAX, NodeAddress};
+use holdfast_attach_handover::NODES_MAX;
+use holdfast_attach_peers::{AttachMode, NodeAddress};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_types::id::VolumeId;
 use serde::{Deserialize, Serialize};

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holdfast_attach_client::{Client, ClientEffect, ClientOptions};
+use holdfast_attach_handover::KnownNodes;
 use holdfast_attach_peers::{AttachMode, NodeAddress, Peers, Replicas};
 use holdfast_types::block::{self, Geometry};
 use holdfast_types::id::{NodeId, VolumeId};
@@ -22,7 +23,7 @@ pub(crate) struct Attachment {
     close_timeout: Duration,
     request_timeout: Option<Duration>,
     /// The attachment counts as one user of each in [`Peers`], until [`Attachment::finish`].
-    nodes: Vec<NodeAddress>,
+    nodes: KnownNodes<NodeAddress>,
     pub client: Client,
     /// Whether any request went to a node, so that the cluster may know of this attachment.
     has_sent: bool,
@@ -50,10 +51,11 @@ pub(crate) enum End {
 impl Attachment {
     pub fn open(now: Timestamp, attach: Attach, config: &Config, peers: &mut Peers) -> Attachment {
         let Attach { volume, mode, instance, answer } = attach;
-        let replicas = volume.nodes.iter().map(|entry| entry.node).collect();
+        let nodes = KnownNodes::new(volume.nodes);
+        let replicas = nodes.ids();
         let options = ClientOptions::new(volume.id, replicas, config.peers.holder.clone(), instance, mode.into());
         let mut client = Client::new(options, now);
-        for entry in &volume.nodes {
+        for entry in nodes.entries() {
             peers.add(now, entry);
             peers.announce(now, entry.node, &mut client);
         }
@@ -63,7 +65,7 @@ impl Attachment {
             mode,
             close_timeout: config.close_timeout,
             request_timeout: config.request_timeout,
-            nodes: volume.nodes,
+            nodes,
             client,
             has_sent: false,
             audience: Audience::Caller(answer),
@@ -79,7 +81,7 @@ impl Attachment {
     }
 
     pub fn uses(&self, node: NodeId) -> bool {
-        self.nodes.iter().any(|entry| entry.node == node)
+        self.nodes.contains(node)
     }
 
     pub fn deadline(&self) -> Option<Timestamp> {
@@ -129,7 +131,7 @@ impl Attachment {
     /// Reports the end. The callers that still wait find the reason in the state, so that is set before they are
     /// dropped.
     pub fn finish(self, end: End, peers: &mut Peers) {
-        self.nodes.iter().for_each(|entry| peers.remove(entry.node));
+        self.nodes.entries().iter().for_each(|entry| peers.remove(entry.node));
         match (self.audience, end) {
             (Audience::Caller(answer), End::Refused(error)) => _ = answer.send(Err(error)),
             (Audience::Handle(state), End::Ended(error)) => {
@@ -163,11 +165,11 @@ impl Attachment {
         if let Audience::Handle(_) = self.audience {
             return End::Ended(Error::Unavailable);
         }
-        let reason = if self.nodes.iter().any(|entry| peers.is_connected(entry.node)) {
+        let reason = if self.nodes.entries().iter().any(|entry| peers.is_connected(entry.node)) {
             let refusal = self.client.status().refusal.map(|refusal| refusal.to_string());
             refusal.unwrap_or_else(|| "no connected storage node leads the volume".into())
         } else {
-            let cause = self.nodes.iter().find_map(|entry| peers.status(entry).reason).unwrap_or_default();
+            let cause = self.nodes.entries().iter().find_map(|entry| peers.status(entry).reason).unwrap_or_default();
             format!("no storage node is connected ({cause})")
         };
         End::Refused(AttachError::Unavailable { reason })

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use holdfast_attach_peers::{NODES_MAX, PeersError};
+use holdfast_attach_handover::NODES_MAX;
+use holdfast_attach_peers::PeersError;
 use holdfast_types::block;
 use holdfast_wire_protocol::session::Refusal;
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use holdfast_attach_peers::{AttachMode, NODES_MAX};
+use holdfast_attach_handover::NODES_MAX;
+use holdfast_attach_peers::AttachMode;
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_wire_protocol::session::Instance;
 use tokio::sync::oneshot;

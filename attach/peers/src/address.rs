@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use holdfast_attach_handover::NodeEntry;
 use holdfast_types::id::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,16 @@ pub enum Address {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid address {0:?}: HOST:PORT or unix:/PATH is expected")]
 pub struct ParseAddressError(String);
+
+impl NodeEntry for NodeAddress {
+    fn parse(node: NodeId, address: &str) -> Option<NodeAddress> {
+        Some(NodeAddress { node, address: address.parse().ok()? })
+    }
+
+    fn node(&self) -> NodeId {
+        self.node
+    }
+}
 
 impl FromStr for Address {
     type Err = ParseAddressError;

@@ -18,4 +18,4 @@ pub use config::{IdentityPaths, PeersConfig};
 pub use credentials::CredentialsError;
 pub use mode::AttachMode;
 pub use peers::{NodeStatus, PeerEvent, Peers, PeersError};
-pub use replicas::{NODES_MAX, Replicas};
+pub use replicas::Replicas;

@@ -27,7 +27,7 @@ pub const OPERATIONS_MIN: u64 = 2_000;
 pub const FAULTS_MIN: u64 = 3;
 
 /// Events that must occur in some of many seeds; otherwise the success of these seeds proves little.
-pub const MARKS: [&str; 30] = [
+pub const MARKS: [&str; 31] = [
     "a second leader",
     "a restart",
     "a checkpoint",
@@ -42,6 +42,7 @@ pub const MARKS: [&str; 30] = [
     "a delta while writing",
     "a message dropped at a full buffer",
     "members of a volume moved under load",
+    "an agent restarted after replicas moved",
     "a leader change in a joint change",
     "blocks repaired from a peer",
     "a damaged segment of a log replaced",
@@ -167,7 +168,7 @@ impl Scenario {
         self.world.heal();
         self.world.cancel(|timer| matches!(timer, Timer::TimeOut(..)));
         self.world.working = false;
-        let quiet = |world: &World| world.agents.values().all(|agent| !agent.alive || agent.outstanding() == 0);
+        let quiet = |world: &World| world.agents.values().all(|agent| !agent.alive || !agent.has_waiting_users());
         if !self.world.run_until(self.world.now + HEAL_MAX, quiet)? {
             return Err(self.stuck("requests are not answered after the healing"));
         }

@@ -1,7 +1,8 @@
 //! What runs on the volumes: attached hosts that read and write stamped blocks, and check what they read.
 //!
 //! What it is: for each volume its checkers, and for each attached host (an *agent*) the product's client with its
-//! outstanding requests. The first blocks of a volume are written in single sectors, which makes the leader read and
+//! outstanding requests, the nodes that it knows, and the note of its device.
+//! The first blocks of a volume are written in single sectors, which makes the leader read and
 //! modify; the others in whole blocks. What it is not: the driver; the world's loop passes time, connections and
 //! replies.
 
@@ -9,6 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use holdfast_attach_client::{Client, ClientOptions, Mode};
+use holdfast_attach_handover::{Inheritance, KnownNodes};
 use holdfast_storage_node_shard::ClientRole;
 use holdfast_testkit_oracle::checker::{Checker, Moment, PendingRead, SessionNumber};
 use holdfast_testkit_oracle::stamp::{BLOCK_BYTES, SECTOR_BYTES, WriteId};
@@ -68,6 +70,7 @@ pub struct Late {
 /// One volume as all its agents see it.
 pub struct Target {
     pub volume: VolumeId,
+    /// The nodes that the last attach command has named. A running agent knows only its own.
     pub replicas: Vec<NodeId>,
     pub size_bytes: u64,
     blocks: Checker,
@@ -143,10 +146,25 @@ impl Target {
     }
 }
 
+/// What outlives an agent on its host: the record of the epoch, and the note that the keeper has with the device.
+#[derive(Clone, Debug)]
+pub struct Note {
+    epoch: Epoch,
+    nodes: Vec<NodeId>,
+    /// Whether a leader has reported other nodes since the device was created.
+    pub has_moved: bool,
+}
+
 /// One attached host.
 pub struct Agent {
     pub target: usize,
     pub client: Client,
+    /// The nodes that it connects to.
+    pub nodes: KnownNodes<NodeId>,
+    /// `None` until the device is created, which follows the first session of the attachment.
+    pub note: Option<Note>,
+    /// The nodes that a leader has reported last; only for the check of the note.
+    reported: Vec<NodeId>,
     pub holder: String,
     pub session: Option<Session>,
     pub epoch: Option<Epoch>,
@@ -157,12 +175,32 @@ pub struct Agent {
 }
 
 impl Agent {
+    /// An agent that gets an attach command.
     pub fn new(now: Timestamp, target: usize, of: &Target, holder: String, mode: Mode, prng: &mut Prng) -> Agent {
-        let instance = Instance(u128::from(prng.next_u64()) << 64 | u128::from(prng.next_u64()));
-        let options = ClientOptions::new(of.volume, of.replicas.clone(), holder.clone(), instance, mode);
+        let options = ClientOptions::new(of.volume, of.replicas.clone(), holder, instance(prng), mode);
+        Agent::start(now, target, options, None)
+    }
+
+    /// The next agent of the same host, which knows only what this one has stored; `None` if there is no device.
+    pub fn successor(&self, now: Timestamp, volume: VolumeId, prng: &mut Prng) -> Option<Agent> {
+        let note = self.note.clone()?;
+        let requested = Mode::Attach { take_over: false };
+        let mut options =
+            ClientOptions::new(volume, note.nodes.clone(), self.holder.clone(), instance(prng), requested);
+        Inheritance { epoch: note.epoch, is_device: true }.resume(&mut options);
+        Some(Agent::start(now, self.target, options, Some(note)))
+    }
+
+    fn start(now: Timestamp, target: usize, mut options: ClientOptions, note: Option<Note>) -> Agent {
+        let nodes = KnownNodes::new(options.replicas);
+        options.replicas = nodes.ids();
+        let (holder, mode) = (options.holder.clone(), options.mode);
         Agent {
             target,
             client: Client::new(options, now),
+            nodes,
+            note,
+            reported: Vec::new(),
             holder,
             session: None,
             epoch: None,
@@ -180,6 +218,39 @@ impl Agent {
 
     pub fn outstanding(&self) -> usize {
         self.pending.len()
+    }
+
+    /// Whether users of the device wait: for their requests, or for a restarted agent to serve it again.
+    pub fn has_waiting_users(&self) -> bool {
+        !self.pending.is_empty() || (self.note.is_some() && self.session.is_none())
+    }
+
+    /// The session is open. The first one of an attachment creates the device.
+    pub fn on_attached(&mut self, epoch: Epoch, session: Session) {
+        (self.session, self.epoch) = (Some(session), Some(epoch));
+        self.note.get_or_insert_with(|| Note { epoch, nodes: self.nodes.noted().to_vec(), has_moved: false });
+    }
+
+    /// A leader has reported other nodes than the client knew.
+    pub fn on_moved(&mut self, replicas: &[(NodeId, String)]) {
+        self.reported = replicas.iter().map(|(node, _)| *node).collect();
+        self.note.iter_mut().for_each(|note| note.has_moved = true);
+    }
+
+    /// Stores the note if that is due. The agent may be killed at any time after this.
+    ///
+    /// # Errors
+    /// The next agent would not know of a replica that this one knows of.
+    pub fn store_note(&mut self) -> Result<(), String> {
+        let is_due = self.nodes.take_note_due(self.note.is_some());
+        let Some(note) = &mut self.note else { return Ok(()) };
+        if is_due {
+            note.nodes = self.nodes.noted().to_vec();
+        }
+        match self.reported.iter().find(|node| !note.nodes.contains(node)) {
+            Some(node) => Err(format!("the next agent of {} would not know of the replica on {node}", self.holder)),
+            None => Ok(()),
+        }
     }
 
     /// Submits a request of the mix.
@@ -246,6 +317,10 @@ impl Agent {
         }
         Ok(None)
     }
+}
+
+fn instance(prng: &mut Prng) -> Instance {
+    Instance(u128::from(prng.next_u64()) << 64 | u128::from(prng.next_u64()))
 }
 
 /// First unit and number of units.

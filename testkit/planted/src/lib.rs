@@ -160,6 +160,10 @@ bugs! {
     ClosedConnectionKept,
     /// The boot epoch of a new disk may be below that of the disk that it replaces.
     BootEpochFalls,
+    /// The note of a device keeps the nodes of the attach command, wherever the replicas move.
+    NoteKeepsFirstNodes,
+    /// A keeper that ends while its answer is overdue gets no successor.
+    HungKeeperNotReplaced,
     /// Volumes that cannot be repaired now use up the limit of concurrent replacements, which delays those that can.
     HopelessReplacementsQueue,
     /// The metadata plane keeps waiting for a new replica whose node is permanently away or whose disk refuses it.

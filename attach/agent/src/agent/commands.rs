@@ -52,8 +52,7 @@ impl Agent {
 
     fn status(&self, now: Timestamp) -> Value {
         let volumes: Vec<VolumeStatus> = self.volumes.values().map(|volume| volume.status(now, &self.peers)).collect();
-        let disconnected = self.devices.as_ref().is_some_and(|devices| devices.keeper.is_disconnected());
-        let has_keeper = !disconnected && self.keeper_due.is_none();
+        let has_keeper = self.devices.as_ref().is_none_or(|devices| devices.keeper.state.has_keeper());
         json!({ "holder": self.holder, "has_keeper": has_keeper, "volumes": volumes })
     }
 

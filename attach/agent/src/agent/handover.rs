@@ -8,7 +8,7 @@ use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
 
 use super::{Agent, AgentError};
-use crate::device::{Device, KEEPER_RETRY};
+use crate::device::Device;
 use crate::keeper_link::{KeeperLinkError, LeftDevice};
 use crate::volume::device_slot::DeviceNote;
 
@@ -19,9 +19,6 @@ impl Agent {
         let Some(devices) = &mut self.devices else { return Ok(()) };
         let left = devices.keeper.take_left(!self.records.is_empty())?;
         devices.watch_keeper(self.poll.registry())?;
-        if devices.keeper.is_disconnected() {
-            self.keeper_due = Some(clock::now());
-        }
         for (volume, record) in &self.records {
             if left.iter().all(|left| left.volume != *volume)
                 && let Err(error) = loop_device::remove_leftover(&loop_device::name(*volume, record.epoch))
@@ -102,14 +99,17 @@ impl Agent {
         Ok(devices.keeper.drop_entry(volume)?)
     }
 
-    /// Starts a new keeper if the last one died, and hands every device to it. An externally managed keeper is
-    /// connected to even without devices, so that the status can report whether it runs.
+    /// When to call [`Agent::restore_keeper`].
+    pub(super) fn keeper_due(&self) -> Option<Timestamp> {
+        self.devices.as_ref()?.keeper.state.deadline()
+    }
+
+    /// Starts a new keeper if the last one died, and hands every device to it.
     pub(super) fn restore_keeper(&mut self, now: Timestamp) {
         let Some(devices) = &mut self.devices else { return };
-        self.keeper_due = None;
         let devices_served: Vec<_> =
             self.volumes.values().filter_map(|volume| Some((volume, volume.device()?.descriptors()?))).collect();
-        if devices_served.is_empty() && !devices.keeper.is_external() {
+        if !devices.keeper.state.take_restore_due(now, !devices_served.is_empty()) {
             return;
         }
         let mut restore = || -> Result<(), KeeperLinkError> {
@@ -124,7 +124,7 @@ impl Agent {
                 0 => tracing::debug!(%error, "cannot reach the keeper yet"),
                 _ => tracing::error!(%error, "cannot reach the keeper: devices would fail if the agent stopped now"),
             }
-            self.keeper_due = Some(now + KEEPER_RETRY);
+            devices.keeper.state.on_restore_failed(now);
         }
     }
 }

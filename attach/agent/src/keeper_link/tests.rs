@@ -70,7 +70,8 @@ fn a_keeper_that_answers_late_or_ends_meanwhile_needs_the_devices_again() {
         link.connected(own);
         let file = tempfile::tempfile().unwrap();
         assert!(link.put(volume(), json!({}), &[file.as_fd()]).is_err());
-        assert!(link.drop_entry(volume()).is_err() && link.is_disconnected() && !link.take_needs_devices());
+        link.drop_entry(volume()).unwrap();
+        assert!(!link.state.has_keeper() && link.state.deadline().is_none());
         let received =
             || packet::receive::<Request>(&keeper, RecvFlags::DONTWAIT).ok().flatten().map(|packet| packet.0);
         assert!(matches!((received(), received()), (Some(Request::Put { .. }), None)));
@@ -83,6 +84,7 @@ fn a_keeper_that_answers_late_or_ends_meanwhile_needs_the_devices_again() {
             drop(keeper);
             link.on_ready();
         }
-        assert_eq!((link.take_needs_devices(), link.is_disconnected()), (true, !answers));
+        assert!(link.state.deadline().is_some() && !link.state.is_late());
+        assert_eq!(link.socket().is_some(), answers);
     }
 }

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use holdfast_attach_client::{Client, ClientOptions, Mode};
+use holdfast_attach_client::{Client, ClientOptions};
 use holdfast_attach_control::{Abandoned, Code, Failure, VolumeSpec};
-use holdfast_attach_peers::{AttachMode, Peers, Replicas};
-use holdfast_types::id::NodeId;
+use holdfast_attach_handover::{Inheritance, KnownNodes};
+use holdfast_attach_peers::{AttachMode, NodeAddress, Peers, Replicas};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::session::{Epoch, Formatted, Instance, Refusal};
 
@@ -40,10 +40,12 @@ pub(crate) enum Stage {
 
 /// The epoch of one volume on this host, and the connection to the nodes that grant it.
 pub(crate) struct Attachment {
-    /// What the attach command requested. Only the nodes change, when a storage node reports others.
+    /// What the attach command requested. Never changes.
     pub spec: VolumeSpec,
+    /// Where the replicas are now.
+    pub nodes: KnownNodes<NodeAddress>,
     /// The client that talks to the storage nodes. `None` if the record was already fenced when the agent started, and
-    /// once the volume has released its nodes. The volume counts as a user of `spec.nodes` in [`Peers`] exactly as long
+    /// once the volume has released its nodes. The volume counts as a user of `nodes` in [`Peers`] exactly as long
     /// as there is a client.
     pub client: Option<Client>,
     /// Changed by replies of the cluster, by finished writes of the record, and by detach commands.
@@ -76,10 +78,10 @@ pub(crate) struct Attachment {
 impl Attachment {
     /// Continues with the recorded epoch, if there is one. Nothing is sent before [`Attachment::open`].
     pub fn new(spec: VolumeSpec, record: Option<Record>) -> Attachment {
-        // Epochs only rise: the recorded one has ended if a later one was allocated to this host.
-        let record = record.filter(|record| !matches!(spec.mode, AttachMode::Resume { epoch } if epoch > record.epoch));
+        let record = record.filter(|record| inheritance(*record, &spec).applies_to(spec.mode.into()));
         let fenced = record.is_some_and(|record| record.fenced);
         Attachment {
+            nodes: KnownNodes::new(spec.nodes.clone()),
             spec,
             client: None,
             stage: if fenced { Stage::Fenced } else { Stage::Opening },
@@ -96,14 +98,14 @@ impl Attachment {
 
     /// Starts to ask the cluster for a new epoch, or for a session of the recorded or requested one.
     pub fn open(&mut self, instance: Instance, context: &mut Context<'_>) {
-        let mode = self.record.map_or(self.spec.mode.into(), |record| Mode::Resume { epoch: Epoch(record.epoch) });
-        let nodes: Vec<NodeId> = self.spec.nodes.iter().map(|entry| entry.node).collect();
+        let (nodes, mode) = (self.nodes.ids(), self.spec.mode.into());
         let mut options = ClientOptions::new(self.spec.volume, nodes, context.holder.to_owned(), instance, mode);
         options.unavailable_after = self.spec.unavailable_after_ms.map(Duration::from_millis);
-        // A device that an earlier agent has left has users who wait, and no caller who could try again.
-        options.searches_moved_volume = self.spec.device && self.record.is_some();
+        if let Some(record) = self.record {
+            inheritance(record, &self.spec).resume(&mut options);
+        }
         let mut client = Client::new(options, context.now);
-        for entry in &self.spec.nodes {
+        for entry in self.nodes.entries() {
             context.peers.add(context.now, entry);
             context.peers.announce(context.now, entry.node, &mut client);
         }
@@ -256,7 +258,7 @@ impl Attachment {
 
     /// `None` once the volume has released its nodes.
     pub fn replicas(&mut self) -> Option<Replicas<'_>> {
-        Some(Replicas { volume: self.spec.volume, nodes: &mut self.spec.nodes, client: self.client.as_mut()? })
+        Some(Replicas { volume: self.spec.volume, nodes: &mut self.nodes, client: self.client.as_mut()? })
     }
 
     pub fn set_formatted(&mut self, now: Timestamp, formatted: Formatted) -> Result<(), Failure> {
@@ -327,7 +329,7 @@ impl Attachment {
     /// Releases the connections to the nodes; called at the latest when the volume is removed.
     pub fn release_nodes(&mut self, peers: &mut Peers) {
         if self.client.take().is_some() {
-            self.spec.nodes.iter().for_each(|entry| peers.remove(entry.node));
+            self.nodes.entries().iter().for_each(|entry| peers.remove(entry.node));
         }
     }
 
@@ -337,4 +339,8 @@ impl Attachment {
         self.detaching = true;
         recorder.start(self.spec.volume, None);
     }
+}
+
+fn inheritance(record: Record, spec: &VolumeSpec) -> Inheritance {
+    Inheritance { epoch: Epoch(record.epoch), is_device: spec.device }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use holdfast_attach_client::Client;
 use holdfast_attach_control::{Code, Failure, VolumeSpec};
+use holdfast_attach_handover::KEEPER_RETRY;
 use holdfast_attach_kernel::loop_device::{DeviceError, Removal};
 use holdfast_types::block::{Completion, Error, Geometry};
 use holdfast_types::id::VolumeId;
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::attachment::{Attachment, Stage};
 use super::context::Context;
 use super::requests::Requests;
-use crate::device::{Device, KEEPER_RETRY, OpenError, Turn};
+use crate::device::{Device, OpenError, Turn};
 use crate::throttle::Origin;
 
 /// Requests read from one device before other volumes are served.
@@ -118,7 +119,7 @@ impl DeviceSlot {
         ) {
             Ok(device) => self.device = Some(device),
             // Kubernetes restarts the keeper's pod.
-            Err(error @ OpenError::Keeper(_)) if devices.keeper.is_external() => {
+            Err(error @ OpenError::Keeper(_)) if devices.keeper.state.is_external() => {
                 tracing::warn!(
                     volume = %self.volume, error = error.text(),
                     "cannot create the device yet: the keeper cannot be reached; trying again"

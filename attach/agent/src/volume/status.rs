@@ -32,7 +32,7 @@ impl Volume {
     pub fn status(&self, now: Timestamp, peers: &Peers) -> VolumeStatus {
         let client = self.attachment.client.as_ref().map(Client::status);
         let spec = &self.attachment.spec;
-        let nodes: Vec<_> = spec.nodes.iter().map(|entry| peers.status(entry)).collect();
+        let nodes: Vec<_> = self.attachment.nodes.entries().iter().map(|entry| peers.status(entry)).collect();
         let waiting = client.as_ref().and_then(|client| client.waiting_since).map(|since| now.since(since));
         let totals = self.requests.totals();
         VolumeStatus {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holdfast_attach_client::{ClientEffect, Mode, Phase};
+use holdfast_attach_handover::NodeChange;
 use holdfast_storage_node_router::{Class, SendError};
 use holdfast_types::block::Error;
 use holdfast_types::id::NodeId;
@@ -21,7 +22,7 @@ impl World {
             let agent = self.agents.get_mut(&number).expect("called for a known agent");
             let effects = agent.client.take_effects();
             if effects.is_empty() {
-                return Ok(());
+                return agent.store_note().map_err(Failure::Incorrect);
             }
             for effect in effects {
                 self.on_client_effect(number, effect)?;
@@ -64,7 +65,7 @@ impl World {
                 self.log(|| format!("{end:?} attached: epoch {} session {}", epoch.0, session.0));
                 self.note(session.0);
                 let agent = self.agents.get_mut(&number).expect("the agent exists");
-                (agent.session, agent.epoch) = (Some(session), Some(epoch));
+                agent.on_attached(epoch, session);
                 let target = &mut self.targets[agent.target];
                 target.on_attached(session);
                 target.size_bytes = target.size_bytes.max(geometry.size_bytes);
@@ -92,26 +93,36 @@ impl World {
             }
             ClientEffect::FormattedSet(_) => {}
             ClientEffect::MoreReplicas(replicas) => {
-                let target = self.agents[&number].target;
-                self.targets[target].replicas.extend(replicas.iter().map(|(node, _)| *node));
-                self.notify_connected(number, &replicas);
+                let agent = self.agents.get_mut(&number).expect("the agent exists");
+                let changes = agent.nodes.on_more_replicas(replicas);
+                self.change_connections(number, changes);
             }
             ClientEffect::Replicas(replicas) => {
-                let target = self.agents[&number].target;
-                self.targets[target].replicas = replicas.iter().map(|(node, _)| *node).collect();
+                let agent = self.agents.get_mut(&number).expect("the agent exists");
+                agent.on_moved(&replicas);
+                let changes = agent.nodes.on_replicas(replicas);
                 self.marks.insert("members of a volume moved under load");
-                self.notify_connected(number, &replicas);
+                self.change_connections(number, changes);
             }
         }
         Ok(())
     }
 
-    /// Notifies the agent of connections to new replicas that are open already: the replicas of a target are shared by
-    /// all of its agents, so another one may have learned of them first.
-    fn notify_connected(&mut self, number: u32, replicas: &[(NodeId, String)]) {
-        for (node, _) in replicas {
-            if self.connections.is_open(End::Client(number), self.end_of(*node)) {
-                self.agents.get_mut(&number).expect("the agent exists").client.on_connected(self.now, *node);
+    fn change_connections(&mut self, number: u32, changes: Vec<NodeChange<NodeId>>) {
+        let (now, end) = (self.now, End::Client(number));
+        for change in changes {
+            match change {
+                // An attempt that began before the node was removed may have succeeded since.
+                NodeChange::Added(node) if self.connections.is_open(end, self.end_of(node)) => {
+                    self.agents.get_mut(&number).expect("the agent exists").client.on_connected(now, node);
+                }
+                // The next check of its connections dials the node.
+                NodeChange::Added(_) => {}
+                NodeChange::Removed(node) => {
+                    let to = self.end_of(node);
+                    self.connections.close(now, end, to);
+                }
+                NodeChange::InvalidAddress(..) => unreachable!("simulated nodes need no address"),
             }
         }
     }
@@ -139,11 +150,25 @@ impl World {
 
     /// A new process attaches to the target; the former one is not notified.
     pub fn attach(&mut self, target: usize, holder: String, mode: Mode) -> u32 {
+        if let Some(nodes) = self.recorded_nodes(target) {
+            self.targets[target].replicas = nodes;
+        }
+        let agent = Agent::new(self.now, target, &self.targets[target], holder, mode, &mut self.prng);
+        self.start_agent(agent)
+    }
+
+    /// The nodes that the catalogue names for an attach command; `None` while it has no leader.
+    fn recorded_nodes(&self, target: usize) -> Option<Vec<NodeId>> {
+        let (_, catalogue) = self.catalogue()?;
+        let members = &catalogue.volumes().get(&self.targets[target].volume)?.members;
+        (!members.is_empty()).then(|| members.iter().map(|entry| entry.member.node).collect())
+    }
+
+    pub(super) fn start_agent(&mut self, agent: Agent) -> u32 {
         self.next_agent += 1;
         let number = self.next_agent;
-        let agent = Agent::new(self.now, target, &self.targets[target], holder, mode, &mut self.prng);
+        self.targets[agent.target].agent = Some(number);
         self.agents.insert(number, agent);
-        self.targets[target].agent = Some(number);
         self.connections.start(self.now, End::Client(number));
         self.after(Duration::ZERO, Timer::Dial(End::Client(number)));
         number

@@ -90,7 +90,7 @@ impl World {
         }
     }
 
-    /// Of each pair of nodes the lower one connects; agents connect to every replica of their volume.
+    /// Of each pair of nodes the lower one connects; agents connect to the nodes that they know.
     pub(super) fn dial(&mut self, end: End) {
         let needed: Vec<End> = match end {
             End::Node(number) => {
@@ -102,7 +102,7 @@ impl World {
             }
             End::Client(number) => {
                 let Some(agent) = self.agents.get(&number).filter(|agent| agent.alive) else { return };
-                self.targets[agent.target].replicas.iter().map(|node| self.end_of(*node)).collect()
+                agent.nodes.entries().iter().map(|node| self.end_of(*node)).collect()
             }
         };
         for to in needed {

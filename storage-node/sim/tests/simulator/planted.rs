@@ -44,6 +44,7 @@ planted! {
     planted_read_before_applied: ReadBeforeApplied, None, 2;
     planted_overtakes_read_modify_write: OvertakesReadModifyWrite, None, 4;
     planted_set_back_disk_trusted: SetBackDiskTrusted, Some(FaultKind::SetBack), 3;
+    planted_note_keeps_first_nodes: NoteKeepsFirstNodes, Some(FaultKind::MembershipChange), 1;
     planted_no_room_below_fails: NoRoomBelowFails, Some(FaultKind::FullBelow), 1;
     planted_unreadable_superblock_copy: UnreadableSuperblockCopy, Some(FaultKind::RottenCopy), 1;
     planted_damaged_replica_frees: DamagedReplicaFrees, Some(FaultKind::LostCopy), 8;

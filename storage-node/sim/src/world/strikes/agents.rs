@@ -44,11 +44,16 @@ impl World {
 
     pub(super) fn resume_agent(&mut self, target: usize) -> bool {
         let Some(number) = self.targets[target].agent else { return false };
-        let agent = &self.agents[&number];
-        let mode = agent.epoch.map_or(Mode::Attach { take_over: true }, |epoch| Mode::Resume { epoch });
-        let holder = agent.holder.clone();
         self.kill_agent(number, false);
-        self.attach(target, holder, mode);
+        let killed = &self.agents[&number];
+        if killed.note.as_ref().is_some_and(|note| note.has_moved) {
+            self.marks.insert("an agent restarted after replicas moved");
+        }
+        match killed.successor(self.now, self.targets[target].volume, &mut self.prng) {
+            Some(successor) => self.start_agent(successor),
+            // The attach command is repeated.
+            None => self.attach(target, killed.holder.clone(), Mode::Attach { take_over: true }),
+        };
         true
     }
 

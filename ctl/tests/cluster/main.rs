@@ -6,6 +6,7 @@
 mod attachments;
 mod backups;
 mod certificates;
+mod copied_nodes;
 mod demo;
 mod disks;
 mod failover;

@@ -16,7 +16,8 @@ use crate::conditions::Conditions;
 use holdfast_crds::quantity;
 
 /// Reason codes of problems that do not keep a storage node from accepting replicas.
-const HEALTH: [Reason; 13] = [
+const HEALTH: [Reason; 14] = [
+    Reason::DuplicateIdentity,
     Reason::DiskStalled,
     Reason::NodeSlow,
     Reason::DisksChanged,

@@ -143,6 +143,7 @@ fn details(reason: Reason) -> Option<&'static str> {
         Reason::BlocksLost | Reason::SnapshotBlocksLost => "../operations/recovery.md#blocks-are-lost",
         Reason::LogDamaged => "../operations/recovery.md#logs-are-damaged",
         Reason::DiskSetBack => "../operations/recovery.md#a-disk-was-set-back-to-an-older-state",
+        Reason::DuplicateIdentity => "../operations/recovery.md#a-storage-node-runs-twice",
         Reason::TooManyGone | Reason::Away => "../operations/recovery.md#a-storage-node-is-lost",
         Reason::NoMetadataLeader => "../operations/recovery.md#the-metadata-plane-is-lost",
         Reason::CatalogueDegraded | Reason::CatalogueDiffers | Reason::ReplicaStopped => {

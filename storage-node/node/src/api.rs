@@ -5,6 +5,7 @@ mod convert;
 mod create;
 mod credentials;
 mod disk_life;
+mod duplicates;
 mod explain;
 mod group;
 mod guards;

@@ -141,7 +141,8 @@ impl EventLoop {
         let Some(first) = serving.next() else { return Ok(()) };
         let mut others: Vec<_> = serving.collect();
         let (identity, roots) = self.config.credentials()?;
-        let boot = first.shard().expect("selected above").superblock().boot_epoch;
+        // Not the boot epoch, which a copy of the disk has too.
+        let boot = u64::from_le_bytes(crate::random_bytes()?);
         let versions = Versions { min: PROTOCOL_VERSION_MIN, max: PROTOCOL_VERSION };
         let mut options = holdfast_wire_transport::Options::new(identity, roots, boot, versions);
         options.cluster = Some(cluster);

@@ -5,6 +5,7 @@
 mod addresses;
 mod api;
 mod change_feed;
+mod claims;
 mod clock;
 mod config;
 mod control;

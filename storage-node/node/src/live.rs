@@ -197,7 +197,9 @@ impl Live {
         }
         self.sockets.transport.on_deadline(clock::since_boot(now));
         while let Some(event) = self.sockets.transport.poll() {
-            self.on_transport_event(now, event);
+            if !self.sockets.peers.maybe_refuse(&event, &mut self.sockets.transport, now) {
+                self.on_transport_event(now, event);
+            }
         }
     }
 

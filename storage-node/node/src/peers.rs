@@ -2,7 +2,7 @@
 //!
 //! Of each pair, the node with the lower identifier connects and the other one waits. If both know each other, there is
 //! therefore exactly one connection. When a peer restarts before this node notices, the peer's new connection replaces
-//! the first.
+//! the first. A copy of the peer is refused; [`Claims`] decides which is which.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,14 +15,23 @@ use holdfast_storage_node_shard::NodeAddress;
 use holdfast_types::id::NodeId;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_transport::resolver::Resolver;
-use holdfast_wire_transport::{CloseReason, ConnectionId, LARGE_LOST, PeerIdentity, PeerRole, Transport};
+use holdfast_wire_transport::{
+    CloseReason, ConnectionId, LARGE_LOST, PeerIdentity, PeerRole, Refusal, Transport, TransportEvent,
+};
 
 use crate::addresses::{Address, AddressBook};
+use crate::claims::{Claims, Duplicate, Process, REMEMBERED_FOR};
 use crate::clock;
 
 /// Wait after a connection was lost or an attempt failed; doubled each time, up to the maximum.
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
+/// The maximum while the peer has another process with this node's identity.
+const REFUSED_RETRY_MAX: Duration = Duration::from_secs(5);
+/// A connection that ends sooner counts as a failed attempt.
+const GOOD_AFTER: Duration = Duration::from_secs(1);
+
+const _: () = assert!(3 * REFUSED_RETRY_MAX.as_secs() <= REMEMBERED_FOR.as_secs());
 
 /// The state of the connection to another node.
 #[derive(Clone, Debug)]
@@ -35,6 +44,8 @@ pub(crate) struct Link {
     pub(crate) trouble: Option<String>,
     /// Large packets get lost on the way, so only small ones are sent.
     pub(crate) is_narrow: bool,
+    /// A second process connects with the identity of the node.
+    pub(crate) duplicate: Option<Duplicate>,
 }
 
 struct Peer {
@@ -51,6 +62,9 @@ struct Peer {
     connecting: Option<ConnectionId>,
     retry_at: Timestamp,
     retry_after: Duration,
+    /// The wait after the peer has refused this process as a copy; doubled each time.
+    refused_retry_after: Duration,
+    claims: Claims,
     /// Flips with each attempt: `reported_address` is tried while it is true, and `address` while it is false.
     tries_reported: bool,
     /// Attempts to connect; a name with several addresses has them tried in turn.
@@ -70,6 +84,8 @@ impl Peer {
             connecting: None,
             retry_at: Timestamp::ZERO,
             retry_after: RETRY_MIN,
+            refused_retry_after: RETRY_MIN,
+            claims: Claims::default(),
             tries_reported: false,
             attempts: 0,
         }
@@ -77,6 +93,18 @@ impl Peer {
 
     fn is_unconnected(&self) -> bool {
         self.connection.is_none() && self.connecting.is_none()
+    }
+
+    /// How long to wait before the next attempt, after a connection that was open for the time `lasted`.
+    fn take_retry_wait(&mut self, reason: &CloseReason, lasted: Duration) -> Duration {
+        if *reason == CloseReason::Refused(Refusal::DuplicateIdentity) {
+            self.refused_retry_after = (self.refused_retry_after * 2).min(REFUSED_RETRY_MAX);
+            return self.refused_retry_after;
+        }
+        if lasted >= GOOD_AFTER {
+            (self.retry_after, self.refused_retry_after) = (RETRY_MIN, RETRY_MIN);
+        }
+        self.retry_after
     }
 }
 
@@ -146,6 +174,7 @@ impl Peers {
             lasts: now.since(peer.changed_at),
             trouble: peer.trouble.clone().filter(|_| peer.connection.is_none()),
             is_narrow: peer.is_narrow && peer.connection.is_some(),
+            duplicate: peer.claims.duplicate(now),
         };
         self.peers.iter().map(|(node, peer)| (*node, link(peer))).collect()
     }
@@ -220,11 +249,33 @@ impl Peers {
         peer.connecting = Some(transport.connect(address, Some(expected), clock::since_boot(now)));
     }
 
-    /// The connection replaces any former one.
+    /// Closes a new connection of a node if another process has its place. Returns whether it did; the event is void then.
+    pub(crate) fn maybe_refuse(&mut self, event: &TransportEvent, transport: &mut Transport, now: Timestamp) -> bool {
+        let TransportEvent::Connected { connection, identity, boot, .. } = *event else { return false };
+        let node = NodeId::from_bytes(identity.id.to_be_bytes()).filter(|_| identity.role == PeerRole::Node);
+        let Some(node) = node else { return false };
+        let peer = self.peers.entry(node).or_insert_with(Peer::new);
+        let process = Process { boot, host: transport.address(connection).map(|address| address.ip().to_canonical()) };
+        let heard_at = peer.connection.and_then(|present| transport.heard_at(present));
+        let was_reported = peer.claims.duplicate(now).is_some();
+        if peer.claims.on_connected(now, process, heard_at.map(|since_boot| Timestamp::ZERO + since_boot)) {
+            return false;
+        }
+        if let Some(Duplicate { admitted, refused }) = peer.claims.duplicate(now).filter(|_| !was_reported) {
+            tracing::error!(
+                %node, first = ?admitted.host, second = ?refused.host,
+                "two processes have the identity of this peer; refusing the second"
+            );
+        }
+        transport.refuse(connection, &CloseReason::DuplicateIdentity);
+        self.on_closed(connection, &CloseReason::DuplicateIdentity, now);
+        true
+    }
+
+    /// The connection replaces any former one. [`Peers::maybe_refuse`] has admitted it.
     pub(crate) fn on_connected(&mut self, node: NodeId, connection: ConnectionId) {
         let peer = self.peers.entry(node).or_insert_with(Peer::new);
         peer.connecting = None;
-        peer.retry_after = RETRY_MIN;
         peer.changed_at = clock::now();
         peer.trouble = None;
         peer.reported_address = None;
@@ -237,9 +288,10 @@ impl Peers {
             if peer.connection == Some(connection) {
                 tracing::info!(%node, %connection, %reason, "peer disconnected");
                 peer.connection = None;
+                peer.claims.on_closed(now);
+                peer.retry_at = now + peer.take_retry_wait(reason, now.since(peer.changed_at));
                 peer.changed_at = now;
                 peer.trouble = Some(reason.to_string());
-                peer.retry_at = now + RETRY_MIN;
             } else if peer.connecting == Some(connection) {
                 tracing::debug!(%node, %connection, %reason, "failed to connect to peer");
                 peer.connecting = None;

@@ -465,6 +465,12 @@ reasons! {
              writes durable; it hands over its leaderships"
             => "check its disk and its network; replace the disk if it stays slow";
     }
+    DuplicateIdentity "DuplicateIdentity" {
+        [Explain, Refusal]
+            "two processes run with the identity of one storage node, for example after a virtual machine was cloned; \
+             the later one is refused"
+            => "stop the copy and erase its disks; add a storage node with an empty disk and an identity of its own";
+    }
     DiskFilling "DiskFilling" {
         [Explain, Cluster("DiskPressure"), Node("DiskPressure")]
             "a disk is more than 85 % full, or at least half full and will be full within a day at the present rate"

@@ -49,6 +49,8 @@ pub enum CloseReason {
     ForeignUser { uid: u32 },
     #[error("the peer sent an invalid frame: {0}")]
     Frame(#[from] FrameError),
+    #[error("another process with the peer's identity is connected")]
+    DuplicateIdentity,
     #[error("the peer refused us: {0}")]
     Refused(Refusal),
 }
@@ -103,6 +105,8 @@ pub enum Refusal {
     Malformed,
     #[error("we did not finish the handshake in time")]
     TooSlow,
+    #[error("another process with our identity is connected to it: if this one is a copy, stop it")]
+    DuplicateIdentity,
     #[error("it trusts no authority that issued our certificate: give both ends the same roots")]
     UnknownAuthority,
     #[error("our certificate is expired or not valid yet: issue a new one, and check both clocks")]
@@ -127,6 +131,7 @@ impl Refusal {
             Refusal::NotAllowed => 4,
             Refusal::Malformed => 5,
             Refusal::TooSlow => 6,
+            Refusal::DuplicateIdentity => 7,
             Refusal::UnknownAuthority
             | Refusal::CertificateExpired
             | Refusal::CertificateRefused
@@ -143,6 +148,7 @@ impl Refusal {
             4 => Refusal::NotAllowed,
             5 => Refusal::Malformed,
             6 => Refusal::TooSlow,
+            7 => Refusal::DuplicateIdentity,
             code => Refusal::Unknown(code),
         }
     }
@@ -165,6 +171,7 @@ impl CloseReason {
             CloseReason::RoleNotAllowed { .. } | CloseReason::ForeignUser { .. } => Refusal::NotAllowed,
             CloseReason::Frame(_) => Refusal::Malformed,
             CloseReason::HandshakeTimeout => Refusal::TooSlow,
+            CloseReason::DuplicateIdentity => Refusal::DuplicateIdentity,
             CloseReason::ConnectFailed { .. }
             | CloseReason::ConnectTimeout
             | CloseReason::Exhausted
@@ -186,10 +193,10 @@ mod tests {
 
     #[test]
     fn codes_round_trip_and_unknown_ones_are_kept() {
-        for code in 1..=6 {
+        for code in 1..=7 {
             assert_eq!(Refusal::from_code(code).code(), Some(code));
         }
         assert_eq!(CloseReason::from_code(CODE_GOODBYE), CloseReason::Goodbye);
-        assert_eq!(CloseReason::from_code(7), CloseReason::Refused(Refusal::Unknown(7)));
+        assert_eq!(CloseReason::from_code(8), CloseReason::Refused(Refusal::Unknown(8)));
     }
 }

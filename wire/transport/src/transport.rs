@@ -482,8 +482,22 @@ impl Transport {
 
     /// The bytes of this class that wait for the socket; `None` if the connection is not open.
     pub fn queued_bytes(&self, connection: ConnectionId, class: Class) -> Option<usize> {
+        Some(self.open(connection)?.link.queued_bytes(class))
+    }
+
+    /// When something last arrived; `None` if the connection is not open.
+    pub fn heard_at(&self, connection: ConnectionId) -> Option<Duration> {
+        Some(self.open(connection)?.heard_at)
+    }
+
+    /// The address of the other end; `None` if the connection is not open, and for Unix sockets.
+    pub fn address(&self, connection: ConnectionId) -> Option<SocketAddr> {
+        self.open(connection)?.address
+    }
+
+    fn open(&self, connection: ConnectionId) -> Option<&Connection> {
         let Some(Slot::Connection(open)) = self.slots.get(connection.slot) else { return None };
-        (open.id == connection && open.link.is_open()).then(|| open.link.queued_bytes(class))
+        (open.id == connection && open.link.is_open()).then_some(open)
     }
 
     /// Writes queued frames as far as the sockets accept them: several frames per TLS record and system call.
@@ -503,6 +517,15 @@ impl Transport {
     /// Frames that were sent are still delivered if the peer reads them in time, followed by a goodbye. No event
     /// follows, not even those that wait to be polled.
     pub fn close(&mut self, connection: ConnectionId) {
+        self.end(connection, Link::finish);
+    }
+
+    /// Like `close`, but drops queued frames, and sends the peer the reason if there is a code for it.
+    pub fn refuse(&mut self, connection: ConnectionId, reason: &CloseReason) {
+        self.end(connection, |link| link.abort(reason));
+    }
+
+    fn end(&mut self, connection: ConnectionId, end_link: impl FnOnce(&mut Link)) {
         self.shared.events.retain(|event| event.connection() != connection);
         let Some(slot) = self.slots.get_mut(connection.slot) else { return };
         match slot {
@@ -510,7 +533,7 @@ impl Transport {
             _ => return,
         }
         let Slot::Connection(mut open) = std::mem::replace(slot, Slot::Free) else { return };
-        open.link.finish();
+        end_link(&mut open.link);
         self.linger(connection.slot, open);
     }
 
@@ -524,6 +547,9 @@ impl Transport {
         let connecting = connection.phase == Phase::Connecting;
         let token = Token(self.tokens.start + slot);
         let progress = step(&mut connection, &mut self.shared);
+        if std::mem::take(&mut connection.had_input) {
+            connection.heard_at = self.now;
+        }
         match progress.and_then(|progress| connection.watch(&self.registry, token).map(|()| progress)) {
             Ok(progress) => {
                 if connecting && connection.phase != Phase::Connecting {

@@ -22,7 +22,7 @@ use tonic::{Code, Request, Response, Status};
 use super::inventory::{ERASE, Inventory};
 use super::reports::NodeReport;
 use super::services::{Services, WATCHERS_MAX, random_id};
-use super::{convert, health, lookup, registration, snapshots};
+use super::{convert, duplicates, health, lookup, registration, snapshots};
 use crate::change_feed::ChangeFeed;
 use crate::control::{Call, DiskState};
 use crate::disks;
@@ -158,6 +158,9 @@ impl Node for Services {
             let (links, peers) = (self.links().await, report.peers(self.node));
             let narrow = links.values().filter(|link| link.is_narrow);
             response.reasons.extend(narrow.map(|link| large_packets_lost(&self.config.name, link)));
+            response
+                .reasons
+                .extend(links.iter().filter_map(|(node, link)| Some(duplicates::of_peer(*node, link.duplicate?))));
             let suspected = |node: &NodeId| peers.get(node).is_some_and(|(_, suspected)| *suspected);
             response.peers = links.into_iter().map(|(node, link)| peer_status(node, link, suspected(&node))).collect();
         }

@@ -48,6 +48,7 @@ pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, S
     }
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
     let with_catalogue = ask_for_status(services, &mut nodes).await;
+    services.duplicates.attribute(&mut nodes);
     let voters = report.metadata().map(|(leader, _)| catalogue_voters(&catalogue, leader, &with_catalogue));
     let is_at_risk =
         |voters: &Vec<health::CatalogueVoter>| 2 * voters.iter().filter(|voter| voter.current).count() <= voters.len();

@@ -1,16 +1,25 @@
 //! Records nodes and disks that register in the catalogue. Runs at the metadata leader.
 
+use std::time::Duration;
+
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Disk, DiskState, NodeState};
 use holdfast_storage_node_metadata::command::{
     Command, RegisterDisk, RegisterNode, SetDiskState, SetNodeState, UpdateDisk,
 };
 use holdfast_storage_node_metadata::{Refusal, upkeep};
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::reason::Reason;
+use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
-use tonic::Status;
+use tonic::{Code, Status};
 
-use super::services::{Services, new_replica_id};
-use super::{convert, lookup, nodes};
+use super::services::{PEER_WITHIN, Services, new_replica_id};
+use super::{convert, duplicates, lookup, nodes};
+
+/// How long the process at the former address of a node may take to answer. The node that registers waits meanwhile.
+const FORMER_WITHIN: Duration = Duration::from_secs(1);
+
+const _: () = assert!(FORMER_WITHIN.as_millis() < PEER_WITHIN.as_millis());
 
 /// Records a node, its addresses and one of its disks in the catalogue; see `Register` of the service.
 pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -> Result<v1::RegisterResponse, Status> {
@@ -25,6 +34,7 @@ pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -
             && known.zone.as_deref().unwrap_or_default() == request.zone
     });
     if !known {
+        must_not_be_copy(services, &catalogue, node, request).await?;
         let register = RegisterNode {
             node,
             name: lookup::name(&request.name)?,
@@ -94,6 +104,35 @@ async fn leave_stalled_disk(services: &Services, disk: DiskId) -> Result<(), Sta
             break;
         }
         tracing::info!(%disk, "moving a replica off a stalled disk");
+    }
+    Ok(())
+}
+
+/// Refuses other addresses for a node that still runs at those in the catalogue.
+async fn must_not_be_copy(
+    services: &Services,
+    catalogue: &Catalogue,
+    node: NodeId,
+    request: &v1::RegisterRequest,
+) -> Result<(), Status> {
+    let Some(known) = catalogue.nodes().get(&node) else { return Ok(()) };
+    let addresses = (&request.peer_address, &request.api_address);
+    if (&known.peer_address, &known.api_address) == addresses {
+        return Ok(());
+    }
+    // A node that has moved is not connected before it is registered, and must not wait for its former host.
+    if services.links().await.get(&node).is_none_or(|link| link.connected)
+        && let Ok(Some(former)) =
+            tokio::time::timeout(FORMER_WITHIN, nodes::probe(services.tls(), known.api_address.clone())).await
+        && former.node_id == request.node_id
+        // The same process may answer at both addresses.
+        && (&former.peer_address, &former.api_address) != addresses
+    {
+        services.duplicates.note(node, known.peer_address.clone(), request.peer_address.clone());
+    }
+    if services.duplicates.is_known(node, &request.peer_address) {
+        let message = duplicates::message(&known.peer_address, &request.peer_address);
+        return Err(refuse(Code::FailedPrecondition, Reason::DuplicateIdentity, &message));
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::convert;
+use super::duplicates::Duplicates;
 use super::inventory::Inventory;
 use super::space::Filling;
 use crate::addresses::Address;
@@ -53,6 +54,7 @@ pub(super) struct Services {
     pub inventory: watch::Sender<Inventory>,
     /// Disks that the catalogue counts on and that this process has not found, as of the last registration.
     pub missing: watch::Sender<Vec<String>>,
+    pub duplicates: Duplicates,
     /// How fast each disk fills; each registration adds a sample.
     filling: Mutex<BTreeMap<DiskId, Filling>>,
 }
@@ -77,6 +79,7 @@ impl Services {
             started: Instant::now(),
             inventory: watch::Sender::default(),
             missing: watch::Sender::default(),
+            duplicates: Duplicates::default(),
             filling: Mutex::default(),
         }
     }

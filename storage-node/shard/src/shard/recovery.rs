@@ -16,7 +16,7 @@ pub(crate) struct LogRecovery {
     /// Groups whose log was found damaged at this start.
     pub(crate) found: BTreeSet<GroupId>,
     /// Groups that were not whole at this start: their damage was found now, or earlier and not repaired since.
-    groups: u64,
+    groups: BTreeSet<GroupId>,
     /// Those of `groups` that are not whole yet.
     following: BTreeSet<GroupId>,
     /// When the last group became whole.
@@ -25,7 +25,8 @@ pub(crate) struct LogRecovery {
 
 impl LogRecovery {
     pub(crate) fn follow(&mut self, group: GroupId) {
-        self.groups += u64::from(self.following.insert(group));
+        self.groups.insert(group);
+        self.following.insert(group);
     }
 
     /// Whether every replica here has everything that its log once had.
@@ -36,7 +37,7 @@ impl LogRecovery {
     pub(crate) fn report(&self, now: Timestamp) -> LogDamageReport {
         LogDamageReport {
             found: self.found.iter().copied().collect(),
-            groups: self.groups,
+            groups: self.groups.len() as u64,
             following: self.following.iter().copied().collect(),
             whole_ago: self.whole_at.map(|at| now.since(at)),
         }
@@ -55,5 +56,21 @@ impl Shard {
             self.recovery.whole_at = Some(self.core.now);
         }
         self.recovery.following = following;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_types::id::VolumeId;
+
+    use super::*;
+
+    #[test]
+    fn a_replica_that_is_distrusted_again_is_counted_once() {
+        let (mut recovery, group) = (LogRecovery::default(), GroupId::first(VolumeId::from_bytes([1; 16]).unwrap()));
+        recovery.follow(group);
+        recovery.following.clear();
+        recovery.follow(group);
+        assert_eq!(recovery.report(Timestamp::ZERO).groups, 1);
     }
 }

@@ -87,6 +87,10 @@ pub(super) struct Connection {
     pub is_narrow: bool,
     /// When the greeting was complete.
     pub opened_at: Option<Duration>,
+    /// When the socket last had input.
+    pub heard_at: Duration,
+    /// The socket had input in the present step.
+    pub had_input: bool,
     /// Whether this end opened the connection.
     pub connects: bool,
     pub timer: Option<Duration>,
@@ -110,6 +114,8 @@ impl Connection {
             address,
             is_narrow: false,
             opened_at: None,
+            heard_at: Duration::ZERO,
+            had_input: false,
             connects: false,
             timer: None,
             ended: false,
@@ -213,6 +219,7 @@ impl Connection {
                 Ok(Received { count: 0, .. }) if self.phase == Phase::Lingering => return Ok(Progress::Finished),
                 Ok(Received { count: 0, .. }) => return Err(CloseReason::Vanished),
                 Ok(Received { count, descriptor, is_cut }) => {
+                    self.had_input = true;
                     descriptor.into_iter().for_each(|descriptor| self.link.on_descriptor(descriptor));
                     match start {
                         Some(start) => self.link.on_bytes(&mut input[..start + count], out, &mut on_event)?,

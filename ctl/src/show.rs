@@ -467,10 +467,19 @@ pub fn explain(cluster: ClusterOptions, options: Explain) -> Result<()> {
 }
 
 fn explain_host(prefer_nbd: bool, json: bool) -> Result<()> {
-    match holdfast_attach_kernel::check_host(prefer_nbd) {
-        checked if json => print_json(&json!({ "devices": checked.as_ref().ok(), "problem": checked.as_ref().err() }))?,
+    let checked = holdfast_attach_kernel::check_host(prefer_nbd);
+    let unprotected = holdfast_attach_kernel::reclaim::check().err().filter(|_| checked.is_ok());
+    let warning = unprotected.map(|unprotected| unprotected.to_string());
+    if json {
+        let (devices, problem) = (checked.as_ref().ok(), checked.as_ref().err());
+        return print_json(&json!({ "devices": devices, "problem": problem, "warning": warning }));
+    }
+    match checked {
         Ok(way) => println!("this host serves volumes as {way}"),
         Err(why) => println!("this host cannot serve volumes as devices: {why}"),
+    }
+    if let Some(warning) = warning {
+        println!("warning: {warning}");
     }
     Ok(())
 }

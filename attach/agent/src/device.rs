@@ -17,6 +17,7 @@ use std::time::Duration;
 use holdfast_attach_fuse::{Session, request_bytes_max};
 use holdfast_attach_handover::KEEPER_RETRY;
 use holdfast_attach_kernel::loop_device::{self, DeviceError, Removal, step};
+use holdfast_attach_kernel::reclaim::{self, Unprotected};
 use holdfast_attach_kernel::{Recovery, check_host, nbd_device};
 use holdfast_attach_peers::clock;
 use holdfast_types::block::{Completion, Geometry, Request};
@@ -60,6 +61,8 @@ pub(crate) struct Devices {
     pub notes: NbdNotes,
     /// The answer of [`check_host`] once it was favourable; it holds as long as the kernel runs.
     recovery: Option<Recovery>,
+    /// Set if the thread that serves the devices may wait for them when memory is short.
+    pub unprotected: Option<Unprotected>,
     /// The kernel copies each request here. All of it is in memory and locked before the first read: if the process
     /// were killed in a page fault during the copy, the request would fail.
     buffer: Box<[u8]>,
@@ -73,13 +76,8 @@ impl Devices {
         let (sender, done) = channel();
         // Any byte but zero, so that the kernel allocates the pages now.
         let buffer = vec![0xFF; REQUEST_BYTES].into_boxed_slice();
-        for (what, result) in [
-            ("lock its request buffer in memory", sys::lock_memory(&buffer)),
-            ("set PR_SET_IO_FLUSHER", sys::become_io_flusher()),
-        ] {
-            if let Err(error) = result {
-                tracing::info!(%error, "the agent cannot {what}; continuing without");
-            }
+        if let Err(error) = sys::lock_memory(&buffer) {
+            tracing::info!(%error, "the agent cannot lock its request buffer in memory; continuing without");
         }
         let (keeps_requests, prefers_nbd, notes) =
             (config.keeps_requests, config.prefers_nbd, NbdNotes(state_directory));
@@ -89,6 +87,7 @@ impl Devices {
             prefers_nbd,
             notes,
             recovery: None,
+            unprotected: reclaim::protect().err(),
             buffer,
             sender,
             done,
@@ -102,7 +101,12 @@ impl Devices {
     pub fn recovery(&mut self, is_encrypted: bool) -> Result<Recovery, DeviceError> {
         let mut offered = match self.recovery {
             Some(recovery) => recovery,
-            None => *self.recovery.insert(check_host(self.prefers_nbd).map_err(DeviceError::Unsupported)?),
+            None => {
+                let recovery = check_host(self.prefers_nbd).map_err(DeviceError::Unsupported)?;
+                // With the first device: an agent that serves only sockets is not in danger.
+                self.unprotected.iter().for_each(|unprotected| tracing::warn!("{unprotected}"));
+                *self.recovery.insert(recovery)
+            }
         };
         if is_encrypted && offered == Recovery::Nbd {
             let needs_fuse = || DeviceError::Unsupported("encrypted volumes need /dev/fuse and loop devices".into());

@@ -7,18 +7,8 @@ use std::io;
 
 use memmap2::MmapMut;
 
-/// `PR_SET_IO_FLUSHER` of Linux `include/uapi/linux/prctl.h`.
-const PR_SET_IO_FLUSHER: libc::c_int = 57;
-
 fn checked(result: libc::c_int) -> io::Result<()> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
-}
-
-/// Marks this thread as serving a block device, so that its memory allocations do not wait for that device's own
-/// writes.
-pub(crate) fn become_io_flusher() -> io::Result<()> {
-    // SAFETY: the call only sets a flag of this thread.
-    checked(unsafe { libc::prctl(PR_SET_IO_FLUSHER, 1, 0, 0, 0) })
 }
 
 /// Maps the whole file; writes to the memory are writes to the file. The file must not become shorter, and no other

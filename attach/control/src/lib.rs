@@ -7,9 +7,9 @@
 //! regards this host as the holder. `{"version":1,"command":"set-formatted","volume":"<id>","formatted":"formatting"}`
 //! is answered once a quorum has recorded the state; `{"version":1,"command":"status"}` and
 //! `{"version":1,"command":"shutdown"}` immediately. In a status, `has_keeper` reports whether every device would
-//! outlive this agent. An answer is `{"version":1,"result":...}` or
-//! `{"version":1,"error":{"code":"...","message":"..."}}`. A command that is not finished after `wait_ms` continues in
-//! the background; the answer is then the error `pending`.
+//! outlive this agent, and `device_warning`, if present, why devices can hang on this host. An answer is
+//! `{"version":1,"result":...}` or `{"version":1,"error":{"code":"...","message":"..."}}`. A command that is not finished
+//! after `wait_ms` continues in the background; the answer is then the error `pending`.
 
 #![forbid(unsafe_code)]
 

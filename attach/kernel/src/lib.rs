@@ -8,6 +8,7 @@
 pub mod loop_device;
 pub mod nbd_device;
 mod netlink;
+pub mod reclaim;
 mod support;
 mod sys;
 

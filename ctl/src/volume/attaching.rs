@@ -20,6 +20,13 @@ pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
     let dir =
         cluster.dir.context("no cluster given: add --cluster DIR, the directory given to `dev up`")?.canonicalize()?;
     let status = attach_here(&dir, &options)?;
+    // The volume is attached, also if its agent is being restarted now.
+    if status["device"].is_string()
+        && let Ok(agent) = call_agent(&dir, &options.agent, json!({ "command": "status" }))
+        && let Some(warning) = agent["device_warning"].as_str()
+    {
+        eprintln!("warning: {warning}");
+    }
     if options.format.json {
         return output::print_json(&status);
     }

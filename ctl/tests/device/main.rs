@@ -9,6 +9,7 @@ mod files;
 mod killed_agents;
 mod pods;
 mod postgres;
+mod reclaim;
 mod requests;
 mod ways;
 mod world;

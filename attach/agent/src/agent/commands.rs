@@ -53,7 +53,11 @@ impl Agent {
     fn status(&self, now: Timestamp) -> Value {
         let volumes: Vec<VolumeStatus> = self.volumes.values().map(|volume| volume.status(now, &self.peers)).collect();
         let has_keeper = self.devices.as_ref().is_none_or(|devices| devices.keeper.state.has_keeper());
-        json!({ "holder": self.holder, "has_keeper": has_keeper, "volumes": volumes })
+        let mut status = json!({ "holder": self.holder, "has_keeper": has_keeper, "volumes": volumes });
+        if let Some(unprotected) = self.devices.as_ref().and_then(|devices| devices.unprotected) {
+            status["device_warning"] = unprotected.to_string().into();
+        }
+        status
     }
 
     /// The volume that a command changes; the next turn processes its pending work.

@@ -268,16 +268,19 @@ impl KeeperLink {
         request: &Request,
         descriptors: &[BorrowedFd<'_>],
     ) -> Result<(Reply, Vec<OwnedFd>), KeeperLinkError> {
-        let path = self.config.socket.clone();
-        let failed = |source: io::Error| KeeperLinkError::Io { path: path.clone(), source };
+        self.exchange(request, descriptors)
+            .map_err(|source| KeeperLinkError::Io { path: self.config.socket.clone(), source })
+    }
+
+    fn exchange(&mut self, request: &Request, descriptors: &[BorrowedFd<'_>]) -> io::Result<(Reply, Vec<OwnedFd>)> {
         let ended = || io::Error::from(io::ErrorKind::NotConnected);
-        let socket = self.socket.as_ref().ok_or_else(|| failed(ended()))?;
+        let socket = self.socket.as_ref().ok_or_else(ended)?;
         if self.state.is_late() {
-            return Err(failed(io::ErrorKind::TimedOut.into()));
+            return Err(io::ErrorKind::TimedOut.into());
         }
         if let Err(error) = packet::send(socket, request, descriptors, SendFlags::empty()) {
             self.disconnect();
-            return Err(failed(error));
+            return Err(error);
         }
         let answer = packet::receive::<Reply>(socket, RecvFlags::empty()).and_then(|answer| answer.ok_or_else(ended));
         match &answer {
@@ -285,7 +288,7 @@ impl KeeperLink {
             Err(error) if is_unanswered(error) => self.state.on_unanswered(),
             Err(_) => self.disconnect(),
         }
-        answer.map_err(failed)
+        answer
     }
 }
 

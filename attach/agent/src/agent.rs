@@ -247,8 +247,9 @@ impl Agent {
         while let Some(done) = self.devices.as_ref().and_then(Devices::poll) {
             let (volumes, mut context) = self.lend(now);
             if let Some(volume) = volumes.get_mut(&done.volume) {
-                volume.on_device(done.outcome, &mut context);
-                self.dirty.insert(done.volume);
+                let id = done.volume;
+                volume.on_device(done, &mut context);
+                self.dirty.insert(id);
             }
         }
     }

@@ -11,6 +11,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
@@ -44,11 +45,23 @@ pub(crate) enum Outcome {
     Made(Result<u32, DeviceError>),
     /// The kernel was offered another connection for an nbd device.
     Offered,
-    Removed(Result<(), DeviceError>),
+    Removed(Removal, Result<(), DeviceError>),
+}
+
+/// Distinguishes the devices of one volume: a thread may end after its device was closed and the next one created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Serial(u64);
+
+impl Serial {
+    fn next() -> Serial {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Serial(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
 }
 
 pub(crate) struct Done {
     pub volume: VolumeId,
+    pub device: Serial,
     pub outcome: Outcome,
 }
 
@@ -134,10 +147,11 @@ impl Devices {
         self.done.try_recv().ok()
     }
 
-    fn start(&self, volume: VolumeId, work: impl FnOnce() -> Outcome + Send + 'static) -> io::Result<()> {
+    fn start(&self, device: &Device, work: impl FnOnce() -> Outcome + Send + 'static) -> io::Result<()> {
+        let (volume, device) = (device.volume, device.serial);
         let (sender, waker) = (self.sender.clone(), self.waker.clone());
         std::thread::Builder::new().name("device".into()).spawn(move || {
-            if sender.send(Done { volume, outcome: work() }).is_ok()
+            if sender.send(Done { volume, device, outcome: work() }).is_ok()
                 && let Err(error) = waker.wake()
             {
                 tracing::error!(%error, "failed to notify the agent's event loop");
@@ -193,6 +207,7 @@ enum Channel {
 
 pub(crate) struct Device {
     volume: VolumeId,
+    pub serial: Serial,
     /// By this name the device is found in the kernel; see [`loop_device::name`].
     name: String,
     geometry: Geometry,
@@ -234,7 +249,7 @@ impl Device {
         channel.register(registry, token).map_err(io("watch /dev/fuse"))?;
         let device = Device::new(volume, name.clone(), geometry, Channel::Fuse(channel.into()), Stage::Making);
         devices
-            .start(volume, move || Outcome::Made(loop_device::make(mount, &name, geometry.logical_block_bytes)))
+            .start(&device, move || Outcome::Made(loop_device::make(mount, &name, geometry.logical_block_bytes)))
             .map_err(io("start a thread"))?;
         Ok(device)
     }
@@ -252,7 +267,7 @@ impl Device {
         let (mut channel, notes) = (NbdChannel::default(), devices.notes.clone());
         let socket = channel.connect(geometry, watch)?;
         let device = Device::new(volume, name.clone(), geometry, Channel::Nbd(channel.into()), Stage::Making);
-        devices.start(volume, move || {
+        devices.start(&device, move || {
             let noted = notes.write(&name, &note).map_err(step("recording the nbd device"));
             Outcome::Made(noted.and_then(|()| nbd_device::make(&socket, &name, geometry)))
         })?;
@@ -286,7 +301,16 @@ impl Device {
     }
 
     fn new(volume: VolumeId, name: String, geometry: Geometry, channel: Channel, stage: Stage) -> Device {
-        Device { volume, name, geometry, channel, stage, outgrown: false, pending: VecDeque::new() }
+        Device {
+            volume,
+            serial: Serial::next(),
+            name,
+            geometry,
+            channel,
+            stage,
+            outgrown: false,
+            pending: VecDeque::new(),
+        }
     }
 
     fn number(&self) -> Option<u32> {
@@ -399,7 +423,7 @@ impl Device {
         let Stage::Ready(number) = self.stage else { return Ok(()) };
         let (name, remove) =
             (self.name.clone(), if self.fuse().is_some() { loop_device::remove } else { nbd_device::remove });
-        devices.start(self.volume, move || Outcome::Removed(remove(number, &name, removal)))?;
+        devices.start(self, move || Outcome::Removed(removal, remove(number, &name, removal)))?;
         self.stage = Stage::Removing(number);
         Ok(())
     }
@@ -440,7 +464,7 @@ impl Device {
         if !nbd_device::carries(number, &name) {
             return Err(io::Error::other("it was removed"));
         }
-        devices.start(volume, move || {
+        devices.start(self, move || {
             std::thread::sleep(RECONNECT_AFTER);
             if let Err(error) = nbd_device::reconnect(number, &name, &socket) {
                 tracing::error!(%volume, error = error.text(), "failed to reconnect the nbd device; trying again");

@@ -23,7 +23,7 @@ use self::context::Context;
 use self::device_slot::{DeviceNote, DeviceSlot};
 use self::nbd_server::NbdServer;
 use self::requests::Requests;
-use crate::device::{Device, Outcome};
+use crate::device::{Device, Done, Outcome};
 use crate::record::Record;
 use crate::socket::SocketError;
 use crate::throttle::Origin;
@@ -113,16 +113,23 @@ impl Volume {
     }
 
     /// A thread has created or removed the loop device, or has failed to.
-    pub fn on_device(&mut self, outcome: Outcome, context: &mut Context<'_>) {
-        let Some(device) = self.device.device_mut() else { return };
-        match outcome {
+    pub fn on_device(&mut self, done: Done, context: &mut Context<'_>) {
+        let Some(device) = self.device.device_mut().filter(|device| device.serial == done.device) else { return };
+        match done.outcome {
             Outcome::Made(made) => self.device.on_made(made, context),
             Outcome::Offered => device.on_offered(),
-            Outcome::Removed(Ok(())) => {
+            Outcome::Removed(_, Ok(())) => {
                 self.device.close(context);
                 self.attachment.release_epoch(context);
             }
-            Outcome::Removed(Err(error)) => {
+            // The forced detach arrived while this removal waited for the users.
+            Outcome::Removed(Removal::Orderly | Removal::Unused, Err(_)) if self.attachment.is_forced() => {
+                device.on_kept();
+                if let Err(failure) = self.device.remove(Removal::Force, context) {
+                    self.attachment.refuse_detach(failure);
+                }
+            }
+            Outcome::Removed(_, Err(error)) => {
                 device.on_kept();
                 let code = if matches!(error, DeviceError::InUse(_)) { Code::InUse } else { Code::Failed };
                 self.attachment.refuse_detach(Failure { code, message: error.text() });
@@ -143,6 +150,10 @@ impl Volume {
     /// A device is removed first; [`Volume::on_device`] then continues the detach.
     pub fn detach(&mut self, force: bool, keep: bool, context: &mut Context<'_>) -> Result<(), Failure> {
         self.attachment.on_detach_command(context.now, force, keep);
+        self.begin_detach(force, context).inspect_err(|_| self.attachment.withdraw_force())
+    }
+
+    fn begin_detach(&mut self, force: bool, context: &mut Context<'_>) -> Result<(), Failure> {
         // Every request to a fenced device fails: there is nothing to write out and no user to wait for.
         let removal = if force || self.attachment.is_fenced() { Removal::Force } else { Removal::Orderly };
         if self.device.remove(removal, context)? {

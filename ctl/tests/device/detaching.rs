@@ -1,6 +1,7 @@
 //! Detaching while the device is in use, while no storage node runs, and after both the agent and the keeper died.
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 
 use anyhow::ensure;
 use holdfast_testkit_cluster::{WAIT_TIMEOUT, signal, wait_for};
@@ -92,4 +93,35 @@ fn a_volume_neither_hides_nor_unmounts_another_file_system_needs_root_needs_fuse
     host("umount", &[mount]);
     assert!(printed.contains("another file system hides") && content.is_ok(), "{printed}");
     world.run(&["detach", "v"]);
+}
+
+#[test]
+fn a_fenced_device_that_is_still_open_is_detached_by_force_needs_root_needs_fuse() {
+    let world = World::new();
+    let first = world.run(&["attach", "v", "--device", "--agent", "a"]);
+    let user = File::open(&first).unwrap();
+    world.run(&["attach", "v", "--device", "--agent", "b", "--take-over"]);
+    assert!(user.read_exact_at(&mut [0; 4096], 256 << 20).is_err(), "the first device is fenced");
+
+    let printed = world.run(&["detach", "v", "--agent", "a", "--force"]);
+    assert!(!printed.contains("--take-over"), "the other agent is the holder: {printed}");
+    drop(user);
+    world.run(&["detach", "v", "--agent", "b"]);
+}
+
+#[test]
+fn the_time_limit_of_requests_also_holds_for_the_next_agent_needs_root_needs_fuse() {
+    let mut world = World::new();
+    let device = world.run(&["attach", "v", "--device", "--unavailable-after", "2"]);
+    let user = File::open(&device).unwrap();
+    world.cluster.stop_nodes().unwrap();
+    world.kill("agent", libc::SIGKILL);
+    let reader = std::thread::spawn(move || user.read_exact_at(&mut [0; 4096], 256 << 20));
+    wait_for("the read ends", || {
+        ensure!(reader.is_finished(), "{}", world.agent_log());
+        Ok(())
+    })
+    .unwrap();
+    assert!(reader.join().unwrap().is_err());
+    world.run(&["detach", "v", "--force"]);
 }

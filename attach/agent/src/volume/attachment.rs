@@ -69,8 +69,12 @@ pub(crate) struct Attachment {
     /// command.
     detach_refusal: Option<Failure>,
     /// When a forced detach finishes without the cluster's answer. Set or reset by each detach command, reset when that
-    /// time is reached.
+    /// time is reached or the detach is refused.
     abandon_at: Option<Timestamp>,
+    /// When the first session is later than `unavailable_after_ms` allows; reset when that time is reached.
+    opening_due_at: Option<Timestamp>,
+    /// That time was reached. Never reset.
+    is_opening_overdue: bool,
     /// Set when a forced detach finished without the cluster's answer.
     abandoned: Option<Abandoned>,
 }
@@ -92,6 +96,8 @@ impl Attachment {
             formatted: None,
             detach_refusal: None,
             abandon_at: None,
+            opening_due_at: None,
+            is_opening_overdue: false,
             abandoned: None,
         }
     }
@@ -101,6 +107,7 @@ impl Attachment {
         let (nodes, mode) = (self.nodes.ids(), self.spec.mode.into());
         let mut options = ClientOptions::new(self.spec.volume, nodes, context.holder.to_owned(), instance, mode);
         options.unavailable_after = self.spec.unavailable_after_ms.map(Duration::from_millis);
+        self.opening_due_at = options.unavailable_after.map(|limit| context.now + limit);
         if let Some(record) = self.record {
             inheritance(record, &self.spec).resume(&mut options);
         }
@@ -176,7 +183,19 @@ impl Attachment {
     }
 
     pub fn deadline(&self) -> Option<Timestamp> {
-        self.client.as_ref().and_then(Client::deadline).into_iter().chain(self.abandon_at).min()
+        self.client
+            .as_ref()
+            .and_then(Client::deadline)
+            .into_iter()
+            .chain(self.abandon_at)
+            .chain(self.opening_due_at)
+            .min()
+    }
+
+    /// Whether the requests of an adopted device have to fail, because they have a time limit and there is no session.
+    pub fn is_unavailable(&mut self, now: Timestamp) -> bool {
+        self.is_opening_overdue |= self.opening_due_at.take_if(|at| *at <= now).is_some();
+        self.is_opening_overdue && self.stage == Stage::Opening
     }
 
     /// The cluster has opened a session. The volume is served once the epoch is recorded.
@@ -284,6 +303,17 @@ impl Attachment {
     /// The detach cannot continue; [`Attachment::detach_refusal`] reports why.
     pub fn refuse_detach(&mut self, failure: Failure) {
         self.detach_refusal = Some(failure);
+        self.withdraw_force();
+    }
+
+    /// A forced detach that was refused must not finish later.
+    pub fn withdraw_force(&mut self) {
+        self.abandon_at = None;
+    }
+
+    /// Whether a forced detach is under way.
+    pub fn is_forced(&self) -> bool {
+        self.abandon_at.is_some()
     }
 
     /// Ends the epoch, unless it is to be kept, and removes the record. The device is already removed, and NBD users
@@ -310,13 +340,18 @@ impl Attachment {
         }
     }
 
-    /// Returns true once a forced detach has waited long enough for the cluster: call [`Attachment::abandon`] then.
+    /// Returns true once a forced detach has waited long enough for the cluster or for the removal of the device: call
+    /// [`Attachment::abandon`] then.
     pub fn is_overdue(&mut self, now: Timestamp) -> bool {
-        self.abandon_at.take_if(|at| *at <= now).is_some() && self.admits_users()
+        self.abandon_at.take_if(|at| *at <= now).is_some() && (self.admits_users() || self.is_fenced())
     }
 
-    /// Finishes a forced detach without the cluster's answer: the cluster still regards this host as the holder.
+    /// Finishes a forced detach without the cluster's answer: the cluster still regards this host as the holder,
+    /// unless the volume is fenced.
     pub fn abandon(&mut self, unconfirmed_writes: u64, context: &mut Context<'_>) {
+        if self.is_fenced() {
+            return self.forget(context.recorder);
+        }
         tracing::warn!(
             volume = %self.spec.volume, unconfirmed_writes,
             "forced detach finished without an answer from the cluster"

@@ -165,8 +165,9 @@ impl DeviceSlot {
         requests: &mut Requests,
         context: &mut Context<'_>,
     ) -> (bool, bool) {
+        let is_unavailable = attachment.is_unavailable(context.now);
         // Before the session is open, a delayed request of the previous session could still be applied.
-        if !context.takes_input || !matches!(attachment.stage(), Stage::Serving | Stage::Fenced) {
+        if !context.takes_input || !(is_unavailable || matches!(attachment.stage(), Stage::Serving | Stage::Fenced)) {
             return (false, false);
         }
         let is_limited = attachment.is_in_use();
@@ -181,6 +182,9 @@ impl DeviceSlot {
             {
                 any = true;
                 match &mut attachment.client {
+                    _ if is_unavailable => {
+                        device.on_completion(Completion { id: request.id, result: Err(Error::Unavailable) });
+                    }
                     Some(client) => requests.submit(context.now, client, Origin::Device, request, is_limited),
                     // The volume was fenced before this process started.
                     None => device.on_completion(Completion { id: request.id, result: Err(Error::Fenced) }),

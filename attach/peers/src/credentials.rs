@@ -2,7 +2,7 @@
 //! since a slow disk must not delay I/O.
 //!
 //! Open connections keep their certificates; new ones use the current files. Files that cannot be used change nothing,
-//! since a replacement may be under way.
+//! since a replacement may be under way. They are tried again at each check, since they may not be valid yet.
 
 use std::fs;
 use std::io;
@@ -61,15 +61,18 @@ impl Credentials {
     pub(crate) fn watch(paths: IdentityPaths, holder: String, waker: Arc<Waker>) -> io::Result<Credentials> {
         let (sender, replaced) = channel();
         let (stop, stopped) = channel::<()>();
-        let mut last_contents = contents(&paths);
+        let (mut last_contents, mut is_refused) = (contents(&paths), false);
         thread::Builder::new().name("certificates".into()).spawn(move || {
             while stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let now = contents(&paths);
-                if now == last_contents {
+                let has_changed = now != last_contents;
+                if !has_changed && !is_refused {
                     continue;
                 }
                 last_contents = now;
-                match load(&paths, &holder) {
+                let loaded = load(&paths, &holder);
+                is_refused = loaded.is_err();
+                match loaded {
                     Ok(credentials) => {
                         if sender.send(credentials).is_err() {
                             return;
@@ -77,6 +80,7 @@ impl Credentials {
                         // This fails only if the event loop has ended.
                         let _ = waker.wake();
                     }
+                    Err(_) if !has_changed => {}
                     Err(error) => tracing::error!(
                         %error,
                         "cannot use the changed certificate files; keeping the previous ones"

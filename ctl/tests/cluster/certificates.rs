@@ -54,6 +54,22 @@ fn certificates_of_another_authority_are_rejected() {
 }
 
 #[test]
+fn a_certificate_that_is_not_valid_yet_is_used_once_it_is() {
+    let cluster = Cluster::start(&["--nodes", "1"]);
+    let pki = cluster.dir().join("pki");
+    let authority = Authority::load(&pki.join("ca.pem"), &pki.join("ca.key")).expect("an authority");
+    let file = cluster.file();
+    let id: NodeId = file["nodes"][0]["id"].as_str().expect("an identifier").parse().expect("an identifier");
+    let peer = PeerIdentity { role: PeerRole::Node, id: id.as_u128() };
+    let validity = Validity { not_before: SystemTime::now() + Duration::from_secs(12), ..validity() };
+    let issued = authority.issue(peer, validity).expect("a certificate");
+    issued.save(&pki.join("node-0.pem"), &pki.join("node-0.key")).expect("saved");
+    signal(cluster.pid("node-0"), libc::SIGHUP);
+    wait_for("the node refuses it", || cluster.log("node-0").contains("cannot be used").then_some(()));
+    wait_for("the node uses it", || cluster.log("node-0").contains("were replaced").then_some(()));
+}
+
+#[test]
 fn replaced_certificates_are_used_without_a_restart() {
     let (ours, theirs) = (Cluster::start(&[]), Cluster::start(&["--nodes", "1"]));
     ours.must(&["volume", "create", "v", "--size", "64Mi"]);

@@ -1,7 +1,8 @@
 //! Certificates that are replaced while the node runs: their files are checked at intervals, and on SIGHUP.
 //!
 //! Connections keep the certificates they began with; new ones, in both directions, use the present files. Files that
-//! cannot be used change nothing: their replacement may still be under way.
+//! cannot be used change nothing: their replacement may still be under way. They are tried again at each check, since
+//! they may not be valid yet.
 
 use std::io;
 use std::sync::Arc;
@@ -21,16 +22,20 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Applies replaced certificates for as long as the node runs.
 pub(crate) async fn keep(services: Arc<Services>, tls: watch::Sender<TlsConfigs>) -> io::Result<()> {
     let mut hangup = signal(SignalKind::hangup())?;
-    let mut checked_files = services.config.credential_files();
+    let (mut checked_files, mut is_refused) = (services.config.credential_files(), false);
     loop {
         tokio::select! { _ = hangup.recv() => {}, () = tokio::time::sleep(POLL_INTERVAL) => {} }
         let found = services.config.credential_files();
-        if found == checked_files {
+        let has_changed = found != checked_files;
+        if !has_changed && !is_refused {
             continue;
         }
         checked_files = found;
-        match replace(&services, &tls).await {
+        let replaced = replace(&services, &tls).await;
+        is_refused = replaced.is_err();
+        match replaced {
             Ok(()) => tracing::info!("the certificates were replaced: new connections use them"),
+            Err(_) if !has_changed => {}
             Err(error) => tracing::error!("the certificates in the directory cannot be used: {error:#}"),
         }
     }

@@ -24,21 +24,23 @@ impl Shard {
         }
     }
 
-    /// An agent that resumes an attachment may know only nodes from which the replicas have moved. If the catalogue is here,
-    /// it is sent on like by a replica that does not lead.
+    /// An agent that resumes an attachment, or that was cut off, may know only nodes from which the replicas have moved. If
+    /// the catalogue is here, it is sent on like by a replica that does not lead.
     fn on_client_without_replica(&mut self, client: ClientId, request: &Request) {
         let volume = request.volume();
         let catalogue = self.metadata.as_ref().map(MetadataGroup::catalogue);
         let members = catalogue.and_then(|catalogue| catalogue.volumes().get(&volume)).map(|volume| &volume.members);
         let nodes: Vec<_> = members.into_iter().flatten().map(|entry| entry.member.node).collect();
         let effects = &mut self.core.effects;
-        if matches!(request, Request::OpenSession { .. }) && !nodes.is_empty() {
-            let term = Term::default();
-            effects.clients.push((client, Reply::NotLeader { volume, term, leader: None }));
+        let term = Term::default();
+        let reply = match request {
+            Request::OpenSession { .. } if !nodes.is_empty() => Reply::NotLeader { volume, term, leader: None },
+            // In an open session this only ends the belief that this node leads, whatever its term was.
+            _ => Reply::Refused { volume, instance: instance(request), reason: session::Refusal::UnknownVolume },
+        };
+        effects.clients.push((client, reply));
+        if !matches!(request, Request::Attach { .. }) && !nodes.is_empty() {
             effects.replicas.push((client, ReplicaNodes { volume, term, nodes }));
-        } else {
-            let reason = session::Refusal::UnknownVolume;
-            effects.clients.push((client, Reply::Refused { volume, instance: instance(request), reason }));
         }
     }
 

@@ -9,9 +9,11 @@ use holdfast_storage_node_metadata::{Catalogue, Outcome, Refusal, planner, upkee
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, ClientId, ClientRole, Event, Shard};
 use holdfast_storage_node_store::device::Device;
 use holdfast_storage_node_store::store::Store;
+use holdfast_types::block::Operation;
 use holdfast_types::id::{GroupId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::log::Position;
 use holdfast_wire_protocol::PROTOCOL_VERSION;
-use holdfast_wire_protocol::session::{Epoch, Instance, Reply, Request};
+use holdfast_wire_protocol::session::{Epoch, Instance, Reply, Request, Session, Stamp};
 
 use crate::snapshots::Writer;
 use crate::world::{CLUSTER, Cluster, node};
@@ -311,5 +313,13 @@ fn a_node_with_the_catalogue_sends_a_resuming_agent_on_to_the_replicas() {
     let resume = Event::Client { client: ClientId(1), role: ClientRole::Agent, request };
     let effects = cluster.shards[other].step(vec![resume], cluster.now);
     assert!(matches!(effects.clients[..], [(_, Reply::NotLeader { .. })]), "{:?}", effects.clients);
+    assert_eq!(effects.replicas[0].1.nodes, [holder]);
+
+    // An agent with an open session may have been cut off while the replicas moved.
+    let stamp = Stamp { epoch: Epoch(1), session: Session(1), sequence: 0, oldest: 0 };
+    let request = Request::Io { volume: group.volume, stamp, seen: Position::default(), operation: Operation::Flush };
+    let flush = Event::Client { client: ClientId(1), role: ClientRole::Agent, request };
+    let effects = cluster.shards[other].step(vec![flush], cluster.now);
+    assert!(matches!(effects.clients[..], [(_, Reply::Refused { .. })]), "{:?}", effects.clients);
     assert_eq!(effects.replicas[0].1.nodes, [holder]);
 }

@@ -270,8 +270,8 @@ pub fn usable_bytes(file: &File) -> io::Result<u64> {
     let metadata = file.metadata()?;
     let mut bytes = metadata.len();
     // The metadata of a block device states 0.
-    // SAFETY: the descriptor is open for the length of the call, which writes one u64 to the address that it gets.
     if metadata.file_type().is_block_device()
+        // SAFETY: the descriptor is open for the length of the call, which writes one u64 to the address that it gets.
         && unsafe { libc::ioctl(file.as_raw_fd(), BLKGETSIZE64, &raw mut bytes) } != 0
     {
         return Err(io::Error::last_os_error());

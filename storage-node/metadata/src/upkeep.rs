@@ -358,6 +358,9 @@ pub fn leave_stalled_disk(catalogue: &Catalogue, disk: DiskId, fresh_replica: Re
         if left <= needed {
             return None;
         }
+        // A stalled disk reports no free space. That keeps volumes away from it, but not the catalogue, which reserves none.
+        let (_, target) = plan_replacement(catalogue, &placement, Some(stalled.replica)).ok()?;
+        catalogue.disks().get(&target).filter(|target| target.free_bytes > 0)?;
         let change = MemberChange::Replace(*stalled);
         plan_change(catalogue, &observations, &placement, change, active_replacements, fresh_replica)
     })

@@ -339,7 +339,7 @@ impl<S: StateMachine> Replica<S> {
             self.call_even_if_stopped(context, |raft, now, view| raft.step_down(now, view));
             self.ask_successors(outputs);
         }
-        self.assert_settled();
+        self.assert_processed();
     }
 
     /// Of the effects of a stopped replica, only the requests to take over its leadership are carried out.

@@ -7,7 +7,7 @@
 //! A leader whose entries wait long sends them again. Such a repetition is dropped while the first copy still waits, or
 //! each delay would add more delay.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use holdfast_storage_node_replica::wire::AppendedEntries;
 use holdfast_storage_node_shard::{INFLIGHT_BYTES_MAX, WAITING_BYTES_MAX};
@@ -29,8 +29,11 @@ pub(crate) type Stream = Option<(GroupId, ReplicaId)>;
 pub(crate) struct PeerQueue {
     /// Only streams with messages.
     streams: BTreeMap<Stream, StreamQueue>,
-    /// Each stream by the turn of its first message, which counts the bytes that the stream has sent.
-    turns: BTreeSet<(u64, Stream)>,
+    /// Each stream by the turn of its first message, which counts the bytes that the stream has sent. Of equal turns, the
+    /// one with the lower ticket is first.
+    turns: BTreeMap<(u64, u64), Stream>,
+    /// Counts the turns that were given out.
+    tickets: u64,
     /// The turn of the message that left last. A stream that begins to wait starts here.
     present_turn: u64,
     bytes: usize,
@@ -58,18 +61,18 @@ impl PeerQueue {
             return false;
         }
         let queue = self.streams.entry(stream).or_default();
-        if queue.messages.is_empty() {
-            self.turns.insert((self.present_turn, stream));
-        }
         queue.messages.push_back((message, entries));
         queue.bytes += bytes;
+        if queue.messages.len() == 1 {
+            self.give_turn(stream, self.present_turn);
+        }
         self.bytes += bytes;
         self.assert_invariants();
         true
     }
 
     pub(crate) fn take(&mut self) -> Option<Encoded> {
-        let (turn, stream) = self.turns.pop_first()?;
+        let ((turn, _), stream) = self.turns.pop_first()?;
         assert!(turn >= self.present_turn, "turns only advance");
         let queue = self.streams.get_mut(&stream).expect("a stream with a turn has messages");
         let (message, _) = queue.messages.pop_front().expect("a stream with a turn has messages");
@@ -80,13 +83,18 @@ impl PeerQueue {
         if queue.messages.is_empty() {
             self.streams.remove(&stream);
             // Otherwise a stream with one message at a time would always come first.
-            let next_turn = self.turns.first().map_or(turn, |(next_turn, _)| *next_turn);
+            let next_turn = self.turns.keys().next().map_or(turn, |(next_turn, _)| *next_turn);
             self.present_turn = next_turn.min(turn + bytes as u64);
         } else {
-            self.turns.insert((turn + bytes as u64, stream));
+            self.give_turn(stream, turn + bytes as u64);
         }
         self.assert_invariants();
         Some(message)
+    }
+
+    fn give_turn(&mut self, stream: Stream, turn: u64) {
+        self.tickets += 1;
+        self.turns.insert((turn, self.tickets), stream);
     }
 
     fn assert_invariants(&self) {

@@ -238,7 +238,7 @@ impl VolumeGroup {
             if outputs.is_empty() {
                 self.count_waiting(core);
                 self.notice_whole(core);
-                return self.assert_settled(core);
+                return self.assert_processed(core);
             }
             for output in outputs.drain(..) {
                 self.on_output(core, output);

@@ -6,7 +6,7 @@ use holdfast_storage_node_metadata::catalogue::{Catalogue, Disk, DiskState, Node
 use holdfast_storage_node_metadata::command::{
     Command, RegisterDisk, RegisterNode, SetDiskState, SetNodeState, UpdateDisk,
 };
-use holdfast_storage_node_metadata::{Refusal, upkeep};
+use holdfast_storage_node_metadata::{Refusal, spec, upkeep};
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
@@ -34,7 +34,6 @@ pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -
             && known.zone.as_deref().unwrap_or_default() == request.zone
     });
     if !known {
-        must_not_be_copy(services, &catalogue, node, request).await?;
         let register = RegisterNode {
             node,
             name: lookup::name(&request.name)?,
@@ -42,6 +41,7 @@ pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -
             api_address: request.api_address.clone(),
             zone: (!request.zone.is_empty()).then(|| request.zone.clone()),
         };
+        must_not_be_copy(services, &catalogue, node, request).await?;
         services.change(Command::RegisterNode(register)).await?;
     }
     if catalogue.nodes().get(&node).is_some_and(|known| known.state == NodeState::Away) {
@@ -119,6 +119,9 @@ async fn must_not_be_copy(
     let addresses = (&request.peer_address, &request.api_address);
     if (&known.peer_address, &known.api_address) == addresses {
         return Ok(());
+    }
+    for address in [&request.peer_address, &request.api_address] {
+        spec::check_address(address).map_err(|error| convert::refused(&error.into()))?;
     }
     // A node that has moved is not connected before it is registered, and must not wait for its former host.
     if services.links().await.get(&node).is_none_or(|link| link.connected)

@@ -28,7 +28,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// What also holds once the effects of the core are carried out.
-    pub(super) fn assert_settled(&self) {
+    pub(super) fn assert_processed(&self) {
         self.assert_invariants();
         if self.stopped.is_some() {
             return;

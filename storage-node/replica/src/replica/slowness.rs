@@ -3,7 +3,7 @@
 //! The leader times one entry after the other at every voter, itself included, so a slow disk and a slow link count the
 //! same. Voters are only compared with each other: if all are slow, none is. Pure.
 //!
-//! If all followers are late, the leader is *remote*: either its own link is slow, or the followers are. It cannot tell
+//! If all followers are late, the leader is *remote*: either its own link is slow, or the followers are. It cannot know
 //! which, so it hands over as a *trial*. If its link is the cause, the next leader finds it slow and keeps the
 //! leadership. If the leadership returns, the followers count as slow, and further trials become rare.
 

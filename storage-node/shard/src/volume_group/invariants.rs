@@ -22,7 +22,7 @@ impl VolumeGroup {
     }
 
     /// What also holds once the outputs of the replica are handled.
-    pub(super) fn assert_settled(&self, core: &Core) {
+    pub(super) fn assert_processed(&self, core: &Core) {
         self.assert_invariants(core);
         if let Some(term) = self.serving {
             assert_eq!((term, Some(self.replica.id())), (self.replica.term(), self.replica.leader()), "it still leads");

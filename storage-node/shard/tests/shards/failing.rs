@@ -6,10 +6,11 @@ use std::time::Duration;
 use holdfast_storage_node_consensus::MessageBody;
 use holdfast_storage_node_replica::wire;
 use holdfast_types::block::{Error, Operation};
+use holdfast_types::id::VolumeId;
 use holdfast_wire_protocol::peer::PeerMessage;
 use holdfast_wire_protocol::session::Reply;
 
-use crate::snapshots::Writer;
+use crate::snapshots::{Writer, take};
 use crate::world::{Cluster, VOLUME_BYTES, node};
 
 #[test]
@@ -99,12 +100,21 @@ fn a_planted_leader_that_asks_only_once_is_found() {
 fn replace_a_leader_whose_write_hangs_beside_reads() {
     let mut cluster = Cluster::new();
     Writer::attach(&mut cluster, 1).write_and_wait(&mut cluster, 0, 7);
-    // Afterwards the block is read from the disk.
+    // After the checkpoint of a snapshot and a restart, the block is read from the disk.
+    let snapshot = take(&cluster, 1, "first");
+    cluster.ask_leader(snapshot);
+    cluster.pass(Duration::from_secs(1));
     cluster.restart();
     let (mut writer, leader) = (Writer::attach(&mut cluster, 2), cluster.leader().unwrap());
+    // The write is that of another volume, because the reads of its own would wait for it.
+    let read_volume = std::mem::replace(&mut cluster.volume, VolumeId::from_bytes([20; 16]).unwrap());
+    cluster.create_volume("other", 16 << 20, None);
+    let mut other_writer = Writer::attach(&mut cluster, 3);
+    let (write, other_leader) = (other_writer.write(&cluster, 1, 8), cluster.leader().unwrap());
+    cluster.volume = read_volume;
+    assert_eq!(cluster.leader(), Some(leader));
     cluster.hanging_writes = Some(leader);
-    let write = writer.write(&cluster, 1, 8);
-    cluster.step(leader, vec![write]);
+    cluster.step(other_leader, vec![write]);
     let until = cluster.now + Duration::from_secs(10);
     while cluster.leader().is_none_or(|next| next == leader) {
         assert!(cluster.now < until, "the leader stays");

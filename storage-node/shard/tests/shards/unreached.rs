@@ -46,9 +46,9 @@ fn a_slow_leader_does_not_hand_back_to_replicas_out_of_reach() {
     let mut host = Host::attach(&cluster, &[follower]);
     // It tries the third replica once.
     host.write_for(&mut cluster, 30);
-    let settled_in = cluster.term();
+    let final_term = cluster.term();
     assert!(host.write_for(&mut cluster, 30) > 30);
-    assert_eq!((cluster.leader(), cluster.term()), (Some(follower), settled_in));
+    assert_eq!((cluster.leader(), cluster.term()), (Some(follower), final_term));
 }
 
 #[test]

@@ -45,6 +45,10 @@ planted! {
     planted_overtakes_read_modify_write: OvertakesReadModifyWrite, None, 4;
     planted_set_back_disk_trusted: SetBackDiskTrusted, Some(FaultKind::SetBack), 3;
     planted_note_keeps_first_nodes: NoteKeepsFirstNodes, Some(FaultKind::MembershipChange), 1;
+    planted_replies_unlimited: RepliesUnlimited, Some(FaultKind::SlowLink), 2;
+    planted_closed_connection_kept: ClosedConnectionKept, Some(FaultKind::Garbage), 1;
+    planted_restored_memory_trusted: RestoredMemoryTrusted, Some(FaultKind::MemoryRestored), 2;
+    planted_boot_epoch_falls: BootEpochFalls, Some(FaultKind::DiskWiped), 2;
     planted_no_room_below_fails: NoRoomBelowFails, Some(FaultKind::FullBelow), 1;
     planted_unreadable_superblock_copy: UnreadableSuperblockCopy, Some(FaultKind::RottenCopy), 1;
     planted_damaged_replica_frees: DamagedReplicaFrees, Some(FaultKind::LostCopy), 8;

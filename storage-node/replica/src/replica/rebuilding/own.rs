@@ -352,7 +352,8 @@ impl<S: StateMachine> Replica<S> {
         }
         if is_wal_nearly_full(context.store) && self.raft.status().last.index > self.checkpoints.durable {
             self.checkpoints.is_due = false;
-            self.raft.forget_log(context.now);
+            // This may also discard a configuration.
+            self.call(context, |raft, now, _| raft.forget_log(now));
             self.applied.apply_to = self.applied.position.index;
             self.queue.restart_log();
         }

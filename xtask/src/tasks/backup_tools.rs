@@ -36,6 +36,8 @@ pub fn install_s3_server(workspace: &Workspace) -> Result<()> {
             .env("GOBIN", tools::programs_directory(workspace)?)
             .env("GOCACHE", workspace.target.join("tools/go-build"))
             .env("CGO_ENABLED", "0")
+            .env("GOGC", "800")
+            .env("GOMEMLIMIT", "3GiB")
             .run()?;
     }
     Ok(())

@@ -77,8 +77,13 @@ pub fn run(workspace: &Workspace, action: &Action, options: &Options) -> Result<
         Action::Load => return cluster.load(&[image::name(workspace)?]),
         Action::Down => return cluster.down(),
     }
-    println!("export KUBECONFIG={} PATH={}", cluster.kubeconfig.display(), cluster.path().display());
+    println!("export KUBECONFIG={} PATH={}", quoted(cluster.kubeconfig.as_os_str()), quoted(&cluster.path()));
     Ok(())
+}
+
+/// The value as one word of a shell command.
+fn quoted(value: &OsStr) -> String {
+    format!("'{}'", value.to_string_lossy().replace('\'', r"'\''"))
 }
 
 impl<'a> Cluster<'a> {
@@ -101,6 +106,9 @@ impl<'a> Cluster<'a> {
 
     /// If no registry is reachable: prepares this host and builds the node image.
     pub fn prepare(&self) -> Result<()> {
+        if let Some(obstacle) = self.obstacle() {
+            bail!("cannot create the nodes of a cluster: {obstacle}");
+        }
         self.offline.as_ref().map_or(Ok(()), |offline| offline.prepare(self.workspace))
     }
 
@@ -149,7 +157,8 @@ impl<'a> Cluster<'a> {
         Ok(directory)
     }
 
-    fn down(&self) -> Result<()> {
+    /// Deletes the cluster if it exists.
+    pub fn down(&self) -> Result<()> {
         if let Some(offline) = &self.offline {
             // Without kind, no cluster was created with it.
             if !offline.programs.join("kind").exists() {

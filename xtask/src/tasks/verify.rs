@@ -39,7 +39,8 @@ pub fn run(workspace: &Workspace, is_after_test: bool, options: &Options) -> Res
         return run::skip(&format!("the lanes {}", LANES.join(", ")), &obstacle);
     }
     let lanes = e2e::prepare(workspace, &cluster, &e2e::Arguments::with_tested_programs(&LANES), None)?;
-    run::beside(steps, || lanes.run())?;
+    // An idle cluster would take processor time from the steps that are left.
+    run::beside(steps, || lanes.run().and_then(|()| cluster.down()))?;
     eprintln!("== left out: the long lanes on Kubernetes, which `cargo xtask e2e --tested` runs");
     Ok(())
 }

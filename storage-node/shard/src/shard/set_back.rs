@@ -176,8 +176,9 @@ impl Shard {
 
     /// Another shard of the same device was set back, so this one was too. The peers that can prove it may be away.
     pub(crate) fn on_device_set_back(&mut self) {
-        // Otherwise this shard has noticed it by itself.
-        if !self.options.trusts_disk && self.set_back_now().is_none_or(|_| self.recovery.is_over()) {
+        let has_noticed = self.lives.set_back().is_some_and(|set_back| set_back.noticed_in == self.lives.boot());
+        let is_being_handled = has_noticed && !self.recovery.is_over();
+        if !self.options.trusts_disk && !is_being_handled {
             self.distrust_replicas();
             self.core.effects.changed.cluster = true;
         }

@@ -134,6 +134,37 @@ fn a_set_back_that_another_shard_of_the_device_notices_completes_no_quorum() {
     cluster.run_until("the replica is rebuilt", |cluster| is_current(cluster, follower));
 }
 
+/// The notes of the disk still have an earlier set-back, and one of its replicas has not been healed since.
+#[test]
+fn an_earlier_set_back_hides_none_that_another_shard_notices() {
+    let mut cluster = cluster_of(4);
+    let unhealed = create_ready_volume(&mut cluster, 1, 2);
+    let healed = create_ready_volume(&mut cluster, 2, 3);
+    let holder = |is_shared: bool| {
+        let (of_unhealed, of_healed) = (holders(&cluster, unhealed), holders(&cluster, healed));
+        (0..4).find(|number| of_unhealed.contains(&node(*number)) && of_healed.contains(&node(*number)) == is_shared)
+    };
+    let (shared, away) = (holder(true).unwrap(), holder(false).unwrap());
+    let distrusted = |cluster: &Cluster| cluster.shards[shared].report().log_damage.following;
+    let mut writer = Writer::attach(&mut cluster, 1);
+    let copy = cluster.disk(shared);
+    writer.write_and_wait(&mut cluster, 0, 1);
+    cluster.pass(Duration::from_secs(1));
+    cluster.stop(away);
+    cluster.stop(shared);
+    cluster.replace_disk(shared, copy);
+    cluster.start(shared);
+    cluster.run_until("the set-back is noticed", |cluster| is_set_back(cluster, shared));
+    cluster.run_until("one replica is healed", |cluster| !distrusted(cluster).contains(&healed));
+    cluster.pass(Duration::from_secs(1));
+
+    cluster.stop(shared);
+    cluster.start(shared);
+    assert!(distrusted(&cluster).contains(&unhealed) && !distrusted(&cluster).contains(&healed));
+    cluster.step(shared, vec![Event::DeviceSetBack]);
+    assert!(distrusted(&cluster).contains(&healed));
+}
+
 /// A volume with two replicas and a first write. Returns the nodes of its leader and its follower, and the third node.
 fn volume_with_two_replicas() -> (Cluster, Writer, [usize; 3]) {
     let mut cluster = cluster_of(3);

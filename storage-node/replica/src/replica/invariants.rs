@@ -22,7 +22,8 @@ impl<S: StateMachine> Replica<S> {
         if self.stopped.is_some() || self.rebuilds.installing() {
             return;
         }
-        assert!(applied.index <= announced, "applied entries are committed and durable");
+        // An installed state is durable although the entries that it covers may not be flushed here.
+        assert!(applied.index <= announced.max(self.checkpoints.durable), "applied entries are committed and durable");
         assert!(applied.term <= raft.term(), "no entry of a later term is applied");
         debug_assert_eq!(raft.position_at(applied.index), Some(applied), "the log continues the applied state");
     }

@@ -112,6 +112,8 @@ pub struct Host {
     pub rots_pages: bool,
     /// Power fails in the write of a header that follows this many others.
     pub headers_left: Option<u64>,
+    /// Until this time the messages of groups from its node to other nodes are lost.
+    pub drops_messages_until: Timestamp,
     /// Power fails during the next start, in the write that follows this many others.
     pub start_writes_left: Option<u64>,
     /// Groups whose replica on this disk was made useless.
@@ -179,6 +181,7 @@ impl Host {
             older_boots: 0,
             rots_pages: true,
             headers_left: None,
+            drops_messages_until: Timestamp::ZERO,
             start_writes_left: None,
             lost: BTreeSet::new(),
             found_damage: false,

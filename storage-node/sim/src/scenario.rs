@@ -27,7 +27,7 @@ pub const OPERATIONS_MIN: u64 = 2_000;
 pub const FAULTS_MIN: u64 = 3;
 
 /// Events that must occur in some of many seeds; otherwise the success of these seeds proves little.
-pub const MARKS: [&str; 31] = [
+pub const MARKS: [&str; 32] = [
     "a second leader",
     "a restart",
     "a checkpoint",
@@ -57,6 +57,7 @@ pub const MARKS: [&str; 31] = [
     "a volume with two replicas",
     "a volume with four replicas",
     "a replica on a further disk",
+    "a leader succeeded although its request was lost",
     "volumes serving beside a lost disk",
     "a disk replaced after its clock was ahead",
 ];
@@ -151,7 +152,10 @@ impl Scenario {
             let operations: u64 = world.targets.iter().map(|target| target.completed).sum();
             let faults: u64 =
                 world.plan.occurred.iter().filter(|(kind, _)| kind.breaks()).map(|(_, count)| count).sum();
-            world.now.since(start) >= CHAOS_MIN && operations >= OPERATIONS_MIN + 200 && faults > FAULTS_MIN
+            world.now.since(start) >= CHAOS_MIN
+                && operations >= OPERATIONS_MIN + 200
+                && faults > FAULTS_MIN
+                && !world.awaits_successors()
         };
         self.world.run_until(start + CHAOS_MAX, enough)?;
         self.note_lagging();

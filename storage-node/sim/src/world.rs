@@ -75,6 +75,8 @@ pub enum Timer {
     Report,
     /// The disk that failed is replaced.
     Replace,
+    /// The groups that a failed disk led must have other leaders.
+    CheckSuccessors,
     /// A node's disk accepts replicas again.
     Keep(usize),
     /// A disk is rolled back to an earlier state; if that is not fair now, it is tried this many times more.
@@ -143,6 +145,8 @@ pub struct World {
     pub events: u64,
     /// The leader of each term of a group, recorded when it is first seen.
     elected: BTreeMap<(GroupId, Term), ReplicaId>,
+    /// The groups that a disk led when it failed, with the terms of those leaders.
+    awaiting_successor: Vec<(GroupId, Term)>,
     /// What is due at which time; timers of the same time run in the order of their numbers.
     timers: BTreeMap<(Timestamp, u64), Timer>,
     next_timer: u64,
@@ -183,6 +187,7 @@ impl World {
             verbose,
             events: 0,
             elected: BTreeMap::new(),
+            awaiting_successor: Vec::new(),
             timers: BTreeMap::new(),
             next_timer: 0,
             dialled: BTreeMap::new(),
@@ -349,6 +354,7 @@ impl World {
             Timer::LateAttachment => self.advance_late_attachment(),
             Timer::SetBack(attempts_left) => self.set_disk_back(attempts_left),
             Timer::Replace => self.replace_disk(),
+            Timer::CheckSuccessors => return self.check_successors(),
             Timer::Keep(number) => {
                 let disk = self.hosts[number].disk_id;
                 self.send_to_all(&Command::SetDiskState(SetDiskState { disk, state: DiskState::Active }));

@@ -54,6 +54,7 @@ impl World {
             if !self.hosts[number].may_fail {
                 return Err(Failure::Incorrect(format!("{end:?} gives up an intact disk: {reason}")));
             }
+            self.on_disk_given_up(number);
         }
         if effects.set_back.is_some() {
             self.on_set_back_noticed(number)?;

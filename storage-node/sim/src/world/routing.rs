@@ -41,6 +41,10 @@ impl Network for Sockets<'_> {
         if !self.connections.is_current(self.end, to, connection) {
             return Err(SendError::Closed);
         }
+        let drops = |host: &Host| host.end == self.end && self.now < host.drops_messages_until;
+        if class == Class::Data && matches!(to, End::Node(_)) && self.hosts.iter().any(drops) {
+            return Ok(());
+        }
         self.connections.send(self.now, self.end, to, class, message)
     }
 

@@ -8,6 +8,7 @@ mod hosts;
 mod links;
 mod set_backs;
 mod snapshots;
+mod successions;
 
 use std::time::Duration;
 
@@ -97,7 +98,9 @@ impl World {
 
     /// Undoes everything that can be undone, except the failure of a disk that is to stay.
     pub(crate) fn heal(&mut self) {
-        self.cancel(|timer| matches!(timer, Timer::Fault | Timer::LateAttachment | Timer::SetBack(_)));
+        self.cancel(|timer| {
+            matches!(timer, Timer::Fault | Timer::CheckSuccessors | Timer::LateAttachment | Timer::SetBack(_))
+        });
         self.kill_next_leader = false;
         if self.plan.doomed.is_none() || self.timers.values().any(|timer| *timer == Timer::Replace) {
             self.heal_lost_disk();

@@ -635,7 +635,7 @@ impl Client {
         let (volume, epoch) = (self.volume, opened.epoch);
         let request = match control.body {
             ControlBody::SetFormatted(formatted) => Request::SetFormatted { volume, epoch, formatted },
-            ControlBody::Detach => Request::Detach { volume, epoch },
+            ControlBody::Detach => Request::Detach { volume, epoch, session: Some(opened.session) },
         };
         self.effects.push(ClientEffect::Send { to, request });
     }

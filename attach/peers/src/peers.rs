@@ -259,10 +259,7 @@ impl Peers {
         let class = if matches!(request, Request::Io { .. }) { Class::Data } else { Class::Control };
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let Some(connection) = peer.connection.filter(|_| peer.connected_at.is_some()) else { return };
-        if peer.version < request.first_version() {
-            return;
-        }
-        let encoded = request.encode();
+        let Some(encoded) = request.encode_for(peer.version) else { return };
         let frame = Frame { kind: encoded.kind, meta: encoded.meta, payload: encoded.payload };
         if peer.waiting.is_empty() {
             match self.transport.send(connection, class, frame.clone()) {

@@ -92,7 +92,7 @@ mod tests {
         let stamp = Stamp { epoch, session: Session(2), sequence: 1, oldest: 1 };
         [
             Request::OpenSession { volume, epoch, instance: Instance(9) },
-            Request::Detach { volume, epoch },
+            Request::Detach { volume, epoch, session: None },
             Request::SetFormatted { volume, epoch, formatted: Formatted::Formatting },
             Request::Io { volume, stamp, seen: Position::default(), operation: Operation::Flush },
         ]

@@ -13,6 +13,8 @@ use holdfast_types::block::{Error, Geometry, Limits, Operation};
 use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_types::log::{Position, Term};
 
+use crate::wire::Encoded;
+
 /// Counts attachments of a volume. Allocated by the volume's own log; rises with every `Attach`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch(pub u64);
@@ -44,6 +46,8 @@ pub const REASON_BYTES_MAX: usize = 1024;
 pub const LOCAL_VERSION: u16 = 6;
 /// The first version of the protocol with [`Request::Lead`].
 pub const LEAD_VERSION: u16 = 7;
+/// The first version of the protocol in which [`Request::Detach`] names a session.
+pub const DETACH_SESSION_VERSION: u16 = 7;
 
 /// Maximum number of outstanding mutations of a session: `sequence < oldest + WINDOW`.
 pub const SESSION_WINDOW: u64 = 1024;
@@ -87,6 +91,8 @@ pub enum Request {
     Detach {
         volume: VolumeId,
         epoch: Epoch,
+        /// The request is refused if a later session is open. Since [`DETACH_SESSION_VERSION`].
+        session: Option<Session>,
     },
     SetFormatted {
         volume: VolumeId,
@@ -135,11 +141,21 @@ impl Request {
         match self {
             Request::Attach { .. }
             | Request::OpenSession { .. }
-            | Request::Detach { .. }
+            | Request::Detach { session: None, .. }
             | Request::SetFormatted { .. }
             | Request::Io { .. } => 1,
             Request::Local { .. } => LOCAL_VERSION,
             Request::Lead { .. } => LEAD_VERSION,
+            Request::Detach { session: Some(_), .. } => DETACH_SESSION_VERSION,
+        }
+    }
+
+    /// Encodes as much of the request as a node of this version reads; `None` if it has no such request.
+    pub fn encode_for(&self, version: u16) -> Option<Encoded> {
+        match *self {
+            _ if version >= self.first_version() => Some(self.encode()),
+            Request::Detach { volume, epoch, .. } => Some(Request::Detach { volume, epoch, session: None }.encode()),
+            _ => None,
         }
     }
 }

@@ -428,7 +428,10 @@ fn detach_waits_for_outstanding_requests() {
     bench.write(1);
     bench.client.detach(bench.now);
     bench.write(2);
-    let detach = ClientEffect::Send { to: node(A), request: Request::Detach { volume: volume(), epoch: EPOCH } };
+    let detach = ClientEffect::Send {
+        to: node(A),
+        request: Request::Detach { volume: volume(), epoch: EPOCH, session: Some(SESSION) },
+    };
     let effects = bench.effects();
     assert!(!effects.contains(&detach));
     assert_eq!(completions(&effects), [(2, Err(Error::Unavailable))], "no new requests");
@@ -455,7 +458,10 @@ fn detach_before_the_session_is_open_is_sent_once_it_opens() {
     bench.client.detach(bench.now);
     bench.effects();
     bench.reply(A, attached());
-    let detach = ClientEffect::Send { to: node(A), request: Request::Detach { volume: volume(), epoch: EPOCH } };
+    let detach = ClientEffect::Send {
+        to: node(A),
+        request: Request::Detach { volume: volume(), epoch: EPOCH, session: Some(SESSION) },
+    };
     assert!(bench.effects().contains(&detach));
 }
 

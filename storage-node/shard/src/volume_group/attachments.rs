@@ -75,6 +75,13 @@ impl VolumeGroup {
                 }
             },
             Request::OpenSession { epoch, instance, .. } => Command::OpenSession { epoch: *epoch, instance: *instance },
+            // The log entry has no session, so it is checked here, against all entries before it.
+            Request::Detach { session: Some(_), .. } if self.is_opening_session() => return,
+            Request::Detach { epoch, session: Some(session), .. } if *session < self.state().session() => {
+                let reason = session::Refusal::Stale { epoch: *epoch };
+                let reply = Reply::Refused { volume: self.volume(), instance: None, reason };
+                return core.effects.clients.push((client, reply));
+            }
             Request::Detach { epoch, .. } => Command::Detach { epoch: *epoch },
             Request::SetFormatted { epoch, formatted, .. } => {
                 Command::SetFormatted { epoch: *epoch, formatted: *formatted }
@@ -157,12 +164,25 @@ impl VolumeGroup {
     /// Whether an attachment or detachment is not applied yet. The control API's next one is decided only when the
     /// outcome of the former is known.
     fn attachment_under_way(&self) -> bool {
-        let proposed = self.proposals.values().map(|(_, proposal)| proposal);
-        proposed.chain(self.backlog.proposals()).any(|proposal| match proposal {
+        self.unapplied_proposals().any(|proposal| match proposal {
             Proposal::Order { order, .. } => order.is_attachment(),
             Proposal::Attachment { .. } => true,
             Proposal::Io(_) | Proposal::Metadata { .. } => false,
         })
+    }
+
+    /// Whether a new process has asked for a session, and the entry is not applied yet. A request to detach is dropped
+    /// meanwhile, and its client sends it again.
+    fn is_opening_session(&self) -> bool {
+        let present = self.state().attachment().map(|attachment| attachment.instance);
+        self.unapplied_proposals().any(|proposal| match proposal {
+            Proposal::Attachment { request: Request::OpenSession { instance, .. }, .. } => Some(*instance) != present,
+            _ => false,
+        })
+    }
+
+    fn unapplied_proposals(&self) -> impl Iterator<Item = &Proposal> {
+        self.proposals.values().map(|(_, proposal)| proposal).chain(self.backlog.proposals())
     }
 
     /// Maps the outcome of an attachment's log entry to the client's reply; the only place that does.

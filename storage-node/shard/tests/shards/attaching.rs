@@ -216,9 +216,30 @@ fn the_reply_for_an_ended_epoch_names_that_epoch() {
     assert_eq!(attached(&mut cluster, "a", 1, false), (1, false));
     assert_eq!(attached(&mut cluster, "b", 2, true), (2, false));
     let volume = cluster.volume;
-    for request in [open(&cluster, 1), Request::Detach { volume, epoch: Epoch(1) }] {
+    for request in [open(&cluster, 1), Request::Detach { volume, epoch: Epoch(1), session: None }] {
         let reply = heard(&mut cluster, "a", request);
         let reason = Refusal::Stale { epoch: Epoch(1) };
         assert!(matches!(&reply, Reply::Refused { reason: reported, .. } if *reported == reason), "{reply:?}");
     }
+}
+
+#[test]
+fn a_process_cannot_detach_the_volume_of_its_successor() {
+    let mut cluster = Cluster::new();
+    assert_eq!(attached(&mut cluster, "a", 1, false), (1, false));
+    let (volume, epoch, leader) = (cluster.volume, Epoch(1), cluster.leader().unwrap());
+    let request = open(&cluster, 1);
+    let Reply::Attached { session: first, .. } = heard(&mut cluster, "a", request) else { panic!("no session") };
+    let detach = |session| Request::Detach { volume, epoch, session: Some(session) };
+
+    // The first request arrives while the successor's session is in the log and not applied.
+    let open_next = Request::OpenSession { volume, epoch, instance: Instance(78) };
+    cluster.request_as(leader, ClientId(8), ClientRole::NodeAgent("a".into()), open_next);
+    cluster.request_as(leader, ClientId(9), ClientRole::NodeAgent("a".into()), detach(first));
+    cluster.pass(Duration::from_secs(1));
+    let reply = heard(&mut cluster, "a", detach(first));
+    assert!(matches!(&reply, Reply::Refused { reason: Refusal::Stale { .. }, .. }), "{reply:?}");
+    assert_eq!(attached(&mut cluster, "a", 2, false), (1, true));
+
+    assert_eq!(heard(&mut cluster, "a", detach(Session(first.0 + 1))), Reply::Detached { volume, epoch });
 }

@@ -57,7 +57,7 @@ impl Heard {
                 Request::Attach { volume, holder, instance, take_over: random.one_in(2) }
             }
             1 => Request::OpenSession { volume, epoch, instance },
-            2 => Request::Detach { volume, epoch },
+            2 => Request::Detach { volume, epoch, session: None },
             3 => Request::SetFormatted { volume, epoch, formatted: Formatted::Formatting },
             _ => {
                 self.sequence += random.below(2);

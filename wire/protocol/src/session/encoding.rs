@@ -32,10 +32,10 @@ impl Request {
                 meta.put_u128_le(instance.0);
                 kind::OPEN_SESSION
             }
-            Request::Detach { volume, epoch } => {
+            Request::Detach { volume, epoch, session } => {
                 put_volume(&mut meta, *volume);
                 meta.put_u64_le(epoch.0);
-                kind::DETACH
+                put_session(&mut meta, *session)
             }
             Request::SetFormatted { volume, epoch, formatted } => {
                 put_volume(&mut meta, *volume);
@@ -105,7 +105,11 @@ impl Request {
                 let epoch = Epoch(reader.u64("epoch")?);
                 Request::OpenSession { volume, epoch, instance: Instance(reader.u128("instance")?) }
             }
-            kind::DETACH => Request::Detach { volume, epoch: Epoch(reader.u64("epoch")?) },
+            kind::DETACH => Request::Detach { volume, epoch: Epoch(reader.u64("epoch")?), session: None },
+            kind::DETACH_SESSION => {
+                let epoch = Epoch(reader.u64("epoch")?);
+                Request::Detach { volume, epoch, session: Some(Session(reader.u64("session")?)) }
+            }
             kind::SET_FORMATTED => {
                 let epoch = Epoch(reader.u64("epoch")?);
                 Request::SetFormatted { volume, epoch, formatted: read_formatted(reader)? }
@@ -300,6 +304,13 @@ impl Reply {
         no_payload(message, &payload)?;
         Ok(reply)
     }
+}
+
+/// Returns the kind of the request to detach.
+fn put_session(meta: &mut BytesMut, session: Option<Session>) -> u16 {
+    let Some(session) = session else { return kind::DETACH };
+    meta.put_u64_le(session.0);
+    kind::DETACH_SESSION
 }
 
 /// Returns the kind of the request.

@@ -23,6 +23,7 @@ kinds! {
     LOCAL = 0x0105, "Local";
     LEAD_FOR_HOLDER = 0x0106, "LeadForHolder";
     LEAD_FOR_ATTACH = 0x0107, "LeadForAttach";
+    DETACH_SESSION = 0x0108, "DetachSession";
     READ = 0x0111, "Read";
     WRITE = 0x0112, "Write";
     WRITE_ZEROES = 0x0113, "WriteZeroes";

@@ -50,7 +50,9 @@ fn requests_have_these_bytes() {
     golden_request(attach, 0x0101, &format!("{VOLUME}{INSTANCE_7}0104006e2dc3a9"), b"");
     let open = Request::OpenSession { volume: volume(), epoch, instance };
     golden_request(open, 0x0102, &format!("{VOLUME}0201000000000000{INSTANCE_7}"), b"");
-    golden_request(Request::Detach { volume: volume(), epoch }, 0x0103, &format!("{VOLUME}0201000000000000"), b"");
+    let detach = |session| Request::Detach { volume: volume(), epoch, session };
+    golden_request(detach(None), 0x0103, &format!("{VOLUME}0201000000000000"), b"");
+    golden_request(detach(Some(Session(3))), 0x0108, &format!("{VOLUME}02010000000000000300000000000000"), b"");
     let local = Request::Local { volume: volume(), epoch, node: NodeId::from_bytes([0xab; 16]).unwrap() };
     golden_request(local, 0x0105, &format!("{VOLUME}0201000000000000{}", "ab".repeat(16)), b"");
     let lead = |claim| Request::Lead { volume: volume(), claim };
@@ -165,8 +167,18 @@ fn data_is_shared_and_not_copied() {
 }
 
 #[test]
+fn an_older_node_gets_only_what_it_reads() {
+    let (volume, epoch) = (volume(), Epoch(1));
+    let kind_for = |request: &Request, version| request.encode_for(version).map(|encoded| encoded.kind);
+    let detach = Request::Detach { volume, epoch, session: Some(Session(3)) };
+    assert_eq!([kind_for(&detach, 6), kind_for(&detach, 7)], [Some(0x0103), Some(0x0108)]);
+    let lead = Request::Lead { volume, claim: Claim::Holds(epoch) };
+    assert_eq!([kind_for(&lead, 6), kind_for(&lead, 7)], [None, Some(0x0106)]);
+}
+
+#[test]
 fn every_decode_error_names_the_cause() {
-    let Encoded { kind, meta, .. } = Request::Detach { volume: volume(), epoch: Epoch(1) }.encode();
+    let Encoded { kind, meta, .. } = Request::Detach { volume: volume(), epoch: Epoch(1), session: None }.encode();
     let decode = |meta: Bytes, payload: &'static [u8]| Request::decode(kind, meta, Bytes::from_static(payload));
     assert_eq!(
         decode(meta.slice(..20), b""),
@@ -177,7 +189,7 @@ fn every_decode_error_names_the_cause() {
     assert_eq!(decode(meta.clone(), b"xy"), Err(DecodeError::UnexpectedPayload { message: "Detach", length: 2 }));
     let zero: Bytes = [&[0; 16], &meta[16..]].concat().into();
     assert_eq!(decode(zero, b""), Err(DecodeError::Field(FieldError::ZeroId { message: "Detach", field: "volume" })));
-    assert_eq!(Request::decode(0x0108, meta.clone(), Bytes::new()), Err(DecodeError::UnknownKind { kind: 0x0108 }));
+    assert_eq!(Request::decode(0x01ff, meta.clone(), Bytes::new()), Err(DecodeError::UnknownKind { kind: 0x01ff }));
     // A reply is not decoded as a request, nor the other way round.
     assert_eq!(Reply::decode(kind, meta, Bytes::new()), Err(DecodeError::UnknownKind { kind }));
 }
@@ -287,7 +299,9 @@ fn any_request() -> impl Strategy<Value = Request> {
             epoch: Epoch(epoch),
             instance: Instance(instance)
         }),
-        (any_volume(), any::<u64>()).prop_map(|(volume, epoch)| Request::Detach { volume, epoch: Epoch(epoch) }),
+        (any_volume(), any::<(u64, Option<u64>)>()).prop_map(|(volume, (epoch, session))| {
+            Request::Detach { volume, epoch: Epoch(epoch), session: session.map(Session) }
+        }),
         (any_volume(), any::<(u64, u128, Option<bool>)>()).prop_map(|(volume, (epoch, instance, take_over))| {
             let attaches = |take_over| Claim::Attaches { instance: Instance(instance), take_over };
             Request::Lead { volume, claim: take_over.map_or(Claim::Holds(Epoch(epoch)), attaches) }

@@ -61,7 +61,8 @@ impl World {
 
     /// Whether faults still occur, none is in force, and all replicas on other disks can vote.
     fn is_well_without(&self, number: usize) -> bool {
-        let is_routine = |timer: &Timer| matches!(timer, Timer::Dial(_) | Timer::Work(_) | Timer::Fault | Timer::Report);
+        let is_routine =
+            |timer: &Timer| matches!(timer, Timer::Dial(_) | Timer::Work(_) | Timer::Fault | Timer::Report);
         let can_vote = |replica: &ReplicaReport| replica.may_vote && !replica.rebuilding;
         let is_well = |host: &Host| {
             host.is_serving() && host.headers_left.is_none() && host.replica_reports().iter().all(can_vote)

@@ -48,8 +48,8 @@ planted! {
     planted_replies_unlimited: RepliesUnlimited, Some(FaultKind::SlowLink), 2;
     planted_closed_connection_kept: ClosedConnectionKept, Some(FaultKind::Garbage), 1;
     planted_restored_memory_trusted: RestoredMemoryTrusted, Some(FaultKind::MemoryRestored), 2;
-    planted_successor_asked_once: SuccessorAskedOnce, Some(FaultKind::DiskPulled), 1;
-    planted_outdated_quorum_trusted: OutdatedQuorumTrusted, Some(FaultKind::SetBack), 31;
+    planted_successor_asked_once: SuccessorAskedOnce, Some(FaultKind::DiskPulled), 13;
+    planted_outdated_quorum_trusted: OutdatedQuorumTrusted, Some(FaultKind::SetBack), 37;
     planted_boot_epoch_falls: BootEpochFalls, Some(FaultKind::DiskWiped), 2;
     planted_no_room_below_fails: NoRoomBelowFails, Some(FaultKind::FullBelow), 1;
     planted_unreadable_superblock_copy: UnreadableSuperblockCopy, Some(FaultKind::RottenCopy), 1;

@@ -75,9 +75,11 @@ async fn channel(socket: PathBuf) -> Channel {
 
 impl World {
     async fn new() -> World {
-        let cluster = Cluster::start(holdfast(), &["--nodes", "3", "--disk-size", "8GiB"]).unwrap();
+        let cluster = Cluster::start(holdfast(), &["--nodes", "3", "--disk-size", "2GiB"]).unwrap();
         let kubelet = cluster.dir().join("kubelet");
         let cli = |arguments: &[&str]| cluster.run(arguments).unwrap();
+        // The nodes reserve their whole disks on this host, and the volumes stay almost empty.
+        cli(&["cluster", "set", "--overcommit", "500"]);
         // The command line creates the agent's certificate and starts the agent.
         let socket = cluster.dir().join("nbd.sock");
         cli(&["volume", "create", "first", "--size", "64Mi"]);

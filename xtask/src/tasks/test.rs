@@ -15,9 +15,10 @@ use crate::workspace::Workspace;
 /// With `nextest` arguments, only the tests that they select run, and no tier is skipped.
 pub fn run(workspace: &Workspace, nextest: &[OsString]) -> Result<()> {
     if nextest.is_empty() {
-        run_without_compiled_servers(workspace)?;
+        run_for_newcomers(workspace)?;
         let tiers = tiers::names(&COMPILED).collect::<Vec<_>>().join(" and ");
         eprintln!("== left out: the tests {tiers}, whose servers have to be compiled with Go");
+        eprintln!("== left out: the tests that search for planted bugs, and the longest random runs");
         eprintln!("== left out: the simulator's search, the lanes on Kubernetes, clippy and the other checks");
         eprintln!("== to run everything: cargo xtask verify");
         return Ok(());
@@ -28,7 +29,7 @@ pub fn run(workspace: &Workspace, nextest: &[OsString]) -> Result<()> {
     nextest_step(workspace, "tests", nextest).run()
 }
 
-pub fn run_without_compiled_servers(workspace: &Workspace) -> Result<()> {
+pub fn run_for_newcomers(workspace: &Workspace) -> Result<()> {
     tools::provide(workspace, &tools::NEXTEST)?;
     build(workspace)?;
     run_filtered(workspace, "tests that need only Rust", &tiers::filter_for_rust_only())?;
@@ -39,9 +40,11 @@ pub fn run_without_compiled_servers(workspace: &Workspace) -> Result<()> {
     obstacles.report(&READY_MADE)
 }
 
-pub fn run_with_compiled_servers(workspace: &Workspace) -> Result<()> {
+/// Runs all tests that [`run_for_newcomers`] leaves out.
+pub fn run_the_rest(workspace: &Workspace) -> Result<()> {
     tools::provide(workspace, &tools::NEXTEST)?;
     build(workspace)?;
+    run_filtered(workspace, "long searches", &tiers::filter_for_long_searches())?;
     backup_tools::install_s3_server(workspace)?;
     offline::build_programs(workspace)?;
     let obstacles = Obstacles::find(workspace);

@@ -34,6 +34,9 @@ pub const COMPILED: [Tier; 2] = [
     Tier { name: "needs_s3", obstacle: |workspace| not_installed(workspace, backup_tools::S3_SERVER, "Go") },
 ];
 
+/// Tests that need only Rust and compute for minutes: the searches for planted bugs, and the longest random runs.
+const LONG_SEARCHES: &str = "test(/planted|^chunk::tests::oracle::|the_largest_catalogue|events_in_any_order/)";
+
 /// One program of each package that creates or inspects file systems.
 const FILE_SYSTEM_TOOLS: [&str; 3] = ["mkfs.ext4", "mkfs.xfs", "blkid"];
 
@@ -73,8 +76,16 @@ impl Obstacles {
     }
 }
 
-/// Returns nextest's filter for the tests that are in no tier.
+/// Returns nextest's filter for the tests that are in no tier, without the long searches.
 pub fn filter_for_rust_only() -> String {
+    format!("{} & not {LONG_SEARCHES}", in_no_tier())
+}
+
+pub fn filter_for_long_searches() -> String {
+    format!("{} & {LONG_SEARCHES}", in_no_tier())
+}
+
+fn in_no_tier() -> String {
     format!("not {}", any_of(names(&READY_MADE).chain(names(&COMPILED))))
 }
 

@@ -23,9 +23,9 @@ const SCRIPTS: [&str; 2] = ["test", ".ci/run"];
 pub fn run(workspace: &Workspace, is_after_test: bool, options: &Options) -> Result<()> {
     quick_checks(workspace)?;
     if !is_after_test {
-        test::run_without_compiled_servers(workspace)?;
+        test::run_for_newcomers(workspace)?;
     }
-    test::run_with_compiled_servers(workspace)?;
+    test::run_the_rest(workspace)?;
     let mut steps = slow_checks(workspace)?;
     let simulator = workspace.target.join("debug/holdfast-sim");
     let title = format!("{SEEDS} seeds of the simulator");

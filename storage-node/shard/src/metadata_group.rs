@@ -77,6 +77,8 @@ pub(crate) struct MetadataGroup {
     keeping_up: bool,
     /// When a replica of a volume was last moved to another disk than planned, because that disk had refused it.
     sent_elsewhere: BTreeMap<VolumeId, Timestamp>,
+    /// The last entry proposed here that changes a replacement in progress.
+    last_retargeting: Option<LogIndex>,
     /// Why the replica has stopped; `None` while it works.
     stopped: Option<String>,
     /// Node addresses as last passed to the event loop.
@@ -104,6 +106,7 @@ impl MetadataGroup {
             retry_at: None,
             keeping_up: false,
             sent_elsewhere: BTreeMap::new(),
+            last_retargeting: None,
             stopped: None,
             addresses: Vec::new(),
         })
@@ -178,18 +181,27 @@ impl MetadataGroup {
         if !self.serving {
             return;
         }
-        if let Some(command) = executor::on_reply(self.catalogue(), from, reply) {
-            self.propose(core, &command, Proposal::Answer);
+        // The answer is checked against the applied catalogue. Behind an entry that cancels the replacement, it would
+        // name the same replica and count as the end of the cancellation. The intent is sent again if it is still due.
+        let is_retargeting = self.last_retargeting.is_some_and(|index| self.proposals.contains_key(&index));
+        match executor::on_reply(self.catalogue(), from, reply) {
+            Some(Command::ReplicaReplaced(_)) if is_retargeting => self.note_retry(core.now + INTENT_AGAIN_AFTER),
+            Some(command) => self.propose(core, &command, Proposal::Answer),
+            None => {}
         }
         self.assert_invariants();
     }
 
     fn propose(&mut self, core: &mut Core, command: &Command, proposal: Proposal) {
         assert!(self.serving);
+        let retargets = matches!(command, Command::ReplaceReplica(ReplaceReplica { instead_of: Some(_), .. }));
         let command = LogCommand { header: Bytes::from(command.encode()), payload: Bytes::new() };
         match (self.replica.propose(&mut core.context(), command), proposal) {
             (Ok(position), proposal) => {
                 self.proposals.insert(position.index, (position.term, proposal));
+                if retargets {
+                    self.last_retargeting = Some(position.index);
+                }
             }
             (Err(Refusal::NoLease | Refusal::Busy), Proposal::Admin(token)) => {
                 core.effects.admin.push((token, AdminReply::Failed(AdminError::NotLeader { leader: None })));

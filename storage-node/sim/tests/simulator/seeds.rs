@@ -17,3 +17,10 @@ fn the_same_seed_gives_the_same_log() {
 fn a_checkpoint_may_end_after_the_log_was_given_up() {
     scenario::run(10_675, Options::default()).expect("a seed that succeeds");
 }
+
+/// The disk of a new replica is lost just after the replica has got its vote. The answer that the replacement is done
+/// arrives while its cancellation is in the log, and the group must still return to the catalogue's members.
+#[test]
+fn a_late_answer_does_not_end_the_cancellation_of_a_replacement() {
+    scenario::run(255, Options::default()).expect("a seed that succeeds");
+}

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use holdfast_types::id::{GroupId, NodeId, ReplicaId, VolumeId};
 
-use crate::catalogue::{Catalogue, Member, ReplicaLocation, Volume, VolumeMember, VolumeState};
+use crate::catalogue::{Catalogue, Member, Placement, ReplicaLocation, Volume, VolumeMember, VolumeState};
 use crate::command::{
     Command, ReplicaReplaced, VolumeDescribed, VolumeReplicaCreated, VolumeReplicaDeleted, VolumeReplicaRefused,
     VolumeResized,
@@ -44,6 +44,29 @@ pub fn due(catalogue: &Catalogue) -> Vec<Intent> {
         });
     }
     intents
+}
+
+/// Instructs a group to have the catalogue's members, whatever earlier replacements have made of it.
+pub fn return_to_members(catalogue: &Catalogue, placement: &Placement<'_>) -> Vec<Intent> {
+    let action = members_action(catalogue, placement);
+    let (revision, generation) = (catalogue.revision(), placement.generation);
+    let members = placement.members.iter().map(|location| catalogue.shard(location.node, location.disk));
+    members.map(|node| Intent { node, revision, generation, action: action.clone() }).collect()
+}
+
+/// Whether this answers [`return_to_members`] for the group's present generation, and reports that it is done.
+pub fn confirms_members(catalogue: &Catalogue, reply: &IntentReply) -> bool {
+    let Some(placement) = catalogue.placement(reply.action.group().volume) else { return false };
+    reply.result == IntentResult::Done
+        && reply.generation == placement.generation
+        && reply.action == members_action(catalogue, &placement)
+}
+
+fn members_action(catalogue: &Catalogue, placement: &Placement<'_>) -> Action {
+    let voter = |location: &ReplicaLocation| (location.replica, catalogue.shard(location.node, location.disk));
+    let mut voters: Vec<(ReplicaId, NodeId)> = placement.members.iter().map(voter).collect();
+    voters.sort_unstable();
+    Action::ChangeMembers(ChangeMembers { group: catalogue.group(placement.volume), voters })
 }
 
 /// The shard that has the replica: it gets the intents, and the groups know it as the replica's node.

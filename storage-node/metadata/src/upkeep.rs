@@ -38,6 +38,8 @@ pub struct Observations {
     pub absent: BTreeSet<NodeId>,
     /// Volumes whose new replica was just moved to another disk. The next disk gets time to create it.
     pub sent_elsewhere: BTreeSet<VolumeId>,
+    /// Volumes whose group has not confirmed yet that it has the catalogue's members: see [`awaits_members`].
+    pub unconfirmed: BTreeSet<VolumeId>,
     /// The lowest version among the connected nodes.
     pub version: u16,
 }
@@ -249,11 +251,30 @@ fn cancel_replacement(catalogue: &Catalogue, observations: &Observations) -> Opt
             return None;
         }
         let volume = placement.volume;
+        if observations.unconfirmed.contains(&volume) {
+            return None;
+        }
         let planned_at = catalogue.revision();
         let cancellation =
             ReplaceReplica { volume, old: None, new: None, planned_at, lost, instead_of: Some(member.replica) };
         Some(Command::ReplaceReplica(cancellation)).filter(|command| lint::check(catalogue, command).is_ok())
     })
+}
+
+/// The volumes whose replacement may be cancelled only after their group has confirmed the catalogue's members.
+///
+/// The catalogue forgets a replacement at once if its new replica was never created. But it may have taken the place of
+/// another one whose replica has a vote by now, and the group would keep that replica for ever. A group without a quorum
+/// cannot confirm anything, and is not waited for.
+pub fn awaits_members<'a>(catalogue: &'a Catalogue, observations: &Observations) -> Vec<Placement<'a>> {
+    let awaits = |placement: &Placement<'_>| {
+        let Some(new) = placement.incoming().filter(|new| !new.created) else { return false };
+        let is_hopeless =
+            !catalogue.counts(&ReplicaLocation::from(new.member)) || observations.is_gone(catalogue, new.member.node);
+        let (left, needed) = observations.quorum(catalogue, placement);
+        is_hopeless && left >= needed
+    };
+    placements(catalogue).filter(awaits).collect()
 }
 
 /// If the members that are to stay have no quorum without one that is absent or lost, that one is removed instead.

@@ -79,6 +79,8 @@ pub(crate) struct MetadataGroup {
     sent_elsewhere: BTreeMap<VolumeId, Timestamp>,
     /// The last entry proposed here that changes a replacement in progress.
     last_retargeting: Option<LogIndex>,
+    /// Of the volumes of [`upkeep::awaits_members`], those that have confirmed, each with its generation then.
+    confirmed_members: BTreeSet<(VolumeId, u64)>,
     /// Why the replica has stopped; `None` while it works.
     stopped: Option<String>,
     /// Node addresses as last passed to the event loop.
@@ -107,6 +109,7 @@ impl MetadataGroup {
             keeping_up: false,
             sent_elsewhere: BTreeMap::new(),
             last_retargeting: None,
+            confirmed_members: BTreeSet::new(),
             stopped: None,
             addresses: Vec::new(),
         })
@@ -187,6 +190,10 @@ impl MetadataGroup {
         match executor::on_reply(self.catalogue(), from, reply) {
             Some(Command::ReplicaReplaced(_)) if is_retargeting => self.note_retry(core.now + INTENT_AGAIN_AFTER),
             Some(command) => self.propose(core, &command, Proposal::Answer),
+            None if executor::confirms_members(self.catalogue(), reply) => {
+                self.confirmed_members.insert((reply.action.group().volume, reply.generation));
+                self.keep_up(core);
+            }
             None => {}
         }
         self.assert_invariants();
@@ -404,7 +411,11 @@ impl MetadataGroup {
 
     fn send_due(&mut self, core: &mut Core) {
         assert!(self.serving);
-        let mut due = executor::due(self.catalogue());
+        let unconfirmed = self.observations(core).unconfirmed;
+        let catalogue = self.catalogue();
+        let mut due = executor::due(catalogue);
+        let unconfirmed = unconfirmed.into_iter().filter_map(|volume| catalogue.placement(volume));
+        due.extend(unconfirmed.flat_map(|placement| executor::return_to_members(catalogue, &placement)));
         // A node of an older version does not know this intent, nor the log entry that follows from it. Computed again
         // when the node is back.
         if core.connected.iter().any(|node| core.versions.get(node).is_some_and(|version| *version < 2)) {
@@ -447,11 +458,17 @@ impl MetadataGroup {
         let catalogue = self.catalogue();
         let is_absent =
             |node: &NodeId| catalogue.shards(*node).iter().all(|shard| core.is_absent(*shard, ABSENT_AFTER));
-        Observations {
+        let mut observations = Observations {
             absent: catalogue.nodes().keys().copied().filter(is_absent).collect(),
             sent_elsewhere: self.sent_elsewhere.keys().copied().collect(),
+            unconfirmed: BTreeSet::new(),
             version: core.connected.iter().chain([&core.node]).map(|node| core.versions[node]).min().unwrap_or(0),
-        }
+        };
+        let awaited = upkeep::awaits_members(catalogue, &observations).into_iter();
+        let awaited: BTreeSet<_> = awaited.map(|placement| (placement.volume, placement.generation)).collect();
+        self.confirmed_members.retain(|confirmed| awaited.contains(confirmed));
+        observations.unconfirmed = awaited.difference(&self.confirmed_members).map(|(volume, _)| *volume).collect();
+        observations
     }
 
     fn note_retry(&mut self, at: Timestamp) {

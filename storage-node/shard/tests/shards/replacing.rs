@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_storage_node_metadata::catalogue::{DiskState, NodeState, VolumeState};
-use holdfast_storage_node_metadata::command::{Command, SetNodeState, SetVolumeReplicas};
+use holdfast_storage_node_metadata::command::{Command, SetDiskState, SetNodeState, SetVolumeReplicas};
 use holdfast_storage_node_metadata::{Catalogue, Outcome, Refusal, planner, upkeep};
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, ClientId, ClientRole, Event, Shard};
 use holdfast_storage_node_store::device::Device;
@@ -189,6 +189,48 @@ fn replicas_are_added_and_removed_one_by_one() {
         run_until_equal(&mut cluster, group);
         assert_eq!(holders(&cluster, group), members, "{replicas} replicas");
     }
+}
+
+/// The numbers of voters that the replicas on these nodes know of.
+fn voter_counts(cluster: &Cluster, group: GroupId, nodes: &BTreeSet<NodeId>) -> BTreeSet<usize> {
+    let numbers = cluster.running().into_iter().filter(|number| nodes.contains(&node(*number)));
+    let volumes = numbers.flat_map(|number| cluster.shards[number].report().volumes);
+    volumes.filter(|volume| volume.replica.group == group).map(|volume| volume.replica.voters).collect()
+}
+
+#[test]
+fn a_replacement_that_never_began_leaves_no_voter_of_the_one_before() {
+    let mut cluster = cluster_of(5);
+    let group = create_ready_volume(&mut cluster, 1, 3);
+    let former_members = holders(&cluster, group);
+    let incoming = |catalogue: &Catalogue| catalogue.placement(group.volume).unwrap().incoming().cloned();
+    let lose = |disk| Command::SetDiskState(SetDiskState { disk, state: DiskState::Failed });
+
+    let set = SetVolumeReplicas { volume: group.volume, replicas: 4, expected_generation: None };
+    cluster.change(Command::SetVolumeReplicas(set));
+    let first = loop {
+        if let Some(new) = incoming(&read_catalogue(&mut cluster)) {
+            break new.member;
+        }
+    };
+    let is_spare = |number: &usize| node(*number) != first.node && !former_members.contains(&node(*number));
+    let spare = (0..5).find(is_spare).expect("five nodes for four replicas");
+    cluster.stop(spare);
+    cluster.run_until("the new replica gets its vote", |cluster| {
+        running_shards(cluster).any(|shard| shard.leads_joint_change())
+    });
+    cluster.change(lose(first.disk));
+    let is_sent_to_spare =
+        |catalogue: &Catalogue| incoming(catalogue).is_some_and(|new| new.member.node == node(spare));
+    let catalogue = wait_for_catalogue(&mut cluster, "the spare node is to get the replica", is_sent_to_spare);
+    cluster.pass(Duration::from_secs(2));
+    assert_eq!(voter_counts(&cluster, group, &former_members), BTreeSet::from([4]));
+
+    cluster.change(lose(incoming(&catalogue).unwrap().member.disk));
+    let catalogue = wait_for_catalogue(&mut cluster, "no replacement", |catalogue| incoming(catalogue).is_none());
+    cluster.pass(Duration::from_secs(2));
+    assert_eq!(members(&catalogue, group), former_members);
+    assert_eq!(voter_counts(&cluster, group, &former_members), BTreeSet::from([3]));
 }
 
 /// Stops a node whose replica is to stay, and lowers the replicas from three to two. Returns that node.

@@ -24,18 +24,13 @@ impl Network for Sockets {
         self.peers.address(node)
     }
 
-    fn queued_bytes(&self, connection: ConnectionId) -> Option<usize> {
-        self.transport.queued_bytes(connection, transport::Class::Data)
+    fn queued_bytes(&self, connection: ConnectionId, class: Class) -> Option<usize> {
+        self.transport.queued_bytes(connection, transport_class(class))
     }
 
     fn send(&mut self, connection: ConnectionId, class: Class, message: Encoded) -> Result<(), SendError> {
-        let class = match class {
-            Class::Control => transport::Class::Control,
-            Class::Data => transport::Class::Data,
-            Class::Bulk => transport::Class::Bulk,
-        };
         let Encoded { kind, meta, payload } = message;
-        match self.transport.send(connection, class, Frame { kind, meta, payload }) {
+        match self.transport.send(connection, transport_class(class), Frame { kind, meta, payload }) {
             Ok(()) => Ok(()),
             Err(transport::SendError::Closed) => Err(SendError::Closed),
             Err(transport::SendError::Full) => Err(SendError::Full),
@@ -52,5 +47,13 @@ impl Network for Sockets {
         }
         self.transport.close(connection);
         self.peers.on_closed(connection, &CloseReason::Goodbye, clock::now());
+    }
+}
+
+fn transport_class(class: Class) -> transport::Class {
+    match class {
+        Class::Control => transport::Class::Control,
+        Class::Data => transport::Class::Data,
+        Class::Bulk => transport::Class::Bulk,
     }
 }

@@ -45,11 +45,11 @@ pub trait Network {
     /// The address at which agents reach a node, which may be this one.
     fn address(&self, node: NodeId) -> Option<String>;
 
-    /// The bytes of [`Class::Data`] that wait for the socket; `None` if the connection is not open.
-    fn queued_bytes(&self, connection: Self::Connection) -> Option<usize>;
+    /// The bytes of this class that wait for the socket; `None` if the connection is not open.
+    fn queued_bytes(&self, connection: Self::Connection, class: Class) -> Option<usize>;
 
     /// # Errors
-    /// The message is not sent. While fewer than the router's `socket_bytes` are queued, data is never refused as full.
+    /// The message is not sent. A class with fewer than the router's `socket_bytes` queued is never full.
     fn send(&mut self, connection: Self::Connection, class: Class, message: Encoded) -> Result<(), SendError>;
 
     /// Ends the connection without reporting that to the router.

@@ -2,7 +2,8 @@
 //!
 //! Every group may have a window of entries in flight to a peer, and all groups share one connection. So their messages
 //! wait here, and the groups get equal shares of its bytes (start-time fair queuing): a group that sends little waits for
-//! at most one message of each other group. The messages of one group keep their order.
+//! at most one message of each other group. The messages of one group keep their order. Rebuilds and
+//! repairs have a second queue of this kind.
 //!
 //! A leader whose entries wait long sends them again. Such a repetition is dropped while the first copy still waits, or
 //! each delay would add more delay.

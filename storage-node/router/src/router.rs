@@ -46,8 +46,8 @@ pub struct Router<C> {
     remotes: BTreeMap<C, Remote>,
     peers: BTreeMap<NodeId, Peer<C>>,
     clients: BTreeMap<ClientId, Client<C>>,
-    /// The peers whose queues have messages.
-    waiting_peers: BTreeSet<NodeId>,
+    /// The messages that wait for the connection to a peer; only queues that have some.
+    peer_queues: BTreeMap<(NodeId, Class), PeerQueue>,
     /// The clients whose queues may have reads or replies.
     reading_clients: BTreeSet<ClientId>,
     next_client: u64,
@@ -78,7 +78,6 @@ struct Peer<C> {
     /// The protocol version of the connection, and the disks that the node has reported on it.
     version: u16,
     disks: Disks,
-    queue: PeerQueue,
 }
 
 /// An agent, or another process that uses volumes.
@@ -107,7 +106,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
             remotes: BTreeMap::new(),
             peers: BTreeMap::new(),
             clients: BTreeMap::new(),
-            waiting_peers: BTreeSet::new(),
+            peer_queues: BTreeMap::new(),
             reading_clients: BTreeSet::new(),
             next_client: 0,
             asked_groups: BTreeMap::new(),
@@ -130,12 +129,12 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
 
     /// Whether anything waits for space in a connection.
     pub fn is_waiting(&self) -> bool {
-        !(self.waiting_peers.is_empty() && self.reading_clients.is_empty())
+        !(self.peer_queues.is_empty() && self.reading_clients.is_empty())
     }
 
-    /// Whether messages of groups wait for the connection to another node.
-    pub fn has_congested_peer(&self) -> bool {
-        !self.waiting_peers.is_empty()
+    /// Whether messages of this class wait for the connection to another node.
+    pub fn has_congested_peer(&self, class: Class) -> bool {
+        self.peer_queues.keys().any(|(_, waiting)| *waiting == class)
     }
 
     /// Messages to other nodes that found a queue full, since the start.
@@ -152,9 +151,9 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         version: u16,
     ) {
         assert!(!self.remotes.contains_key(&connection), "{connection:?} connects once");
-        let peer = Peer { connection, version, disks: Disks(0), queue: PeerQueue::default() };
+        let peer = Peer { connection, version, disks: Disks(0) };
         self.remotes.insert(connection, Remote::Node(node));
-        self.waiting_peers.remove(&node);
+        self.peer_queues.retain(|(to, _), _| *to != node);
         if let Some(former) = self.peers.insert(node, peer) {
             self.close(network, former.connection, CloseCause::Replaced);
             // The shard of the first disk is connected again at once.
@@ -202,7 +201,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
             // A newer connection to the same node may have replaced this one.
             Some(Remote::Node(node)) if self.peers[&node].connection == connection => {
                 let peer = self.peers.remove(&node).expect("found above");
-                self.waiting_peers.remove(&node);
+                self.peer_queues.retain(|(to, _), _| *to != node);
                 self.report_closed(node, peer.disks);
             }
             Some(Remote::Client(client)) => {
@@ -308,6 +307,6 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
     fn assert_invariants(&self) {
         assert_eq!(self.remotes.len(), self.peers.len() + self.clients.len(), "each connection has one remote");
         debug_assert!(self.reading_clients.iter().all(|client| self.clients.contains_key(client)));
-        debug_assert!(self.peers.iter().all(|(node, peer)| peer.queue.is_empty() != self.waiting_peers.contains(node)));
+        debug_assert!(self.peer_queues.iter().all(|((to, _), queue)| self.peers.contains_key(to) && !queue.is_empty()));
     }
 }

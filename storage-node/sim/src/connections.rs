@@ -154,9 +154,9 @@ impl Connections {
         self.buffer_bytes
     }
 
-    /// The bytes of data that are on their way.
-    pub fn queued_bytes(&self, from: End, to: End) -> usize {
-        self.under_way.get(&(from, to)).and_then(|classes| classes.get(&Class::Data)).copied().unwrap_or(0)
+    /// The bytes of this class that are on their way.
+    pub fn queued_bytes(&self, from: End, to: End, class: Class) -> usize {
+        self.under_way.get(&(from, to)).and_then(|classes| classes.get(&class)).copied().unwrap_or(0)
     }
 
     pub fn sockets_of(&self, end: End) -> Vec<(End, Connection)> {

@@ -40,7 +40,7 @@ pub const MARKS: [&str; 32] = [
     "a replica behind the log",
     "a rebuild by delta",
     "a delta while writing",
-    "a message dropped at a full buffer",
+    "a rebuild waiting for its connection",
     "members of a volume moved under load",
     "an agent restarted after replicas moved",
     "a leader change in a joint change",

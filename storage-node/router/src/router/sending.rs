@@ -11,7 +11,7 @@ use holdfast_wire_protocol::session::Reply;
 
 use crate::naming::{name_in_answer, name_in_reply};
 use crate::network::{Class, CloseCause, Network, SendError};
-use crate::router::{Client, Peer, Router};
+use crate::router::{Client, Router};
 
 impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
     /// Takes the messages, replies and groups from the effects of the shard of a disk. The answers to the control API stay
@@ -48,24 +48,23 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
     /// whether any connection got more: then it is worth calling again after the sockets were written to.
     pub fn fill_connections(&mut self, network: &mut impl Network<Connection = C>, now: Timestamp) -> bool {
         let (socket_bytes, mut has_queued) = (self.socket_bytes, false);
-        let mut fill = |connection: C, take: &mut dyn FnMut() -> Option<_>| {
-            while network.queued_bytes(connection).is_some_and(|bytes| bytes < socket_bytes)
+        let mut fill = |connection: C, class: Class, take: &mut dyn FnMut() -> Option<_>| {
+            while network.queued_bytes(connection, class).is_some_and(|bytes| bytes < socket_bytes)
                 && let Some(message) = take()
             {
-                let result = network.send(connection, Class::Data, message);
+                let result = network.send(connection, class, message);
                 assert_eq!(result, Ok(()), "an open connection with a short queue takes the longest message");
                 has_queued = true;
             }
         };
-        self.waiting_peers.retain(|node| {
-            let Peer { connection, queue, .. } = self.peers.get_mut(node).expect("a peer that waits is connected");
-            fill(*connection, &mut || queue.take());
+        self.peer_queues.retain(|(node, class), queue| {
+            fill(self.peers[node].connection, *class, &mut || queue.take());
             !queue.is_empty()
         });
         let mut reads = Vec::new();
         self.reading_clients.retain(|id| {
             let Client { connection, queue, .. } = self.clients.get_mut(id).expect("a client that reads is connected");
-            fill(*connection, &mut || queue.take_reply().map(|reply| reply.encode()));
+            fill(*connection, Class::Data, &mut || queue.take_reply().map(|reply| reply.encode()));
             reads.extend(queue.take_reads(now).into_iter().map(|request| (*id, request)));
             !queue.is_empty()
         });
@@ -88,21 +87,24 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
             let bytes = message.encode().payload.len();
             return self.deliver(disk, Event::Peer { from: node.of_disk(from), message }, bytes);
         }
-        let Some(peer) = self.peers.get_mut(&node) else { return };
+        let Some(peer) = self.peers.get(&node) else { return };
         if (from, disk) != (0, 0) && peer.version < disks::VERSION {
             return;
         }
         let class = class_of(&message);
         let frame = BetweenDisks { from, to: disk, message: message.encode() }.encode();
-        let is_congested = || network.queued_bytes(peer.connection).is_some_and(|bytes| bytes >= self.socket_bytes);
-        let is_accepted = if class == Class::Data && (!peer.queue.is_empty() || is_congested()) {
-            self.waiting_peers.insert(node);
+        let is_congested = self.peer_queues.contains_key(&(node, class))
+            || network.queued_bytes(peer.connection, class).is_some_and(|bytes| bytes >= self.socket_bytes);
+        let is_accepted = if class != Class::Control && is_congested {
+            let queue = self.peer_queues.entry((node, class)).or_default();
             match &message {
                 PeerMessage::Raft { group, to, meta, .. } => {
-                    peer.queue.push(Some((*group, *to)), frame, wire::appended_entries(meta))
+                    queue.push(Some((*group, *to)), frame, wire::appended_entries(meta))
                 }
-                PeerMessage::RepairRequest { group, to, .. } => peer.queue.push(Some((*group, *to)), frame, None),
-                _ => peer.queue.push(None, frame, None),
+                PeerMessage::Delta { group, to, .. }
+                | PeerMessage::RepairRequest { group, to, .. }
+                | PeerMessage::RepairReply { group, to, .. } => queue.push(Some((*group, *to)), frame, None),
+                _ => queue.push(None, frame, None),
             }
         } else {
             network.send(peer.connection, class, frame) != Err(SendError::Full)

@@ -33,8 +33,10 @@ impl Network for Sockets<'_> {
         Some(format!("{node}:7000"))
     }
 
-    fn queued_bytes(&self, (to, connection): Socket) -> Option<usize> {
-        self.connections.is_current(self.end, to, connection).then(|| self.connections.queued_bytes(self.end, to))
+    fn queued_bytes(&self, (to, connection): Socket, class: Class) -> Option<usize> {
+        self.connections
+            .is_current(self.end, to, connection)
+            .then(|| self.connections.queued_bytes(self.end, to, class))
     }
 
     fn send(&mut self, (to, connection): Socket, class: Class, message: Encoded) -> Result<(), SendError> {
@@ -79,10 +81,10 @@ impl World {
         if let Some(client) = sockets.overloaded {
             return Err(Failure::Incorrect(format!("{end:?} closes the working connection of {client:?}")));
         }
-        if router.dropped_messages() > 0 {
-            self.marks.insert("a message dropped at a full buffer");
+        if router.has_congested_peer(Class::Bulk) {
+            self.marks.insert("a rebuild waiting for its connection");
         }
-        if router.has_congested_peer() {
+        if router.has_congested_peer(Class::Data) {
             self.marks.insert("a message waiting for its connection");
         }
         self.deliver(end);

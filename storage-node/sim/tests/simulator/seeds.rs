@@ -24,3 +24,11 @@ fn a_checkpoint_may_end_after_the_log_was_given_up() {
 fn a_late_answer_does_not_end_the_cancellation_of_a_replacement() {
     scenario::run(255, Options::default()).expect("a seed that succeeds");
 }
+
+/// The window of a rebuild is larger than the queue of its connection. If the rest is dropped, one slot arrives for each
+/// repetition, and the rebuild does not end in time.
+#[test]
+fn a_rebuild_waits_for_a_busy_connection() {
+    let report = scenario::run(1182, Options::default()).expect("a seed that succeeds");
+    assert!(report.marks.contains("a rebuild waiting for its connection"));
+}

@@ -329,6 +329,7 @@ impl Shard {
         let Some(creation) = self.orders.creating.remove(&group) else { return };
         let recovered = RecoveredGroup::created(group, creation.replica, creation.index, creation.state);
         self.damaged.retain(|(of, _), _| *of != group);
+        self.noting.on_group_created(group);
         let added = self.add_group(recovered);
         self.refresh_peers();
         match creation.requester {

@@ -42,6 +42,12 @@ impl Shard {
                 if let Some(support) = support {
                     let reply = PeerMessage::HeartbeatReply { sequence, boot, support };
                     self.core.effects.peers.push((from, reply));
+                } else {
+                    // The peer may share only groups with this node that are missing here. Without answers it soon stops
+                    // sending their messages, so its heartbeats are the only sign that it still counts on them.
+                    for (group, replica) in self.noting.missed_by(from) {
+                        self.note_missing(from, group, replica);
+                    }
                 }
                 // Only in answer: a host that was restored with its memory must not take for reported what it sends
                 // into a dead connection.
@@ -57,7 +63,7 @@ impl Shard {
             // this cluster.
             PeerMessage::Raft { group, from: sender, to, meta, payload } => {
                 self.core.pairs.on_heard(self.core.now, from);
-                self.note_missing(group, to);
+                self.note_missing(from, group, to);
                 with_replica!(self, group, |replica, context| {
                     if to == replica.id()
                         && let Ok(message) = wire::decode(&meta, &payload)
@@ -87,13 +93,13 @@ impl Shard {
 
     /// Other nodes send messages to a replica that is not on this disk. If the disk's table of groups has lost entries,
     /// or is an older version of it, the replica was in the table before, and counts as damaged.
-    fn note_missing(&mut self, group: GroupId, replica: ReplicaId) {
+    fn note_missing(&mut self, from: NodeId, group: GroupId, replica: ReplicaId) {
         if self.has_replica(group) || self.orders.concern(group) {
             return;
         }
         let reason = if self.core.store.has_lost_groups() {
             "the disk's table of groups has lost it"
-        } else if self.is_lost_since_set_back(group) {
+        } else if self.is_lost_since_set_back(from, group, replica) {
             "it was created after the state that the disk was set back to"
         } else {
             return;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use holdfast_storage_node_store::device::Device;
 use holdfast_storage_node_store::store::Store;
-use holdfast_types::id::{GroupId, NodeId};
+use holdfast_types::id::{GroupId, NodeId, ReplicaId};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::peer::{DISK_LIVES_VERSION, DiskLife, PeerMessage};
 
@@ -58,9 +58,29 @@ pub(crate) struct Noting {
     noted_at: Timestamp,
     /// Progress of handling a set-back. Answers to peers wait until it is `Done`.
     set_back_step: SetBackStep,
-    /// Groups without a replica here for which other nodes send messages to one, and since when. At most as many as the
-    /// groups on their disks.
-    missing_since: BTreeMap<GroupId, Timestamp>,
+    /// Groups without a replica here for which other nodes send messages to one. At most as many as the groups on their
+    /// disks.
+    missing: BTreeMap<GroupId, MissingReplica>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct MissingReplica {
+    replica: ReplicaId,
+    since: Timestamp,
+    /// The node that sent the last message to it.
+    sender: NodeId,
+}
+
+impl Noting {
+    /// The missing replicas to which this node has sent the last message.
+    pub(crate) fn missed_by(&self, node: NodeId) -> Vec<(GroupId, ReplicaId)> {
+        let missed = self.missing.iter().filter(|(_, missing)| missing.sender == node);
+        missed.map(|(group, missing)| (*group, missing.replica)).collect()
+    }
+
+    pub(crate) fn on_group_created(&mut self, group: GroupId) {
+        self.missing.remove(&group);
+    }
 }
 
 /// Records the new life on the disk before any peer learns of it: a life that a peer remembers and the disk does not
@@ -154,12 +174,14 @@ impl Shard {
 
     /// Another node sends messages to a replica that does not exist here. Returns whether that replica was lost: on a
     /// disk that was set back, it had been created in the lost time, unless it is only about to be created.
-    pub(crate) fn is_lost_since_set_back(&mut self, group: GroupId) -> bool {
+    pub(crate) fn is_lost_since_set_back(&mut self, sender: NodeId, group: GroupId, replica: ReplicaId) -> bool {
         if self.lives.set_back().is_none() {
             return false;
         }
         let now = self.core.now;
-        let since = *self.noting.missing_since.entry(group).or_insert(now);
+        let known = self.noting.missing.get(&group).filter(|missing| missing.replica == replica);
+        let since = known.map_or(now, |missing| missing.since);
+        self.noting.missing.insert(group, MissingReplica { replica, since, sender });
         now.since(since) >= CREATED_WITHIN
     }
 

@@ -208,18 +208,16 @@ fn a_replacement_that_never_began_leaves_no_voter_of_the_one_before() {
 
     let set = SetVolumeReplicas { volume: group.volume, replicas: 4, expected_generation: None };
     cluster.change(Command::SetVolumeReplicas(set));
-    let first = loop {
-        if let Some(new) = incoming(&read_catalogue(&mut cluster)) {
-            break new.member;
-        }
-    };
-    let is_spare = |number: &usize| node(*number) != first.node && !former_members.contains(&node(*number));
-    let spare = (0..5).find(is_spare).expect("five nodes for four replicas");
+    cluster.run_until("a new replica exists", |cluster| holders(cluster, group).len() == 4);
+    let all = holders(&cluster, group);
+    let first = (0..5).find(|number| all.contains(&node(*number)) && !former_members.contains(&node(*number)));
+    let first_disk = cluster.shards[first.unwrap()].superblock().disk;
+    let spare = (0..5).find(|number| !all.contains(&node(*number))).expect("five nodes for four replicas");
     cluster.stop(spare);
     cluster.run_until("the new replica gets its vote", |cluster| {
         running_shards(cluster).any(|shard| shard.leads_joint_change())
     });
-    cluster.change(lose(first.disk));
+    cluster.change(lose(first_disk));
     let is_sent_to_spare =
         |catalogue: &Catalogue| incoming(catalogue).is_some_and(|new| new.member.node == node(spare));
     let catalogue = wait_for_catalogue(&mut cluster, "the spare node is to get the replica", is_sent_to_spare);

@@ -59,6 +59,12 @@ impl Scenario {
                 agent.client.status()
             ));
         }
+        if let Some((_, catalogue)) = self.world.catalogue() {
+            catalogue.disks().iter().for_each(|disk| text.push_str(&format!("\n  disk {disk:?}")));
+            for volume in catalogue.volumes().keys().copied().chain([catalogue.metadata_id()]) {
+                text.push_str(&format!("\n  {:?}", catalogue.placement(volume).expect("it is in the catalogue")));
+            }
+        }
         Failure::Stuck(text)
     }
 

@@ -245,6 +245,7 @@ impl World {
         // change is not in the catalogue immediately, nor is a disk that was just added.
         let Some((_, catalogue)) = self.catalogue() else { return false };
         if usable_nodes(&catalogue, Some(disk)) < usize::from(self.plan.replicas_max)
+            || !catalogue.disks().contains_key(&disk)
             || self.now < self.plan.moves_until
         {
             return false;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use holdfast_storage_node_metadata::catalogue::{DiskState, NodeState, VolumeState};
 use holdfast_storage_node_metadata::command::{Command, SetDiskState, SetNodeState, SetVolumeReplicas};
-use holdfast_storage_node_metadata::{Catalogue, Outcome, Refusal, planner, upkeep};
+use holdfast_storage_node_metadata::intent::{Control, IntentReply, IntentResult};
+use holdfast_storage_node_metadata::{Catalogue, Outcome, Refusal, executor, planner, upkeep};
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, ClientId, ClientRole, Event, Shard};
 use holdfast_storage_node_store::device::Device;
 use holdfast_storage_node_store::store::Store;
@@ -13,6 +14,7 @@ use holdfast_types::block::Operation;
 use holdfast_types::id::{GroupId, NodeId, ReplicaId, VolumeId};
 use holdfast_types::log::Position;
 use holdfast_wire_protocol::PROTOCOL_VERSION;
+use holdfast_wire_protocol::peer::PeerMessage;
 use holdfast_wire_protocol::session::{Epoch, Instance, Reply, Request, Session, Stamp};
 
 use crate::snapshots::Writer;
@@ -198,6 +200,45 @@ fn voter_counts(cluster: &Cluster, group: GroupId, nodes: &BTreeSet<NodeId>) -> 
     volumes.filter(|volume| volume.replica.group == group).map(|volume| volume.replica.voters).collect()
 }
 
+/// The answer that the replacement is done arrives while its cancellation is in the log.
+#[test]
+fn a_late_answer_does_not_end_the_cancellation_of_a_replacement() {
+    let mut cluster = cluster_of(4);
+    let group = create_ready_volume(&mut cluster, 1, 3);
+    let former_members = holders(&cluster, group);
+    let target = (0..4).find(|number| !former_members.contains(&node(*number))).expect("four nodes");
+    let set = SetVolumeReplicas { volume: group.volume, replicas: 4, expected_generation: None };
+    cluster.change(Command::SetVolumeReplicas(set));
+    cluster.run_until("the new replica gets its vote", |cluster| {
+        voter_counts(cluster, group, &former_members).contains(&4)
+    });
+    let leader = (0..4).find(|number| cluster.shards[*number].leads(METADATA)).expect("the catalogue has a leader");
+    let (_, _, state) = cluster.shards[leader].encoded_state(METADATA).expect("it has a replica");
+    let due = executor::due(&Catalogue::decode_state(&state).unwrap());
+    let intent = due.into_iter().find(|intent| intent.action.group() == group).expect("the change is in progress");
+
+    // Otherwise the group's own answer would come first.
+    cluster.on_the_way = Box::new(move |message| match message {
+        PeerMessage::Raft { group: of, .. } if of == group => None,
+        PeerMessage::Control { .. } => None,
+        message => Some(message),
+    });
+    let disk = cluster.shards[target].superblock().disk;
+    cluster.change(Command::SetDiskState(SetDiskState { disk, state: DiskState::Failed }));
+    let reply = IntentReply { generation: intent.generation, action: intent.action, result: IntentResult::Done };
+    let message = PeerMessage::Control { body: Control::Reply(reply).encode().into() };
+    // The log refuses the first attempt to cancel; the second follows a second later.
+    cluster.pass(Duration::from_millis(500));
+    cluster.run_until("the cancellation is proposed", |cluster| {
+        cluster.shards[leader].report().metadata.is_some_and(|replica| replica.last > replica.applied)
+    });
+    cluster.step(leader, vec![Event::Peer { from: intent.node, message }]);
+    cluster.on_the_way = Box::new(Some);
+    cluster.pass(Duration::from_secs(5));
+    assert_eq!(members(&read_catalogue(&mut cluster), group), former_members);
+    assert_eq!(voter_counts(&cluster, group, &former_members), BTreeSet::from([3]));
+}
+
 #[test]
 fn a_replacement_that_never_began_leaves_no_voter_of_the_one_before() {
     let mut cluster = cluster_of(5);
@@ -215,7 +256,7 @@ fn a_replacement_that_never_began_leaves_no_voter_of_the_one_before() {
     let spare = (0..5).find(|number| !all.contains(&node(*number))).expect("five nodes for four replicas");
     cluster.stop(spare);
     cluster.run_until("the new replica gets its vote", |cluster| {
-        running_shards(cluster).any(|shard| shard.leads_joint_change())
+        voter_counts(cluster, group, &former_members).contains(&4)
     });
     cluster.change(lose(first_disk));
     let is_sent_to_spare =

@@ -331,18 +331,3 @@ fn a_replica_that_was_created_in_the_lost_time_is_reported_lost() {
     };
     assert_eq!(lost.iter().map(|(group, _)| group.volume).collect::<Vec<_>>(), [second]);
 }
-
-/// Such a node answers no heartbeats, so the leader stops sending to the replica.
-#[test]
-fn the_only_replica_of_a_disk_is_reported_lost_too() {
-    let mut cluster = cluster_of(4);
-    let copy = cluster.disk(3);
-    let group = create_ready_volume(&mut cluster, 1, 4);
-    cluster.pass(Duration::from_secs(2));
-    cluster.stop(3);
-    cluster.replace_disk(3, copy);
-    cluster.start(3);
-    cluster.pass(Duration::from_secs(5));
-    let AdminReply::Usage { lost, .. } = cluster.ask(3, AdminRequest::Usage) else { panic!("a reply with the usage") };
-    assert_eq!(lost.iter().map(|(group, _)| *group).collect::<Vec<_>>(), [group]);
-}

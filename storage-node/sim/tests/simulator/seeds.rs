@@ -18,17 +18,17 @@ fn a_checkpoint_may_end_after_the_log_was_given_up() {
     scenario::run(10_675, Options::default()).expect("a seed that succeeds");
 }
 
-/// The disk of a new replica is lost just after the replica has got its vote. The answer that the replacement is done
-/// arrives while its cancellation is in the log, and the group must still return to the catalogue's members.
-#[test]
-fn a_late_answer_does_not_end_the_cancellation_of_a_replacement() {
-    scenario::run(255, Options::default()).expect("a seed that succeeds");
-}
-
 /// The window of a rebuild is larger than the queue of its connection. If the rest is dropped, one slot arrives for each
 /// repetition, and the rebuild does not end in time.
 #[test]
 fn a_rebuild_waits_for_a_busy_connection() {
     let report = scenario::run(1182, Options::default()).expect("a seed that succeeds");
     assert!(report.marks.contains("a rebuild waiting for its connection"));
+}
+
+/// A disk is set back to before its only replica. Its node then answers no heartbeats, so the leader stops sending to the
+/// replica, which must still be reported as lost.
+#[test]
+fn a_set_back_disk_reports_the_loss_of_its_only_replica() {
+    scenario::run(1083, Options::default()).expect("a seed that succeeds");
 }

@@ -18,7 +18,7 @@ pub fn run(workspace: &Workspace, nextest: &[OsString]) -> Result<()> {
         run_for_newcomers(workspace)?;
         let tiers = tiers::names(&COMPILED).collect::<Vec<_>>().join(" and ");
         eprintln!("== left out: the tests {tiers}, whose servers have to be compiled with Go");
-        eprintln!("== left out: the tests that search for planted bugs, and the longest random runs");
+        eprintln!("== left out: the tests that take minutes, such as the searches for planted bugs");
         eprintln!("== left out: the simulator's search, the lanes on Kubernetes, clippy and the other checks");
         eprintln!("== to run everything: cargo xtask verify");
         return Ok(());
@@ -36,7 +36,8 @@ pub fn run_for_newcomers(workspace: &Workspace) -> Result<()> {
     packages::install(workspace)?;
     backup_tools::install_python(workspace)?;
     let obstacles = Obstacles::find(workspace);
-    run_filtered(workspace, "tests that need rights or other programs", &obstacles.filter(&READY_MADE, &COMPILED))?;
+    let filter = tiers::without_long_tests(&obstacles.filter(&READY_MADE, &COMPILED));
+    run_filtered(workspace, "tests that need rights or other programs", &filter)?;
     obstacles.report(&READY_MADE)
 }
 
@@ -44,7 +45,7 @@ pub fn run_for_newcomers(workspace: &Workspace) -> Result<()> {
 pub fn run_the_rest(workspace: &Workspace) -> Result<()> {
     tools::provide(workspace, &tools::NEXTEST)?;
     build(workspace)?;
-    run_filtered(workspace, "long searches", &tiers::filter_for_long_searches())?;
+    run_filtered(workspace, "long tests", &Obstacles::find(workspace).filter_for_long_tests())?;
     backup_tools::install_s3_server(workspace)?;
     offline::build_programs(workspace)?;
     let obstacles = Obstacles::find(workspace);

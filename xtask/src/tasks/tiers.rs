@@ -34,8 +34,9 @@ pub const COMPILED: [Tier; 2] = [
     Tier { name: "needs_s3", obstacle: |workspace| not_installed(workspace, backup_tools::S3_SERVER, "Go") },
 ];
 
-/// Tests that need only Rust and compute for minutes: the searches for planted bugs, and the longest random runs.
-const LONG_SEARCHES: &str = "test(/planted|^chunk::tests::oracle::|the_largest_catalogue|events_in_any_order/)";
+/// Tests that take minutes: the searches for planted bugs, the longest random runs, and the longest tests of processes.
+const LONG_TESTS: &str = "(test(/planted|^chunk::tests::oracle::|the_largest_catalogue|events_in_any_order/) \
+                          | (package(holdfast-ctl) & test(/^(stored|mixture|recover|killed_agents)::/)))";
 
 /// One program of each package that creates or inspects file systems.
 const FILE_SYSTEM_TOOLS: [&str; 3] = ["mkfs.ext4", "mkfs.xfs", "blkid"];
@@ -63,6 +64,11 @@ impl Obstacles {
         format!("{} & not {}", any_of(names(requested)), any_of(names(excluded).chain(impossible)))
     }
 
+    /// Returns nextest's filter for the long tests that this host can run without compiled servers.
+    pub fn filter_for_long_tests(&self) -> String {
+        format!("{LONG_TESTS} & ({} | ({}))", in_no_tier(), self.filter(&READY_MADE, &COMPILED))
+    }
+
     /// Names those of the tiers that this host cannot run.
     pub fn report(&self, tiers: &[Tier]) -> Result<()> {
         for (name, obstacle) in self.by_tier.iter().filter(|(name, _)| names(tiers).any(|tier| tier == *name)) {
@@ -76,13 +82,13 @@ impl Obstacles {
     }
 }
 
-/// Returns nextest's filter for the tests that are in no tier, without the long searches.
+/// Returns nextest's filter for the tests that are in no tier, without the long ones.
 pub fn filter_for_rust_only() -> String {
-    format!("{} & not {LONG_SEARCHES}", in_no_tier())
+    without_long_tests(&in_no_tier())
 }
 
-pub fn filter_for_long_searches() -> String {
-    format!("{} & {LONG_SEARCHES}", in_no_tier())
+pub fn without_long_tests(filter: &str) -> String {
+    format!("{filter} & not {LONG_TESTS}")
 }
 
 fn in_no_tier() -> String {

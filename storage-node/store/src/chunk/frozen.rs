@@ -218,7 +218,9 @@ impl Query {
             Page::Inner(inner) => {
                 for (i, child) in inner.children.iter().enumerate().rev() {
                     let below = PageId { level: id.level - 1, number: (id.number << FAN_OUT_BITS) + i as u64, ..id };
-                    let changed = child.filter(|child| child.index > self.above && below.end_slot() > self.from_slot);
+                    // Released versions stored too low an index for a former root, if the map grew during an install.
+                    let may_have_changed = |child: &Child| child.index > self.above || below.number == 0;
+                    let changed = child.filter(|child| may_have_changed(child) && below.end_slot() > self.from_slot);
                     self.pages.extend(changed.map(|child| (below, child)));
                 }
             }

@@ -234,7 +234,7 @@ impl Chunks {
     }
 
     fn finish_level(&mut self, commit: &mut Commit) {
-        let Header { root, index, write_back_to, .. } = self.groups[&commit.header.group].header;
+        let Header { root, index, write_back_to, installing, .. } = self.groups[&commit.header.group].header;
         let plan = &mut commit.plan;
         if plan.done.is_empty() {
             plan.finished = true;
@@ -242,8 +242,8 @@ impl Chunks {
         }
         if plan.level == root.level && plan.level < plan.top && root.page.is_some() {
             // The map grows: the old root, unless it was itself rewritten, becomes the first child. Parts of a
-            // checkpoint may have changed it since the last checkpoint.
-            let index = index.max(write_back_to);
+            // checkpoint or of an install may have changed it since the last checkpoint.
+            let index = index.max(write_back_to).max(installing);
             plan.done.entry(0).or_insert(root.page.map(|page| Child { page, index }));
         }
         if plan.level == plan.top {

@@ -178,6 +178,18 @@ fn a_delta_makes_the_receiver_equal_and_copies_only_what_differs() {
     deltas_between_any_two_indexes();
 }
 
+/// The map grows by a level between two parts, and the later part does not change the former root.
+#[test]
+fn a_map_that_was_installed_in_parts_lists_every_slot() {
+    let write_at =
+        |index, first| Entry { index, mutations: vec![write(first, &[index])], placed: Vec::new(), snapshot: None };
+    let log = [write_at(1, 0), write_at(2, 300), write_at(3, 1 << 20)];
+    let (mut receiver, delta) = (fixture(1, &log, 0), delta(&log, 3, 0));
+    assert_eq!(receiver.install(&delta, &log, 1, u64::MAX), (3, true));
+    assert_eq!(receiver.own(0).into_values().collect::<Vec<_>>(), [1, 2, 3]);
+    assert_eq!(receiver.own(1).into_values().collect::<Vec<_>>(), [2, 3]);
+}
+
 /// Discarded data would reappear from the receiver's own copy.
 #[cfg(debug_assertions)]
 #[test]

@@ -276,11 +276,11 @@ impl<S: StateMachine> Replica<S> {
 
     /// As [`Replica::hand_over_to`], for a leader that has clients: they wait until the other replica has every entry.
     pub fn hand_over_if_current(&mut self, context: &mut Context<'_>, node: NodeId) {
-        let (status, peers) = (self.raft.status(), self.peers_on(node));
+        let (status, voter) = (self.raft.status(), self.voter_on(node));
         let is_current = |peer: &PeerStatus| {
             peer.flushed.0 + HAND_OVER_BEHIND_MAX >= status.committed.0 && !self.slowness.is_suspect(peer.replica)
         };
-        let is_ready = status.peers.iter().any(|peer| peers.first() == Some(&peer.replica) && is_current(peer));
+        let is_ready = status.peers.iter().any(|peer| voter == Some(peer.replica) && is_current(peer));
         if is_ready && !context.full.contains(&node) {
             self.hand_over_to(context, node);
         }
@@ -289,10 +289,15 @@ impl<S: StateMachine> Replica<S> {
     /// Transfers the leadership from this replica to the one on that node, if its log is recent enough; otherwise
     /// nothing changes.
     pub fn hand_over_to(&mut self, context: &mut Context<'_>, node: NodeId) {
-        let Some(peer) = self.peers_on(node).first().copied() else { return };
+        let Some(peer) = self.voter_on(node) else { return };
         self.call(context, |raft, now, view| {
             let _ = raft.transfer(now, view, peer);
         });
+    }
+
+    /// A former replica of the node may still be known beside it.
+    fn voter_on(&self, node: NodeId) -> Option<ReplicaId> {
+        self.peers_on(node).into_iter().find(|peer| self.raft.configuration().is_voter(*peer))
     }
 }
 

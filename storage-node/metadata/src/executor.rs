@@ -48,10 +48,7 @@ pub fn due(catalogue: &Catalogue) -> Vec<Intent> {
 
 /// Instructs a group to have the catalogue's members, whatever earlier replacements have made of it.
 pub fn return_to_members(catalogue: &Catalogue, placement: &Placement<'_>) -> Vec<Intent> {
-    let action = members_action(catalogue, placement);
-    let (revision, generation) = (catalogue.revision(), placement.generation);
-    let members = placement.members.iter().map(|location| catalogue.shard(location.node, location.disk));
-    members.map(|node| Intent { node, revision, generation, action: action.clone() }).collect()
+    change_members(catalogue, placement, &members_action(catalogue, placement))
 }
 
 /// Whether this answers [`return_to_members`] for the group's present generation, and reports that it is done.
@@ -67,6 +64,19 @@ fn members_action(catalogue: &Catalogue, placement: &Placement<'_>) -> Action {
     let mut voters: Vec<(ReplicaId, NodeId)> = placement.members.iter().map(voter).collect();
     voters.sort_unstable();
     Action::ChangeMembers(ChangeMembers { group: catalogue.group(placement.volume), voters })
+}
+
+/// Sends a change of members to every shard that may have the group's leader.
+fn change_members(catalogue: &Catalogue, placement: &Placement<'_>, action: &Action) -> Vec<Intent> {
+    // Members on lost disks are included: as long as such a disk works, the leader may be there.
+    let members = placement.members.iter().map(|location| catalogue.shard(location.node, location.disk));
+    let incoming = placement.incoming().filter(|new| new.created).map(|new| shard(catalogue, new.member));
+    // So are replicas that were given up while they were being added, until they are deleted.
+    let former = catalogue.tombstones().values().filter(|tombstone| tombstone.volume == placement.volume);
+    let former = former.map(|tombstone| catalogue.shard(tombstone.node, Some(tombstone.disk)));
+    let nodes: BTreeSet<NodeId> = members.chain(incoming).chain(former).collect();
+    let (revision, generation) = (catalogue.revision(), placement.generation);
+    nodes.into_iter().map(|node| Intent { node, revision, generation, action: action.clone() }).collect()
 }
 
 /// The shard that has the replica: it gets the intents, and the groups know it as the replica's node.
@@ -124,22 +134,10 @@ fn replace_replica(catalogue: &Catalogue, id: VolumeId, intents: &mut Vec<Intent
     let Some(placement) = catalogue.placement(id) else { return };
     let Some(replacement) = placement.replacement else { return };
     let group = catalogue.group(id);
-    let mut instruct = |node, action| {
-        intents.push(Intent { node, revision: catalogue.revision(), generation: placement.generation, action });
-    };
     let Some(VolumeMember { member, .. }) = replacement.new.as_ref().filter(|new| !new.created) else {
-        let voters: Vec<(ReplicaId, NodeId)> = placement.voters(catalogue).into_iter().collect();
-        // Members on lost disks are included: as long as such a disk works, the leader may be there.
-        let members = placement.members.iter().map(|location| catalogue.shard(location.node, location.disk));
-        let members = members.chain(voters.iter().map(|(_, node)| *node));
-        // So are replicas that were given up while they were being added, until they are deleted.
-        let former = catalogue.tombstones().values().filter(|tombstone| tombstone.volume == id);
-        let former = former.map(|tombstone| catalogue.shard(tombstone.node, Some(tombstone.disk)));
-        let nodes: BTreeSet<NodeId> = members.chain(former).collect();
-        for node in nodes {
-            instruct(node, Action::ChangeMembers(ChangeMembers { group, voters: voters.clone() }));
-        }
-        return;
+        let voters = placement.voters(catalogue).into_iter().collect();
+        let action = Action::ChangeMembers(ChangeMembers { group, voters });
+        return intents.extend(change_members(catalogue, &placement, &action));
     };
     let members = placement.members.iter();
     let members = members.map(|location| (location.replica, catalogue.shard(location.node, location.disk))).collect();
@@ -160,7 +158,8 @@ fn replace_replica(catalogue: &Catalogue, id: VolumeId, intents: &mut Vec<Intent
             Action::CreateMetadataReplica(CreateMetadataReplica { group, replica, disk, members, initial_members })
         }
     };
-    instruct(shard(catalogue, *member), create);
+    let (revision, generation) = (catalogue.revision(), placement.generation);
+    intents.push(Intent { node: shard(catalogue, *member), revision, generation, action: create });
 }
 
 /// The command that records an answer; `None` if the answer is not new, or if `from` is not the shard concerned. The

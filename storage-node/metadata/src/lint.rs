@@ -110,6 +110,21 @@ pub fn check(catalogue: &Catalogue, command: &Command) -> Result<(), Vec<Finding
     if findings.is_empty() { Ok(()) } else { Err(findings) }
 }
 
+/// Rules that only the leader checks, before it proposes a command. A rule cannot be added to [`check`], because logs that
+/// were written without it must be applied with the same results.
+pub fn check_proposal(catalogue: &Catalogue, command: &Command) -> Result<(), Vec<Finding>> {
+    let Command::SetVolumeReplicas(set) = command else { return Ok(()) };
+    let volume = catalogue.volumes().get(&set.volume).filter(|volume| volume.spec.replicas != set.replicas);
+    // The command would make the catalogue forget an added replica whose disk is lost, and the group would keep its vote.
+    let is_addition = |replacement: &&Replacement| replacement.old.is_none();
+    match volume.and_then(|volume| Some((volume, volume.replacement.as_ref().filter(is_addition)?))) {
+        Some((volume, addition)) => {
+            Err(vec![Finding::ChangeUnderWay { name: volume.name.to_string(), what: changing(addition) }])
+        }
+        None => Ok(()),
+    }
+}
+
 /// If a volume with this identifier exists, the command is a repetition and places nothing.
 fn create_volume(catalogue: &Catalogue, create: &CreateVolume) -> Vec<Finding> {
     if catalogue.volumes().contains_key(&create.volume) {

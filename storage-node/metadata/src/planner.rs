@@ -3,8 +3,8 @@
 //!
 //! Replicas are always on distinct nodes, and in as many distinct zones as possible. If a volume must be spread over
 //! zones, each replica has its own zone, or the volume is not placed. Among the disks that may take a replica, those of
-//! preferred nodes come first, in the order of preference; then the one with more placeable space wins, then with fewer
-//! replicas, then with the lower identifier.
+//! disconnected nodes come last, and those of preferred nodes first, in the order of preference; then the one with more
+//! placeable space wins, then with fewer replicas, then with the lower identifier.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -213,6 +213,17 @@ pub fn plan_volume(
     preferred: &[String],
     ids: &[ReplicaId],
 ) -> Result<Vec<Member>, PlanError> {
+    plan_volume_avoiding(catalogue, spec, preferred, &BTreeSet::new(), ids)
+}
+
+/// The same as [`plan_volume`]. A node in `disconnected` is chosen only if no other one gives as many replicas and zones.
+pub fn plan_volume_avoiding(
+    catalogue: &Catalogue,
+    spec: &VolumeSpec,
+    preferred: &[String],
+    disconnected: &BTreeSet<NodeId>,
+    ids: &[ReplicaId],
+) -> Result<Vec<Member>, PlanError> {
     check(spec, ids)?;
     let (desired, size_bytes) = (usize::from(spec.replicas), spec.size_bytes);
     let (mut candidates, mut nodes) = candidates(catalogue, size_bytes);
@@ -234,7 +245,8 @@ pub fn plan_volume(
     // A stable sort: nodes without a preference keep their order, best first.
     candidates.sort_by_key(|candidate| {
         let name = catalogue.node_label(candidate.node);
-        preferred.iter().position(|preferred_name| *preferred_name == name).unwrap_or(usize::MAX)
+        let preference = preferred.iter().position(|preferred_name| *preferred_name == name);
+        (disconnected.contains(&candidate.node), preference.unwrap_or(usize::MAX))
     });
     // Takes the best node of every zone, best zone first, then the second best of each zone, and so on.
     let mut seen_in_zone: BTreeMap<Option<&str>, usize> = BTreeMap::new();
@@ -244,7 +256,8 @@ pub fn plan_volume(
         ranked.push((*round, rank, candidate));
         *round += 1;
     }
-    ranked.sort_by_key(|(round, rank, _)| (*round, *rank));
+    let is_avoided = |candidate: &Candidate<'_>| disconnected.contains(&candidate.node);
+    ranked.sort_by_key(|(round, rank, candidate)| (*round > 0 && is_avoided(candidate), *round, *rank));
     let chosen = ranked.into_iter().take(desired);
     let mut members: Vec<Member> = chosen
         .zip(ids)
@@ -311,29 +324,45 @@ pub fn plan_replacement(
     placement: &Placement<'_>,
     old: Option<ReplicaId>,
 ) -> Result<(NodeId, DiskId), Vec<NodeShortfall>> {
+    plan_replacement_avoiding(catalogue, placement, old, &BTreeSet::new())
+}
+
+/// The same as [`plan_replacement`]. A node in `disconnected` is chosen only if no other one is as far from the others.
+pub(crate) fn plan_replacement_avoiding(
+    catalogue: &Catalogue,
+    placement: &Placement<'_>,
+    old: Option<ReplicaId>,
+    disconnected: &BTreeSet<NodeId>,
+) -> Result<(NodeId, DiskId), Vec<NodeShortfall>> {
     let (candidates, short) = replacement_candidates(catalogue, placement, old);
-    best(catalogue, placement, old, &candidates).ok_or(short)
+    best(catalogue, placement, old, &candidates, disconnected).ok_or(short)
 }
 
 /// The same as [`plan_replacement`], for a replica that is being added and will not arrive: chooses another disk.
-pub(crate) fn plan_elsewhere(catalogue: &Catalogue, placement: &Placement<'_>) -> Option<(NodeId, DiskId)> {
+pub(crate) fn plan_elsewhere(
+    catalogue: &Catalogue,
+    placement: &Placement<'_>,
+    disconnected: &BTreeSet<NodeId>,
+) -> Option<(NodeId, DiskId)> {
     let old = placement.replacement?.old;
     let from = placement.incoming()?.member.disk;
     let (mut candidates, _) = candidates_besides(catalogue, placement, old, Some(from));
     candidates.retain(|candidate| candidate.disk != from);
-    best(catalogue, placement, old, &candidates)
+    best(catalogue, placement, old, &candidates, disconnected)
 }
 
-/// The first candidate in a zone without a replica; if there is none, the first candidate.
+/// The first candidate in a zone without a replica, or else in any zone; among those, one that is connected.
 fn best(
     catalogue: &Catalogue,
     placement: &Placement<'_>,
     old: Option<ReplicaId>,
     candidates: &[Candidate<'_>],
+    disconnected: &BTreeSet<NodeId>,
 ) -> Option<(NodeId, DiskId)> {
     let zones = other_zones(catalogue, placement, old);
-    let best = candidates.iter().enumerate().min_by_key(|(rank, candidate)| (zones.contains(&candidate.zone), *rank));
-    best.map(|(_, candidate)| (candidate.node, candidate.disk))
+    let badness =
+        |candidate: &&Candidate<'_>| (zones.contains(&candidate.zone), disconnected.contains(&candidate.node));
+    candidates.iter().min_by_key(badness).map(|candidate| (candidate.node, candidate.disk))
 }
 
 /// Chooses the replica to remove if there is one too many: one that does not count; then one that is not present; then

@@ -24,7 +24,7 @@ use crate::command::{
     SetNodeState,
 };
 use crate::lint;
-use crate::planner::{NodeShortfall, plan_elsewhere, plan_removal, plan_replacement};
+use crate::planner::{NodeShortfall, plan_elsewhere, plan_removal, plan_replacement, plan_replacement_avoiding};
 
 /// Volumes that may have a replacement at the same time; each may copy the whole volume.
 pub const REPLACEMENTS_MAX: usize = 8;
@@ -36,6 +36,8 @@ const MORE_VOLUMES_FROM: usize = VOLUMES_MAX_AT_FIRST - 500;
 pub struct Observations {
     /// Nodes that have been disconnected for a while.
     pub absent: BTreeSet<NodeId>,
+    /// Nodes that have been disconnected for a few seconds.
+    pub disconnected: BTreeSet<NodeId>,
     /// Volumes whose new replica was just moved to another disk. The next disk gets time to create it.
     pub sent_elsewhere: BTreeSet<VolumeId>,
     /// Volumes whose group has not confirmed yet that it has the catalogue's members: see [`awaits_members`].
@@ -142,7 +144,7 @@ pub fn next(catalogue: &Catalogue, observations: &Observations, fresh_replica: R
         .or_else(|| start_replacement(catalogue, observations, fresh_replica))
         .or_else(|| retarget_replacement(catalogue, observations, fresh_replica))
         .or_else(|| cancel_replacement(catalogue, observations))
-        .or_else(|| drop_replica_without_snapshot(catalogue))
+        .or_else(|| drop_uncreated_replica(catalogue, observations))
         .or_else(|| forget_deleted_volume(catalogue, observations))
         .or_else(|| allow_more_volumes(catalogue, observations))
         // Last, because it waits as long as the version of an absent member of the metadata group is not known.
@@ -218,13 +220,18 @@ fn retarget_replacement(
         if !is_refused && !observations.is_gone(catalogue, member.node) {
             return None;
         }
-        send_elsewhere(catalogue, &placement, fresh_replica)
+        send_elsewhere(catalogue, observations, &placement, fresh_replica)
     })
 }
 
 /// Creates the new replica of a replacement on another disk than planned.
-fn send_elsewhere(catalogue: &Catalogue, placement: &Placement<'_>, fresh_replica: ReplicaId) -> Option<Command> {
-    let (node, disk) = plan_elsewhere(catalogue, placement)?;
+fn send_elsewhere(
+    catalogue: &Catalogue,
+    observations: &Observations,
+    placement: &Placement<'_>,
+    fresh_replica: ReplicaId,
+) -> Option<Command> {
+    let (node, disk) = plan_elsewhere(catalogue, placement, &observations.disconnected)?;
     let replace = ReplaceReplica {
         volume: placement.volume,
         old: placement.replacement?.old,
@@ -299,16 +306,19 @@ fn retarget_removal(catalogue: &Catalogue, observations: &Observations) -> Optio
     })
 }
 
-/// If a node does not have the snapshot any more that a new volume is created from, the volume starts without that
-/// replica, and another one is added later.
-fn drop_replica_without_snapshot(catalogue: &Catalogue) -> Option<Command> {
+/// A new volume starts without a replica whose node does not have the snapshot any more that the volume is created from,
+/// or is disconnected while the other replicas are a quorum. Another replica is added later.
+fn drop_uncreated_replica(catalogue: &Catalogue, observations: &Observations) -> Option<Command> {
     let is_being_created = |volume: &Volume| {
         volume.state == VolumeState::Creating && !holdfast_testkit_planted::is(Bug::SnapshotWaitedFor)
     };
     let new_volumes = catalogue.changing_volumes().filter(|(_, volume)| is_being_created(volume));
     new_volumes.filter(|(_, volume)| volume.replacement.is_none()).find_map(|(id, volume)| {
-        let refused_member = volume.members.iter().find(|entry| entry.obstacle == Some(Obstacle::OriginGone))?;
-        let old = Some(refused_member.member.replica);
+        let is_hopeless = |entry: &&VolumeMember| {
+            let is_disconnected = !entry.created && observations.disconnected.contains(&entry.member.node);
+            entry.obstacle == Some(Obstacle::OriginGone) || is_disconnected && volume.members.len() > 2
+        };
+        let old = Some(volume.members.iter().find(is_hopeless)?.member.replica);
         let planned_at = catalogue.revision();
         let removal = ReplaceReplica { volume: *id, old, new: None, planned_at, lost: true, instead_of: None };
         Some(Command::ReplaceReplica(removal)).filter(|command| lint::check(catalogue, command).is_ok())
@@ -372,7 +382,7 @@ pub fn leave_stalled_disk(catalogue: &Catalogue, disk: DiskId, fresh_replica: Re
     let volumes = [catalogue.metadata_id()].into_iter().chain(catalogue.volumes().keys().copied());
     volumes.filter_map(|volume| catalogue.placement(volume)).find_map(|placement| {
         if placement.incoming().is_some_and(|new| new.member.disk == disk) {
-            return send_elsewhere(catalogue, &placement, fresh_replica);
+            return send_elsewhere(catalogue, &observations, &placement, fresh_replica);
         }
         let stalled = placement.members.iter().find(|location| location.disk == Some(disk))?;
         let (left, needed) = observations.quorum(catalogue, &placement);
@@ -503,7 +513,8 @@ fn choose_target(
     if let MemberChange::Remove(_) = member_change {
         return Ok(None);
     }
-    let target = plan_replacement(catalogue, placement, old).map_err(Blocked::Nowhere)?;
+    let target = plan_replacement_avoiding(catalogue, placement, old, &observations.disconnected);
+    let target = target.map_err(Blocked::Nowhere)?;
     // The metadata group is small, and everything else depends on it: it does not wait for the replacements of volumes.
     let must_queue = placement.volume != catalogue.metadata_id() && placement.replacement.is_none();
     if must_queue && active_replacements >= REPLACEMENTS_MAX { Err(Blocked::Queue) } else { Ok(Some(target)) }

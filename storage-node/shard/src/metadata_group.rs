@@ -10,7 +10,7 @@ use holdfast_storage_node_consensus::{Options as RaftOptions, Refusal};
 use holdfast_storage_node_metadata::command::{Command, CreateVolume, ReplaceReplica, SEVERAL_DISKS_VERSION};
 use holdfast_storage_node_metadata::intent::{Action, Control, Intent, IntentReply};
 use holdfast_storage_node_metadata::upkeep::{self, Observations};
-use holdfast_storage_node_metadata::{Catalogue, Outcome, executor, planner};
+use holdfast_storage_node_metadata::{Catalogue, Outcome, executor, lint, planner};
 use holdfast_storage_node_replica::replica::RestoreError;
 use holdfast_storage_node_replica::{LogCommand, Output, Replica};
 use holdfast_storage_node_store::group::RecoveredGroup;
@@ -32,6 +32,8 @@ const _: () = assert!(
 const INTENT_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A node that has been disconnected for this long counts as absent. A restart takes less.
 const ABSENT_AFTER: Duration = Duration::from_secs(30);
+/// After this time without a connection, a node gets new replicas only if no other can, and new volumes do not wait for it.
+const DISCONNECTED_AFTER: Duration = Duration::from_secs(5);
 /// When a disk has refused a replica, another disk is chosen; the next choice for the same volume is not made before
 /// this time.
 const ELSEWHERE_AGAIN_AFTER: Duration = Duration::from_secs(30);
@@ -264,6 +266,10 @@ impl MetadataGroup {
     }
 
     fn change(&mut self, core: &mut Core, token: u64, command: &Command) {
+        if let Err(findings) = lint::check_proposal(self.catalogue(), command) {
+            let refusal = Outcome::Refused(holdfast_storage_node_metadata::Refusal::Unsafe { findings });
+            return core.effects.admin.push((token, AdminReply::Changed(refusal)));
+        }
         match outdated_for(core, command) {
             Some(node) => core.effects.admin.push((token, AdminReply::Failed(AdminError::Outdated { node }))),
             None => self.propose(core, command, Proposal::Admin(token)),
@@ -285,7 +291,10 @@ impl MetadataGroup {
             return;
         }
         let planned = match &new.origin {
-            None => planner::plan_volume(catalogue, &new.spec, &new.preferred, &new.replicas),
+            None => {
+                let disconnected = nodes_away_for(catalogue, core, DISCONNECTED_AFTER);
+                planner::plan_volume_avoiding(catalogue, &new.spec, &new.preferred, &disconnected, &new.replicas)
+            }
             Some(NewOrigin { origin, holders }) => {
                 planner::plan_clone(catalogue, &new.spec, origin.volume, holders, &new.replicas)
             }
@@ -456,10 +465,9 @@ impl MetadataGroup {
     fn observations(&mut self, core: &Core) -> Observations {
         self.sent_elsewhere.retain(|_, at| core.now < *at + ELSEWHERE_AGAIN_AFTER);
         let catalogue = self.catalogue();
-        let is_absent =
-            |node: &NodeId| catalogue.shards(*node).iter().all(|shard| core.is_absent(*shard, ABSENT_AFTER));
         let mut observations = Observations {
-            absent: catalogue.nodes().keys().copied().filter(is_absent).collect(),
+            absent: nodes_away_for(catalogue, core, ABSENT_AFTER),
+            disconnected: nodes_away_for(catalogue, core, DISCONNECTED_AFTER),
             sent_elsewhere: self.sent_elsewhere.keys().copied().collect(),
             unconfirmed: BTreeSet::new(),
             version: core.connected.iter().chain([&core.node]).map(|node| core.versions[node]).min().unwrap_or(0),
@@ -500,6 +508,12 @@ impl MetadataGroup {
             self.addresses = known;
         }
     }
+}
+
+/// The nodes of which no shard has been connected for this long.
+fn nodes_away_for(catalogue: &Catalogue, core: &Core, time: Duration) -> BTreeSet<NodeId> {
+    let is_away = |node: &NodeId| catalogue.shards(*node).iter().all(|shard| core.is_absent(*shard, time));
+    catalogue.nodes().keys().copied().filter(is_away).collect()
 }
 
 /// A connected node that must be upgraded before this command, even if it has no replica of the catalogue: it could not

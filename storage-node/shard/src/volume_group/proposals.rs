@@ -127,9 +127,11 @@ impl VolumeGroup {
         }
     }
 
-    /// The shard of this storage node that has a replica.
+    /// The shard of this storage node that has a voter. Another one may have, or have had, a replica that does not vote.
     pub(super) fn shard_of(&self, node: NodeId) -> Option<NodeId> {
-        self.replica.directory().values().copied().find(|shard| node.disk_number(*shard).is_some())
+        let configuration = self.replica.configuration();
+        let voters = configuration.members.iter().filter(|member| configuration.is_voter(member.replica));
+        voters.map(|voter| voter.node).find(|shard| node.disk_number(*shard).is_some())
     }
 
     /// Notifies watchers and clients of what the entry has changed. Only the leader does: a follower may apply a resize

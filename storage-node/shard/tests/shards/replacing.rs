@@ -7,7 +7,7 @@ use holdfast_storage_node_metadata::catalogue::{DiskState, NodeState, VolumeStat
 use holdfast_storage_node_metadata::command::{Command, SetDiskState, SetNodeState, SetVolumeReplicas};
 use holdfast_storage_node_metadata::intent::{Control, IntentReply, IntentResult};
 use holdfast_storage_node_metadata::{Catalogue, Outcome, Refusal, executor, planner, upkeep};
-use holdfast_storage_node_shard::{AdminReply, AdminRequest, ClientId, ClientRole, Event, Shard};
+use holdfast_storage_node_shard::{AdminReply, AdminRequest, AttachVolume, ClientId, ClientRole, Event, Shard};
 use holdfast_storage_node_store::device::Device;
 use holdfast_storage_node_store::store::Store;
 use holdfast_types::block::Operation;
@@ -270,6 +270,79 @@ fn a_replacement_that_never_began_leaves_no_voter_of_the_one_before() {
     cluster.pass(Duration::from_secs(2));
     assert_eq!(members(&catalogue, group), former_members);
     assert_eq!(voter_counts(&cluster, group, &former_members), BTreeSet::from([3]));
+}
+
+/// Between the loss of its disk and the cancellation, the added replica is known only by the replacement.
+#[test]
+fn another_number_of_replicas_does_not_leave_the_vote_of_a_lost_addition() {
+    let mut cluster = cluster_of(4);
+    let group = create_ready_volume(&mut cluster, 1, 3);
+    let former_members = holders(&cluster, group);
+    let target = (0..4).find(|number| !former_members.contains(&node(*number))).expect("four nodes");
+    let set = |replicas| {
+        Command::SetVolumeReplicas(SetVolumeReplicas { volume: group.volume, replicas, expected_generation: None })
+    };
+    cluster.change(set(4));
+    cluster.run_until("the new replica gets its vote", |cluster| {
+        voter_counts(cluster, group, &former_members).contains(&4)
+    });
+    let leader = (0..4).find(|number| cluster.shards[*number].leads(METADATA)).expect("the catalogue has a leader");
+    let disk = cluster.shards[target].superblock().disk;
+    let lose = Command::SetDiskState(SetDiskState { disk, state: DiskState::Failed });
+    let tokens = cluster.send_requests(leader, vec![AdminRequest::Change(lose), AdminRequest::Change(set(3))]);
+    cluster.answer(tokens[1]);
+    cluster.pass(Duration::from_secs(5));
+    assert_eq!(members(&read_catalogue(&mut cluster), group), former_members);
+    assert_eq!(voter_counts(&cluster, group, &former_members), BTreeSet::from([3]));
+}
+
+#[test]
+fn a_new_volume_avoids_a_node_that_is_down() {
+    let mut cluster = cluster_of(4);
+    cluster.stop(3);
+    cluster.pass(Duration::from_secs(6));
+    for number in 1..4 {
+        let group = create_ready_volume(&mut cluster, number, 3);
+        let catalogue = read_catalogue(&mut cluster);
+        assert_eq!(members(&catalogue, group), (0..3).map(node).collect());
+        assert!(catalogue.tombstones().is_empty(), "no replica was planned on the node that is down");
+    }
+}
+
+#[test]
+fn a_volume_is_created_while_one_of_three_nodes_is_down_and_gets_its_third_replica_later() {
+    let mut cluster = cluster_of(3);
+    cluster.stop(2);
+    let group = create_ready_volume(&mut cluster, 1, 3);
+    Writer::attach(&mut cluster, 1).write_and_wait(&mut cluster, 0, 7);
+    cluster.start(2);
+    wait_for_catalogue(&mut cluster, "three replicas", |catalogue| has_desired_members(catalogue, group));
+    run_until_equal(&mut cluster, group);
+    assert_eq!(holders(&cluster, group).len(), 3);
+}
+
+/// The leader still knows the former replica of that node, which has led before.
+#[test]
+fn the_leadership_moves_to_a_node_whose_former_replica_was_removed() {
+    let mut cluster = cluster_of(3);
+    let group = create_ready_volume(&mut cluster, 1, 3);
+    let mut instance = 0;
+    let mut lead_at = |cluster: &mut Cluster, number: usize| {
+        instance += 1;
+        let (volume, holder, lead) = (group.volume, format!("host-{instance}"), Some(node(number)));
+        let attach = AttachVolume { volume, holder, instance: Instance(instance), take_over: true, lead };
+        cluster.pass(Duration::from_secs(1));
+        cluster.ask_leader(AdminRequest::Attach(attach));
+        cluster.run_until("the requested node leads", |cluster| cluster.leader() == Some(number));
+    };
+    for number in 0..3 {
+        lead_at(&mut cluster, number);
+        let placement = read_catalogue(&mut cluster).placement(group.volume).expect("it exists").members;
+        let replica = placement.iter().find(|place| place.node == node(number)).expect("one on each node").replica;
+        give_up(&mut cluster, number, group, replica);
+        wait_for_catalogue(&mut cluster, "another replica", |catalogue| has_desired_members(catalogue, group));
+        lead_at(&mut cluster, number);
+    }
 }
 
 /// Stops a node whose replica is to stay, and lowers the replicas from three to two. Returns that node.

@@ -1,7 +1,7 @@
 //! Explains why a volume, a node, a disk or the cluster is not in its desired state. Runs at the metadata leader.
 
 use holdfast_storage_node_metadata::catalogue::{Catalogue, DiskState, ReplicaLocation};
-use holdfast_storage_node_metadata::reason::{explain_metadata, explain_nodes, explain_volume};
+use holdfast_storage_node_metadata::reason::{Explanation, explain_metadata, explain_nodes, explain_volume};
 use holdfast_types::id::DiskId;
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
@@ -29,7 +29,7 @@ async fn cluster(services: &Services, catalogue: &Catalogue) -> Result<Vec<v1::R
     let listed = nodes::list(services).await?;
     let volumes = catalogue.volumes().keys().flat_map(|id| explain_volume(catalogue, *id));
     let own = explain_metadata(catalogue).into_iter();
-    let planned = own.chain(explain_nodes(catalogue)).chain(volumes).map(convert::explanation);
+    let planned = own.chain(of_nodes(catalogue, &listed.nodes)).chain(volumes).map(convert::explanation);
     let nodes = listed.nodes.into_iter().flat_map(|node| node.reasons);
     Ok(listed.catalogue.into_iter().chain(nodes).chain(planned).collect())
 }
@@ -59,10 +59,21 @@ async fn node(services: &Services, catalogue: &Catalogue, name: &str) -> Result<
     let nodes = nodes::list(services).await?.nodes;
     let node = nodes.into_iter().find(|node| node.name == name || node.node_id == name);
     let node = node.ok_or_else(|| lookup::unknown_node(name))?;
-    let planned = explain_nodes(catalogue).into_iter().filter(|reason| reason.subject == subject);
+    let planned =
+        of_nodes(catalogue, std::slice::from_ref(&node)).into_iter().filter(|reason| reason.subject == subject);
     let id = catalogue.node_named(&node.name).map(|(id, _)| id);
     let moves = explain_places(catalogue, |place| Some(place.node) == id);
     Ok(node.reasons.into_iter().chain(planned.map(convert::explanation)).chain(moves).collect())
+}
+
+/// What the catalogue says of nodes. A stalled disk reports no free space to it, but more disks would not help.
+fn of_nodes(catalogue: &Catalogue, nodes: &[v1::ClusterNode]) -> Vec<Explanation> {
+    let is_stalled =
+        |node: &&v1::ClusterNode| node.reasons.iter().any(|reason| reason.code == Reason::DiskStalled.code());
+    let stalled: Vec<String> = nodes.iter().filter(is_stalled).map(|node| format!("node/{}", node.name)).collect();
+    let mut reasons = explain_nodes(catalogue);
+    reasons.retain(|reason| reason.code != Reason::NoSpace || !stalled.contains(&reason.subject));
+    reasons
 }
 
 async fn disk(services: &Services, catalogue: &Catalogue, name: &str) -> Result<Vec<v1::Reason>, Status> {

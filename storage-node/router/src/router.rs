@@ -54,7 +54,6 @@ pub struct Router<C> {
     /// The groups of the requests of the control API that wait for an answer, by token.
     asked_groups: BTreeMap<u64, GroupId>,
     deliveries: Vec<Delivery>,
-    dropped_messages: u64,
 }
 
 /// An event for the shard of one disk.
@@ -111,7 +110,6 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
             next_client: 0,
             asked_groups: BTreeMap::new(),
             deliveries: Vec::new(),
-            dropped_messages: 0,
         };
         // The shards of one node exchange messages as those of different nodes do.
         for from in disks.numbers() {
@@ -135,11 +133,6 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
     /// Whether messages of this class wait for the connection to another node.
     pub fn has_congested_peer(&self, class: Class) -> bool {
         self.peer_queues.keys().any(|(_, waiting)| *waiting == class)
-    }
-
-    /// Messages to other nodes that found a queue full, since the start.
-    pub fn dropped_messages(&self) -> u64 {
-        self.dropped_messages
     }
 
     /// Another node has connected, perhaps again. `version`: the highest that both support.

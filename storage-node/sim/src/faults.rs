@@ -3,9 +3,10 @@
 //! A seed chooses which kinds of fault it uses and how often they occur. [`FaultKind`] explains what keeps each kind
 //! fair, so that a correct cluster tolerates it. [`crate::world::World`] carries them out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
 
 use crate::network::Link;
@@ -32,6 +33,8 @@ pub struct Plan {
     pub replicas_min: u8,
     /// The most replicas that a group has had or was to get.
     pub replicas_max: u8,
+    /// The volumes whose replicas were to be lowered to one.
+    pub lowered_to_one: BTreeSet<VolumeId>,
     /// How often each kind has occurred.
     pub occurred: BTreeMap<FaultKind, u64>,
     /// Before this time no other disk is emptied: replicas leave one disk at a time.

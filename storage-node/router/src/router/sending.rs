@@ -93,9 +93,11 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         }
         let class = class_of(&message);
         let frame = BetweenDisks { from, to: disk, message: message.encode() }.encode();
-        let is_congested = self.peer_queues.contains_key(&(node, class))
-            || network.queued_bytes(peer.connection, class).is_some_and(|bytes| bytes >= self.socket_bytes);
-        let is_accepted = if class != Class::Control && is_congested {
+        let is_congested = || {
+            self.peer_queues.contains_key(&(node, class))
+                || network.queued_bytes(peer.connection, class).is_some_and(|bytes| bytes >= self.socket_bytes)
+        };
+        if class != Class::Control && is_congested() {
             let queue = self.peer_queues.entry((node, class)).or_default();
             match &message {
                 PeerMessage::Raft { group, to, meta, .. } => {
@@ -105,11 +107,10 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
                 | PeerMessage::RepairRequest { group, to, .. }
                 | PeerMessage::RepairReply { group, to, .. } => queue.push(Some((*group, *to)), frame, None),
                 _ => queue.push(None, frame, None),
-            }
+            };
         } else {
-            network.send(peer.connection, class, frame) != Err(SendError::Full)
-        };
-        self.dropped_messages += u64::from(!is_accepted);
+            let _ = network.send(peer.connection, class, frame);
+        }
     }
 
     fn reply(&mut self, network: &mut impl Network<Connection = C>, id: ClientId, reply: Reply) {

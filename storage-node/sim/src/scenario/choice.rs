@@ -93,6 +93,7 @@ impl Scenario {
             doomed: None,
             replicas_min: variety.replicas_min(),
             replicas_max: 3,
+            lowered_to_one: BTreeSet::new(),
             occurred: BTreeMap::new(),
             moves_until: Timestamp::ZERO,
         };

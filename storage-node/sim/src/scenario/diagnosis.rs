@@ -35,6 +35,7 @@ impl Scenario {
                     self.ends_of(&r.members),
                     self.ends_of(&r.outgoing),
                 ));
+                text.push_str(&format!("\n      {:?} {:?}", volume.snapshots, volume.repair));
             }
             if let Some(report) = &report {
                 text.push_str(&format!("\n    metadata {:?}", report.metadata));

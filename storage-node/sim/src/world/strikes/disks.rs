@@ -226,9 +226,11 @@ impl World {
         let Some(present) = catalogue.volumes().get(&volume).map(|volume| volume.spec.replicas) else { return false };
         let nodes = usable_nodes(&catalogue, None) as u64;
         let replicas = self.prng.between(u64::from(self.plan.replicas_min), nodes.max(3)) as u8;
-        if replicas == present {
+        // The only replica must not be one that has forgotten writes.
+        if replicas == present || replicas == 1 && self.has_unnoticed() {
             return false;
         }
+        self.plan.lowered_to_one.extend((replicas == 1).then_some(volume));
         self.plan.replicas_max = self.plan.replicas_max.max(replicas);
         self.send_to_all(&Command::SetVolumeReplicas(SetVolumeReplicas {
             volume,

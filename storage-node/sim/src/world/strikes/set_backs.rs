@@ -49,6 +49,8 @@ impl World {
             // A replica that was removed since would exist again, and nothing would ask for it.
             && kept.replicas.is_subset(&self.hosts[number].replicas())
             && !has_sole_voter(&self.hosts[number])
+            && !self.may_become_sole_voter(number)
+            && !self.erases_one_of_two(number, &kept)
             && !self.is_rebuilding();
         if !(is_fair && self.hosts[number].is_serving()) {
             if attempts_left > 0 {
@@ -77,6 +79,18 @@ impl World {
                 self.count(FaultKind::MemoryRestored);
             }
         }
+    }
+
+    /// Whether another host may have an entry already that leaves the replica on this host as the only voter.
+    fn may_become_sole_voter(&self, number: usize) -> bool {
+        let replicas = self.hosts[number].replica_reports();
+        replicas.iter().any(|replica| replica.voters <= 2 && self.plan.lowered_to_one.contains(&replica.group.volume))
+    }
+
+    /// Whether the image lacks a replica that is one of two voters, or is about to be. The other one has no quorum then.
+    fn erases_one_of_two(&self, number: usize, kept: &Kept) -> bool {
+        let replicas = self.hosts[number].replica_reports();
+        replicas.iter().any(|replica| replica.voters <= 2 && !kept.replicas.contains(&replica.replica))
     }
 
     /// Whether every shard that shares a group with this one can prove that the image is outdated.

@@ -8,13 +8,16 @@
 //! pod), so two operators do each other no harm.
 //!
 //! Invariants:
-//! 1. A pod is deleted only after the storage cluster has ended the epoch of each of its volumes. Whatever the node
+//! 1. A pod is removed only after the storage cluster has ended the epoch of each of its volumes. Whatever the node
 //!    still does, its writes have no effect.
 //! 2. Nothing is fenced while many nodes are silent, or before they were observed for long enough without a gap.
-//! 3. A pod whose other volumes could still be written by the node is not deleted.
-//! 4. Nothing on the Kubernetes node has to be undone: kubelet itself corrects what was written to its status.
+//! 3. A pod whose other volumes could still be written by the node is not deleted, unless its owner allows it.
+//! 4. A volume is fenced only after all pods that use it are marked as terminating. So a kubelet that comes back ends
+//!    them, even if no operator gets any further.
+//! 5. Nothing on the Kubernetes node has to be undone: kubelet itself corrects what was written to a status.
 
 pub mod act;
+pub mod attachments;
 pub mod error;
 pub mod heartbeats;
 pub mod kube_node;

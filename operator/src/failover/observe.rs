@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use holdfast_crds::names::{CSI_DRIVER, LABEL_CLUSTER};
+use holdfast_crds::names::LABEL_CLUSTER;
 use holdfast_crds::{StorageCluster, Volume};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
-use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt as _};
 
@@ -35,11 +34,11 @@ pub struct Seen {
     pub pods: Vec<PodOnNode>,
 }
 
-/// `None`: the node has nothing of Holdfast.
+/// `attached`: the PersistentVolumes that Kubernetes has attached to the node. `None`: the node has nothing of Holdfast.
 ///
 /// # Errors
 /// The API server refused a request.
-pub async fn observe(context: &Context, kube_node: &str) -> Result<Option<Seen>, FailoverError> {
+pub async fn observe(context: &Context, kube_node: &str, attached: Vec<String>) -> Result<Option<Seen>, FailoverError> {
     let client = &context.client;
     let clusters = Api::<StorageCluster>::all(client.clone()).list(&ListParams::default()).await?.items;
     let chosen = chosen(context, &clusters);
@@ -49,7 +48,7 @@ pub async fn observe(context: &Context, kube_node: &str) -> Result<Option<Seen>,
     let pods = Api::<Pod>::all(client.clone()).list(&on_node).await?.items;
     let claims = claims(client, &pods).await?;
     let concerned_pods = concerned(cluster, &pods, &claims);
-    let mut handles: BTreeSet<String> = attached(client, kube_node).await?.into_iter().collect();
+    let mut handles: BTreeSet<String> = handles(client, attached).await?;
     handles.extend(concerned_pods.iter().flat_map(|pod| pod.volumes.iter().cloned()));
     if handles.is_empty() && concerned_pods.is_empty() {
         return Ok(None);
@@ -104,12 +103,8 @@ async fn claims(client: &Client, pods: &[Pod]) -> Result<Claims, kube::Error> {
     Ok(disks.into_iter().flatten().collect())
 }
 
-/// Handles of the Holdfast volumes that Kubernetes has attached to the node.
-async fn attached(client: &Client, kube_node: &str) -> Result<Vec<String>, kube::Error> {
-    let attachments: Api<VolumeAttachment> = Api::all(client.clone());
-    let attachments = attachments.list(&ListParams::default().match_any()).await?.items.into_iter();
-    let ours = attachments.filter(|it| it.spec.attacher == CSI_DRIVER && it.spec.node_name == kube_node);
-    let names: Vec<String> = ours.filter_map(|it| it.spec.source.persistent_volume_name).collect();
+/// The handles of these PersistentVolumes.
+async fn handles(client: &Client, names: Vec<String>) -> Result<BTreeSet<String>, kube::Error> {
     let disks = stream::iter(names)
         .map(|name| async move { Api::<PersistentVolume>::all(client.clone()).get_opt(&name).await });
     let disks: Vec<Option<PersistentVolume>> = disks.buffer_unordered(AT_ONCE).try_collect().await?;

@@ -13,16 +13,13 @@ const AGENT_SILENT: Duration = Duration::from_secs(2);
 /// What a round observes of the node.
 #[derive(Clone, Debug)]
 pub struct Observed {
-    /// `None`: its kubelet renews its Lease again.
-    pub silence: Option<Silence>,
+    pub silence: Silence,
     /// `spec.disruption.podFailover.timeout`; `None`: it is switched off.
     pub timeout: Option<Duration>,
     pub agent: Agent,
     /// The Holdfast volumes that Kubernetes has attached to the node or that its pods use, by handle.
     pub volumes: BTreeMap<String, Attachment>,
     pub pods: Vec<PodOnNode>,
-    /// Volumes whose epoch on this node was ended by an earlier round.
-    pub fenced: BTreeSet<String>,
 }
 
 /// The Holdfast agent of the node, as the storage nodes see it.
@@ -76,7 +73,7 @@ impl Plan {
 }
 
 pub fn plan(observed: &Observed) -> Plan {
-    let Some(silence) = &observed.silence else { return finish(observed) };
+    let silence = &observed.silence;
     let Some(timeout) = observed.timeout else { return Plan::default() };
     if observed.volumes.is_empty() && observed.pods.is_empty() {
         return Plan::default();
@@ -104,21 +101,15 @@ pub fn plan(observed: &Observed) -> Plan {
         }
         Company::Alone => {}
     }
-    let unknown = observed.volumes.iter().find_map(|(handle, attachment)| match attachment {
-        Attachment::Unknown(why) => Some(format!("volume {handle}: {why}")),
-        Attachment::Here(_) | Attachment::Over => None,
-    });
-    match unknown {
-        Some(why) => Plan::waiting(why),
-        None => moves(observed),
-    }
+    moves(observed)
 }
 
 /// Fences everything that no pod prevents from moving.
 fn moves(observed: &Observed) -> Plan {
-    let (keep, free) = divide(&observed.pods);
+    let (keep, free) = divide(observed);
     let held: BTreeSet<&String> = keep.iter().flat_map(|(pod, _)| &pod.volumes).collect();
-    let release: BTreeSet<String> = observed.volumes.keys().filter(|handle| !held.contains(handle)).cloned().collect();
+    let known = observed.volumes.iter().filter(|(_, attachment)| !matches!(attachment, Attachment::Unknown(_)));
+    let release: BTreeSet<String> = known.map(|(handle, _)| handle).filter(|it| !held.contains(it)).cloned().collect();
     let epoch = |handle: &String| match &observed.volumes[handle] {
         Attachment::Here(epoch) => Some((handle.clone(), epoch.clone())),
         Attachment::Over | Attachment::Unknown(_) => None,
@@ -128,12 +119,16 @@ fn moves(observed: &Observed) -> Plan {
 
 /// The pods that stay, and those that can move. A pod also stays if it shares a volume with one that does: to fence the
 /// volume would stop both.
-fn divide(pods: &[PodOnNode]) -> (Vec<(PodOnNode, String)>, Vec<PodOnNode>) {
+fn divide(observed: &Observed) -> (Vec<(PodOnNode, String)>, Vec<PodOnNode>) {
     let mut keep: Vec<(PodOnNode, String)> = Vec::new();
     let mut free: Vec<PodOnNode> = Vec::new();
-    for pod in pods {
-        match &pod.obstacle {
-            Some(obstacle) => keep.push((pod.clone(), format!("it also uses {obstacle}, which Holdfast cannot fence"))),
+    let unknown = |handle: &String| match observed.volumes.get(handle) {
+        Some(Attachment::Unknown(why)) => Some(format!("its volume {handle} cannot be fenced yet: {why}")),
+        Some(Attachment::Here(_) | Attachment::Over) | None => None,
+    };
+    for pod in &observed.pods {
+        match pod.obstacle.clone().or_else(|| pod.volumes.iter().find_map(unknown)) {
+            Some(obstacle) => keep.push((pod.clone(), obstacle)),
             None => free.push(pod.clone()),
         }
     }
@@ -147,16 +142,6 @@ fn divide(pods: &[PodOnNode]) -> (Vec<(PodOnNode, String)>, Vec<PodOnNode>) {
         next += 1;
     }
     (keep, free)
-}
-
-/// The node is back before the last round was complete. Pods whose volumes were fenced cannot write any more and are
-/// deleted, so that they start again.
-fn finish(observed: &Observed) -> Plan {
-    let is_over = |handle: &String| {
-        observed.fenced.contains(handle) && observed.volumes.get(handle).is_none_or(|it| *it == Attachment::Over)
-    };
-    let free = observed.pods.iter().filter(|pod| pod.volumes.iter().any(is_over)).cloned();
-    Plan { free: free.collect(), ..Plan::default() }
 }
 
 #[cfg(test)]

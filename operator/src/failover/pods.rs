@@ -3,31 +3,21 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_crds::names::CSI_DRIVER;
-use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, Pod, Volume};
+use holdfast_crds::names::{CSI_DRIVER, FAILOVER};
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, Pod, PodSpec, Volume};
 use kube::{Resource as _, ResourceExt as _};
 
-/// Sources of volumes that every Kubernetes node can provide, or several at the same time.
-const ANYWHERE: [&str; 14] = [
-    "azureFile",
-    "cephfs",
-    "configMap",
-    "csi",
-    "downwardAPI",
-    "emptyDir",
-    "gitRepo",
-    "glusterfs",
-    "hostPath",
-    "image",
-    "nfs",
-    "projected",
-    "quobyte",
-    "secret",
-];
+/// Sources of volumes whose writes stay on the Kubernetes node.
+const LOCAL: [&str; 8] =
+    ["configMap", "downwardAPI", "emptyDir", "gitRepo", "hostPath", "image", "projected", "secret"];
+/// Sources of volumes that several Kubernetes nodes can use at the same time.
+const NETWORK: [&str; 6] = ["azureFile", "cephfs", "csi", "glusterfs", "nfs", "quobyte"];
 /// Access modes with which several Kubernetes nodes can use a volume.
 const SHARED: [&str; 2] = ["ReadWriteMany", "ReadOnlyMany"];
 /// Annotation of a static pod's copy in the API.
 const STATIC: &str = "kubernetes.io/config.mirror";
+/// The default of Kubernetes.
+const GRACE_SECONDS: u32 = 30;
 
 /// The PersistentVolumes of claims, by namespace and name of the claim.
 pub type Claims = BTreeMap<(String, String), PersistentVolume>;
@@ -38,8 +28,10 @@ pub struct PodOnNode {
     pub reference: ObjectReference,
     /// Its Holdfast volumes, by the handle of their PersistentVolumes.
     pub volumes: Vec<String>,
-    /// Another volume of the pod that only one node may use, and that Holdfast cannot fence.
+    /// Why the pod must stay.
     pub obstacle: Option<String>,
+    /// The time that its containers get to end.
+    pub grace_seconds: u32,
 }
 
 impl PodOnNode {
@@ -64,33 +56,64 @@ fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     }
 }
 
-/// `None`: the pod has ended, or could not start on another node because it belongs to this one.
+/// `None`: the pod has ended.
 pub fn on_node(pod: &Pod, claims: &Claims) -> Option<PodOnNode> {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    let of_daemon = pod.owner_references().iter().any(|owner| owner.kind == "DaemonSet");
-    if matches!(phase, Some("Succeeded" | "Failed")) || of_daemon || pod.annotations().contains_key(STATIC) {
-        return None;
-    }
-    let mut pod_on_node = PodOnNode { reference: pod.object_ref(&()), ..PodOnNode::default() };
-    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-        let namespace = pod.namespace().unwrap_or_default();
-        let obstacle = match claim_of(pod, volume) {
+    let spec = pod.spec.as_ref().filter(|_| !matches!(phase, Some("Succeeded" | "Failed")))?;
+    let (mut volumes, mut foreign) = (Vec::new(), None);
+    for volume in spec.volumes.iter().flatten() {
+        let claim = claim_of(pod, volume);
+        let disk = claim.clone().and_then(|claim| claims.get(&(pod.namespace().unwrap_or_default(), claim)));
+        let other = match (claim, disk) {
+            (Some(_), Some(disk)) if ours(disk).is_some() => {
+                volumes.extend(ours(disk));
+                None
+            }
+            (Some(claim), Some(disk)) => (!is_shared(disk) || is_written(spec, volume))
+                .then(|| format!("the claim {claim} of {}", provider(disk))),
             // A claim without a PersistentVolume is not in use.
-            Some(claim) => match claims.get(&(namespace, claim.clone())) {
-                Some(disk) => match ours(disk) {
-                    Some(handle) => {
-                        pod_on_node.volumes.push(handle);
-                        None
-                    }
-                    None => bound_to_one_node(disk).map(|driver| format!("the claim {claim} of {driver}")),
-                },
-                None => None,
-            },
-            None => source(volume).map(|kind| format!("the volume {} of the kind {kind}", volume.name)),
+            (Some(_), None) => None,
+            (None, _) => source(volume)
+                .filter(|kind| !NETWORK.contains(&kind.as_str()) || is_written(spec, volume))
+                .map(|kind| format!("the volume {} of the kind {kind}", volume.name)),
         };
-        pod_on_node.obstacle = pod_on_node.obstacle.or(obstacle);
+        foreign = foreign.or(other);
     }
-    Some(pod_on_node)
+    let grace_seconds = spec.termination_grace_period_seconds.and_then(|seconds| seconds.try_into().ok());
+    let grace_seconds = grace_seconds.unwrap_or(GRACE_SECONDS);
+    Some(PodOnNode { reference: pod.object_ref(&()), volumes, obstacle: obstacle(pod, foreign), grace_seconds })
+}
+
+/// `foreign`: a volume of the pod that Holdfast cannot fence.
+fn obstacle(pod: &Pod, foreign: Option<String>) -> Option<String> {
+    let of_daemon = pod.owner_references().iter().any(|owner| owner.kind == "DaemonSet");
+    if of_daemon || pod.annotations().contains_key(STATIC) {
+        return Some("it belongs to this node, and cannot start on another one".to_owned());
+    }
+    match pod.annotations().get(FAILOVER).map(|value| value.trim().to_lowercase()).as_deref() {
+        Some("allow") => None,
+        Some("forbid") => Some(format!("its annotation {FAILOVER} forbids it")),
+        Some(other) => Some(format!("its annotation {FAILOVER} is {other:?}, which is neither allow nor forbid")),
+        None => foreign.map(|volume| {
+            format!(
+                "it also uses {volume}, which Holdfast cannot fence (the annotation {FAILOVER}: allow accepts a second \
+                 writer there)"
+            )
+        }),
+    }
+}
+
+/// Whether a container can write to the volume.
+fn is_written(spec: &PodSpec, volume: &Volume) -> bool {
+    let fields = serde_json::to_value(volume).unwrap_or_default();
+    if fields.as_object().is_some_and(|sources| sources.values().any(|source| source["readOnly"] == true)) {
+        return false;
+    }
+    spec.containers.iter().chain(spec.init_containers.iter().flatten()).any(|container| {
+        let mut mounts = container.volume_mounts.iter().flatten();
+        mounts.any(|mount| mount.name == volume.name && mount.read_only != Some(true))
+            || container.volume_devices.iter().flatten().any(|device| device.name == volume.name)
+    })
 }
 
 /// The handle of the PersistentVolume, if it is a Holdfast volume.
@@ -99,24 +122,22 @@ pub fn ours(disk: &PersistentVolume) -> Option<String> {
     (source.driver == CSI_DRIVER).then(|| source.volume_handle.clone())
 }
 
-/// What provides the volume, if only one Kubernetes node at a time can use it.
-fn bound_to_one_node(disk: &PersistentVolume) -> Option<String> {
-    let spec = disk.spec.as_ref()?;
-    if spec.access_modes.iter().flatten().any(|mode| SHARED.contains(&mode.as_str())) {
-        return None;
-    }
-    Some(
-        spec.csi
-            .as_ref()
-            .map_or_else(|| "another storage system".to_owned(), |csi| format!("the driver {}", csi.driver)),
-    )
+/// Whether several Kubernetes nodes can use the volume at the same time.
+fn is_shared(disk: &PersistentVolume) -> bool {
+    let mut modes = disk.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
+    modes.any(|mode| SHARED.contains(&mode.as_str()))
 }
 
-/// The kind of the volume, if it is none that every Kubernetes node can provide.
+fn provider(disk: &PersistentVolume) -> String {
+    let csi = disk.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+    csi.map_or_else(|| "another storage system".to_owned(), |csi| format!("the driver {}", csi.driver))
+}
+
+/// The kind of the volume, if its data is outside of the Kubernetes node.
 fn source(volume: &Volume) -> Option<String> {
     let fields = serde_json::to_value(volume).ok()?;
     let mut kinds = fields.as_object()?.keys().filter(|key| *key != "name");
-    kinds.find(|kind| !ANYWHERE.contains(&kind.as_str())).cloned()
+    kinds.find(|kind| !LOCAL.contains(&kind.as_str())).cloned()
 }
 
 #[cfg(test)]
@@ -146,7 +167,10 @@ mod tests {
     fn volumes_and_obstacle(more: Value, volumes: Value) -> Option<(Vec<String>, Option<String>)> {
         let mut pod =
             json!({"metadata": {"name": "db-0", "namespace": "work", "uid": "7"}, "status": {"phase": "Running"}});
-        pod["spec"] = json!({"containers": [], "volumes": volumes});
+        let mount =
+            |volume: &Value| json!({"name": volume["name"], "mountPath": "/", "readOnly": volume["name"] == "read"});
+        let mounts: Vec<Value> = volumes.as_array().unwrap().iter().map(mount).collect();
+        pod["spec"] = json!({"containers": [{"name": "main", "volumeMounts": mounts}], "volumes": volumes});
         for (key, value) in more.as_object().unwrap() {
             pod["metadata"][key] = value.clone();
         }
@@ -164,17 +188,36 @@ mod tests {
         let ours = || vec!["pvc-1".to_owned()];
         let of = |volume: Value| volumes_and_obstacle(json!({}), json!([claim("data"), volume])).unwrap();
         for harmless in [
-            claim("shared"),
+            json!({"name": "read", "persistentVolumeClaim": {"claimName": "shared"}}),
+            json!({"name": "files", "nfs": {"server": "files", "path": "/", "readOnly": true}}),
             claim("unbound"),
             json!({"name": "tmp", "emptyDir": {}}),
             json!({"name": "token", "projected": {"sources": []}}),
         ] {
             assert_eq!(of(harmless.clone()), (ours(), None), "{harmless}");
         }
-        assert_eq!(of(claim("other")), (ours(), Some("the claim other of the driver disks.example".into())));
-        assert_eq!(of(claim("local")), (ours(), Some("the claim local of another storage system".into())));
         let iscsi = json!({"name": "lun", "iscsi": {"targetPortal": "10.0.0.1", "iqn": "iqn", "lun": 0}});
-        assert_eq!(of(iscsi), (ours(), Some("the volume lun of the kind iscsi".into())));
+        for (volume, named) in [
+            (claim("other"), "the claim other of the driver disks.example"),
+            (claim("shared"), "the claim shared of the driver files.example"),
+            (claim("local"), "the claim local of another storage system"),
+            (iscsi, "the volume lun of the kind iscsi"),
+            (json!({"name": "files", "nfs": {"server": "files", "path": "/"}}), "the volume files of the kind nfs"),
+        ] {
+            let (volumes, obstacle) = of(volume);
+            assert_eq!(volumes, ours());
+            assert!(obstacle.as_ref().is_some_and(|obstacle| obstacle.contains(named)), "{named}: {obstacle:?}");
+        }
+    }
+
+    #[test]
+    fn the_owner_of_a_pod_can_allow_or_forbid_the_move() {
+        let stays = |value: &str, volume: &str| {
+            let annotated = json!({"annotations": {FAILOVER: value}});
+            volumes_and_obstacle(annotated, json!([claim(volume)])).unwrap().1.is_some()
+        };
+        assert!(!stays("Allow", "shared"));
+        assert!(stays("forbid", "data") && stays("false", "data"));
     }
 
     #[test]
@@ -184,10 +227,12 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_belong_to_the_node_are_left_out() {
+    fn pods_that_belong_to_the_node_keep_their_volumes() {
         let owner =
             json!({"ownerReferences": [{"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "d", "uid": "1"}]});
-        assert_eq!(volumes_and_obstacle(owner, json!([claim("data")])), None);
-        assert_eq!(volumes_and_obstacle(json!({"annotations": {STATIC: "x"}}), json!([])), None);
+        for metadata in [owner, json!({"annotations": {STATIC: "x"}})] {
+            let (volumes, obstacle) = volumes_and_obstacle(metadata, json!([claim("data")])).unwrap();
+            assert!(volumes == ["pvc-1"] && obstacle.is_some());
+        }
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::runtime::WatchStreamExt as _;
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, ResourceExt as _};
@@ -15,10 +16,11 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 
 use super::act;
+use super::attachments::Attachments;
 use super::error::FailoverError;
-use super::heartbeats::{Heartbeats, Silence};
+use super::heartbeats::{Company, Heartbeats, Silence};
 use super::observe::observe;
-use super::plan::{Agent, Observed, plan};
+use super::plan::{Agent, Attachment, Observed, plan};
 use super::storage::Presence;
 use crate::context::Context;
 
@@ -35,6 +37,8 @@ const ROUND_INTERVAL_LONG_SILENCE: Duration = Duration::from_secs(10);
 const SHORT_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Delay if nothing is left to do, or only a person can act.
 const ROUND_INTERVAL_IDLE: Duration = Duration::from_secs(30);
+/// Rounds that run at the same time. Each holds the pods and volumes of one node in memory.
+const ROUNDS_MAX: usize = 8;
 
 /// The rounds of one Kubernetes node.
 #[derive(Default)]
@@ -43,8 +47,6 @@ struct Node {
     next_at: Option<Instant>,
     /// Since when no storage node is connected to its agent.
     agent_silent_since: Option<Instant>,
-    /// Volumes that were fenced and whose pods are not deleted yet.
-    fenced: BTreeSet<String>,
     /// UIDs of pods that stay, and were reported.
     reported: BTreeSet<String>,
 }
@@ -53,7 +55,6 @@ struct Node {
 struct Outcome {
     next_in: Duration,
     agent_is_silent: bool,
-    fenced: BTreeSet<String>,
     reported: BTreeSet<String>,
 }
 
@@ -63,6 +64,9 @@ pub async fn run(context: Arc<Context>) {
     let mut nodes: BTreeMap<String, Node> = BTreeMap::new();
     let mut rounds: JoinSet<(String, Option<Outcome>)> = JoinSet::new();
     let mut changes = watch(&context);
+    let mut attachments = Attachments::default();
+    let all_attachments: Api<VolumeAttachment> = Api::all(context.client.clone());
+    let mut attachment_changes = watcher(all_attachments, watcher::Config::default()).default_backoff().boxed();
     let mut listed = BTreeSet::new();
     let mut heard_at = Instant::now();
     let mut ticks = tokio::time::interval(TICK);
@@ -79,6 +83,10 @@ pub async fn run(context: Arc<Context>) {
                     }
                 }
             }
+            Some(change) = attachment_changes.next() => match change {
+                Ok(event) => attachments.on_event(event),
+                Err(error) => tracing::warn!(%error, "the watch of VolumeAttachments failed and is restarted"),
+            },
             Some(ended) = rounds.join_next() => match ended {
                 Ok((kube_node, outcome)) => on_outcome(nodes.entry(kube_node).or_default(), outcome),
                 // A bug, and it is unknown in which round. A second round for the same node does no harm.
@@ -95,7 +103,7 @@ pub async fn run(context: Arc<Context>) {
                     heard_at = now;
                 }
                 let silent = heartbeats.silent(now).into_iter().map(|silence| (silence.kube_node.clone(), silence));
-                begin(&context, &mut nodes, silent.collect(), &mut rounds);
+                begin(&context, &mut nodes, silent.collect(), &attachments, &mut rounds);
             }
         }
     }
@@ -130,35 +138,33 @@ fn on_outcome(node: &mut Node, outcome: Option<Outcome>) {
     node.next_at = Some(Instant::now() + outcome.next_in);
     node.agent_silent_since =
         node.agent_silent_since.or_else(|| Some(Instant::now())).filter(|_| outcome.agent_is_silent);
-    node.fenced = outcome.fenced;
     node.reported = outcome.reported;
 }
 
-/// Starts the rounds that are due.
+/// Starts the rounds that are due, those first that have waited longest.
 fn begin(
     context: &Arc<Context>,
     nodes: &mut BTreeMap<String, Node>,
     mut silent: BTreeMap<String, Silence>,
+    attachments: &Attachments,
     rounds: &mut JoinSet<(String, Option<Outcome>)>,
 ) {
-    // A node that is back is forgotten when nothing is left to do for its pods.
-    nodes.retain(|name, node| silent.contains_key(name) || node.is_busy || !node.fenced.is_empty());
+    nodes.retain(|name, node| silent.contains_key(name) || node.is_busy);
     for name in silent.keys() {
         nodes.entry(name.clone()).or_default();
     }
     let now = Instant::now();
-    for (name, node) in nodes {
-        if node.is_busy || node.next_at.is_some_and(|at| now < at) {
-            continue;
-        }
+    let is_due = |node: &Node| !node.is_busy && node.next_at.is_none_or(|at| at <= now);
+    let mut due: Vec<(&String, &mut Node)> = nodes.iter_mut().filter(|(_, node)| is_due(node)).collect();
+    due.sort_by_key(|(_, node)| node.next_at);
+    for (name, node) in due.into_iter().take(ROUNDS_MAX.saturating_sub(rounds.len())) {
+        let silence = silent.remove(name).expect("a node without a round is silent");
         node.is_busy = true;
         let agent_silent_for = node.agent_silent_since.map_or(Duration::ZERO, |since| now.duration_since(since));
-        let known = Known { agent_silent_for, fenced: node.fenced.clone(), reported: node.reported.clone() };
-        let context = Arc::clone(context);
-        let silence = silent.remove(name);
-        let name = name.clone();
+        let known = Known { agent_silent_for, attached: attachments.on_node(name), reported: node.reported.clone() };
+        let (context, name) = (Arc::clone(context), name.clone());
         rounds.spawn(async move {
-            let outcome = round(&context, &name, silence, known).await.inspect_err(|error| {
+            let outcome = round(&context, silence, known).await.inspect_err(|error| {
                 tracing::warn!(%error, kube_node = name, "failed to handle a silent Kubernetes node, retrying");
             });
             (name, outcome.ok())
@@ -166,24 +172,21 @@ fn begin(
     }
 }
 
-/// What earlier rounds found.
+/// What is known before a round.
 struct Known {
     agent_silent_for: Duration,
-    fenced: BTreeSet<String>,
+    /// Names of the PersistentVolumes that are attached to the node.
+    attached: Vec<String>,
     reported: BTreeSet<String>,
 }
 
 /// One round: observe, plan, act.
-async fn round(
-    context: &Context,
-    kube_node: &str,
-    silence: Option<Silence>,
-    known: Known,
-) -> Result<Outcome, FailoverError> {
-    let Known { agent_silent_for, fenced, mut reported } = known;
-    let seen = timeout(OBSERVED_WITHIN, observe(context, kube_node)).await.map_err(|_| FailoverError::Late)??;
-    let Some(seen) = seen else {
-        return Ok(Outcome { next_in: ROUND_INTERVAL_IDLE, agent_is_silent: false, fenced: BTreeSet::new(), reported });
+async fn round(context: &Context, silence: Silence, known: Known) -> Result<Outcome, FailoverError> {
+    let Known { agent_silent_for, attached, mut reported } = known;
+    let kube_node = &silence.kube_node.clone();
+    let seen = timeout(OBSERVED_WITHIN, observe(context, kube_node, attached)).await;
+    let Some(seen) = seen.map_err(|_| FailoverError::Late)?? else {
+        return Ok(Outcome { next_in: ROUND_INTERVAL_IDLE, agent_is_silent: false, reported });
     };
     let agent = match seen.agent {
         Presence::Connected(to) => Agent::Connected(to),
@@ -191,16 +194,15 @@ async fn round(
         Presence::Unknown(why) => Agent::Unknown(why),
     };
     let agent_is_silent = matches!(agent, Agent::Silent { .. });
-    let volumes = seen.volumes;
-    let pods = seen.pods;
-    let observed = Observed { silence, timeout: seen.timeout, agent, volumes, pods, fenced };
+    let is_urgent = silence.lasts < SHORT_SILENCE_MAX && !matches!(silence.company, Company::Many { .. });
+    let undecided = if is_urgent { ROUND_INTERVAL_UNDECIDED } else { ROUND_INTERVAL_LONG_SILENCE };
+    let observed = Observed { silence, timeout: seen.timeout, agent, volumes: seen.volumes, pods: seen.pods };
     let plan = plan(&observed);
     if let Some(why) = &plan.wait {
         tracing::debug!(kube_node, why, "the silent Kubernetes node is not decided yet");
-        let is_silence_short = observed.silence.is_none_or(|silence| silence.lasts < SHORT_SILENCE_MAX);
-        let next_in = if is_silence_short { ROUND_INTERVAL_UNDECIDED } else { ROUND_INTERVAL_LONG_SILENCE };
-        return Ok(Outcome { next_in, agent_is_silent, fenced: observed.fenced, reported });
+        return Ok(Outcome { next_in: undecided, agent_is_silent, reported });
     }
+    let carried_out = timeout(CARRIED_OUT_WITHIN, act::act(context, &seen.storage, &observed.silence, &plan)).await;
     // Of several operators, only the active one reports.
     if context.metrics.leading.load(Ordering::Relaxed) > 0 {
         for (pod, why) in &plan.keep {
@@ -209,18 +211,14 @@ async fn round(
             }
         }
     }
-    let carried_out = async {
-        match &observed.silence {
-            Some(silence) => act::act(context, &seen.storage, silence, &plan).await,
-            None => Ok(act::finish(context, kube_node, &plan).await),
-        }
+    carried_out.map_err(|_| FailoverError::Late)??;
+    let next_in = if !plan.free.is_empty() || !plan.release.is_empty() {
+        // Until Kubernetes has detached the volumes, and to find pods that it still places there.
+        ROUND_INTERVAL_UNDECIDED
+    } else if observed.volumes.values().any(|attachment| matches!(attachment, Attachment::Unknown(_))) {
+        undecided
+    } else {
+        ROUND_INTERVAL_IDLE
     };
-    let fenced = match timeout(CARRIED_OUT_WITHIN, carried_out).await {
-        Ok(unfinished) => unfinished?,
-        Err(_) => plan.free.iter().flat_map(|pod| pod.volumes.iter().cloned()).collect(),
-    };
-    // Until Kubernetes has detached the volumes, and to find pods that it still places there.
-    let next_in =
-        if plan.free.is_empty() && plan.release.is_empty() { ROUND_INTERVAL_IDLE } else { ROUND_INTERVAL_UNDECIDED };
-    Ok(Outcome { next_in, agent_is_silent, fenced, reported })
+    Ok(Outcome { next_in, agent_is_silent, reported })
 }

@@ -50,9 +50,9 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list]
-  # To mark such a node as unreachable, and its fenced volumes as not in use.
+  # To mark such a node and its pods as not ready, and its fenced volumes as not in use.
   - apiGroups: [""]
-    resources: [nodes/status]
+    resources: [nodes/status, pods/status]
     verbs: [patch]
   - apiGroups: [storage.k8s.io]
     resources: [csidrivers]

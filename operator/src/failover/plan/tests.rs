@@ -12,13 +12,16 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 
 fn new() -> Observed {
     Observed {
-        silence: None,
+        silence: silence(Duration::ZERO, Company::Unknown),
         timeout: Some(TIMEOUT),
         agent: Agent::Silent { lasts: Duration::from_secs(5) },
         volumes: BTreeMap::new(),
         pods: Vec::new(),
-        fenced: BTreeSet::new(),
     }
+}
+
+fn silence(lasts: Duration, company: Company) -> Silence {
+    Silence { kube_node: "worker-1".to_owned(), lasts, renewed: None, company }
 }
 
 fn run(observed: &mut Observed, line: &str) -> String {
@@ -26,7 +29,6 @@ fn run(observed: &mut Observed, line: &str) -> String {
     let seconds = |text: &str| Duration::from_secs(text.parse().unwrap());
     let rest = |from: usize| words[from..].join(" ");
     match words[..] {
-        ["kubelet", "back"] => observed.silence = None,
         ["kubelet", "silent", lasts, ref company @ ..] => {
             let company = match company {
                 ["alone"] => Company::Alone,
@@ -35,9 +37,7 @@ fn run(observed: &mut Observed, line: &str) -> String {
                 }
                 _ => Company::Unknown,
             };
-            let kube_node = "worker-1".to_owned();
-            let lasts = seconds(lasts);
-            observed.silence = Some(Silence { kube_node, lasts, renewed: None, company });
+            observed.silence = silence(seconds(lasts), company);
         }
         ["agent", "silent", lasts] => observed.agent = Agent::Silent { lasts: seconds(lasts) },
         ["agent", "connected", to] => observed.agent = Agent::Connected(to.to_owned()),
@@ -53,16 +53,15 @@ fn run(observed: &mut Observed, line: &str) -> String {
         ["volume", handle, "unknown", ..] => {
             observed.volumes.insert(handle.to_owned(), Attachment::Unknown(rest(3)));
         }
-        ["fenced", handle] => drop(observed.fenced.insert(handle.to_owned())),
         ["pod", name, ref uses @ ..] => {
             let (volumes, obstacle) = match uses.iter().position(|word| *word == "and") {
-                Some(and) => (&uses[..and], Some(uses[and + 1..].join(" "))),
+                Some(and) => (&uses[..and], Some(format!("it also uses {}", uses[and + 1..].join(" ")))),
                 None => (uses, None),
             };
             let name = Some(name.to_owned());
             let reference = ObjectReference { name, namespace: Some("work".into()), ..ObjectReference::default() };
             let volumes = volumes.iter().map(|handle| (*handle).to_owned()).collect();
-            observed.pods.push(PodOnNode { reference, volumes, obstacle });
+            observed.pods.push(PodOnNode { reference, volumes, obstacle, grace_seconds: 30 });
         }
         ["plan"] => return describe(&plan(observed)),
         _ => panic!("{line}"),
@@ -108,27 +107,22 @@ fn whatever_is_observed_only_pods_with_fenced_volumes_are_deleted() {
         let is_fenced = |handle: &String| {
             plan.fence.contains_key(handle) || observed.volumes.get(handle).is_none_or(|it| *it == Attachment::Over)
         };
-        if observed.silence.is_some() {
-            assert!(plan.free.iter().flat_map(|pod| &pod.volumes).all(is_fenced), "{observed:#?}\n{plan:#?}");
-        }
+        assert!(plan.free.iter().flat_map(|pod| &pod.volumes).all(is_fenced), "{observed:#?}\n{plan:#?}");
+        assert!(plan.release.iter().all(is_fenced), "{observed:#?}\n{plan:#?}");
         let keeps = |handle: &String| plan.keep.iter().any(|(pod, _)| pod.volumes.contains(handle));
         assert!(!plan.fence.keys().any(keeps), "{observed:#?}\n{plan:#?}");
-        let alone = observed.silence.as_ref().is_some_and(|silence| silence.company == Company::Alone);
+        let alone = observed.silence.company == Company::Alone;
         let silent = matches!(observed.agent, Agent::Silent { .. });
         assert!(plan.fence.is_empty() || (alone && silent), "{observed:#?}\n{plan:#?}");
-        assert!(plan.free.iter().all(|pod| pod.obstacle.is_none()) || observed.silence.is_none(), "{observed:#?}");
+        assert!(plan.free.iter().all(|pod| pod.obstacle.is_none()), "{observed:#?}");
     }
 }
 
 fn random(dice: &mut Dice) -> Observed {
     let mut observed = new();
     let company = [Company::Alone, Company::Alone, Company::Unknown, Company::Many { silent: 2, of: 4 }];
-    observed.silence = (dice.below(8) > 0).then(|| Silence {
-        kube_node: "worker-1".to_owned(),
-        lasts: Duration::from_secs(dice.below(30)),
-        renewed: None,
-        company: company[usize::try_from(dice.below(4)).unwrap()],
-    });
+    let company = company[usize::try_from(dice.below(4)).unwrap()];
+    observed.silence = silence(Duration::from_secs(dice.below(30)), company);
     observed.agent = match dice.below(4) {
         0 => Agent::Connected("main-main-1".to_owned()),
         _ => Agent::Silent { lasts: Duration::from_secs(dice.below(6)) },

@@ -63,6 +63,7 @@ async fn the_pods_of_a_dead_node_are_deleted_after_their_volumes_were_fenced() {
     foreign_claim(&servers, "foreign").await;
     pod(&servers, "db-0", &["data"]).await;
     pod(&servers, "mixed-0", &["kept", "foreign"]).await;
+    pod(&servers, "web-0", &[]).await;
     let name = |volume: &str| format!("kubernetes.io/csi/csi.holdfast.dev^{volume}");
     report_in_use(&servers, &[&name(&data), &name(&kept), "kubernetes.io/csi/other.example^lun"]).await;
 
@@ -87,6 +88,8 @@ async fn the_pods_of_a_dead_node_are_deleted_after_their_volumes_were_fenced() {
         .await;
     let node = nodes.get(WORKER).await.unwrap();
     assert_eq!(condition(&node, "Ready").unwrap()["status"], "Unknown");
+    let web = pods.get("web-0").await.expect("a pod without a volume stays");
+    assert_eq!(condition(&web, "Ready").unwrap()["status"], "False", "it has left its Services");
     assert!(volumes(&servers.client).get(&data).await.is_some(), "the volume is there for the next pod");
 }
 
@@ -149,6 +152,8 @@ async fn pod(servers: &Servers, name: &str, claims: &[&str]) {
     let pod: Pod = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
     let pods: Api<Pod> = Api::namespaced(servers.client.clone(), "default");
     pods.create(&PostParams::default(), &pod).await.unwrap();
+    let ready = Patch::Merge(json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
+    pods.patch_status(name, &PatchParams::default(), &ready).await.unwrap();
 }
 
 async fn report_in_use(servers: &Servers, names: &[&str]) {

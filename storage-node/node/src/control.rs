@@ -26,6 +26,8 @@ pub(crate) enum Call {
     Disk(usize, AdminRequest),
     /// Stores the addresses of nodes.
     Learn(Vec<NodeAddress>),
+    /// This node has registered at that one, which therefore has the catalogue.
+    RegisteredAt(NodeId),
     /// Asks for the last known addresses of the nodes.
     Addresses,
     /// Addresses that nodes reported themselves, while there is no metadata leader that could record them.

@@ -179,7 +179,8 @@ impl EventLoop {
         let others =
             others.into_iter().map(|served| DiskThread::start(served, sender.clone(), Arc::clone(&self.waker)));
         let others = others.collect::<Result<Vec<DiskThread>>>()?;
-        self.live = Some(Live::new(self.node, cluster, first, others, results, Sockets { transport, peers }));
+        let sockets = Sockets { transport, peers, metadata_leader: None };
+        self.live = Some(Live::new(self.node, cluster, first, others, results, sockets));
         Ok(())
     }
 
@@ -243,6 +244,10 @@ impl EventLoop {
                     Ok(()) => Answer::Done,
                     Err(error) => Answer::Refused(format!("{error:#}")),
                 },
+                (Call::RegisteredAt(node), Some(live)) => {
+                    live.sockets.metadata_leader = Some(node);
+                    Answer::Done
+                }
                 (Call::TryAddresses(addresses), Some(live)) => {
                     live.sockets.peers.also_try(&addresses);
                     Answer::Done

@@ -11,6 +11,8 @@ use crate::peers::Peers;
 pub(crate) struct Sockets {
     pub(crate) transport: Transport,
     pub(crate) peers: Peers,
+    /// The other node at which this one last registered.
+    pub(crate) metadata_leader: Option<NodeId>,
 }
 
 impl Network for Sockets {
@@ -22,6 +24,10 @@ impl Network for Sockets {
 
     fn address(&self, node: NodeId) -> Option<String> {
         self.peers.address(node)
+    }
+
+    fn metadata_leader(&self) -> Option<NodeId> {
+        self.metadata_leader
     }
 
     fn queued_bytes(&self, connection: ConnectionId, class: Class) -> Option<usize> {

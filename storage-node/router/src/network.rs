@@ -45,6 +45,9 @@ pub trait Network {
     /// The address at which agents reach a node, which may be this one.
     fn address(&self, node: NodeId) -> Option<String>;
 
+    /// The node that led the metadata plane when this one last registered.
+    fn metadata_leader(&self) -> Option<NodeId>;
+
     /// The bytes of this class that wait for the socket; `None` if the connection is not open.
     fn queued_bytes(&self, connection: Self::Connection, class: Class) -> Option<usize>;
 

@@ -273,9 +273,11 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         self.deliver(disk, Event::Client { client, role, request }, bytes);
     }
 
-    /// The disk whose shard handles requests for the group. Any shard answers that it has no replica.
+    /// The disk whose shard handles requests for the group. Any shard answers that it has no replica, and the one with
+    /// the catalogue adds where the replicas are.
     fn find(&self, group: GroupId) -> u8 {
-        self.routes.find(group).or_else(|| self.disks.numbers().next()).expect("the node has a disk")
+        let disk = self.routes.find(group).or_else(|| self.routes.find(GroupId::metadata(self.cluster)));
+        disk.or_else(|| self.disks.numbers().next()).expect("the node has a disk")
     }
 
     /// An event for a disk that has no shard is lost.

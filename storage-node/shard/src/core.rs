@@ -105,6 +105,7 @@ pub struct NodeAddress {
 pub struct ReplicaNodes {
     pub volume: VolumeId,
     pub term: Term,
+    /// Empty if this shard has neither a replica nor the catalogue: the client is sent to the metadata leader.
     pub nodes: Vec<NodeId>,
 }
 

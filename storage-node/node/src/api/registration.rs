@@ -96,7 +96,13 @@ pub(super) async fn register_once(
             answer.map_err(|_| Status::deadline_exceeded(format!("{address} does not answer")))?
         };
         match result.await {
-            Ok(response) => return on_registered(services, response.into_inner()).await,
+            Ok(response) => {
+                let nodes = on_registered(services, response.into_inner()).await?;
+                if let Some(leader) = nodes.iter().find(|node| node.api == address) {
+                    services.control.call(Call::RegisteredAt(leader.node)).await;
+                }
+                return Ok(nodes);
+            }
             Err(status) => last = status,
         }
     }

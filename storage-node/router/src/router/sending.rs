@@ -127,7 +127,10 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
     }
 
     fn report_replicas(&mut self, network: &mut impl Network<Connection = C>, client: ClientId, nodes: ReplicaNodes) {
-        let ReplicaNodes { volume, term, nodes } = nodes;
+        let ReplicaNodes { volume, term, mut nodes } = nodes;
+        if nodes.is_empty() {
+            nodes.extend(network.metadata_leader());
+        }
         let mut replicas: Vec<(NodeId, String)> = Vec::new();
         for node in nodes.into_iter().map(|shard| self.node_of(network, shard)) {
             // A replica whose address is not known yet is reported with the next change, or by the next leader.

@@ -25,7 +25,7 @@ impl Shard {
     }
 
     /// An agent that resumes an attachment, or that was cut off, may know only nodes from which the replicas have moved. If
-    /// the catalogue is here, it is sent on like by a replica that does not lead.
+    /// the catalogue is here, it is sent on like by a replica that does not lead. Otherwise it is sent to the catalogue.
     fn on_client_without_replica(&mut self, client: ClientId, request: &Request) {
         let volume = request.volume();
         let catalogue = self.metadata.as_ref().map(MetadataGroup::catalogue);
@@ -39,7 +39,7 @@ impl Shard {
             _ => Reply::Refused { volume, instance: instance(request), reason: session::Refusal::UnknownVolume },
         };
         effects.clients.push((client, reply));
-        if !matches!(request, Request::Attach { .. }) && !nodes.is_empty() {
+        if !matches!(request, Request::Attach { .. }) && (catalogue.is_none() || !nodes.is_empty()) {
             effects.replicas.push((client, ReplicaNodes { volume, term, nodes }));
         }
     }

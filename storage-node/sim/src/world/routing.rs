@@ -1,7 +1,7 @@
 //! The routers of the storage nodes, on simulated connections.
 
 use holdfast_storage_node_router::{Class, CloseCause, Network, Router, SendError};
-use holdfast_types::id::NodeId;
+use holdfast_types::id::{GroupId, NodeId};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::wire::Encoded;
 
@@ -31,6 +31,14 @@ impl Network for Sockets<'_> {
 
     fn address(&self, node: NodeId) -> Option<String> {
         Some(format!("{node}:7000"))
+    }
+
+    fn metadata_leader(&self) -> Option<NodeId> {
+        let leads = |host: &&Host| {
+            let group = GroupId::metadata(host.cluster());
+            host.replica_reports().iter().any(|replica| replica.group == group && replica.serving)
+        };
+        self.hosts.iter().find(leads).map(|host| host.node)
     }
 
     fn queued_bytes(&self, (to, connection): Socket, class: Class) -> Option<usize> {

@@ -32,3 +32,9 @@ fn a_rebuild_waits_for_a_busy_connection() {
 fn a_set_back_disk_reports_the_loss_of_its_only_replica() {
     scenario::run(1083, Options::default()).expect("a seed that succeeds");
 }
+
+/// The only replica of a volume moves while its agent is cut off, away from a node that does not have the catalogue.
+#[test]
+fn an_agent_that_knows_only_a_node_without_the_catalogue_finds_its_volume() {
+    scenario::run(8955, Options::default()).expect("a seed that succeeds");
+}

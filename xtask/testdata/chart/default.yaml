@@ -20,7 +20,6 @@ spec:
       - scopeName: PriorityClass
         operator: In
         values: [system-cluster-critical]
-
 ---
 # Source: holdfast/templates/operator/disruption.yaml
 apiVersion: policy/v1
@@ -52,7 +51,6 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: holdfast-0.1.0
-
 ---
 # Source: holdfast/templates/storageclass.yaml
 apiVersion: storage.k8s.io/v1
@@ -155,7 +153,6 @@ rules:
   - apiGroups: [groupsnapshot.storage.k8s.io]
     resources: [volumegroupsnapshotcontents/status]
     verbs: [patch, update]
-
 ---
 # Source: holdfast/templates/csi-rbac.yaml
 # Bound only in the namespace of the StorageCluster: the driver publishes free capacity there, owned by the Deployment, and
@@ -238,9 +235,9 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list]
-  # To mark such a node as unreachable, and its fenced volumes as not in use.
+  # To mark such a node and its pods as not ready, and its fenced volumes as not in use.
   - apiGroups: [""]
-    resources: [nodes/status]
+    resources: [nodes/status, pods/status]
     verbs: [patch]
   - apiGroups: [storage.k8s.io]
     resources: [csidrivers]
@@ -282,7 +279,6 @@ rules:
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # Permissions for the objects of a StorageCluster, in its namespace.
@@ -324,7 +320,6 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [rolebindings]
     verbs: [get, create, patch, delete]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -345,7 +340,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # Binds the role in all namespaces, because operator.namespaces does not restrict the namespaces of StorageClusters.
@@ -367,7 +361,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # For leader election among several operators.
@@ -385,7 +378,6 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch, create, patch, update]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # To notice when the kubelet of a Kubernetes node falls silent.
@@ -404,7 +396,6 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -425,7 +416,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -601,7 +591,6 @@ spec:
   resources:
     requests:
       storage: 64Mi
-
 ---
 # Source: holdfast/templates/tests/volume.yaml
 apiVersion: v1

@@ -43,7 +43,6 @@ spec:
       - scopeName: PriorityClass
         operator: In
         values: [system-cluster-critical]
-
 ---
 # Source: holdfast/templates/operator/disruption.yaml
 apiVersion: policy/v1
@@ -75,7 +74,6 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: holdfast-0.1.0
-
 ---
 # Source: holdfast/templates/snapshot-controller/controller.yaml
 apiVersion: v1
@@ -88,7 +86,6 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: holdfast-0.1.0
-
 ---
 # Source: holdfast/templates/default-cluster.yaml
 # The StorageCluster is not an object of the release: Helm cannot install an object together with its CRD, and
@@ -238,7 +235,6 @@ rules:
   - apiGroups: [groupsnapshot.storage.k8s.io]
     resources: [volumegroupsnapshotcontents/status]
     verbs: [patch, update]
-
 ---
 # Source: holdfast/templates/csi-rbac.yaml
 # Bound only in the namespace of the StorageCluster: the driver publishes free capacity there, owned by the Deployment, and
@@ -321,9 +317,9 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list]
-  # To mark such a node as unreachable, and its fenced volumes as not in use.
+  # To mark such a node and its pods as not ready, and its fenced volumes as not in use.
   - apiGroups: [""]
-    resources: [nodes/status]
+    resources: [nodes/status, pods/status]
     verbs: [patch]
   - apiGroups: [storage.k8s.io]
     resources: [csidrivers]
@@ -365,7 +361,6 @@ rules:
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # Permissions for the objects of a StorageCluster, in its namespace.
@@ -407,7 +402,6 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [rolebindings]
     verbs: [get, create, patch, delete]
-
 ---
 # Source: holdfast/templates/snapshot-controller/controller.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -448,7 +442,6 @@ rules:
   - apiGroups: [groupsnapshot.storage.k8s.io]
     resources: [volumegroupsnapshots/status, volumegroupsnapshotcontents/status]
     verbs: [update, patch]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -469,7 +462,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/snapshot-controller/controller.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -490,7 +482,6 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
   name: holdfast-snapshot-controller
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # For leader election among several operators.
@@ -508,7 +499,6 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch, create, patch, update]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # To notice when the kubelet of a Kubernetes node falls silent.
@@ -527,7 +517,6 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch]
-
 ---
 # Source: holdfast/templates/openshift.yaml
 # OpenShift admits a pod only if its service account may use a SecurityContextConstraints that allows what the pod asks
@@ -554,7 +543,6 @@ subjects:
   - kind: ServiceAccount
     name: snapshot-controller
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -579,7 +567,6 @@ subjects:
   - kind: ServiceAccount
     name: main-csi-controller
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -610,7 +597,6 @@ subjects:
   - kind: ServiceAccount
     name: main-nodes
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -635,7 +621,6 @@ subjects:
   - kind: ServiceAccount
     name: fast-csi-controller
     namespace: databases
-
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -688,7 +673,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -710,7 +694,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -731,7 +714,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -965,7 +947,6 @@ spec:
 ---
 # Source: holdfast/templates/snapshot-controller/crds.yaml
 # The definitions of external-snapshotter 8.6.0 (Apache-2.0), kept when the release goes: deleting them deletes every snapshot.
-
 ---
 # Source: holdfast/templates/monitoring/scrape.yaml
 # Selects pods by label, because the processes that run on every Kubernetes node have no Service.
@@ -1168,7 +1149,6 @@ spec:
   endpoints:
     - port: http
       interval: 30s
-
 ---
 # Source: holdfast/templates/volumeattributesclass.yaml
 apiVersion: storage.k8s.io/v1
@@ -1207,7 +1187,6 @@ spec:
   resources:
     requests:
       storage: 64Mi
-
 ---
 # Source: holdfast/templates/tests/volume.yaml
 apiVersion: v1

@@ -1,5 +1,7 @@
 //! VolumeBackup: one backup of one claim.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};
@@ -108,6 +110,13 @@ pub struct VolumeBackupStatus {
     /// `Filesystem` or `Block`, as in the claim that was backed up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_mode: Option<String>,
+    /// The StorageClass, access modes and labels that the claim had when the snapshot was taken; until the backup is
+    /// complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim_settings: Option<ClaimSettings>,
+    /// Whether the volume was encrypted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
     /// The snapshot that is copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_id: Option<String>,
@@ -123,6 +132,9 @@ pub struct VolumeBackupStatus {
     /// Progress of the backup, as the offset up to which the volume is copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done: Option<Quantity>,
+    /// When `done` last changed, to the minute; until the backup is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress_time: Option<Time>,
     /// What the last attempt has sent to the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sent: Option<Quantity>,
@@ -138,7 +150,25 @@ pub struct VolumeBackupStatus {
     pub conditions: Vec<Condition>,
 }
 
+/// What is needed to create a claim again.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ClaimSettings {
+    /// Empty: none.
+    pub storage_class: String,
+    /// As in the claim.
+    pub access_modes: Vec<String>,
+    /// As in the claim.
+    pub labels: BTreeMap<String, String>,
+}
+
 impl VolumeBackup {
+    /// Whether its backup was complete, and is no longer in the store.
+    pub fn has_vanished(&self) -> bool {
+        let was_complete = self.status.as_ref().is_some_and(|status| status.completion_time.is_some());
+        was_complete && self.holding(condition::STALLED).is_some_and(|stalled| stalled.reason == "BackupGone")
+    }
+
     /// The condition of this type, if it is true.
     pub fn holding(&self, kind: &str) -> Option<&Condition> {
         condition::holding(&self.status.as_ref()?.conditions, kind)

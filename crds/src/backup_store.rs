@@ -232,6 +232,9 @@ pub struct BackupStoreStatus {
     /// End of the last monthly check, which reads and authenticates all data. At first, when the store was opened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_read_time: Option<Time>,
+    /// The progress of a monthly check that is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reading: Option<Reading>,
     /// The newest 100 backups that cannot be restored completely.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged_backups: Vec<String>,
@@ -242,4 +245,14 @@ pub struct BackupStoreStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
+}
+
+/// A large store is read in parts, so that a restart of the mover repeats only one, and daily checks run between them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Reading {
+    /// Number of parts.
+    pub parts: i32,
+    /// Number of parts that were read.
+    pub done: i32,
 }

@@ -108,6 +108,10 @@ pub struct Encryption {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253), regex(pattern = r"^(/[-_.a-zA-Z0-9]+){2,}$"))]
     pub kms_socket: Option<String>,
+    /// Sockets of further plugins, which only unwrap: for a change of the key with plugins that have one key each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 4), inner(length(max = 253), regex(pattern = r"^(/[-_.a-zA-Z0-9]+){2,}$")))]
+    pub former_kms_sockets: Vec<String>,
 }
 
 /// A group of storage nodes, at most one per Kubernetes node.

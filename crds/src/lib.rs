@@ -26,10 +26,10 @@ mod schedule;
 mod volume;
 mod yaml;
 
-pub use backup::{BackupGroup, Consistency, VolumeBackup, VolumeBackupSpec, VolumeBackupStatus};
+pub use backup::{BackupGroup, ClaimSettings, Consistency, VolumeBackup, VolumeBackupSpec, VolumeBackupStatus};
 pub use backup_store::{
     AzureLocation, BackupStore, BackupStoreSpec, BackupStoreStatus, ClaimLocation, GcsLocation, LockMode, MoverPod,
-    ObjectLock, S3Location, TransferLimits,
+    ObjectLock, Reading, S3Location, TransferLimits,
 };
 pub use cluster::{
     Capacity, Defaults, DeletionPolicy, Disruption, Encryption, HostPathDisk, MemberStatus, Members, NodeGroup,

@@ -8,6 +8,8 @@ pub const CSI_DRIVER: &str = "csi.holdfast.dev";
 pub const VOLUME_FINALIZER: &str = "holdfast.dev/volume";
 /// Annotation of a Volume object that was created for an existing volume without an object: the volume's identifier.
 pub const ADOPTED: &str = "holdfast.dev/adopted-volume-id";
+/// Annotation of a claim: `true` lets the backup of an encrypted volume be restored to it without encryption.
+pub const DECRYPT: &str = "holdfast.dev/decrypt";
 /// Annotation of a pod: `allow` lets it leave a dead Kubernetes node despite volumes of other drivers; `forbid` keeps it.
 pub const FAILOVER: &str = "holdfast.dev/failover";
 /// Finalizer of a StorageCluster: deletion is blocked while volumes are in use, and with `deletionPolicy: Delete` the

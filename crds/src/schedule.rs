@@ -83,6 +83,11 @@ pub struct Keep {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1000))]
     pub monthly: Option<i32>,
+    /// Deletes the backups of a claim that was deleted, replaced or is no longer selected, once the newest backup of the
+    /// schedule is this many days later than the last of them. Default: they stay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 10000))]
+    pub former_claim_days: Option<i32>,
 }
 
 /// When backups are tested.

@@ -72,10 +72,9 @@ pub struct VolumeSpec {
     #[x_kube(validation = Rule::new("[has(self.snapshot), has(self.volume), has(self.backup)].exists_one(x, x)").message("a volume has one source: give exactly one of snapshot, volume and backup"))]
     #[x_kube(validation = Rule::new("self == oldSelf").message("the source of a volume cannot be changed"))]
     pub source: Option<VolumeSource>,
-    /// Encrypts the volume with a key of its own, which is wrapped as `encryption` of the StorageCluster says; immutable.
-    /// A clone is encrypted exactly if its source is.
+    /// Encrypts the volume with a key of its own, which is wrapped as `encryption` of the StorageCluster says. It can
+    /// change between `secret` and `kms`, but cannot be added or removed. A clone is encrypted exactly if its source is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self == oldSelf").message("the encryption of a volume cannot be changed: restore a backup of it to another volume"))]
     pub encryption: Option<KeyProvider>,
 }
 

@@ -85,9 +85,9 @@ struct NodeOptions {
     /// Directory with the keys that unwrap those of encrypted volumes
     #[arg(long, value_name = "DIR")]
     wrapping_keys: Option<PathBuf>,
-    /// Unix socket of a plugin with the KMS v2 API of Kubernetes
+    /// Unix socket of a plugin with the KMS v2 API of Kubernetes; of several, the first wraps and each one unwraps
     #[arg(long, value_name = "PATH")]
-    kms_socket: Option<PathBuf>,
+    kms_socket: Vec<PathBuf>,
     /// Serve /healthz and /metrics here
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
@@ -175,7 +175,7 @@ async fn serve_node(options: NodeOptions) -> Result<()> {
     let metrics = Arc::new(Metrics::default());
     serve_metrics(options.http, &metrics).await?;
     let paths = Paths::below(&options.kubelet_dir);
-    let keys = WrappingKeys { directory: options.wrapping_keys, kms_socket: options.kms_socket };
+    let keys = WrappingKeys { directory: options.wrapping_keys, kms_sockets: options.kms_socket };
     let volumes = node::open(&options.agent_socket, paths.records, keys)?;
     let host =
         Host::open(Arc::clone(&volumes), &paths.notes).with_context(|| format!("use {}", paths.notes.display()))?;

@@ -9,6 +9,7 @@ mod format;
 mod keys;
 mod node;
 mod quantity;
+mod secrets;
 mod volume;
 
 use clap::parser::ValueSource;
@@ -88,6 +89,9 @@ impl Arguments {
     /// The arguments of this process. The command line overrides the environment, even where the two name the cluster
     /// in different ways: `--cluster-api` or `--cluster-pki` overrides `HOLDFAST_CLUSTER`.
     pub fn of_this_process() -> Arguments {
+        if let Some(refusal) = secrets::refusal(std::env::args_os(), std::env::vars_os()) {
+            clap::Error::raw(clap::error::ErrorKind::InvalidValue, refusal + "\n").exit();
+        }
         let matches = Arguments::command().get_matches();
         let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         let is = |name: &str, source| matches.value_source(name) == Some(source);
@@ -100,12 +104,6 @@ impl Arguments {
 }
 
 impl Verb {
-    pub fn prints_lists(&self) -> bool {
-        let lists =
-            matches!(self, Verb::Status(_) | Verb::Explain(_) | Verb::Node(_) | Verb::Volume(_) | Verb::Disk(_));
-        lists || matches!(self, Verb::Snapshot(_) | Verb::Backup(Backup { verb: BackupVerb::List { .. }, .. }))
-    }
-
     pub fn is_daemon(&self) -> bool {
         use Verb::{Agent, Keeper, Mover, StorageNode, Supervise};
         matches!(self, Mover(_) | StorageNode(_) | Agent(_) | Keeper(_) | Supervise(_) | Verb::Dev(Dev::Up(_)))

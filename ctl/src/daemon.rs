@@ -71,12 +71,16 @@ pub fn agent(options: Agent) -> Result<()> {
 }
 
 pub fn keeper(options: Keeper) -> Result<()> {
+    // It keeps the keys of encrypted volumes for the next agent.
+    holdfast_encryption_cipher::forbid_core_files();
     holdfast_attach_daemon::run_keeper(&options.socket, options.until_idle, options.http)
 }
 
 pub fn mover(arguments: Mover) -> Result<()> {
     let (location, key, options) = arguments.store.access()?;
+    let former_keys = arguments.former_keys.as_deref().map(holdfast_encryption_keyring::Keys::from_directory);
     mover::run(mover::Config {
+        former_keys: former_keys.transpose()?.unwrap_or_default().into_former(),
         listen: arguments.listen,
         http: arguments.http,
         pki: arguments.pki,

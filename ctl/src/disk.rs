@@ -7,6 +7,7 @@ use holdfast_wire_api::v1;
 
 use crate::args::{ClusterOptions, Disk, Format};
 use crate::client::{Cluster, block_on, open};
+use crate::output::print_line;
 use crate::show;
 
 /// Sets the desired state of a disk in the catalogue. Returns it, and then the other disks of its device.
@@ -36,7 +37,7 @@ pub fn run(cluster: ClusterOptions, verb: Disk) -> Result<()> {
         }
         Disk::Check { device } => {
             check(&FileDevice::open(&device)?).with_context(|| device.display().to_string())?;
-            println!("{}: consistent", device.display());
+            print_line!("{}: consistent", device.display());
             Ok(())
         }
     }
@@ -44,7 +45,7 @@ pub fn run(cluster: ClusterOptions, verb: Disk) -> Result<()> {
 
 fn describe(device: &FileDevice) -> Result<()> {
     for part in device.parts()? {
-        print!("{}", inspect::describe(&part)?);
+        crate::output::print_text(format_args!("{}", inspect::describe(&part)?));
     }
     Ok(())
 }
@@ -59,7 +60,7 @@ fn check(device: &FileDevice) -> Result<()> {
             findings => findings?,
         };
         for finding in &findings {
-            println!("{:?}: {prefix}{}", finding.severity, finding.text);
+            print_line!("{:?}: {prefix}{}", finding.severity, finding.text);
         }
         lost += findings.iter().filter(|finding| finding.severity == Severity::Error).count();
     }

@@ -12,7 +12,8 @@ const HOW: &str = "add --wrapping-key FILE or --kms-socket PATH";
 /// Wraps with the KMS if there is one, and with the first file otherwise.
 pub async fn wrap(options: &WrappingKeys, key: &VolumeKey) -> Result<WrappedKey> {
     ensure!(is_given(options), "an encrypted volume needs a wrapping key: {HOW}");
-    let provider = if options.kms_socket.is_some() { Provider::Kms } else { Provider::Secret };
+    let provider =
+        if options.kms_socket.is_empty() || options.wrap_with_file { Provider::Secret } else { Provider::Kms };
     Ok(keyring(options)?.wrap(provider, key).await?)
 }
 
@@ -25,9 +26,12 @@ pub async fn unwrap(options: &WrappingKeys, volume: &v1::Volume) -> Result<Optio
 }
 
 fn is_given(options: &WrappingKeys) -> bool {
-    options.kms_socket.is_some() || !options.wrapping_key.is_empty()
+    !options.kms_socket.is_empty() || !options.wrapping_key.is_empty()
 }
 
 fn keyring(options: &WrappingKeys) -> Result<Keyring> {
-    Ok(Keyring { keys: Keys::from_files(&options.wrapping_key)?, kms: options.kms_socket.clone().map(Kms::new) })
+    Ok(Keyring {
+        keys: Keys::from_files(&options.wrapping_key)?,
+        kms: options.kms_socket.iter().cloned().map(Kms::new).collect(),
+    })
 }

@@ -1,5 +1,7 @@
 //! `holdfast`: one program for the storage node, the attach agent and all commands for administrators.
 
+#![deny(clippy::print_stdout, reason = "it panics if the output is closed; `output::print_line` does not")]
+
 mod args;
 mod backup;
 mod client;
@@ -15,6 +17,7 @@ mod nbd_client;
 mod node;
 mod outage;
 mod output;
+mod progress;
 mod recover;
 #[cfg(test)]
 mod reference;
@@ -43,11 +46,6 @@ fn main() -> ExitCode {
         _ => "warn",
     };
     logging::init(Format::Text, default_level, &[]);
-    if arguments.verb.prints_lists() {
-        // `holdfast ... | head` must end without an error when `head` closes the pipe.
-        // SAFETY: the default action is set before any thread is started.
-        unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
-    }
     let result = match arguments.verb {
         Verb::Demo(options) => demo::run(options),
         Verb::Dev(verb) => dev::run(arguments.cluster, verb),
@@ -62,7 +60,7 @@ fn main() -> ExitCode {
         Verb::Explain(options) => show::explain(arguments.cluster, options),
         Verb::Recover(options) => recover::run(&arguments.cluster, options),
         Verb::KubectlPlugin => {
-            print!("{}", include_str!("kubectl-holdfast"));
+            output::print_text(format_args!("{}", include_str!("kubectl-holdfast")));
             Ok(())
         }
         Verb::Agent(options) => daemon::agent(options),
@@ -75,7 +73,7 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("holdfast: {error:#}");
+            output::print_error(&format!("{error:#}"));
             ExitCode::FAILURE
         }
     }

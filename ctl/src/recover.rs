@@ -7,6 +7,7 @@ use holdfast_storage_node::recover::{StoppedNode, Summary, recover};
 
 use crate::args::{ClusterOptions, Recover};
 use crate::dev::layout::{ClusterFile, NodeEntry};
+use crate::output::print_line;
 
 pub fn run(cluster: &ClusterOptions, options: Recover) -> Result<()> {
     let mut nodes = options.nodes.iter().map(|text| stopped(text)).collect::<Result<Vec<StoppedNode>>>()?;
@@ -21,15 +22,15 @@ pub fn run(cluster: &ClusterOptions, options: Recover) -> Result<()> {
         nodes = ClusterFile::load(dir)?.nodes.into_iter().flat_map(stopped).collect();
     }
     let Summary { cluster, volumes, left_out, members, lost } = recover(&nodes, options.lost, options.without)?;
-    println!("rebuilt the metadata plane of cluster {cluster} on {}", members.join(", "));
-    println!("{} volumes: {}", volumes.len(), volumes.join(", "));
+    print_line!("rebuilt the metadata plane of cluster {cluster} on {}", members.join(", "));
+    print_line!("{} volumes: {}", volumes.len(), volumes.join(", "));
     if !left_out.is_empty() {
-        println!("left out, with their data still on the disks: {}", left_out.join(", "));
+        print_line!("left out, with their data still on the disks: {}", left_out.join(", "));
     }
     if lost > 0 {
-        println!("{lost} disks are lost: their replicas will be created again from the remaining ones");
+        print_line!("{lost} disks are lost: their replicas will be created again from the remaining ones");
     }
-    println!("now start the storage nodes");
+    print_line!("now start the storage nodes");
     Ok(())
 }
 

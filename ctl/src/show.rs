@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::args::{ClusterOptions, Explain, Format, Subject};
 use crate::client::{Cluster, block_on, open};
 use crate::health;
+use crate::output::print_line;
 use crate::output::{print_json, print_table};
 
 /// Labels that the operator sets on a volume: the name and the namespace of its PersistentVolumeClaim.
@@ -163,7 +164,7 @@ fn wrapped_key(volume: &v1::Volume) -> Option<holdfast_encryption_keyring::Wrapp
 
 pub fn print_volume(volume: &v1::Volume) {
     print_volumes(std::slice::from_ref(volume));
-    println!();
+    print_line!();
     let rows: Vec<Vec<String>> = volume
         .replicas
         .iter()
@@ -181,19 +182,23 @@ pub fn print_volume(volume: &v1::Volume) {
         .collect();
     print_table(&["NODE", "STATE", "CONDITION", "FLUSHED", "APPLIED", "REASON"], &rows);
     if let Some(limits) = &volume.limits {
-        println!();
-        println!("limits: {}", limits_text(limits));
+        print_line!();
+        print_line!("limits: {}", limits_text(limits));
     }
     if let Some(key) = wrapped_key(volume) {
-        println!();
-        println!("encrypted; its key is wrapped with the key {} ({})", key.key_id.escape_debug(), key.provider.name());
+        print_line!();
+        print_line!(
+            "encrypted; its key is wrapped with the key {} ({})",
+            key.key_id.escape_debug(),
+            key.provider.name()
+        );
     }
     if !volume.origin_snapshot_id.is_empty() {
-        println!();
-        println!("cloned from snapshot {}", volume.origin_snapshot_id);
+        print_line!();
+        print_line!("cloned from snapshot {}", volume.origin_snapshot_id);
     }
     if !volume.snapshots.is_empty() {
-        println!();
+        print_line!();
         snapshots::print(&volume.snapshots);
     }
 }
@@ -399,14 +404,14 @@ pub fn status(cluster: ClusterOptions, format: Format) -> Result<()> {
             "volumes": volumes.iter().map(volume_json).collect::<Vec<_>>(),
         }));
     }
-    println!("cluster {}", nodes.cluster_id);
-    println!("{}", overcommit(percent));
+    print_line!("cluster {}", nodes.cluster_id);
+    print_line!("{}", overcommit(percent));
     if let Some(reason) = &nodes.catalogue {
-        println!("{} ({})", reason.message, reason.code);
+        print_line!("{} ({})", reason.message, reason.code);
     }
-    println!();
+    print_line!();
     print_nodes(&nodes.nodes);
-    println!();
+    print_line!();
     print_volumes(&volumes);
     Ok(())
 }
@@ -455,12 +460,12 @@ pub fn explain(cluster: ClusterOptions, options: Explain) -> Result<()> {
         return print_json(&Value::Array(reasons.iter().map(reason_json).collect()));
     }
     if reasons.is_empty() {
-        println!("no problems found");
+        print_line!("no problems found");
     }
     for reason in &reasons {
-        println!("{}: {}", reason.code, reason.message);
+        print_line!("{}: {}", reason.code, reason.message);
         if let Some(action) = action(reason) {
-            println!("  what to do: {action}");
+            print_line!("  what to do: {action}");
         }
     }
     Ok(())
@@ -475,11 +480,11 @@ fn explain_host(prefer_nbd: bool, json: bool) -> Result<()> {
         return print_json(&json!({ "devices": devices, "problem": problem, "warning": warning }));
     }
     match checked {
-        Ok(way) => println!("this host serves volumes as {way}"),
-        Err(why) => println!("this host cannot serve volumes as devices: {why}"),
+        Ok(way) => print_line!("this host serves volumes as {way}"),
+        Err(why) => print_line!("this host cannot serve volumes as devices: {why}"),
     }
     if let Some(warning) = warning {
-        println!("warning: {warning}");
+        print_line!("warning: {warning}");
     }
     Ok(())
 }

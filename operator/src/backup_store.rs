@@ -8,6 +8,7 @@
 //!    the others.
 
 pub mod access;
+mod checks;
 pub mod mover;
 pub mod reconcile;
 mod workload;

@@ -59,6 +59,8 @@ pub struct Shared {
     pub claim_users: BTreeMap<String, ClaimUsers>,
     /// The last answer about the key that wraps now.
     pub wrapping_keys: BTreeMap<(ClusterRef, KeyProvider), (Instant, Result<String, String>)>,
+    /// The Kubernetes node and the address of the CSI plugin that last reached the KMS.
+    pub kms_hosts: BTreeMap<ClusterRef, (String, String)>,
     /// The movers of the BackupStores that are ready, by the name of the store.
     pub movers: BTreeMap<String, Mover>,
 }

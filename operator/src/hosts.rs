@@ -38,13 +38,11 @@ pub async fn connect(
     deadline: Duration,
 ) -> Result<Vec<Host>, String> {
     let running = context.running(cluster).ok_or("the StorageCluster is not ready")?;
-    let labels = format!("{LABEL_CLUSTER}={},app.kubernetes.io/component=csi-node", cluster.name);
     let parameters = match node {
         Some(node) => ListParams::default().fields(&format!("spec.nodeName={}", node.replace([',', '=', '\\'], ""))),
         None => ListParams::default().fields("status.phase=Running").limit(CANDIDATES_MAX),
     };
-    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &cluster.namespace);
-    let pods = pods.list(&parameters.labels(&labels)).await.map_err(|error| error.to_string())?;
+    let pods = plugins(context, cluster, parameters).await?;
     let mut hosts = Vec::new();
     let mut failure = format!("no CSI plugin runs on {}", node.unwrap_or("any node"));
     for pod in pods {
@@ -56,4 +54,17 @@ pub async fn connect(
         }
     }
     if hosts.is_empty() { Err(failure) } else { Ok(hosts) }
+}
+
+/// The nodes with a running plugin, and its address there.
+pub async fn all(context: &Context, cluster: &ClusterRef) -> Result<Vec<(String, String)>, String> {
+    let pods = plugins(context, cluster, ListParams::default().fields("status.phase=Running")).await?;
+    let host = |pod: Pod| Some((pod.spec.as_ref()?.node_name.clone()?, address(&pod, HOST_API_PORT)?));
+    Ok(pods.into_iter().filter_map(host).collect())
+}
+
+async fn plugins(context: &Context, cluster: &ClusterRef, parameters: ListParams) -> Result<Vec<Pod>, String> {
+    let labels = format!("{LABEL_CLUSTER}={},app.kubernetes.io/component=csi-node", cluster.name);
+    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &cluster.namespace);
+    Ok(pods.list(&parameters.labels(&labels)).await.map_err(|error| error.to_string())?.items)
 }

@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
+use futures::future::select_ok;
 use holdfast_crds::{ClusterRef, KeyProvider};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_encryption_keyring::{Keys, Provider, WrappedKey};
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::host_client::HostClient;
+use holdfast_wire_transport::PeerRole;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 use tokio::time::Instant;
@@ -23,6 +25,7 @@ use crate::hosts;
 const ANSWER_WITHIN: Duration = Duration::from_secs(25);
 /// How long the answer about the current key is used for all volumes.
 const CURRENT_FOR: Duration = Duration::from_secs(15);
+const ASKED_AT_ONCE: usize = 16;
 
 /// The wrapping keys of one StorageCluster.
 #[derive(Clone, Copy)]
@@ -104,11 +107,38 @@ impl Wrapping<'_> {
         R: Future<Output = Result<Response<T>, Status>>,
     {
         self.settings().kms_socket.ok_or_else(|| self.unset("kmsSocket"))?;
-        let mut failure = String::new();
-        for host in hosts::connect(self.context, self.cluster, None, ANSWER_WITHIN).await.map_err(unavailable)? {
-            match call(host.client).await {
-                Ok(answer) => return Ok(answer.into_inner()),
-                Err(status) => failure = format!("on {}, {}", host.node, status.message()),
+        let running =
+            self.context.running(self.cluster).ok_or_else(|| unavailable("the StorageCluster is not ready"))?;
+        let ask = |(node, address): (String, String)| {
+            let (client, call) = (&running.client, &call);
+            async move {
+                let channel = client.process(&address, PeerRole::NodeAgent, ANSWER_WITHIN).await;
+                let channel = channel.map_err(|error| format!("the CSI plugin on {node}: {error}"))?;
+                let answer = call(HostClient::new(channel)).await;
+                let answer = answer.map_err(|status| format!("on {node}, {}", status.message()))?;
+                Ok::<_, String>((answer.into_inner(), (node, address)))
+            }
+        };
+        let known = self.context.shared().kms_hosts.get(self.cluster).cloned();
+        let mut failure = "no CSI plugin runs on any node".to_owned();
+        if let Some(host) = known.clone() {
+            match ask(host).await {
+                Ok((answer, _)) => return Ok(answer),
+                Err(cause) => failure = cause,
+            }
+        }
+        // The plugin of the KMS may run on a few nodes only.
+        let mut hosts = hosts::all(self.context, self.cluster).await.map_err(unavailable)?;
+        hosts.retain(|host| Some(host) != known.as_ref());
+        let until = Instant::now() + 2 * ANSWER_WITHIN;
+        for hosts in hosts.chunks(ASKED_AT_ONCE).take_while(|_| Instant::now() < until) {
+            match select_ok(hosts.iter().cloned().map(|host| Box::pin(ask(host)))).await {
+                Ok(((answer, host), _)) => {
+                    self.context.shared().kms_hosts.insert(self.cluster.clone(), host);
+                    return Ok(answer);
+                }
+                Err(cause) if known.is_none() => failure = cause,
+                Err(_) => {}
             }
         }
         Err(unavailable(failure))

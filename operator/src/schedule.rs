@@ -3,6 +3,7 @@
 //!
 //! Invariant: the object has no finalizer, and deleting it deletes nothing in a store. Only its retention does.
 
+mod act;
 mod cron;
 mod janitor;
 mod protection;

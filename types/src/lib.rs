@@ -9,6 +9,7 @@ pub mod device_rule;
 pub mod fields;
 pub mod id;
 pub mod log;
+pub mod paths;
 pub mod reason;
 pub mod support;
 pub mod time;

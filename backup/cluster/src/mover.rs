@@ -8,6 +8,7 @@
 //! 2. It writes only to the store whose identifier the operator names.
 //! 3. A failing job is repeated after growing pauses, and only while the operator asks for it.
 
+mod check;
 mod config;
 mod convert;
 mod jobs;

@@ -62,6 +62,7 @@ impl Source {
         let until = Instant::now() + REPEAT_FOR;
         let mut candidates: Vec<&Replica> = self.replicas.iter().collect();
         let mut last = "the volume has no replica".to_owned();
+        let mut lost = 0;
         while !candidates.is_empty() && Instant::now() < until {
             let Some(index) = candidates.iter().position(|replica| *replica.rest() <= Instant::now()) else {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -81,6 +82,10 @@ impl Source {
                 }
                 _ => format!("storage node {}: {}", replica.node, status.message()),
             };
+            lost += usize::from(status.code() == Code::DataLoss);
+            if lost == self.replicas.len() {
+                return Err(Error::SnapshotDamaged(last));
+            }
             match status.code() {
                 Code::DataLoss | Code::Unimplemented | Code::PermissionDenied => _ = candidates.remove(index),
                 Code::InvalidArgument | Code::OutOfRange => break,

@@ -11,6 +11,7 @@ const FORMAT: Kind = Kind { magic: *b"HFBS", name: "the description of a backup 
 const WRAPPED: Kind = Kind { magic: *b"HFBK", name: "a wrapped key" };
 const STORE_ID_BYTES: usize = 16;
 const WRAPPED_AT: usize = HEADER_BYTES + STORE_ID_BYTES + SALT_BYTES;
+const WRAPPED_BYTES: usize = WRAPPED_AT + seal::KEY_BYTES + seal::TAG_BYTES;
 
 /// Random, and the content of the object `format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +60,11 @@ impl MasterKey {
         let salt = reader.bytes("salt", SALT_BYTES)?;
         let secret = key.sealing_key(salt).open(WRAPPED_AT, &store.0, reader.rest())?;
         Ok(MasterKey::new(store, secret.try_into().map_err(|_| FormatError::Malformed)?))
+    }
+
+    /// Whether the object has the header, the length and the store of a wrapped key. Only its key can check the rest.
+    pub fn may_be_wrapped_in(object: &[u8], store: StoreId) -> bool {
+        object.len() == WRAPPED_BYTES && object.starts_with(&[&WRAPPED.header()[..], &store.0].concat())
     }
 
     pub fn wrap_with(&self, key: &UserKey) -> Vec<u8> {

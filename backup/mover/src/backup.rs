@@ -20,7 +20,7 @@ use self::resume::Resumed;
 use self::writer::Writer;
 use crate::error::joined;
 use crate::pace::Pace;
-use crate::snapshot::PAGE;
+use crate::snapshot::{PAGE, SLOT};
 use crate::store::REQUESTS_MAX;
 use crate::{BackupStore, Error, Snapshot};
 
@@ -58,7 +58,14 @@ pub struct Copied {
 /// Returns the manifest that was committed, which is that of another attempt if that one was faster.
 pub async fn back_up<S: Snapshot>(store: &Arc<BackupStore>, run: Run<S>) -> Result<(Manifest, Copied), Error> {
     let line = store.line(run.line);
-    let parent = line.begin(run.backup, run.parent).await?.zip(run.parent);
+    store.fill_reserve().await;
+    let parent = match line.begin(run.backup, run.parent).await {
+        Err(error) if error.is_damage() => {
+            tracing::warn!("{error}; the backup copies everything");
+            None
+        }
+        begun => begun?.zip(run.parent),
+    };
     let parent = parent.and_then(|(content, parent)| {
         let decoded = store.decode(run.line, parent, &content);
         decoded.inspect_err(|error| tracing::warn!("{error}; the backup copies everything")).ok()
@@ -125,7 +132,8 @@ async fn copy<S: Snapshot>(
         .boxed();
     while let Some(read) = reads.try_next().await? {
         copied.read_bytes += read.bytes;
-        run.done_bytes.store(u64::from(read.page.number) * PAGE, Ordering::Relaxed);
+        let offset = read.slots.first().map_or(u64::from(read.page.number) * PAGE, |(slot, _)| u64::from(*slot) * SLOT);
+        run.done_bytes.store(offset, Ordering::Relaxed);
         writer.add(read).await?;
     }
     let (manifest, sent_bytes) = writer.finish().await?;

@@ -12,6 +12,10 @@ pub enum Error {
     #[error("failed to {action} {object} in the backup store: {cause}")]
     Store { action: &'static str, object: String, cause: String },
     #[error(
+        "failed to create {object} in the backup store: it is full; give it more space, or delete backups and sweep: {cause}"
+    )]
+    Full { object: String, cause: String },
+    #[error(
         "the backup store denies the right to {action} {object}; check the credentials, the region and this host's clock: \
          {cause}"
     )]
@@ -29,6 +33,17 @@ pub enum Error {
          supports `If-None-Match: *` atomically, or declare a single writer"
     )]
     NotAtomic { location: String, accepted: usize, tried: usize },
+    #[error(
+        "{location} is refused, because it {lack}; use another store, or declare a single writer with --single-writer or \
+         spec.singleWriter: {cause}"
+    )]
+    NoAtomicCreation { location: String, lack: &'static str, cause: String },
+    #[error(
+        "the directory of the backup store no longer has that store; if its file system was unmounted, mount it again"
+    )]
+    Unmounted,
+    #[error("{count} objects were not locked; the first: {first}")]
+    NotLocked { count: usize, first: Box<Error> },
     #[error("{location} had the backup store {expected}, and has {found} now; nothing is written there")]
     OtherStore { location: String, expected: String, found: String },
     #[error("cannot {action} {object}: the backup store is opened read-only")]
@@ -49,10 +64,19 @@ pub enum Error {
     Damaged { object: String, cause: FormatError },
     #[error("{object} is missing in the backup store")]
     Missing { object: String },
+    #[error("{object} of the backup store cannot be read, although other objects can: {cause}")]
+    Unreadable { object: String, cause: String },
+    #[error(
+        "{object} of the backup store is in an archive; restore it with the tools of the server, and remove the rule that \
+         archives objects"
+    )]
+    Archived { object: String },
     #[error(transparent)]
     Protocol(Box<holdfast_backup_repository::Error<Error>>),
     #[error("failed to read the snapshot")]
     Snapshot(#[source] Cause),
+    #[error("the snapshot has lost data, so this backup cannot be completed; delete it, and make a new one: {0}")]
+    SnapshotDamaged(String),
     #[error("failed to write the restored data")]
     Target(#[source] std::io::Error),
 }
@@ -60,7 +84,10 @@ pub enum Error {
 impl Error {
     /// Whether the store answered, but without the data that was written to it.
     pub fn is_damage(&self) -> bool {
-        matches!(self, Error::Damaged { .. } | Error::Missing { .. })
+        matches!(
+            self,
+            Error::Damaged { .. } | Error::Missing { .. } | Error::Unreadable { .. } | Error::Archived { .. }
+        )
     }
 
     pub(crate) fn damaged(object: &str) -> impl FnOnce(FormatError) -> Error {

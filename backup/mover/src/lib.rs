@@ -13,7 +13,9 @@
 
 mod backup;
 mod direct;
+mod directory;
 mod error;
+mod failure;
 mod location;
 mod lock;
 mod objects;
@@ -30,5 +32,5 @@ pub use lock::{Lock, LockMode};
 pub use objects::Options;
 pub use restore::{OnDamage, Restored, Target, compare, restore};
 pub use snapshot::{Ranges, Snapshot};
-pub use store::{BackupState, BackupStore, ListedBackup};
+pub use store::{BackupState, BackupStore, KeyProblem, ListedBackup, Locked, rewind};
 pub use verify::{Damage, Depth, Verified, verify};

@@ -43,7 +43,7 @@ pub(crate) struct Client {
     pub(crate) objects: Arc<dyn ObjectStore>,
     /// The same as `objects`, if they are files.
     directory: Option<Arc<LocalFileSystem>>,
-    /// Set if objects are to be locked.
+    /// Set for S3.
     pub(crate) locker: Option<Locker>,
 }
 
@@ -69,14 +69,19 @@ impl Location {
                 return Ok(Client { objects: directory.clone(), directory: Some(directory), locker: None });
             }
             Location::Bucket { service: Service::S3, bucket, prefix } => {
-                let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+                let builder = configure(AmazonS3Builder::from_env(), "AWS_", AmazonS3Builder::with_config);
+                let builder = builder.map_err(invalid)?.with_bucket_name(bucket);
                 return s3(builder, prefix, options.lock.is_some()).map_err(invalid);
             }
             Location::Bucket { service: Service::Azure, bucket, prefix } => {
-                azure(MicrosoftAzureBuilder::from_env().with_container_name(bucket)).map(|store| below(store, prefix))
+                let builder =
+                    configure(MicrosoftAzureBuilder::from_env(), "AZURE_", MicrosoftAzureBuilder::with_config);
+                azure(builder.map_err(invalid)?.with_container_name(bucket)).map(|store| below(store, prefix))
             }
             Location::Bucket { service: Service::Gcs, bucket, prefix } => {
-                gcs(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket)).map(|store| below(store, prefix))
+                let builder = GoogleCloudStorageBuilder::from_env();
+                let builder = configure(builder, "GOOGLE_", GoogleCloudStorageBuilder::with_config);
+                gcs(builder.map_err(invalid)?.with_bucket_name(bucket)).map(|store| below(store, prefix))
             }
         };
         Ok(Client { objects: objects.map_err(invalid)?, directory: None, locker: None })
@@ -95,6 +100,34 @@ impl Service {
 
 fn below(store: impl ObjectStore, prefix: &Path) -> Arc<dyn ObjectStore> {
     Arc::new(PrefixStore::new(store, prefix.clone()))
+}
+
+/// Sets the variables with this prefix again, without the line ends that a Secret from a file has. The library panics on
+/// values that it cannot put in a request.
+fn configure<B, K: FromStr>(mut builder: B, prefix: &str, set: impl Fn(B, K, String) -> B) -> Result<B, String> {
+    for (name, value) in std::env::vars_os() {
+        let Some(name) = name.to_str().filter(|name| name.starts_with(prefix)) else { continue };
+        let Ok(key) = name.to_ascii_lowercase().parse() else { continue };
+        builder = set(builder, key, setting(name, &value.to_string_lossy())?);
+    }
+    Ok(builder)
+}
+
+/// The error does not repeat the value, which may be a secret.
+fn setting(name: &str, value: &str) -> Result<String, String> {
+    let value = value.trim().trim_start_matches('\u{feff}');
+    let has = |words: &[&str]| words.iter().any(|word| name.contains(word));
+    let is_plain = |more: &str| value.chars().all(|letter| letter.is_ascii_alphanumeric() || more.contains(letter));
+    let (is_valid, expected) = if has(&["ENDPOINT"]) {
+        let is_url = !value.contains("://") || reqwest::Url::parse(value).is_ok();
+        (is_url && is_plain("-._~:/[]%"), "an address such as https://s3.example.com:9000")
+    } else if has(&["REGION", "ACCOUNT_NAME"]) {
+        (is_plain("-._"), "a name of letters, digits and hyphens")
+    } else {
+        let is_sent = has(&["KEY_ID", "TOKEN"]) && !has(&["FILE"]);
+        (!is_sent || value.bytes().all(|byte| byte.is_ascii_graphic()), "one line of ASCII without spaces")
+    };
+    if is_valid { Ok(value.to_owned()) } else { Err(format!("{name} must be {expected}")) }
 }
 
 /// `Objects` repeats operations.
@@ -133,9 +166,9 @@ fn s3(mut builder: AmazonS3Builder, prefix: &Path, locks: bool) -> Result<Client
     let builder = builder.with_allow_http(is_plain).with_retry(no_retries());
     let bucket = builder.with_config(Key::Client(ClientConfigKey::Timeout), NO_TIMEOUT).build();
     let bucket = bucket.map_err(|error| error.to_string())?;
-    let http = locks.then(|| ReqwestConnector::default().connect(&ClientOptions::new().with_allow_http(is_plain)));
-    let http = http.transpose().map_err(|error| error.to_string())?;
-    let locker = http.map(|http| Locker { bucket: bucket.clone(), http, prefix: prefix.clone(), region });
+    let http = ReqwestConnector::default().connect(&ClientOptions::new().with_allow_http(is_plain));
+    let http = http.map_err(|error| error.to_string())?;
+    let locker = Some(Locker { bucket: bucket.clone(), http, prefix: prefix.clone(), region });
     Ok(Client { objects: below(bucket, prefix), directory: None, locker })
 }
 
@@ -167,8 +200,9 @@ impl FromStr for Location {
 
     fn from_str(text: &str) -> Result<Location, Error> {
         let invalid = |why: &str| Error::Location { location: text.to_owned(), why: why.to_owned() };
-        let (scheme, rest) = text.trim().split_once("://").unwrap_or(("file", text));
+        let (scheme, rest) = text.trim().split_once("://").unwrap_or(("file", text.trim_end_matches(['\r', '\n'])));
         if scheme.eq_ignore_ascii_case("file") && !rest.is_empty() {
+            holdfast_types::paths::check_local(rest).map_err(|why| invalid(&format!("{why}; {FORMS}")))?;
             return Ok(Location::Directory(rest.into()));
         }
         let mut services = [Service::S3, Service::Azure, Service::Gcs].into_iter();
@@ -185,7 +219,7 @@ impl FromStr for Location {
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Location::Directory(path) => write!(f, "{}", path.display()),
+            Location::Directory(path) => std::path::absolute(path).as_deref().unwrap_or(path).display().fmt(f),
             Location::Bucket { service, bucket, prefix } => write!(f, "{}://{bucket}/{prefix}", service.scheme()),
         }
     }
@@ -210,6 +244,20 @@ mod tests {
         }
         for text in ["", "s3://", "s3://host:9000/shop", "s3://shop/a/../b", "https://host/shop", "nfs://shop"] {
             assert_eq!(parse(text), None, "{text}");
+        }
+        for text in ["s3:shop/a", "s3:/shop/a", "host:/export", "~/backups", "a\tb"] {
+            assert_eq!(parse(text), None, "{text}");
+        }
+        assert_eq!(parse("b\r\n"), Some(std::env::current_dir().unwrap().join("b").display().to_string()));
+    }
+
+    #[test]
+    fn settings_lose_their_line_ends_and_others_that_no_request_can_carry_are_refused_by_name() {
+        assert_eq!(setting("AWS_ACCESS_KEY_ID", "id\r\n").as_deref(), Ok("id"));
+        assert_eq!(setting("GOOGLE_SERVICE_ACCOUNT_KEY", "{\n}\n").as_deref(), Ok("{\n}"));
+        let wrong = [("AWS_SESSION_TOKEN", "a\nb"), ("AWS_REGION", "eu west"), ("AWS_ENDPOINT_URL", "http://a:b")];
+        for (name, value) in wrong {
+            assert!(setting(name, value).is_err_and(|error| error.contains(name) && !error.contains(value)), "{name}");
         }
     }
 

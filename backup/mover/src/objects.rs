@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use holdfast_backup_repository::{Created, Listed, Store};
+use holdfast_backup_format::StoreId;
+use holdfast_backup_repository::{Created, Listed, Store, is_data, is_slots};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, PutMode};
@@ -15,11 +16,12 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::joined;
+use crate::failure::{DIRECTORY, Failure, found};
 use crate::pace::Pace;
-use crate::{Error, Lock, direct};
+use crate::{Error, Lock, direct, directory};
 
-/// The name of a store of files in the errors of the library.
-const DIRECTORY: &str = "LocalFileSystem";
+/// The object with the identifier of the store.
+pub(crate) const FORMAT: &str = "format";
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A transfer that is slower than this counts as hanging.
@@ -61,26 +63,13 @@ impl Default for Options {
 pub(crate) struct Objects {
     client: Arc<dyn ObjectStore>,
     directory: Option<Arc<LocalFileSystem>>,
+    /// The content of [`FORMAT`], once a store in a directory is open. Paths lead elsewhere if it is unmounted.
+    format: Option<Bytes>,
     pub(crate) options: Options,
     upload: Pace,
     download: Pace,
     /// With a single writer, held from the check that an object is absent to its creation. Chosen by a hash of the name.
     creating: [Mutex<()>; 64],
-}
-
-/// Why one attempt failed.
-pub(crate) enum Failure {
-    Client(object_store::Error),
-    TimedOut(Duration),
-    /// S3 answers a create with a conflict while another one is under way, which may fail.
-    Conflict,
-    TooLarge(u64),
-}
-
-impl From<object_store::Error> for Failure {
-    fn from(error: object_store::Error) -> Failure {
-        Failure::Client(error)
-    }
 }
 
 impl Objects {
@@ -92,6 +81,7 @@ impl Objects {
         Objects {
             client,
             directory,
+            format: None,
             options,
             upload: Pace::new(options.upload),
             download: Pace::new(options.download),
@@ -99,9 +89,19 @@ impl Objects {
         }
     }
 
+    /// From now on, a directory without this store is neither written to nor taken for empty.
+    pub(crate) fn of_store(self, id: StoreId) -> Objects {
+        Objects { format: self.directory.is_some().then(|| id.encode().into()), ..self }
+    }
+
+    /// Whether the store answers at this moment.
+    pub(crate) async fn answers(&self) -> bool {
+        matches!(self.fetch(FORMAT, None).await, Ok(Some(_)))
+    }
+
     /// The length of the object, if it exists.
     pub(crate) async fn length(&self, key: &str) -> Result<Option<u64>, Error> {
-        self.repeat("read", key, || self.head(key)).await
+        self.read(key, || self.head(key)).await
     }
 
     /// Returns fewer bytes if the object ends early, and `None` if it does not exist.
@@ -110,7 +110,7 @@ impl Objects {
             let (length, copy) = (range.end - range.start, range.clone());
             let read = self.directly(key, length, move |path| Ok(direct::try_read(path, copy)));
             if let Some(content) = read.await?.flatten() {
-                self.download.wait(length).await;
+                self.pace_download(key, length).await;
                 return Ok(Some(content));
             }
             match self.fetch(key, Some(range.clone().into())).await {
@@ -121,14 +121,104 @@ impl Objects {
                 fetched => fetched,
             }
         };
-        self.repeat("read", key, attempt).await
+        self.read(key, attempt).await
     }
 
     pub(crate) async fn directories(&self, directory: &str) -> Result<Vec<String>, Error> {
         let path = Path::from(directory);
-        let listed =
-            self.repeat("list", directory, || self.within(0, self.client.list_with_delimiter(Some(&path)))).await?;
-        Ok(listed.common_prefixes.iter().filter_map(|prefix| prefix.filename().map(str::to_owned)).collect())
+        let attempt = || async {
+            if let Some(entries) = self.read_directory(&path).await? {
+                return Ok(entries.directories);
+            }
+            let listed = self.within(0, self.client.list_with_delimiter(Some(&path))).await?;
+            Ok(listed.common_prefixes.iter().filter_map(|prefix| prefix.filename().map(str::to_owned)).collect())
+        };
+        self.repeat("list", directory, attempt).await
+    }
+
+    /// The objects in a directory, without those in its subdirectories.
+    pub(crate) async fn files(&self, directory: &str) -> Result<Vec<directory::Found>, Error> {
+        let path = Path::from(directory);
+        let attempt = || async {
+            if let Some(entries) = self.read_directory(&path).await? {
+                return Ok(entries.files);
+            }
+            let (mut objects, mut listed) = (self.client.list(Some(&path)), Vec::new());
+            while let Some(object) = self.within(0, async { objects.next().await.transpose() }).await? {
+                let name = object.location.filename().filter(|_| object.location.parent().as_ref() == Some(&path));
+                let written_unix_ms = object.last_modified.timestamp_millis().unsigned_abs();
+                listed.extend(name.map(|name| directory::Found {
+                    name: name.into(),
+                    bytes: object.size,
+                    written_unix_ms,
+                }));
+            }
+            Ok(listed)
+        };
+        self.repeat("list", directory, attempt).await
+    }
+
+    /// `None`: the store is not a directory.
+    async fn read_directory(&self, path: &Path) -> Result<Option<directory::Entries>, Failure> {
+        let Some(root) = &self.directory else { return Ok(None) };
+        let path = root.path_to_filesystem(path)?;
+        let entries = self.blocking(directory::LISTING_BYTES, move || directory::read(&path)).await?;
+        self.check_mounted().await?;
+        Ok(Some(entries))
+    }
+
+    /// Repeats a read. A pack or manifest that is refused while the store answers is damaged.
+    async fn read<T, F>(&self, key: &str, attempt: impl Fn() -> F) -> Result<Option<T>, Error>
+    where
+        F: Future<Output = Result<Option<T>, Failure>>,
+    {
+        let attempt = || async {
+            let answer = attempt().await?;
+            if answer.is_none() {
+                self.check_mounted().await?;
+            }
+            Ok(answer)
+        };
+        match self.repeat("read", key, attempt).await {
+            Err(Error::Store { cause, .. } | Error::Denied { cause, .. }) if is_data(key) && self.answers().await => {
+                match attempt().await {
+                    // A link may be too slow for large objects.
+                    Err(failure @ (Failure::TimedOut(_) | Failure::Unmounted)) => Err(failure.into_error("read", key)),
+                    Err(_) => Err(Error::Unreadable { object: key.to_owned(), cause }),
+                    Ok(answer) => Ok(answer),
+                }
+            }
+            result => result,
+        }
+    }
+
+    async fn check_mounted(&self) -> Result<(), Failure> {
+        match &self.format {
+            Some(format) if self.fetch(FORMAT, None).await?.as_ref() != Some(format) => Err(Failure::Unmounted),
+            _ => Ok(()),
+        }
+    }
+
+    /// Only the data of volumes waits for the limit, so that a listing is not held up by a check of all data.
+    async fn pace_download(&self, key: &str, bytes: u64) {
+        if is_slots(key) { self.download.wait(bytes).await } else { self.download.count(bytes) }
+    }
+
+    async fn create_once(&self, key: &str, content: &Bytes) -> Result<Created, Failure> {
+        if self.options.single_writer {
+            return self.create_alone(key, content).await;
+        }
+        let (path, length, copy) = (Path::from(key), content.len() as u64, content.clone());
+        if self.directly(key, length, move |path| direct::try_create(path, &copy)).await? == Some(true) {
+            return Ok(Created::Now);
+        }
+        let put = self.client.put_opts(&path, content.clone().into(), PutMode::Create.into());
+        match self.within(length, put).await {
+            Err(Failure::Client(object_store::Error::AlreadyExists { .. })) => {
+                self.head(key).await?.map(|_| Created::Before).ok_or(Failure::Conflict)
+            }
+            created => created.map(|_| Created::Now),
+        }
     }
 
     /// Replaces a conditional write, for a single writer.
@@ -152,12 +242,19 @@ impl Objects {
         let is_worth = (direct::PIECE_BYTES as u64..=OBJECT_BYTES_MAX).contains(&bytes);
         let Some(directory) = self.directory.as_ref().filter(|_| is_worth) else { return Ok(None) };
         let path = directory.path_to_filesystem(&Path::from(key))?;
-        let failed = |error: std::io::Error| object_store::Error::Generic { store: DIRECTORY, source: error.into() };
-        let call = async { joined(tokio::task::spawn_blocking(move || call(&path)).await).map_err(failed) };
-        self.within(bytes, call).await.map(Some)
+        self.blocking(bytes, move || call(&path)).await.map(Some)
     }
 
-    fn check_writable(&self, action: &'static str, key: &str) -> Result<(), Error> {
+    async fn blocking<T: Send + 'static>(
+        &self,
+        bytes: u64,
+        call: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let failed = |error: std::io::Error| object_store::Error::Generic { store: DIRECTORY, source: error.into() };
+        self.within(bytes, async { joined(tokio::task::spawn_blocking(call).await).map_err(failed) }).await
+    }
+
+    pub(crate) fn check_writable(&self, action: &'static str, key: &str) -> Result<(), Error> {
         if self.options.read_only { Err(Error::ReadOnly { action, object: key.to_owned() }) } else { Ok(()) }
     }
 
@@ -173,7 +270,7 @@ impl Objects {
             return Err(Failure::TooLarge(length));
         }
         let content = self.within(length, answer.bytes()).await?;
-        self.download.wait(length).await;
+        self.pace_download(key, length).await;
         Ok(Some(content))
     }
 
@@ -218,99 +315,40 @@ impl Store for Objects {
 
     async fn create(&self, key: &str, content: Bytes) -> Result<Created, Error> {
         self.check_writable("create", key)?;
-        let (path, length) = (Path::from(key), content.len() as u64);
         let attempt = || async {
-            self.upload.wait(length).await;
-            if self.options.single_writer {
-                return self.create_alone(key, &content).await;
-            }
-            let copy = content.clone();
-            if self.directly(key, length, move |path| direct::try_create(path, &copy)).await? == Some(true) {
-                return Ok(Created::Now);
-            }
-            let put = self.client.put_opts(&path, content.clone().into(), PutMode::Create.into());
-            match self.within(length, put).await {
-                Err(Failure::Client(object_store::Error::AlreadyExists { .. })) => {
-                    self.head(key).await?.map(|_| Created::Before).ok_or(Failure::Conflict)
-                }
-                created => created.map(|_| Created::Now),
-            }
+            self.upload.wait(content.len() as u64).await;
+            self.check_mounted().await?;
+            let created = self.create_once(key, &content).await?;
+            self.check_mounted().await?;
+            Ok(created)
         };
         self.repeat("create", key, attempt).await
     }
 
     async fn get(&self, key: &str) -> Result<Option<Bytes>, Error> {
-        self.repeat("read", key, || self.fetch(key, None)).await
+        self.read(key, || self.fetch(key, None)).await
     }
 
     async fn delete(&self, key: &str) -> Result<(), Error> {
         self.check_writable("delete", key)?;
         let path = Path::from(key);
-        self.repeat("delete", key, || async { found(self.within(0, self.client.delete(&path)).await).map(drop) }).await
+        let attempt = || async {
+            self.check_mounted().await?;
+            found(self.within(0, self.client.delete(&path)).await).map(drop)
+        };
+        self.repeat("delete", key, attempt).await
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<Listed>, Error> {
-        let attempt = || async {
-            let (mut objects, mut listed) = (self.client.list(Some(&Path::from(directory))), Vec::new());
-            while let Some(object) = self.within(0, async { objects.next().await.transpose() }).await? {
-                listed.extend(object.location.filename().map(|name| Listed { name: name.into(), bytes: object.size }));
-            }
-            Ok(listed)
-        };
-        self.repeat("list", directory, attempt).await
+        Ok(self
+            .files(directory)
+            .await?
+            .into_iter()
+            .map(|directory::Found { name, bytes, .. }| Listed { name, bytes })
+            .collect())
     }
 
     fn random(&self) -> u64 {
         u64::from_le_bytes(holdfast_encryption_cipher::seal::random())
-    }
-}
-
-impl Failure {
-    /// A file system has repeated what can be repeated before it reports an error.
-    fn may_pass(&self) -> bool {
-        match self {
-            Failure::Client(object_store::Error::Generic { store, source }) => {
-                *store != DIRECTORY && !is_full(&source.to_string())
-            }
-            Failure::TimedOut(_) | Failure::Conflict => true,
-            Failure::Client(_) | Failure::TooLarge(_) => false,
-        }
-    }
-
-    fn into_error(self, action: &'static str, object: &str) -> Error {
-        use object_store::Error::{PermissionDenied, Unauthenticated};
-        let object = object.to_owned();
-        let cause = match self {
-            Failure::Client(PermissionDenied { source, .. } | Unauthenticated { source, .. }) => {
-                return Error::Denied { action, object, cause: source.to_string() };
-            }
-            Failure::Client(error) if is_full(&error.to_string()) => {
-                format!("it is full; give it more space, or delete backups and sweep: {error}")
-            }
-            Failure::Client(error) => with_innermost(&error),
-            Failure::TimedOut(limit) => format!("no answer within {limit:?}"),
-            Failure::Conflict => "another process is creating it".to_owned(),
-            Failure::TooLarge(bytes) => format!("it has {bytes} bytes, more than any object of Holdfast"),
-        };
-        Error::Store { action, object, cause }
-    }
-}
-
-/// The library has no error of its own for it.
-fn is_full(error: &str) -> bool {
-    ["507 Insufficient Storage", "No space left on device"].iter().any(|sign| error.contains(sign))
-}
-
-/// If a connection fails, only the innermost cause says why.
-fn with_innermost(error: &(dyn std::error::Error + 'static)) -> String {
-    let innermost = std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error).to_string();
-    let text = error.to_string();
-    if text.contains(&innermost) { text } else { format!("{text}: {innermost}") }
-}
-
-fn found<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
-    match result {
-        Err(Failure::Client(object_store::Error::NotFound { .. })) => Ok(None),
-        result => result.map(Some),
     }
 }

@@ -24,6 +24,11 @@ impl Pace {
         }
     }
 
+    /// Makes later transfers wait for one that does not wait itself.
+    pub(crate) fn count(&self, bytes: u64) {
+        self.reserve(Instant::now(), bytes);
+    }
+
     /// Returns when the transfer may begin, if there is a limit.
     fn reserve(&self, now: Instant, bytes: u64) -> Option<Instant> {
         let duration = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second?.get() as f64);

@@ -1,26 +1,29 @@
 //! A backup store that was opened with one of its keys.
 
+mod keys;
+mod locks;
+mod reserve;
+mod rewind;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use holdfast_backup_format::{
-    Entry, FormatError, Manifest, MasterKey, PackReader, SUMMARY_PREFIX_BYTES, StoreId, Summary, Table,
-};
+use holdfast_backup_format::{Entry, Manifest, MasterKey, PackReader, SUMMARY_PREFIX_BYTES, StoreId, Summary, Table};
 use holdfast_backup_repository::{BackupId, Created, Deletion, Line, PackId, State, Store as _, Swept};
 use holdfast_encryption_cipher::UserKey;
 use holdfast_types::id::VolumeId;
 
+pub use self::keys::KeyProblem;
+pub use self::locks::Locked;
+pub use self::rewind::rewind;
 use crate::error::joined;
 use crate::location::Client;
-use crate::objects::Objects;
-use crate::{Error, Location, Options};
+use crate::objects::{FORMAT, Objects};
+use crate::{Error, Location, Options, directory};
 
-const FORMAT: &str = "format";
-const KEYS: &str = "keys";
 const LINES: &str = "l";
 /// Small requests that are under way at the same time.
 pub(crate) const REQUESTS_MAX: usize = 8;
@@ -28,13 +31,14 @@ pub(crate) const REQUESTS_MAX: usize = 8;
 const OPEN_REPEAT_FOR: Duration = Duration::from_secs(4);
 /// How often the test of atomic creation is repeated, each time with [`REQUESTS_MAX`] writes.
 const RACES: usize = 4;
-const PARTIAL_FILE_AGE_MAX: Duration = Duration::from_hours(24);
+/// A run that has written nothing for this long was abandoned. It keeps its packs and those of its parent.
+const ABANDONED_AFTER_MS: u64 = 7 * 86_400_000;
 
 pub struct BackupStore {
     pub(crate) objects: Objects,
     pub(crate) key: MasterKey,
-    /// The name of the key that opened it.
-    key_name: String,
+    /// The key that opened it.
+    user_key: UserKey,
     location: Location,
     client: Client,
 }
@@ -68,7 +72,7 @@ impl BackupStore {
         if !existed {
             check_atomic(&objects, location).await?;
             // The key comes first, so that there is never a store that no key opens.
-            let name = key_object(&key.name());
+            let name = keys::object(&key.name());
             if objects.directories(LINES).await?.is_empty() {
                 objects.create(&name, MasterKey::generate().wrap_with(key).into()).await?;
             }
@@ -77,25 +81,21 @@ impl BackupStore {
             let master = MasterKey::unwrap_with(key, &wrapped).map_err(Error::damaged(&name))?;
             objects.create(FORMAT, master.store().encode().into()).await?;
         }
-        Ok((BackupStore::open(location, key, options).await?, existed))
+        let store = BackupStore::open(location, key, options).await?;
+        if !existed {
+            store.add_key(key).await?;
+            store.fill_reserve().await;
+        }
+        Ok((store, existed))
     }
 
     pub async fn open(location: &Location, key: &UserKey, options: Options) -> Result<BackupStore, Error> {
         let client = location.connect(&options)?;
         let objects = impatient(&client, options);
         let id = read_id(&objects, location).await?;
-        let name = key_object(&key.name());
-        let master = objects.get(&name).await?.map(|wrapped| MasterKey::unwrap_with(key, &wrapped));
-        // A key of another store is left if two processes have created the store at the same time.
-        match master.transpose().map_err(Error::damaged(&name))?.filter(|master| master.store() == id) {
-            Some(master) => {
-                let objects = client.objects_with(options);
-                Ok(BackupStore { objects, key: master, key_name: key.name(), location: location.clone(), client })
-            }
-            None => {
-                Err(Error::WrongKey { location: location.to_string(), key: key.name(), keys: keys(&objects).await? })
-            }
-        }
+        let master = keys::unwrap(&objects, location, key, id).await?;
+        let objects = client.objects_with(options).of_store(id);
+        Ok(BackupStore { objects, key: master, user_key: key.clone(), location: location.clone(), client })
     }
 
     pub fn id(&self) -> StoreId {
@@ -115,34 +115,14 @@ impl BackupStore {
         })
     }
 
+    /// Whether the store answers at this moment. If so, a failure concerns only some objects.
+    pub async fn answers(&self) -> bool {
+        self.objects.answers().await
+    }
+
     /// Checks that the server creates objects atomically, unless the options make that unnecessary.
     pub async fn check_atomic(&self) -> Result<(), Error> {
-        check_atomic(&impatient(&self.client, self.objects.options), &self.location).await
-    }
-
-    /// The names of the keys that open the store.
-    pub async fn keys(&self) -> Result<Vec<String>, Error> {
-        keys(&self.objects).await
-    }
-
-    pub async fn add_key(&self, key: &UserKey) -> Result<(), Error> {
-        let name = key_object(&key.name());
-        self.objects.create(&name, self.key.wrap_with(key).into()).await?;
-        // The old key may be removed next, so the new one must be known to work.
-        let wrapped = self.objects.get(&name).await?.ok_or_else(|| Error::Missing { object: name.clone() })?;
-        let same = |master: MasterKey| (master.store() == self.id()).then_some(()).ok_or(FormatError::NotAuthentic);
-        MasterKey::unwrap_with(key, &wrapped).and_then(same).map_err(Error::damaged(&name))
-    }
-
-    pub async fn remove_key(&self, name: &str) -> Result<(), Error> {
-        let key = name.trim().to_ascii_lowercase();
-        if key == self.key_name {
-            return Err(Error::KeyInUse { key });
-        }
-        if !self.keys().await?.contains(&key) {
-            return Err(Error::UnknownKey { key });
-        }
-        self.objects.delete(&key_object(&key)).await
+        check_atomic(&self.impatient(), &self.location).await
     }
 
     pub async fn lines(&self) -> Result<BTreeSet<VolumeId>, Error> {
@@ -204,47 +184,86 @@ impl BackupStore {
         manifest.root_hash(&self.key)
     }
 
+    /// The backups of the line that name a pack which was found damaged.
+    pub async fn damaged(&self, id: VolumeId) -> Result<BTreeSet<BackupId>, Error> {
+        let (line, mut damaged) = (self.line(id), BTreeSet::new());
+        let marked = line.damaged().await?;
+        if marked.is_empty() {
+            return Ok(damaged);
+        }
+        for backup in line.ended().await? {
+            match self.manifest(id, backup).await {
+                Ok(manifest) if marked.iter().all(|pack| !manifest.packs.contains_key(pack)) => {}
+                Err(Error::Cancelled { .. }) => {}
+                Err(error) if !error.is_damage() => return Err(error),
+                Ok(_) | Err(_) => _ = damaged.insert(backup),
+            }
+        }
+        Ok(damaged)
+    }
+
+    /// The sum of the lengths of the packs of the line, used or not.
+    pub async fn pack_bytes(&self, line: VolumeId) -> Result<u64, Error> {
+        Ok(self.line(line).packs().await?.values().sum())
+    }
+
     pub async fn delete(&self, line: VolumeId, backup: BackupId) -> Result<Deletion, Error> {
-        Ok(self.line(line).delete(backup).await?)
+        self.with_reserve(|| async { Ok(self.line(line).delete(backup).await?) }).await
     }
 
     /// See [`Line::sweep`].
     pub async fn sweep(&self, line: VolumeId, unix_ms: u64, grace: Duration) -> Result<Swept, Error> {
-        let packs_of = |backup, content: Bytes| Ok(self.decode(line, backup, &content)?.packs.into_keys().collect());
-        let swept = self.line(line).sweep(unix_ms, grace, packs_of).await?;
         if let Location::Directory(root) = &self.location {
             let packs = root.join(format!("{LINES}/{line}/p"));
-            joined(tokio::task::spawn_blocking(move || delete_partial_files(&packs)).await);
+            joined(tokio::task::spawn_blocking(move || directory::delete_partial_files(&packs)).await);
+        }
+        let packs_of = |backup, content: Bytes| Ok(self.decode(line, backup, &content)?.packs.into_keys().collect());
+        let swept = self.with_reserve(|| async { Ok(self.line(line).sweep(unix_ms, grace, packs_of).await?) }).await?;
+        if !swept.deleted.is_empty() {
+            self.fill_reserve().await;
         }
         Ok(swept)
     }
 
     /// Ends a run without a backup, unless it is complete.
     pub async fn cancel(&self, line: VolumeId, backup: BackupId) -> Result<(), Error> {
-        self.line(line).cancel(backup).await.map(drop)
+        self.with_reserve(|| async { self.line(line).cancel(backup).await.map(drop) }).await
     }
 
-    /// Extends the object locks of all backups of the line, or of what one backup has added. Does nothing unless the
-    /// options ask for locks.
-    pub async fn lock(&self, id: VolumeId, only: Option<BackupId>, unix_ms: u64) -> Result<(), Error> {
-        let (Some(lock), Some(locker)) = (self.objects.options.lock, &self.client.locker) else { return Ok(()) };
-        let mut names: BTreeSet<String> = self.keys().await?.iter().map(|name| key_object(name)).collect();
-        names.insert(FORMAT.into());
-        let line = self.line(id);
-        for backup in line.ended().await?.into_iter().filter(|backup| only.is_none_or(|only| only == *backup)) {
-            let packs = match self.manifest(id, backup).await {
-                Ok(manifest) => manifest.packs.into_keys(),
-                Err(error) if error.is_damage() || matches!(error, Error::Cancelled { .. }) => continue,
-                Err(error) => return Err(error),
-            };
-            names.extend(packs.filter(|pack| only.is_none() || pack.run == backup).map(|pack| line.pack_key(pack)));
-            names.insert(line.manifest_key(backup));
+    /// Cancels the runs that had written nothing for a week at the last sweep, by the clock of the store, and returns them.
+    pub async fn cancel_abandoned(
+        &self,
+        id: VolumeId,
+        is_running: impl Fn(BackupId) -> bool,
+    ) -> Result<Vec<BackupId>, Error> {
+        let (line, mut cancelled) = (self.line(id), Vec::new());
+        let files = |directory: String| async move { self.objects.files(&directory).await };
+        for run in line.open_runs().await? {
+            let [sweeps, runs, packs] = line.activity_directories();
+            let swept_at = files(sweeps).await?.iter().map(|record| record.written_unix_ms).max();
+            let (written, name) = (files(runs).await?.into_iter().chain(files(packs).await?), run.to_string());
+            let written_at = written.filter(|file| file.name.starts_with(&name)).map(|file| file.written_unix_ms).max();
+            if written_at.zip(swept_at).is_some_and(|(then, now)| then + ABANDONED_AFTER_MS < now) && !is_running(run) {
+                self.cancel(id, run).await?;
+                cancelled.push(run);
+            }
         }
-        let (objects, until) = (&self.objects, lock.until(unix_ms));
-        let extend = |name: String| async move {
-            objects.repeat("lock", &name, || objects.within(0, locker.extend(&name, lock.mode, until))).await
-        };
-        stream::iter(names).map(extend).buffer_unordered(REQUESTS_MAX).try_collect().await
+        Ok(cancelled)
+    }
+
+    /// See [`Line::note_source`].
+    pub async fn note_source(&self, line: VolumeId, volume: VolumeId, backup: BackupId) -> Result<(), Error> {
+        self.line(line).note_source(volume, backup).await
+    }
+
+    /// See [`Line::open_runs_of`].
+    pub async fn open_runs_of(&self, line: VolumeId, volume: VolumeId) -> Result<BTreeSet<BackupId>, Error> {
+        self.line(line).open_runs_of(volume).await
+    }
+
+    /// For requests whose failure must be reported soon.
+    fn impatient(&self) -> Objects {
+        impatient(&self.client, self.objects.options).of_store(self.id())
     }
 
     pub(crate) fn line(&self, id: VolumeId) -> Line<'_, Objects> {
@@ -278,10 +297,12 @@ impl BackupStore {
     /// `None`: the run was cancelled.
     async fn listed(&self, line: VolumeId, id: BackupId) -> Result<Option<ListedBackup>, Error> {
         let name = self.line(line).manifest_key(id);
-        let state = match self.objects.range(&name, 0..SUMMARY_PREFIX_BYTES as u64).await? {
-            None => BackupState::Unfinished,
-            Some(prefix) if Line::<Objects>::is_cancel_mark(&prefix) => return Ok(None),
-            Some(prefix) => Summary::decode(&self.key, &name, &prefix)
+        let state = match self.objects.range(&name, 0..SUMMARY_PREFIX_BYTES as u64).await {
+            Err(error) if error.is_damage() => BackupState::Unreadable(error),
+            Err(error) => return Err(error),
+            Ok(None) => BackupState::Unfinished,
+            Ok(Some(prefix)) if Line::<Objects>::is_cancel_mark(&prefix) => return Ok(None),
+            Ok(Some(prefix)) => Summary::decode(&self.key, &name, &prefix)
                 .map_err(Error::damaged(&name))
                 .map_or_else(BackupState::Unreadable, |summary| BackupState::Complete(Box::new(summary))),
         };
@@ -294,34 +315,8 @@ async fn read_id(objects: &Objects, location: &Location) -> Result<StoreId, Erro
     StoreId::decode(&format).map_err(Error::damaged(FORMAT))
 }
 
-/// A process that is killed leaves the file that it was writing, which has a number sign in its name. If a write is
-/// still under way, it fails.
-fn delete_partial_files(directory: &Path) {
-    for file in std::fs::read_dir(directory).into_iter().flatten().flatten() {
-        let age = file.metadata().and_then(|metadata| metadata.modified()).ok().and_then(|time| time.elapsed().ok());
-        let is_partial =
-            file.file_name().to_string_lossy().split_once('#').is_some_and(|(pack, _)| pack.parse::<PackId>().is_ok());
-        if is_partial
-            && age.is_some_and(|age| age > PARTIAL_FILE_AGE_MAX)
-            && let Err(error) = std::fs::remove_file(file.path())
-        {
-            tracing::warn!(%error, file = %file.path().display(), "failed to delete a partial pack");
-        }
-    }
-}
-
 fn impatient(client: &Client, options: Options) -> Objects {
     client.objects_with(Options { repeat_for: options.repeat_for.min(OPEN_REPEAT_FOR), ..options })
-}
-
-fn key_object(name: &str) -> String {
-    format!("{KEYS}/{name}")
-}
-
-async fn keys(objects: &Objects) -> Result<Vec<String>, Error> {
-    let mut names: Vec<String> = objects.list(KEYS).await?.into_iter().map(|object| object.name).collect();
-    names.sort_unstable();
-    Ok(names)
 }
 
 /// Lets writes race for one name. This finds a store that ignores the condition, and usually one that checks it first
@@ -335,11 +330,24 @@ async fn check_atomic(objects: &Objects, location: &Location) -> Result<(), Erro
         let writes = (0..REQUESTS_MAX).map(|_| objects.create(&name, vec![0; 256 << 10].into()));
         let answers: Result<Vec<Created>, Error> = futures::future::join_all(writes).await.into_iter().collect();
         let deleted = objects.delete(&name).await;
-        let accepted = answers?.into_iter().filter(|answer| *answer == Created::Now).count();
+        let answers = answers.map_err(|error| explain_refusal(error, location))?;
+        let accepted = answers.into_iter().filter(|answer| *answer == Created::Now).count();
         if accepted > 1 {
             return Err(Error::NotAtomic { location: location.to_string(), accepted, tried: REQUESTS_MAX });
         }
         deleted?;
     }
     Ok(())
+}
+
+/// Recognises a store that refuses every conditional write.
+fn explain_refusal(error: Error, location: &Location) -> Error {
+    let Error::Store { cause, .. } = &error else { return error };
+    let lack = match location {
+        // The library links a file to its name, and calls that renaming.
+        Location::Directory(_) if cause.contains("Unable to rename") => "is on a file system without hard links",
+        Location::Bucket { .. } if cause.contains("501 Not Implemented") => "does not support `If-None-Match: *`",
+        _ => return error,
+    };
+    Error::NoAtomicCreation { location: location.to_string(), lack, cause: cause.clone() }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt as _, stream};
 use holdfast_backup_format::{FormatError, PackReader};
@@ -20,6 +21,8 @@ pub enum Depth {
     Lengths,
     /// Every byte of every pack is authentic, too, and every slot has its hash.
     Data,
+    /// As `Data`, for one of `count` parts of the packs. The others are not checked.
+    Part { number: u32, count: u32 },
 }
 
 #[derive(Debug, Default)]
@@ -38,7 +41,13 @@ pub struct Damage {
     pub backups: Vec<BackupId>,
 }
 
-pub async fn verify(store: &Arc<BackupStore>, id: VolumeId, depth: Depth) -> Result<Verified, Error> {
+/// Adds the length of each pack that is checked to `done_bytes`.
+pub async fn verify(
+    store: &Arc<BackupStore>,
+    id: VolumeId,
+    depth: Depth,
+    done_bytes: &AtomicU64,
+) -> Result<Verified, Error> {
     let (line, mut verified) = (store.line(id), Verified::default());
     let mut packs: BTreeMap<PackId, (u64, Vec<BackupId>)> = BTreeMap::new();
     for backup in line.ended().await? {
@@ -49,10 +58,22 @@ pub async fn verify(store: &Arc<BackupStore>, id: VolumeId, depth: Depth) -> Res
                 }
             }
             Err(Error::Cancelled { .. }) => continue,
+            // The listing had it, so it is lost just now, or a listing is outdated.
+            Err(Error::Unfinished { .. }) => continue,
             Err(cause) if cause.is_damage() => verified.damage.push(Damage { cause, backups: vec![backup] }),
             Err(error) => return Err(error),
         }
         verified.backups += 1;
+    }
+    for backup in line.lost_manifests().await? {
+        verified
+            .damage
+            .push(Damage { cause: Error::Missing { object: line.manifest_key(backup) }, backups: vec![backup] });
+    }
+    if let Depth::Part { number, count } = depth {
+        packs.retain(|pack, _| {
+            u32::from_be_bytes([pack.salt[0], pack.salt[1], pack.salt[2], pack.salt[3]]) % count == number
+        });
     }
     let (listed, marked) = (&line.packs().await?, &line.damaged().await?);
     let check = |(pack, (bytes, backups)): (PackId, (u64, Vec<BackupId>))| async move {
@@ -63,18 +84,25 @@ pub async fn verify(store: &Arc<BackupStore>, id: VolumeId, depth: Depth) -> Res
             Depth::Lengths if listed.get(&pack) == Some(&bytes) => Ok(()),
             // The listing may be outdated.
             Depth::Lengths => check_length(store, &name, bytes).await,
-            Depth::Data => check_data(store, name).await,
+            Depth::Data | Depth::Part { .. } => check_data(store, name).await,
         };
         (pack, bytes, backups, result)
     };
     let mut checks = stream::iter(packs).map(check).buffered(PACKS_MAX);
     while let Some((pack, bytes, backups, result)) = checks.next().await {
         verified.pack_bytes += bytes;
+        done_bytes.fetch_add(bytes, Ordering::Relaxed);
         match result {
+            // It was repaired, or fetched from an archive.
+            Ok(()) if marked.contains(&pack) && !store.objects.options.read_only => {
+                if let Err(error) = line.unmark_damaged(pack).await {
+                    tracing::warn!("{error}; the backups with that pack are still listed as damaged");
+                }
+            }
             Ok(()) => {}
             Err(cause) if cause.is_damage() => {
                 // The damage is reported even if the credentials only allow reading.
-                if let Err(error) = line.mark_damaged(pack).await {
+                if let Err(error) = store.with_reserve(|| line.mark_damaged(pack)).await {
                     tracing::warn!("{error}; the next backup will not replace the damaged pack");
                 }
                 verified.damage.push(Damage { cause, backups });

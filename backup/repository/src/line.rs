@@ -16,11 +16,12 @@ pub(crate) const MANIFESTS: &str = "b";
 pub(crate) const DELETED: &str = "x";
 pub(crate) const DAMAGED: &str = "d";
 pub(crate) const SWEEPS: &str = "s";
+const SOURCES: &str = "v";
 /// Begins the name of an object that proves a listing to be current. It sorts after all identifiers, so a listing that
 /// ends early lacks it too.
 pub(crate) const PROBE: &str = "probe-";
 /// The content of every object whose name says all.
-const MARK: Bytes = Bytes::from_static(b"holdfast mark 1\n");
+pub const MARK: Bytes = Bytes::from_static(b"holdfast mark 1\n");
 
 /// A volume with its clones and restores.
 pub struct Line<'a, S> {
@@ -135,6 +136,35 @@ impl<S: Store> Line<'_, S> {
         self.mark(&self.key(DAMAGED, pack)).await
     }
 
+    /// For a pack that was read completely, and is intact.
+    pub async fn unmark_damaged(&self, pack: PackId) -> Result<(), S::Error> {
+        self.store.delete(&self.key(DAMAGED, pack)).await
+    }
+
+    /// Records the volume that a run copies, so that the run is found when its snapshot is gone.
+    pub async fn note_source(&self, volume: VolumeId, backup: BackupId) -> Result<(), S::Error> {
+        self.mark(&self.key(&format!("{SOURCES}/{volume}"), backup)).await
+    }
+
+    /// The runs that were noted for the volume and have not ended. Forgets the others.
+    pub async fn open_runs_of(&self, volume: VolumeId) -> Result<BTreeSet<BackupId>, S::Error> {
+        let directory = format!("{SOURCES}/{volume}");
+        let noted: BTreeSet<BackupId> = self.ids(&directory).await?;
+        let ended = &self.ids::<BackupId>(MANIFESTS).await? | &self.ids(DELETED).await?;
+        for backup in noted.intersection(&ended) {
+            self.store.delete(&self.key(&directory, backup)).await?;
+        }
+        // A backup that has lost its manifest is no run: cancelling it would hide the loss.
+        let registered: BTreeSet<BackupId> = self.runs().await?.into_iter().map(|run| run.backup).collect();
+        Ok(&(&noted - &ended) & &registered)
+    }
+
+    /// The directories of the records of sweeps, of the registrations of runs, and of packs. The names in the last two
+    /// begin with the identifier of their run.
+    pub fn activity_directories(&self) -> [String; 3] {
+        [SWEEPS, RUNS, PACKS].map(|kind| self.directory(kind))
+    }
+
     /// Registers a run, or a further attempt of one. Returns the parent's manifest, whose packs stay until the run has
     /// ended. Without it, the run may name only its own packs.
     ///
@@ -246,6 +276,26 @@ impl<S: Store> Line<'_, S> {
     pub(crate) fn key(&self, kind: &str, name: impl std::fmt::Display) -> String {
         format!("{}/{name}", self.directory(kind))
     }
+}
+
+/// Whether the object has content that cannot be written again: a pack, a manifest or a wrapped key.
+pub fn is_data(key: &str) -> bool {
+    key.starts_with("keys/") || key.starts_with("spare-keys/") || matches!(in_line(key), Some((PACKS | MANIFESTS, _)))
+}
+
+/// Whether the object is a pack with the data of a volume, and not with pages of a map.
+pub fn is_slots(key: &str) -> bool {
+    matches!(in_line(key), Some((PACKS, name)) if name.parse().is_ok_and(|pack: PackId| pack.first != PackId::PAGES))
+}
+
+/// Whether the object deletes a backup, or lets a sweep delete packs.
+pub fn is_deletion(key: &str) -> bool {
+    matches!(in_line(key), Some((DELETED | SWEEPS, _)))
+}
+
+/// The directory and the name of an object of a line.
+fn in_line(key: &str) -> Option<(&str, &str)> {
+    key.strip_prefix("l/")?.split_once('/')?.1.split_once('/').filter(|(_, name)| !name.starts_with(PROBE))
 }
 
 /// Objects with other names are not Holdfast's, and are left alone.

@@ -91,6 +91,21 @@ impl<S: Store> Line<'_, S> {
         Ok(swept)
     }
 
+    /// The backups that the last sweep has seen, and that have neither a manifest nor a deletion mark now.
+    pub async fn lost_manifests(&self) -> Result<BTreeSet<BackupId>, S::Error> {
+        let seen = match self.record(self.ids(SWEEPS).await?.last().copied()).await {
+            Err(Error::Store(error)) => return Err(error),
+            record => record.map(|record| record.ended).unwrap_or_default(),
+        };
+        let mut lost = BTreeSet::new();
+        for backup in &seen - &self.ids(MANIFESTS).await? {
+            if self.state(backup).await? == State::Open {
+                lost.insert(backup);
+            }
+        }
+        Ok(lost)
+    }
+
     pub(crate) async fn last_sweep_saw(&self, backup: BackupId) -> Result<bool, S::Error> {
         match self.record(self.ids(SWEEPS).await?.last().copied()).await {
             Err(Error::Store(error)) => Err(error),

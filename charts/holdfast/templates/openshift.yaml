@@ -48,6 +48,12 @@ subjects:
     name: {{ $name }}-{{ . }}
     namespace: {{ $namespace }}
   {{- end }}
+  {{- if eq $role "nonroot-v2" }}
+  # The movers of BackupStores, unless they name another account.
+  - kind: ServiceAccount
+    name: default
+    namespace: {{ $namespace }}
+  {{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

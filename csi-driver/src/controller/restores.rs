@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use holdfast_crds::names::{CSI_DRIVER, GROUP, condition};
+use holdfast_crds::names::{CSI_DRIVER, DECRYPT, GROUP, condition};
 use holdfast_crds::{Volume, VolumeBackup, quantity};
 use holdfast_types::reason::Reason;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim as Claim, PersistentVolumeClaimSpec};
@@ -113,6 +113,7 @@ impl Restores {
             request.mutable_parameters = attributes.parameters.unwrap_or_default();
         }
         let mut desired = DesiredVolume::of(&request, &inner.ours)?;
+        check_encryption(claim, &backup, desired.spec.encryption.is_some()).map_err(failed)?;
         desired.source_bytes = Some(backups::size_bytes(&backup));
         desired.labels.insert(LABEL.into(), claim.uid().unwrap_or_default());
         desired.spec.placement.preferred_nodes.extend(claim.annotations().get(SELECTED_NODE).cloned());
@@ -163,6 +164,19 @@ impl Restores {
         }
         Ok(())
     }
+}
+
+/// The data of an encrypted volume reaches the disks as plaintext only on request.
+fn check_encryption(claim: &Claim, backup: &VolumeBackup, encrypts: bool) -> Result<(), String> {
+    let was_encrypted = backup.status.as_ref().is_some_and(|status| status.encrypted);
+    let is_requested = claim.annotations().get(DECRYPT).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+    if was_encrypted && !encrypts && !is_requested {
+        return Err(format!(
+            "it is of an encrypted volume, and the StorageClass does not encrypt; create the claim again with a class that \
+             does, or annotate it with {DECRYPT}=true"
+        ));
+    }
+    Ok(())
 }
 
 fn is_block(spec: &PersistentVolumeClaimSpec) -> bool {
@@ -253,4 +267,19 @@ fn persistent_volume(
         },
     });
     serde_json::from_value(object).expect("the object is a PersistentVolume")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_encrypted_backup_is_restored_as_plaintext_only_on_request() {
+        let mut backup = VolumeBackup::new("b", Default::default());
+        backup.status.get_or_insert_default().encrypted = true;
+        let mut claim = Claim::default();
+        assert!(check_encryption(&claim, &backup, true).is_ok() && check_encryption(&claim, &backup, false).is_err());
+        claim.annotations_mut().insert(DECRYPT.into(), "True".into());
+        assert!(check_encryption(&claim, &backup, false).is_ok());
+    }
 }

@@ -14,7 +14,7 @@ use holdfast_encryption_keyring::Keys;
 
 use super::format::Format;
 use super::keys::WrappingKeys;
-use super::quantity::rate;
+use super::quantity::{DAY, HOUR, new_path, rate, time};
 
 #[derive(Args)]
 pub struct Backup {
@@ -49,7 +49,7 @@ pub struct BackupOptions {
     pub single_writer: bool,
     /// Keep the objects of backups locked for this many days, with S3 Object Lock; a daily sweep extends the locks
     #[arg(long, global = true, env = "HOLDFAST_BACKUP_LOCK_DAYS", value_name = "DAYS")]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..=3650))]
+    #[arg(value_parser = time::<u16>(DAY, 1..=3650))]
     pub lock_days: Option<u16>,
     /// Who can delete locked objects: users with a special permission, or nobody
     #[arg(long, global = true, env = "HOLDFAST_BACKUP_LOCK_MODE", value_name = "MODE")]
@@ -77,6 +77,9 @@ pub struct Mover {
     /// Bytes per second from the storage nodes for each backup, on average
     #[arg(long, value_parser = rate, value_name = "BYTES")]
     pub max_read_bps: Option<u64>,
+    /// Directory with former keys. If only one of those opens the store, the key of --key-file is added to it
+    #[arg(long, value_name = "DIR")]
+    pub former_keys: Option<PathBuf>,
     #[command(flatten)]
     pub store: BackupOptions,
 }
@@ -86,7 +89,7 @@ pub enum BackupVerb {
     /// Create, add, list and remove the keys that open a store
     #[command(subcommand)]
     Key(BackupKey),
-    /// Create a store
+    /// Create a store, or undo deletions in it
     #[command(subcommand)]
     Store(BackupStoreVerb),
     /// Take a snapshot of a volume, and copy to the store what is not there yet
@@ -121,7 +124,7 @@ pub enum BackupVerb {
     /// Free the space that no backup has needed since an earlier sweep; safe while backups run
     Sweep {
         /// How long data must have been unused; a restore of a deleted backup has this long to finish
-        #[arg(long, value_name = "HOURS", default_value_t = 24)]
+        #[arg(long, value_name = "HOURS", default_value_t = 24, value_parser = time::<u32>(HOUR, 0..=u32::MAX.into()))]
         grace_hours: u32,
         #[command(flatten)]
         format: Format,
@@ -133,7 +136,7 @@ pub enum BackupKey {
     /// Print a new key. Keep it outside the cluster: without a key, no backup can be restored
     New {
         /// Write it to this new file, which only you can read, instead
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", value_parser = new_path)]
         output: Option<PathBuf>,
     },
     /// Let another key open the store too
@@ -158,6 +161,16 @@ pub enum BackupKey {
 pub enum BackupStoreVerb {
     /// Check that the location is suitable, and create a store there that the key opens
     Create(Format),
+    /// Bring back all that was deleted or overwritten since a time, in a bucket with Object Lock; needs no key
+    ///
+    /// Backups that were made later stay. Revoke the credentials that did the harm first.
+    Rewind {
+        /// A time before the harm, such as 2026-05-01T14:00:00Z
+        #[arg(long, value_name = "TIME", value_parser = unix_ms)]
+        to: u64,
+        #[command(flatten)]
+        format: Format,
+    },
 }
 
 #[derive(Args)]
@@ -183,7 +196,7 @@ pub struct RestoreBackup {
     #[arg(long, group = "target", value_name = "NAME")]
     pub volume: Option<String>,
     /// Path of the new file, a sparse image of the volume; needs no cluster
-    #[arg(long, group = "target", value_name = "FILE")]
+    #[arg(long, group = "target", value_name = "FILE", value_parser = new_path)]
     pub to: Option<PathBuf>,
     /// Number of replicas of the new volume (default: that of the original)
     #[arg(long, conflicts_with = "to", value_parser = clap::value_parser!(u32).range(1..=5))]
@@ -219,6 +232,12 @@ pub struct RestoreAll {
     /// Use only backups that were taken before this time, such as 2026-05-01T14:00:00Z
     #[arg(long, requires = "all", value_name = "TIME", value_parser = unix_ms)]
     pub before: Option<u64>,
+    /// Use only the backups of this storage cluster, if several share the store; the beginning of its identifier is enough
+    #[arg(long, requires = "all", value_name = "ID")]
+    pub from_cluster: Option<String>,
+    /// Also restore claims whose last backup is more than 35 days older than the newest one; they were probably deleted
+    #[arg(long, requires = "all")]
+    pub include_old: bool,
     /// StorageClass of the new claims (default: that of each original)
     #[arg(long, requires = "all", value_name = "NAME")]
     pub storage_class: Option<String>,
@@ -227,10 +246,15 @@ pub struct RestoreAll {
 impl BackupOptions {
     /// Where the store is, its key from the file, and how to use it.
     pub fn access(&self) -> anyhow::Result<(&Location, UserKey, Options)> {
-        let location =
-            self.store.as_ref().context("no backup store given: add --store DIR or --store s3://BUCKET/PREFIX")?;
+        let (location, options) = self.access_without_key()?;
         let file =
             self.key_file.as_ref().context("no key given: add --key-file FILE, from `holdfast backup key new`")?;
+        Ok((location, Keys::read(file)?, options))
+    }
+
+    pub fn access_without_key(&self) -> anyhow::Result<(&Location, Options)> {
+        let location =
+            self.store.as_ref().context("no backup store given: add --store DIR or --store s3://BUCKET/PREFIX")?;
         let [upload, download] =
             [self.max_upload_bps, self.max_download_bps].map(|rate| rate.and_then(NonZeroU64::new));
         let mode = match self.lock_mode {
@@ -239,11 +263,7 @@ impl BackupOptions {
         };
         let lock = self.lock_days.map(|days| Lock { mode, days });
         let BackupOptions { read_only, single_writer, .. } = *self;
-        Ok((
-            location,
-            Keys::read(file)?,
-            Options { upload, download, read_only, single_writer, lock, ..Options::default() },
-        ))
+        Ok((location, Options { upload, download, read_only, single_writer, lock, ..Options::default() }))
     }
 }
 

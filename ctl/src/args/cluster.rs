@@ -34,7 +34,7 @@ pub enum Cluster {
         ///
         /// With 100, all volumes can be filled completely. With more, disks can run full. Volumes that exist already
         /// stay where they are.
-        #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(100..=1000))]
+        #[arg(long, value_name = "PERCENT", value_parser = super::quantity::overcommit_percent)]
         overcommit: u32,
         #[command(flatten)]
         format: Format,

@@ -9,7 +9,7 @@ use clap::Args;
 use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::id::ClusterId;
 
-use super::quantity::size;
+use super::quantity::{SECOND, size, time};
 
 #[derive(Args)]
 pub struct StorageNode {
@@ -74,7 +74,7 @@ pub struct StorageNode {
     pub sockets: Option<PathBuf>,
     /// Time from the end of a scrub of the disk to the start of the next one
     #[arg(long, value_name = "SECONDS", env = "HOLDFAST_SCRUB_EVERY", default_value_t = 24 * 3600)]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(value_parser = time::<u64>(SECOND, 1..=u64::MAX))]
     pub scrub_every: u64,
     /// Time between two scans of the host's devices
     #[arg(long, hide = true, value_name = "SECONDS", default_value_t = 10)]

@@ -35,7 +35,7 @@ pub struct DevUp {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=16))]
     pub nodes: u8,
     /// Directory of the cluster
-    #[arg(long)]
+    #[arg(long, value_parser = super::quantity::new_path)]
     pub dir: PathBuf,
     /// Number of disks of each node of a new cluster, 1 to 32
     ///

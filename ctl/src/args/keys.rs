@@ -12,6 +12,11 @@ pub struct WrappingKeys {
     #[arg(long, env = "HOLDFAST_WRAPPING_KEY", value_name = "FILE")]
     pub wrapping_key: Vec<PathBuf>,
     /// Unix socket of a plugin with the KMS v2 API of Kubernetes, which wraps instead
+    ///
+    /// It can be given several times. The first plugin wraps, and each one unwraps.
     #[arg(long, env = "HOLDFAST_KMS_SOCKET", value_name = "PATH")]
-    pub kms_socket: Option<PathBuf>,
+    pub kms_socket: Vec<PathBuf>,
+    /// Wrap with the first --wrapping-key although there is a --kms-socket, to move a volume away from a KMS
+    #[arg(long, requires = "wrapping_key")]
+    pub wrap_with_file: bool,
 }

@@ -7,7 +7,7 @@ use holdfast_host::file_system::FileSystem;
 
 use super::format::Format;
 use super::keys::WrappingKeys;
-use super::quantity::{limit, rate, size};
+use super::quantity::{SECOND, limit, rate, size, time};
 
 #[derive(Subcommand)]
 pub enum Volume {
@@ -202,7 +202,7 @@ pub struct Attach {
     #[arg(long)]
     pub take_over: bool,
     /// Fail requests that the volume does not answer within this time; by default, they wait until it does
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "SECONDS", value_parser = time::<u32>(SECOND, 1..=u32::MAX.into()))]
     pub unavailable_after: Option<u32>,
     /// Agent of this host that attaches the volume; each agent has its own attachments
     #[arg(long, default_value = "local")]

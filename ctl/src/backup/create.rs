@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_backup_cluster::{Source, unix_ms};
 use holdfast_backup_format::{Manifest, Summary};
-use holdfast_backup_mover::{BackupStore, Copied, Run};
+use holdfast_backup_mover::{BackupStore, Copied, Error, Run};
 use holdfast_backup_repository::{BackupId, State};
 use holdfast_encryption_cipher::{Cipher, VolumeKey};
 use holdfast_types::id::VolumeId;
@@ -21,8 +22,8 @@ use serde_json::json;
 
 use crate::args::CreateBackup;
 use crate::client::Cluster;
-use crate::output::print_result;
-use crate::{keys, snapshot, volume};
+use crate::output::{print_error, print_result};
+use crate::{keys, progress, snapshot, volume};
 
 struct Job<'a> {
     cluster: Cluster,
@@ -48,10 +49,11 @@ pub async fn run(cluster: Cluster, store: &Arc<BackupStore>, options: &CreateBac
     let read_limit = options.max_read_bps.and_then(NonZeroU64::new);
     let job = Job { cluster, store, volume, key, line, prefix, read_limit };
 
+    job.cancel_runs_without_snapshot().await?;
     let former = job.own_snapshots(&job.volume);
     let mut parent = None;
     for (backup, snapshot) in &former {
-        match store.state(line, *backup).await? {
+        match job.state(*backup).await? {
             State::Gone => continue,
             State::Committed(_) => {}
             State::Open => {
@@ -60,8 +62,15 @@ pub async fn run(cluster: Cluster, store: &Arc<BackupStore>, options: &CreateBac
                         "failed to complete the interrupted backup {backup}, which `holdfast backup delete` cancels"
                     )
                 };
-                let (_, copied) = job.copy(*backup, snapshot, parent, true).await.with_context(hint)?;
-                eprintln!("completed the interrupted backup {backup}: {}", describe(&copied));
+                match job.copy(*backup, snapshot, parent, true).await {
+                    Ok((_, copied)) => eprintln!("completed the interrupted backup {backup}: {}", describe(&copied)),
+                    Err(error) if matches!(error.downcast_ref(), Some(Error::SnapshotDamaged(_))) => {
+                        store.cancel(line, *backup).await?;
+                        eprintln!("cancelled the interrupted backup {backup}, because its snapshot has lost data");
+                        continue;
+                    }
+                    Err(error) => return Err(error).with_context(hint),
+                }
             }
         }
         parent = Some(*backup);
@@ -101,13 +110,42 @@ impl Job<'_> {
         volume.snapshots.iter().filter_map(own).collect()
     }
 
+    /// A backup whose manifest cannot be read counts as gone, so that the next one does not build on it.
+    async fn state(&self, backup: BackupId) -> Result<State, Error> {
+        self.store
+            .state(self.line, backup)
+            .await
+            .or_else(|error| if error.is_damage() { Ok(State::Gone) } else { Err(error) })
+    }
+
+    /// The volume as it is now, if it has a leader: only that knows the snapshots.
+    async fn present_volume(&self) -> Result<Option<v1::Volume>> {
+        let volume = volume::get(&self.cluster, &self.volume.volume_id).await?;
+        Ok(Some(volume).filter(|volume| !volume.leader_node_id.is_empty()))
+    }
+
+    /// Nobody can complete such a run, and it keeps its packs and those of its parent.
+    async fn cancel_runs_without_snapshot(&self) -> Result<()> {
+        // A run is noted after its snapshot is taken, so the snapshots are listed after the runs.
+        let open = self.store.open_runs_of(self.line, self.volume.volume_id.parse()?).await?;
+        let Some(volume) = (if open.is_empty() { None } else { self.present_volume().await? }) else { return Ok(()) };
+        let snapshots = self.own_snapshots(&volume);
+        for backup in open.into_iter().filter(|backup| !snapshots.contains_key(backup)) {
+            if self.state(backup).await? == State::Open {
+                self.store.cancel(self.line, backup).await?;
+                eprintln!("cancelled the interrupted backup {backup}, because its snapshot was deleted");
+            }
+        }
+        Ok(())
+    }
+
     /// `parent`: the last backup of this volume whose snapshot exists.
     async fn copy(
         &self,
         backup: BackupId,
         snapshot: &v1::Snapshot,
         parent: Option<BackupId>,
-        is_resumed: bool,
+        mut is_resumed: bool,
     ) -> Result<(Manifest, Copied)> {
         let Job { store, volume, line, .. } = self;
         let summary = Summary {
@@ -123,24 +161,45 @@ impl Job<'_> {
             claim: None,
         };
         let parent = if parent.is_some() { parent } else { store.newest(*line, Some(backup)).await? };
-        let (client, id) = (self.cluster.client().clone(), snapshot.snapshot_id.clone());
-        let replicas = client.nodes_of(volume).await?.into_iter().map(|node| (node.name, node.api_address));
-        let bases =
-            volume.snapshots.iter().map(|other| other.snapshot_id.clone()).filter(|other| *other != id).collect();
-        let cipher = self.key.clone().map(|key| Cipher::new(key, volume.logical_block_bytes));
-        let snapshot = Arc::new(Source::new(client, replicas, id, bases, cipher));
-        let (read_limit, done_bytes) = (self.read_limit, Arc::default());
-        let run = Run { line: *line, backup, parent, is_resumed, summary, snapshot, read_limit, done_bytes };
-        let made = match holdfast_backup_mover::back_up(store, run).await {
+        store.note_source(*line, summary.volume_id, backup).await?;
+        let ids =
+            |volume: &v1::Volume| -> Vec<String> { volume.snapshots.iter().map(|of| of.snapshot_id.clone()).collect() };
+        let (id, mut bases) = (&snapshot.snapshot_id, ids(volume));
+        bases.retain(|other| other != id);
+        let made = loop {
+            let snapshot = Arc::new(self.source(id, bases.clone()).await?);
+            let (read_limit, done, summary) = (self.read_limit, Arc::<AtomicU64>::default(), summary.clone());
+            let (size_bytes, done_bytes) = (summary.size_bytes, Arc::clone(&done));
+            let run = Run { line: *line, backup, parent, is_resumed, summary, snapshot, read_limit, done_bytes };
+            let error =
+                match progress::show("backing up", &done, size_bytes, holdfast_backup_mover::back_up(store, run)).await
+                {
+                    Err(error @ Error::Snapshot(_)) => error,
+                    result => break result?,
+                };
             // Another process may have completed the backup, and then deleted the snapshots.
-            Err(error @ holdfast_backup_mover::Error::Snapshot(_)) => {
-                (store.manifest(*line, backup).await.map_err(|_| error)?, Copied::default())
+            if let Ok(manifest) = store.manifest(*line, backup).await {
+                break (manifest, Copied::default());
             }
-            result => result?,
+            // Or it has deleted only the snapshot that this one is compared with.
+            let present = self.present_volume().await.ok().flatten().as_ref().map(ids).unwrap_or_default();
+            if !present.contains(id) || bases.iter().all(|base| present.contains(base)) {
+                return Err(error.into());
+            }
+            bases.retain(|base| present.contains(base));
+            is_resumed = true;
         };
         let locked = store.lock(*line, Some(backup), unix_ms()).await;
-        locked.with_context(|| format!("backup {backup} is complete, but not locked"))?;
+        let locked = locked.with_context(|| format!("backup {backup} is complete, but not locked"))?;
+        locked.warning().inspect(|warning| print_error(&format!("warning: {warning}")));
         Ok(made)
+    }
+
+    async fn source(&self, snapshot_id: &str, bases: Vec<String>) -> Result<Source> {
+        let client = self.cluster.client().clone();
+        let replicas = client.nodes_of(&self.volume).await?.into_iter().map(|node| (node.name, node.api_address));
+        let cipher = self.key.clone().map(|key| Cipher::new(key, self.volume.logical_block_bytes));
+        Ok(Source::new(client, replicas, snapshot_id.to_owned(), bases, cipher))
     }
 
     async fn delete_snapshots_before(&self, backup: BackupId) -> Result<()> {
@@ -148,7 +207,7 @@ impl Job<'_> {
         older.split_off(&backup);
         for other in older.keys() {
             // Another process is at work, and needs its snapshot and the base.
-            if self.store.state(self.line, *other).await? == State::Open {
+            if self.state(*other).await? == State::Open {
                 return Ok(());
             }
         }

@@ -12,12 +12,13 @@ use holdfast_encryption_keyring::Keys;
 use serde_json::json;
 
 use crate::args::Format;
+use crate::output::print_line;
 use crate::output::print_result;
 
 pub fn new(output: Option<&Path>) -> Result<()> {
     let key = UserKey::generate();
     match output {
-        None => println!("{}", key.reveal()),
+        None => print_line!("{}", key.reveal()),
         Some(path) => {
             let file = File::options().write(true).create_new(true).mode(0o600).open(path);
             file.and_then(|mut file| writeln!(file, "{}", key.reveal()).and_then(|()| file.sync_all()))

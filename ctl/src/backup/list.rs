@@ -1,9 +1,12 @@
 //! `holdfast backup list`.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use chrono::{DateTime, SecondsFormat};
 use holdfast_backup_format::Summary;
 use holdfast_backup_mover::{BackupState, BackupStore, ListedBackup};
+use holdfast_backup_repository::BackupId;
 use holdfast_types::units::format_size;
 use serde_json::{Value, json};
 
@@ -11,7 +14,7 @@ use crate::args::Format;
 use crate::output::{print_json, print_table};
 
 pub async fn run(store: &BackupStore, volume: Option<&str>, format: Format) -> Result<()> {
-    let mut backups = Vec::new();
+    let (mut backups, mut damaged) = (Vec::new(), BTreeSet::new());
     for line in store.lines().await? {
         let listed = store.list(line).await?;
         let is_meant = |backup: &ListedBackup| match (&backup.state, volume) {
@@ -26,20 +29,39 @@ pub async fn run(store: &BackupStore, volume: Option<&str>, format: Format) -> R
             let is_listed =
                 |backup: &ListedBackup| is_meant(backup) || !matches!(backup.state, BackupState::Complete(_));
             backups.extend(listed.into_iter().filter(is_listed));
+            damaged.extend(store.damaged(line).await?);
         }
     }
     backups.sort_by_key(|backup| backup.id);
     if format.json {
-        return print_json(&backups.iter().map(json_of).collect());
+        return print_json(&backups.iter().map(|backup| json_of(backup, &damaged)).collect());
     }
-    print_table(&["BACKUP", "VOLUME", "TAKEN", "SIZE", "STATE"], &backups.iter().map(row).collect::<Vec<_>>());
+    let mut head = vec!["BACKUP", "VOLUME", "TAKEN", "SIZE", "STATE"];
+    let mut rows: Vec<_> = backups.iter().map(|backup| row(backup, &damaged)).collect();
+    if backups.iter().filter_map(cluster).collect::<BTreeSet<_>>().len() > 1 {
+        head.push("CLUSTER");
+        rows.iter_mut().zip(&backups).for_each(|(row, backup)| row.push(cluster(backup).unwrap_or("-").to_owned()));
+    }
+    print_table(&head, &rows);
     Ok(())
 }
 
-fn row(backup: &ListedBackup) -> Vec<String> {
+/// The storage cluster of the backup of a claim.
+fn cluster(backup: &ListedBackup) -> Option<&str> {
+    let BackupState::Complete(summary) = &backup.state else { return None };
+    Some(&summary.claim.as_ref()?.cluster_id)
+}
+
+fn state_of_complete(backup: &ListedBackup, damaged: &BTreeSet<BackupId>) -> &'static str {
+    if damaged.contains(&backup.id) { "damaged" } else { "complete" }
+}
+
+fn row(backup: &ListedBackup, damaged: &BTreeSet<BackupId>) -> Vec<String> {
     let unknown = |state: String| ("-".to_owned(), backup.id.unix_ms(), "-".to_owned(), state);
     let (volume, taken, size, state) = match &backup.state {
-        BackupState::Complete(of) => (name(of), of.snapshot_unix_ms, format_size(of.size_bytes), "complete".into()),
+        BackupState::Complete(of) => {
+            (name(of), of.snapshot_unix_ms, format_size(of.size_bytes), state_of_complete(backup, damaged).into())
+        }
         BackupState::Unfinished => unknown("unfinished".into()),
         BackupState::Unreadable(error) => unknown(format!("unreadable: {error}")),
     };
@@ -60,10 +82,11 @@ pub fn time(unix_ms: u64) -> String {
     time.map_or("-".into(), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
 }
 
-fn json_of(backup: &ListedBackup) -> Value {
+fn json_of(backup: &ListedBackup, damaged: &BTreeSet<BackupId>) -> Value {
     let mut value = match &backup.state {
         BackupState::Complete(of) => json!({
-            "state": "complete",
+            "state": state_of_complete(backup, damaged),
+            "cluster": cluster(backup),
             "volume": of.volume_name,
             "volumeId": of.volume_id,
             "takenUnixMs": of.snapshot_unix_ms,

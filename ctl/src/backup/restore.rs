@@ -1,11 +1,12 @@
 //! `holdfast backup restore`. The data goes to a temporary file or volume, so that the requested name never stands for
-//! a part of it.
+//! a part of it. A volume that does not fit twice is restored in place, with a label that prevents its use meanwhile.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -17,7 +18,7 @@ use holdfast_backup_mover::{BackupStore, OnDamage, Restored, Target};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_types::id::VolumeId;
 use holdfast_types::units::format_size;
-use holdfast_wire_api::labels::LINE_LABEL;
+use holdfast_wire_api::labels::{LINE_LABEL, RESTORE_LABEL};
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
@@ -27,10 +28,12 @@ use crate::dev::bootstrap;
 use crate::dev::layout::ClusterFile;
 use crate::output::print_result;
 use crate::volume::attaching::nodes_of;
-use crate::{keys, show, volume};
+use crate::{keys, progress, show, volume};
 
-/// The label of a temporary volume, with the name of the volume that it is for.
+/// The label of a temporary volume. Its value is the name that was requested.
 const RESTORING_LABEL: &str = "holdfast.dev/restoring";
+/// The value of [`RESTORE_LABEL`] for a restore of this command.
+const IN_PLACE: &str = "command";
 const HOLDER: &str = "restore";
 /// As long as `holdfast attach` waits.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -67,9 +70,9 @@ pub async fn run(cluster: ClusterOptions, store: &Arc<BackupStore>, options: &Re
 
 impl Job<'_> {
     async fn restore(&self, target: Arc<impl Target>) -> Result<Restored> {
-        match holdfast_backup_mover::restore(self.store, self.line, &self.manifest, target, self.on_damage, &0.into())
-            .await
-        {
+        let (Job { store, line, manifest, on_damage }, done_bytes) = (self, AtomicU64::new(0));
+        let restore = holdfast_backup_mover::restore(store, *line, manifest, target, *on_damage, &done_bytes);
+        match progress::show("restoring", &done_bytes, manifest.summary.size_bytes, restore).await {
             Err(error) if error.is_damage() => {
                 Err(error).context("the backup is damaged; restore another one, or the rest of it with --skip-damaged")
             }
@@ -87,7 +90,15 @@ impl Job<'_> {
         file.as_file().set_len(self.manifest.summary.size_bytes).with_context(context)?;
         let restored = self.restore(Arc::new(Image(file.as_file().try_clone()?))).await?;
         file.as_file().sync_all().with_context(context)?;
-        file.persist_noclobber(&path).with_context(context)?;
+        if let Err(failure) = file.persist_noclobber(&path) {
+            // File systems without hard links can only rename, which would replace a file.
+            ensure!(
+                path.symlink_metadata().is_err(),
+                "{} was created meanwhile, and is not overwritten",
+                path.display()
+            );
+            failure.file.persist(&path).map_err(|failure| failure.error).with_context(context)?;
+        }
         File::open(directory).and_then(|directory| directory.sync_all()).with_context(context)?;
         Ok(restored)
     }
@@ -98,11 +109,15 @@ impl Job<'_> {
         // A name that the cluster refuses must not be noticed only after the data is copied.
         holdfast_storage_node_metadata::spec::Name::new(name)?;
         let volumes = show::all_volumes(cluster).await?;
-        for left in volumes.iter().filter(|left| left.labels.get(RESTORING_LABEL).is_some_and(|label| label == name)) {
+        let is_left = |left: &&v1::Volume| {
+            let has = |label, value| left.labels.get(label).is_some_and(|found| found == value);
+            has(RESTORING_LABEL, name) || left.name == name && has(RESTORE_LABEL, IN_PLACE)
+        };
+        for left in volumes.iter().filter(is_left) {
             remove(cluster, left).await.context("failed to delete the volume of an interrupted restore")?;
         }
         ensure!(
-            volumes.iter().all(|other| other.name != name),
+            volumes.iter().all(|other| other.name != name || is_left(&other)),
             "volume {name} exists, and is not overwritten; name a new one"
         );
         let summary = &self.manifest.summary;
@@ -124,11 +139,42 @@ impl Job<'_> {
         };
         let temporary = create(cluster, request.clone()).await?;
         let labels = [(LINE_LABEL.to_owned(), self.line.to_string())].into();
+        if !has_room_for_clone(cluster, &temporary).await? {
+            remove(cluster, &temporary).await?;
+            let request = v1::CreateVolumeRequest { name: name.into(), labels, ..request };
+            return self.restore_in_place(cluster, request, &options.keys).await;
+        }
         let clone =
             v1::CreateVolumeRequest { name: name.into(), labels, from_volume: temporary.volume_id.clone(), ..request };
         let restored = self.fill_and_clone(cluster, clone, &options.keys).await;
         if let Err(error) = remove(cluster, &temporary).await {
             eprintln!("holdfast: warning: failed to delete the temporary volume {}: {error:#}", temporary.name);
+        }
+        restored
+    }
+
+    async fn restore_in_place(
+        &self,
+        cluster: &Cluster,
+        mut request: v1::CreateVolumeRequest,
+        keys: &WrappingKeys,
+    ) -> Result<Restored> {
+        request.labels.insert(RESTORE_LABEL.into(), IN_PLACE.into());
+        let volume = create(cluster, request).await?;
+        let fill = async {
+            let destination = attach(cluster, &volume.volume_id, keys).await?;
+            let restored = self.restore(destination.target()).await?;
+            destination.confirm().await.context("the volume may have been changed; run the restore again")?;
+            destination.detach().await?;
+            anyhow::Ok(restored)
+        };
+        let restored = fill.await;
+        if restored.is_ok() {
+            let (volume, remove_label) = (volume.volume_id, RESTORE_LABEL.into());
+            let request = &v1::UpdateVolumeRequest { volume, remove_label, ..Default::default() };
+            cluster.call(|mut client| async move { client.update_volume(request.clone()).await }).await?;
+        } else if let Err(error) = remove(cluster, &volume).await {
+            eprintln!("holdfast: warning: failed to delete the incomplete volume {}: {error:#}", volume.name);
         }
         restored
     }
@@ -149,6 +195,19 @@ impl Job<'_> {
         }
         Ok(restored)
     }
+}
+
+/// A clone lies on the disks of its origin, and takes its whole size from their capacity.
+async fn has_room_for_clone(cluster: &Cluster, volume: &v1::Volume) -> Result<bool> {
+    let listed =
+        cluster.call(|mut client| async move { client.list_nodes(v1::ListNodesRequest::default()).await }).await?;
+    let is_used = |disk: &&v1::ClusterDisk| volume.replicas.iter().any(|replica| replica.disk_id == disk.disk_id);
+    Ok(listed
+        .nodes
+        .iter()
+        .flat_map(|node| &node.disks)
+        .filter(is_used)
+        .all(|disk| disk.placeable_bytes >= volume.size_bytes))
 }
 
 /// The attachment is ended by `remove`.

@@ -11,6 +11,7 @@ use anyhow::{Context, Result};
 
 use crate::args::{ClusterOptions, Dev, DevNode, DevUp};
 use crate::client::{Cluster, block_on};
+use crate::output::print_line;
 use layout::ClusterFile;
 use supervisor::{Options, Supervisor};
 
@@ -57,7 +58,7 @@ async fn up(options: DevUp) -> Result<()> {
         result = bootstrap::bootstrap(&cluster) => match result {
             Ok(()) => {
                 is_bootstrapped.store(true, Ordering::Relaxed);
-                println!("cluster of {} nodes is up: holdfast --cluster {} status", cluster.api().len(), dir.display());
+                print_line!("cluster of {} nodes is up: holdfast --cluster {} status", cluster.api().len(), dir.display());
             }
             Err(error) => eprintln!("holdfast: not all nodes of the cluster are up yet: {error:#}"),
         },

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::local_agent::{agent_dir, call_agent, ensure_agent, status_of};
 use crate::args::{Attach, ClusterOptions, Detach};
 use crate::client::{Cluster, block_on};
+use crate::output::print_line;
 use crate::{device, keys, output, volume};
 
 pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
@@ -31,7 +32,7 @@ pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
         return output::print_json(&status);
     }
     let shown = status["nbd_socket"].as_str().map(PathBuf::from).map_or_else(|| device::device_of(&status), Ok)?;
-    println!("{}", shown.display());
+    print_line!("{}", shown.display());
     Ok(())
 }
 
@@ -46,11 +47,10 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
         volume.name
     );
     let key = block_on(keys::unwrap(&options.keys, &volume))?;
-    let directory = options
-        .how
-        .mount
-        .as_ref()
-        .map(|directory| directory.canonicalize().with_context(|| format!("mount at {}", directory.display())));
+    let directory = options.how.mount.as_ref().map(|directory| {
+        let created = std::fs::create_dir_all(directory).and_then(|()| directory.canonicalize());
+        created.with_context(|| format!("cannot use {} as the directory of the mount", directory.display()))
+    });
     let directory = directory.transpose()?;
     let call = |command| call_agent(dir, &options.agent, command);
     let attach = || {

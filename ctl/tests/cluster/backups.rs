@@ -1,5 +1,6 @@
 //! Backups of real volumes, to a directory and to an S3 server, and their restores.
 
+mod accidents;
 mod encrypted;
 mod s3;
 
@@ -241,6 +242,7 @@ fn a_changed_byte_is_reported_and_spoils_no_later_backup() {
     let verified = store.run(None, &["verify"]);
     refused(&verified, "the store has lost data");
     assert!(String::from_utf8_lossy(&verified.stdout).contains(&format!("it is used by {first}")));
+    assert_eq!(store.listed("damaged"), [first.as_str()]);
     refused(&store.run(None, &["restore", &first, "--to", "image"]), "--skip-damaged");
     let rest = store.json(None, &["restore", &first, "--to", "rest", "--skip-damaged"]);
     assert_eq!(rest["lost"], serde_json::json!([{ "offset": 0, "length": SLOT }]));
@@ -259,7 +261,7 @@ fn wrong_stores_keys_and_identifiers_are_refused_by_name() {
         (&["store", "create", "--key-file", &key], "does not open the backup store"),
         (&["list", "--key-file", "/dev/zero"], "it is no key of Holdfast"),
         (&["list", "--key-file", "missing"], "No such file"),
-        (&["list", "--store", "."], "there is no backup store at ."),
+        (&["list", "--store", "."], "there is no backup store at /"),
         (&["list", "--store", "ftp://backups"], "write a directory, s3://"),
         (&["key", "new", "--output", "key"], "File exists"),
         (&["key", "remove", "../format"], "the store has no key"),
@@ -315,9 +317,15 @@ fn a_store_without_atomic_creation_needs_a_single_writer_and_a_full_one_can_be_r
     let first = id(&store.json(Some(&cluster), &["create", "v", "--single-writer"]));
     let before = server.objects();
     refused(&store.run(None, &["delete", &first, "--read-only"]), "read-only");
+    assert_eq!(server.objects(), before);
     server.inject(|_, request| request.starts_with("PUT").then_some(Fault::Full));
     refused(&store.run(Some(&cluster), &["create", "v"]), "it is full");
-    assert!(store.image(&first) == volume.content && server.objects() == before);
+    assert!(store.image(&first) == volume.content && server.objects().iter().all(|object| before.contains(object)));
+    server.inject(|_, request| request.starts_with("PUT").then_some(Fault::NotImplemented));
+    refused(&store.run(None, &["store", "create", "--store", "s3://shop/other"]), "--single-writer");
+    server.inject(|_, request| (request.starts_with("GET") && request.contains("/p/")).then_some(Fault::Archived));
+    let verified = store.run(None, &["verify"]);
+    assert!(!verified.status.success() && String::from_utf8_lossy(&verified.stdout).contains("is in an archive"));
 }
 
 #[test]

@@ -65,7 +65,7 @@ fn volumes_exceed_the_capacity_only_with_overcommit() {
     let cluster = Cluster::start(&[]);
     let create = |name| ["volume", "create", name, "--size", "1Gi"];
     refused(&cluster.run(&create("first")), "NoPlacement");
-    refused(&cluster.run(&["cluster", "set", "--overcommit", "99"]), "100..=1000");
+    refused(&cluster.run(&["cluster", "set", "--overcommit", "99"]), "from 100 to 1000");
     cluster.must(&["cluster", "set", "--overcommit", "200"]);
     cluster.must(&create("first"));
     assert_eq!(cluster.json(&["status", "--json"])["overcommitPercent"], 200);

@@ -16,15 +16,20 @@ const BYTES: usize = 32;
 pub struct VolumeKey([u8; BYTES]);
 
 impl VolumeKey {
+    fn new(bytes: [u8; BYTES]) -> VolumeKey {
+        crate::forbid_core_files();
+        VolumeKey(bytes)
+    }
+
     /// # Panics
     /// If the system has no random numbers, which Linux has once it has booted.
     pub fn generate() -> VolumeKey {
-        VolumeKey(random())
+        VolumeKey::new(random())
     }
 
     /// `None` unless there are 32 bytes.
     pub fn from_bytes(bytes: &[u8]) -> Option<VolumeKey> {
-        bytes.try_into().ok().map(VolumeKey)
+        bytes.try_into().ok().map(VolumeKey::new)
     }
 
     /// Reads a field of a message, which is empty for a volume that is not encrypted.

@@ -50,6 +50,10 @@ impl Keys {
         UserKey::parse(&content(file)?).map_err(|error| invalid(&file.display(), &error))
     }
 
+    pub fn into_former(self) -> Vec<UserKey> {
+        self.former
+    }
+
     /// The name of the key that wraps.
     pub fn current(&self) -> Result<String, KeyError> {
         self.current.as_ref().map(UserKey::name).ok_or(KeyError::NoCurrentKey)

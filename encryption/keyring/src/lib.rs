@@ -24,7 +24,8 @@ use holdfast_encryption_cipher::VolumeKey;
 #[derive(Default)]
 pub struct Keyring {
     pub keys: Keys,
-    pub kms: Option<Kms>,
+    /// The first plugin wraps, and each one unwraps: some plugins have a single key.
+    pub kms: Vec<Kms>,
 }
 
 impl Keyring {
@@ -38,12 +39,19 @@ impl Keyring {
     pub async fn unwrap(&self, wrapped: &WrappedKey) -> Result<VolumeKey, KeyError> {
         match wrapped.provider {
             Provider::Secret => self.keys.unwrap(wrapped),
-            Provider::Kms => self.kms()?.unwrap(wrapped).await,
+            Provider::Kms => {
+                let mut unwrapped = self.kms()?.unwrap(wrapped).await;
+                for former in &self.kms[1..] {
+                    let Err(first) = unwrapped else { break };
+                    unwrapped = former.unwrap(wrapped).await.map_err(|_| first);
+                }
+                unwrapped
+            }
         }
     }
 
     pub fn kms(&self) -> Result<&Kms, KeyError> {
-        self.kms.as_ref().ok_or(KeyError::NoKms)
+        self.kms.first().ok_or(KeyError::NoKms)
     }
 }
 
@@ -95,5 +103,24 @@ mod tests {
         assert_eq!(kms.unwrap(&wrapped).await.unwrap(), key);
         std::fs::write(&state, "b").unwrap();
         assert!(kms.unwrap(&wrapped).await.unwrap_err().to_string().contains("the key a has expired"));
+    }
+
+    #[tokio::test]
+    async fn the_first_of_two_plugins_with_one_key_each_wraps_and_both_unwrap() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = |name: &str| directory.path().join(format!("{name}.sock"));
+        let _plugins = ["old", "new"].map(|name| {
+            std::fs::write(directory.path().join(name), name).unwrap();
+            Plugin::start(&socket(name), &directory.path().join(name)).unwrap()
+        });
+        let keyring = |names: &[&str]| Keyring {
+            kms: names.iter().map(|name| Kms::new(socket(name))).collect(),
+            ..Keyring::default()
+        };
+        let (key, both) = (VolumeKey::generate(), keyring(&["new", "old"]));
+        let wrapped = keyring(&["old"]).wrap(Provider::Kms, &key).await.unwrap();
+        assert!(keyring(&["new"]).unwrap(&wrapped).await.is_err());
+        assert_eq!(both.unwrap(&wrapped).await.unwrap(), key);
+        assert_eq!(both.wrap(Provider::Kms, &key).await.unwrap().key_id, "new");
     }
 }

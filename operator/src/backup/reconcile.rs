@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_backup_repository::BackupId;
 use holdfast_crds::names::{LABEL_SCHEDULE, condition};
-use holdfast_crds::{VolumeBackup, VolumeBackupStatus, quantity};
+use holdfast_crds::{ClaimSettings, VolumeBackup, VolumeBackupStatus, quantity};
 use holdfast_types::reason::{Place, Reason};
 use holdfast_wire_api::labels::line_of;
 use holdfast_wire_api::v1;
@@ -18,7 +18,7 @@ use kube::runtime::watcher;
 use kube::{Api, ResourceExt as _};
 
 use super::snapshot::{self, Locks};
-use super::source::{Sources, not_ready};
+use super::source::{Snapshot, Sources, not_ready};
 use crate::backup_store::{access, mover};
 use crate::calls;
 use crate::cluster::build::fingerprint;
@@ -123,8 +123,10 @@ impl Making<'_> {
     async fn begin(&mut self, locks: &Locks) -> Result<(), Obstacle> {
         let spec = &self.backup.spec;
         let sources = &self.sources;
+        let mut volume_mode = None;
         let (volume, snapshot, claim) = if let Some(name) = &spec.volume_snapshot {
-            let (id, claim) = sources.snapshot_of(name).await?;
+            let Snapshot { id, claim, volume_mode: mode } = sources.snapshot_of(name).await?;
+            volume_mode = Some(mode);
             let volume = sources.volume(volume_of(&id)).await?;
             let snapshot = volume.snapshots.iter().find(|snapshot| snapshot.snapshot_id == id).cloned();
             (volume, snapshot.ok_or_else(|| Obstacle::new(Reason::InvalidSource, "the snapshot was deleted"))?, claim)
@@ -141,7 +143,10 @@ impl Making<'_> {
         let random = fingerprint(&format!("{} {:?}", snapshot.snapshot_id, self.backup.uid()));
         let id = BackupId::after(newest, snapshot.created_unix_ms, random);
         self.status.claim = claim;
-        self.status.volume_mode = Some(self.claim().await?.volume_mode);
+        let (settings, mode) = self.present_claim().await?;
+        self.status.volume_mode = volume_mode.or(mode).or(Some("Block".into()));
+        self.status.claim_settings = Some(settings);
+        self.status.encrypted = !volume.wrapped_key.is_empty();
         self.status.backup_id = Some(id.to_string());
         self.status.line = Some(line);
         self.status.snapshot_time = time(snapshot.created_unix_ms);
@@ -169,10 +174,15 @@ impl Making<'_> {
         if let Some(failure) = mover::failure(&state) {
             return Err(failure);
         }
-        self.status.done = Some(quantity::readable(state.done_bytes));
+        let done = Some(quantity::readable(state.done_bytes));
+        if done != self.status.done {
+            self.status.progress_time = time(Timestamp::now().as_millisecond().unsigned_abs() / 60_000 * 60_000);
+        }
+        self.status.done = done;
         if !state.done {
             return Err(Obstacle::new(Reason::Copying, "the snapshot is being copied"));
         }
+        (self.status.claim_settings, self.status.progress_time) = (None, None);
         self.status.sent = Some(quantity::readable(state.sent_bytes));
         self.status.root_hash = Some(state.root_hash);
         self.status.completion_time = Some(Time(Timestamp::now()));
@@ -226,14 +236,29 @@ impl Making<'_> {
         }))
     }
 
-    /// The claim may have been deleted since the snapshot was taken.
-    async fn claim(&self) -> Result<v1::BackupClaim, Obstacle> {
+    /// The settings of the claim, and its volume mode if it exists.
+    async fn present_claim(&self) -> Result<(ClaimSettings, Option<String>), Obstacle> {
         let claim = match &self.status.claim {
-            Some(name) => self.sources.claim(name).await?.unwrap_or_default(),
-            None => Default::default(),
+            Some(name) => self.sources.claim(name).await?,
+            None => None,
         };
-        let labels = claim.metadata.labels.unwrap_or_default();
+        let mode = claim.as_ref().map(|claim| claim.spec.as_ref().and_then(|spec| spec.volume_mode.clone()));
+        let claim = claim.unwrap_or_default();
         let spec = claim.spec.unwrap_or_default();
+        let settings = ClaimSettings {
+            storage_class: spec.storage_class_name.unwrap_or_default(),
+            access_modes: spec.access_modes.unwrap_or_else(|| vec!["ReadWriteOnce".into()]),
+            labels: claim.metadata.labels.unwrap_or_default(),
+        };
+        Ok((settings, mode.map(|mode| mode.unwrap_or_else(|| "Filesystem".into()))))
+    }
+
+    async fn claim(&self) -> Result<v1::BackupClaim, Obstacle> {
+        let ClaimSettings { storage_class, access_modes, labels } = match self.status.claim_settings.clone() {
+            Some(settings) => settings,
+            // A released version has begun the backup.
+            None => self.present_claim().await?.0,
+        };
         let cluster = self.sources.context.cluster(self.sources.cluster);
         let group = self.backup.spec.group.as_ref();
         let schedule = self.backup.labels().get(LABEL_SCHEDULE);
@@ -241,9 +266,9 @@ impl Making<'_> {
             cluster_id: cluster.and_then(|cluster| cluster.status.as_ref()?.cluster_id.clone()).unwrap_or_default(),
             namespace: self.sources.namespace.to_owned(),
             name: self.status.claim.clone().or(self.backup.spec.volume_snapshot.clone()).unwrap_or_default(),
-            storage_class: spec.storage_class_name.unwrap_or_default(),
-            access_modes: spec.access_modes.unwrap_or_else(|| vec!["ReadWriteOnce".into()]),
-            volume_mode: self.status.volume_mode.clone().or(spec.volume_mode).unwrap_or_else(|| "Filesystem".into()),
+            storage_class,
+            access_modes,
+            volume_mode: self.status.volume_mode.clone().unwrap_or_else(|| "Block".into()),
             labels: labels.into_iter().collect(),
             schedule: schedule.cloned().unwrap_or_default(),
             group: group.map(|group| group.name.clone()).unwrap_or_default(),
@@ -284,6 +309,7 @@ impl Making<'_> {
         let named = |text: String| Some(text).filter(|text| !text.is_empty());
         self.status.backup_id = Some(stored_backup.backup_id);
         self.status.line = Some(stored_backup.line);
+        self.status.encrypted = stored_backup.encrypted;
         self.status.claim = named(claim.name);
         self.status.volume_mode = named(claim.volume_mode);
         self.status.snapshot_time = time(stored_backup.snapshot_unix_ms);

@@ -22,6 +22,14 @@ pub struct Sources<'a> {
     pub client: Client,
 }
 
+/// The snapshot behind a VolumeSnapshot.
+pub struct Snapshot {
+    pub id: String,
+    /// The claim may have been deleted, or replaced by another one of that name.
+    pub claim: Option<String>,
+    pub volume_mode: String,
+}
+
 fn invalid(message: String) -> Obstacle {
     Obstacle::new(Reason::InvalidSource, message)
 }
@@ -69,8 +77,7 @@ impl Sources<'_> {
         Ok(volume)
     }
 
-    /// The identifier of the snapshot behind a VolumeSnapshot, and the name of its claim.
-    pub async fn snapshot_of(&self, name: &str) -> Result<(String, Option<String>), Obstacle> {
+    pub async fn snapshot_of(&self, name: &str) -> Result<Snapshot, Obstacle> {
         let resource = |kind| ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", kind));
         let client = &self.context.client;
         let snapshots: Api<DynamicObject> =
@@ -86,9 +93,9 @@ impl Sources<'_> {
         if content["spec"]["driver"] != CSI_DRIVER || !handle.contains('@') {
             return Err(invalid(format!("the VolumeSnapshot {name} is not a snapshot in the storage cluster")));
         }
-        Ok((
-            handle.to_owned(),
-            snapshot.data["spec"]["source"]["persistentVolumeClaimName"].as_str().map(str::to_owned),
-        ))
+        let claim = snapshot.data["spec"]["source"]["persistentVolumeClaimName"].as_str().map(str::to_owned);
+        // What a user of a raw device has written must never be mounted, so an unknown mode counts as that.
+        let volume_mode = content["spec"]["sourceVolumeMode"].as_str().unwrap_or("Block").to_owned();
+        Ok(Snapshot { id: handle.to_owned(), claim, volume_mode })
     }
 }

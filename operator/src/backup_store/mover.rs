@@ -64,8 +64,18 @@ impl Mover {
 
     /// `line` may be empty.
     pub async fn get(&self, line: &str, id: &str) -> Result<v1::Backup, Obstacle> {
-        let request = v1::GetBackupRequest { store_id: self.store_id.clone(), line: line.into(), backup_id: id.into() };
-        Ok(self.client.clone().get_backup(request).await.map_err(obstacle)?.into_inner().backup.unwrap_or_default())
+        Ok(self.describe(line, id, false).await?.backup.unwrap_or_default())
+    }
+
+    /// Whether the backup has only zeroes.
+    pub async fn is_empty(&self, line: &str, id: &str) -> Result<bool, Obstacle> {
+        Ok(self.describe(line, id, true).await?.is_empty)
+    }
+
+    async fn describe(&self, line: &str, id: &str, read_map: bool) -> Result<v1::GetBackupResponse, Obstacle> {
+        let request =
+            v1::GetBackupRequest { store_id: self.store_id.clone(), line: line.into(), backup_id: id.into(), read_map };
+        Ok(self.client.clone().get_backup(request).await.map_err(obstacle)?.into_inner())
     }
 
     pub async fn list(&self, line: &str) -> Result<Vec<v1::Backup>, Obstacle> {

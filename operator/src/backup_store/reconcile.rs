@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime};
 
 use holdfast_crds::names::{LABEL_STORE, condition};
-use holdfast_crds::{BackupStore, BackupStoreStatus, quantity};
+use holdfast_crds::{BackupStore, BackupStoreStatus};
 use holdfast_encryption_keyring::{CURRENT, Keys};
 use holdfast_types::reason::{Place, Reason};
 use holdfast_wire_api::v1;
@@ -16,8 +16,7 @@ use holdfast_wire_transport::PeerRole;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
 use kube::runtime::controller::{Action, Config, Controller};
@@ -26,11 +25,11 @@ use kube::runtime::watcher;
 use serde_json::json;
 
 use super::mover::{self, HOLDER_PREFIX};
-use super::{access, workload};
+use super::{access, checks, workload};
 use crate::cluster::layout::{Layout, MOVER_API_PORT};
 use crate::cluster::{certificates, files};
 use crate::conditions::{Conditions, Obstacle};
-use crate::context::{Context, Mover};
+use crate::context::{Context, Mover, cached};
 use crate::kind::Kind as _;
 use crate::metrics::Metrics;
 use crate::reconciler::{self, Outcome, RETRY_INTERVAL, Reconciler, Shutdown};
@@ -39,10 +38,6 @@ use crate::{apply, hosts};
 const CONCURRENT_RECONCILES_MAX: u16 = 8;
 /// Longer than a mover waits for one answer of the store.
 const MOVER_TIMEOUT: Duration = Duration::from_secs(45);
-const CHECK_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
-/// After a check that has found damage or has left something out.
-const CHECK_INTERVAL_AFTER_FAILURE: SignedDuration = SignedDuration::from_hours(1);
-const FULL_READ_INTERVAL: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 struct StoreReconciler;
 
@@ -62,9 +57,10 @@ impl Reconciler for StoreReconciler {
         let mut status = BackupStoreStatus { location: Some(location), ..store.last_status() };
         let mut conditions = Conditions::default();
         let mut delay = RETRY_INTERVAL;
-        let mut check_error = None;
+        let (mut check_error, mut warning) = (None, None);
         match open(context, store, &mut status).await {
-            Ok(mover) => {
+            Ok((mover, reported)) => {
+                warning = reported;
                 context.shared().movers.insert(store.name_any(), mover.clone());
                 conditions.ready(Reason::StoreOpen, "the store answers, and the key opens it");
                 match check(&mover, &mut status, Timestamp::now()).await {
@@ -78,12 +74,14 @@ impl Reconciler for StoreReconciler {
                 conditions.hindered(Place::Store, obstacle);
             }
         }
-        if !status.damaged_backups.is_empty() {
-            let message =
-                format!("the store has lost data of the backups {}; make new ones", status.damaged_backups.join(", "));
-            conditions.set(condition::DEGRADED, true, Reason::BackupDamaged, message);
-        } else if let Some(message) = check_error.or(status.check_failure.clone()) {
-            conditions.set(condition::DEGRADED, true, Reason::CheckFailed, message);
+        let backups = cached(&context.backups);
+        let vanished = backups.iter().filter(|backup| backup.spec.store == store.name_any() && backup.has_vanished());
+        let vanished = vanished.filter(|_| store.spec.object_lock.is_some());
+        let vanished =
+            vanished.map(|backup| format!("{}/{}", backup.namespace().unwrap_or_default(), backup.name_any()));
+        let found = checks::Found { check_error, warning, vanished: vanished.collect() };
+        if let Some(Obstacle { reason, message }) = checks::degradation(&status, found, Timestamp::now()) {
+            conditions.set(condition::DEGRADED, true, reason, message);
         }
         Ok(Outcome::WriteStatus(store.complete_status(status, &conditions, Timestamp::now()), Action::requeue(delay)))
     }
@@ -101,7 +99,12 @@ pub fn controller(context: &Arc<Context>, shutdown: Shutdown) -> impl Future<Out
     reconciler::run(StoreReconciler, controller, Arc::clone(context), shutdown)
 }
 
-async fn open(context: &Context, store: &BackupStore, status: &mut BackupStoreStatus) -> Result<Mover, Obstacle> {
+/// Also returns the warning of the mover.
+async fn open(
+    context: &Context,
+    store: &BackupStore,
+    status: &mut BackupStoreStatus,
+) -> Result<(Mover, Option<String>), Obstacle> {
     let no_cluster = || Obstacle::new(Reason::MoverNotReady, "its StorageCluster does not exist or is not ready yet");
     let cluster = access::cluster_of(context, store).ok_or_else(no_cluster)?;
     let running = context.running(&cluster).ok_or_else(no_cluster)?;
@@ -118,14 +121,18 @@ async fn open(context: &Context, store: &BackupStore, status: &mut BackupStoreSt
     let ours = ListParams::default().labels(&format!("{LABEL_STORE}={}", store.name_any()));
     let pods = pods.list(&ours).await.map_err(Obstacle::of(Reason::MoverNotReady))?.items;
     let address = pods.iter().find_map(|pod| hosts::address(pod, MOVER_API_PORT));
-    let address = address.ok_or_else(|| not_running(&layout, deployment.name(), pods.first()))?;
+    let Some(address) = address else {
+        let refusal = replica_failure(context, &layout.namespace, deployment.name()).await;
+        return Err(not_running(&layout, deployment.name(), pods.first(), refusal));
+    };
     let channel = running.client.process(&address, PeerRole::Mover, MOVER_TIMEOUT).await;
     let mut client =
         MoverClient::new(channel.map_err(Obstacle::of(Reason::MoverNotReady))?).max_decoding_message_size(64 << 20);
     let request = v1::OpenStoreRequest { store_id: status.store_id.clone().unwrap_or_default() };
-    let store_id = client.open_store(request).await.map_err(mover::obstacle)?.into_inner().store_id;
+    let v1::OpenStoreResponse { store_id, warning } =
+        client.open_store(request).await.map_err(mover::obstacle)?.into_inner();
     status.store_id = Some(store_id.clone());
-    Ok(Mover { client, store_id, cluster, holder })
+    Ok((Mover { client, store_id, cluster, holder }, Some(warning).filter(|warning| !warning.is_empty())))
 }
 
 /// Checks the objects that the spec names, and returns their versions.
@@ -175,7 +182,7 @@ async fn certify(context: &Context, store: &BackupStore, layout: &Layout, holder
     apply::apply(context, &secret).await.map_err(Obstacle::of(Reason::MoverNotReady))
 }
 
-fn not_running(layout: &Layout, deployment: &str, pod: Option<&Pod>) -> Obstacle {
+fn not_running(layout: &Layout, deployment: &str, pod: Option<&Pod>, refusal: Option<String>) -> Obstacle {
     let status = pod.and_then(|pod| pod.status.as_ref());
     let container = status.and_then(|status| status.container_statuses.as_ref()?.first());
     let ended = container.and_then(|container| container.last_state.as_ref()?.terminated.as_ref()?.message.clone());
@@ -183,7 +190,7 @@ fn not_running(layout: &Layout, deployment: &str, pod: Option<&Pod>) -> Obstacle
     let unscheduled =
         status.and_then(|status| status.conditions.as_ref()?.iter().find_map(|condition| condition.message.clone()));
     let last_line = ended.and_then(|log| log.lines().last().map(str::to_owned));
-    let why = last_line.or(waits).or(unscheduled).map(|why| format!(": {why}")).unwrap_or_default();
+    let why = last_line.or(waits).or(unscheduled).or(refusal).map(|why| format!(": {why}")).unwrap_or_default();
     Obstacle::new(
         Reason::MoverNotReady,
         format!("the pod of the Deployment {}/{deployment} does not run{why}", layout.namespace),
@@ -192,29 +199,22 @@ fn not_running(layout: &Layout, deployment: &str, pod: Option<&Pod>) -> Obstacle
 
 /// Runs the check that is due. Returns whether none is running.
 async fn check(mover: &Mover, status: &mut BackupStoreStatus, now: Timestamp) -> Result<bool, Obstacle> {
-    // A time in the future is from a clock that was wrong.
-    let is_due =
-        |last: &Option<Time>, every| last.as_ref().is_none_or(|last| now.duration_since(last.0).abs() >= every);
-    let is_sound = status.check_failure.is_none() && status.damaged_backups.is_empty();
-    if !is_due(&status.last_check_time, if is_sound { CHECK_INTERVAL } else { CHECK_INTERVAL_AFTER_FAILURE }) {
-        return Ok(true);
-    }
-    // A new object does not read all data at once: it is created for restores, which need the bandwidth.
-    let now_in_seconds = Time(Timestamp::from_second(now.as_second()).unwrap_or(now));
-    let read_data =
-        is_due(&Some(status.last_read_time.get_or_insert(now_in_seconds.clone()).clone()), FULL_READ_INTERVAL);
-    let name = format!("check/{read_data}/{}", status.last_check_time.as_ref().map_or(0, |last| last.0.as_second()));
-    let state = mover.run(&name, async { Ok(Work::Check(v1::CheckJob { read_data })) }).await?;
+    let Some((name, job)) = checks::due(status, now) else { return Ok(true) };
+    let state = mover.run(&name, async { Ok(Work::Check(job)) }).await?;
     if !state.done {
         return mover::failure(&state).map_or(Ok(false), Err);
     }
-    status.backups = Some(state.backups.cast_signed());
-    status.stored = Some(quantity::readable(state.stored_bytes));
-    status.check_failure = state.failure.map(|failure| failure.message);
-    status.damaged_backups = state.damaged_backup_ids;
-    status.last_check_time = Some(now_in_seconds.clone());
-    if read_data {
-        status.last_read_time = Some(now_in_seconds);
-    }
-    Ok(true)
+    checks::record(status, job, state, now);
+    Ok(status.reading.is_none())
+}
+
+/// Why the Deployment has no pod, such as a refusal by a policy of the namespace.
+async fn replica_failure(context: &Context, namespace: &str, name: &str) -> Option<String> {
+    let deployment = Api::<Deployment>::namespaced(context.client.clone(), namespace).get_opt(name).await.ok()??;
+    deployment
+        .status?
+        .conditions?
+        .into_iter()
+        .find(|condition| condition.type_.as_deref() == Some("ReplicaFailure"))?
+        .message
 }

@@ -13,6 +13,8 @@ use crate::settings::Settings;
 const COMPONENT: &str = "mover";
 const NOBODY: u32 = 65534;
 const MOUNT: &str = "/store";
+/// Gives a pod the identity of its ServiceAccount. GKE sets no variable that says so.
+const GKE_METADATA_HOST: &str = "metadata.google.internal";
 
 /// The name of the Deployment, and of the Secret with its certificates.
 pub fn name(store: &BackupStore) -> String {
@@ -109,6 +111,7 @@ fn arguments(spec: &BackupStoreSpec) -> Result<Vec<String>, String> {
         format!("--listen=[::]:{MOVER_API_PORT}"),
         format!("--http=[::]:{MOVER_HTTP_PORT}"),
         "--pki=/pki".to_owned(),
+        "--former-keys=/key".to_owned(),
     ];
     let limits = spec.limits.clone().unwrap_or_default();
     for (name, limit) in [("upload", limits.upload_bps), ("download", limits.download_bps), ("read", limits.read_bps)] {
@@ -139,6 +142,10 @@ fn environment(store: &BackupStore) -> Value {
         ("AWS_REGION", s3.and_then(|s3| s3.region.clone())),
         ("AZURE_STORAGE_ACCOUNT_NAME", azure.map(|azure| azure.account.clone())),
         ("AZURE_STORAGE_ENDPOINT", azure.and_then(|azure| azure.endpoint.clone())),
+        (
+            "GCE_METADATA_HOST",
+            (spec.gcs.is_some() && spec.credentials_secret.is_none()).then(|| GKE_METADATA_HOST.into()),
+        ),
         ("SSL_CERT_FILE", spec.ca_config_map.as_ref().map(|_| "/ca/ca.crt".into())),
     ];
     // Kubernetes would replace `$(NAME)` with a variable, such as a credential.
@@ -162,5 +169,11 @@ mod tests {
         assert_eq!(environment(&odd)[0]["value"], "s3://b/a/$$(AWS_SECRET_ACCESS_KEY)");
         assert_eq!(arguments(&odd.spec).unwrap().last().unwrap(), "--max-upload-bps=1048576");
         assert!(arguments(&store("claim: {name: c}, limits: {readBps: 50m}").spec).unwrap_err().contains("readBps"));
+    }
+
+    #[test]
+    fn a_mover_without_credentials_for_gcs_uses_the_identity_of_its_pod() {
+        let has_host = |spec| environment(&store(spec)).to_string().contains("GCE_METADATA_HOST");
+        assert!(has_host("gcs: {bucket: b}") && !has_host("gcs: {bucket: b}, credentialsSecret: c"));
     }
 }

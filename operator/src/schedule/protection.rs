@@ -4,16 +4,19 @@ use std::collections::BTreeSet;
 
 use holdfast_crds::names::{LABEL_SCHEDULE, condition};
 use holdfast_crds::{
-    BackupGroup, ClaimProtection, RestoreTestResult, VolumeBackup, VolumeBackupSchedule, VolumeBackupSpec,
+    BackupGroup, ClaimProtection, RestoreTest, RestoreTestResult, VolumeBackup, VolumeBackupSchedule, VolumeBackupSpec,
 };
 use holdfast_types::reason::Reason;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
 use super::cron::Times;
 use crate::cluster::build::fingerprint;
 use crate::conditions::Conditions;
+
+/// A backup that cannot read its volume for this long gives way to the next one.
+const STUCK_AFTER: SignedDuration = SignedDuration::from_hours(1);
 
 /// A schedule with what belongs to it.
 pub struct Observed<'a> {
@@ -55,13 +58,43 @@ impl<'a> Observed<'a> {
             .collect()
     }
 
-    /// Objects of former times that stand for no backup that can be restored.
-    pub fn failed(&self) -> Vec<&'a VolumeBackup> {
+    /// Objects of former times that stand for no backup that can be restored, or that ever could. `is_locked`: the store has
+    /// Object Lock, and reports the objects of backups that have vanished.
+    pub fn failed(&self, is_locked: bool) -> Vec<&'a VolumeBackup> {
         let current = |backup: &VolumeBackup| Some(self.name(backup.spec.claim.as_ref()?, self.times.last(self.now)?));
         let is_failed = |backup: &&VolumeBackup| {
-            backup.holding(condition::STALLED).is_some() && current(backup) != Some(backup.name_any())
+            let is_stalled = backup.holding(condition::STALLED).is_some() && !(is_locked && backup.has_vanished());
+            (is_stalled || self.is_stuck(backup)) && current(backup) != Some(backup.name_any())
         };
         self.backups.iter().filter(is_failed).collect()
+    }
+
+    fn is_stuck(&self, backup: &VolumeBackup) -> bool {
+        let reasons = [Reason::SnapshotUnreadable, Reason::SourceNotReady].map(Reason::code);
+        let cannot_read =
+            backup.holding(condition::RECONCILING).is_some_and(|why| reasons.contains(&why.reason.as_str()));
+        let progress = backup.status.as_ref().and_then(|status| status.progress_time.as_ref());
+        let since = progress.or(backup.metadata.creation_timestamp.as_ref());
+        cannot_read && since.is_some_and(|since| self.now.duration_since(since.0) >= STUCK_AFTER)
+    }
+
+    /// The complete backups of volumes that the schedule no longer backs up, if `keep.formerClaimDays` have passed.
+    pub fn of_former_claims(&self) -> Vec<&'a VolumeBackup> {
+        let Some(days) = self.schedule.spec.keep.former_claim_days else { return Vec::new() };
+        let taken = |backup: &VolumeBackup| Some(backup.status.as_ref()?.snapshot_time.as_ref()?.0);
+        let source = |backup: &'a VolumeBackup| (&backup.spec.claim, backup.status.as_ref().map(|status| &status.line));
+        let complete = || self.backups.iter().filter(|backup| backup.holding(condition::READY).is_some());
+        let current: Vec<_> = self.claims.iter().filter_map(|claim| self.newest(claim)).collect();
+        let Some(newest) = current.iter().filter_map(|backup| taken(backup)).max() else { return Vec::new() };
+        let limit = newest.min(self.now) - SignedDuration::from_hours(24 * i64::from(days));
+        let mut kept: BTreeSet<_> = current.into_iter().map(source).collect();
+        kept.extend(complete().filter(|backup| taken(backup).is_none_or(|taken| taken > limit)).map(source));
+        complete().filter(|backup| !kept.contains(&source(backup))).collect()
+    }
+
+    /// The lines with backups of the schedule.
+    pub fn lines(&self) -> BTreeSet<&'a str> {
+        self.backups.iter().filter_map(|backup| backup.status.as_ref()?.line.as_deref()).collect()
     }
 
     /// The newest backup of a claim that can be restored.
@@ -110,8 +143,8 @@ impl<'a> Observed<'a> {
         self.claims.iter().map(protection).collect()
     }
 
-    /// Sets Protected and RestoreTested.
-    pub fn judge(&self, claims: &[ClaimProtection], conditions: &mut Conditions) {
+    /// Sets Protected and RestoreTested. `test_times`: those of `spec.restoreTest`.
+    pub fn judge(&self, claims: &[ClaimProtection], test_times: Option<&Times>, conditions: &mut Conditions) {
         let named = |is: &dyn Fn(&ClaimProtection) -> bool| {
             let names: BTreeSet<&str> =
                 claims.iter().filter(|claim| is(claim)).map(|claim| claim.name.as_str()).collect();
@@ -147,6 +180,11 @@ impl<'a> Observed<'a> {
         if self.schedule.spec.restore_test.is_none() || claims.is_empty() {
             return;
         }
+        let is_outdated = |test: &RestoreTest| {
+            let limit = test_times.and_then(|times| times.after(times.after(test.time.0)?));
+            // A test may take longer than two of its intervals.
+            limit.is_some_and(|limit| limit + SignedDuration::from_hours(24) <= self.now) && !self.schedule.spec.suspend
+        };
         let mut tests = claims.iter().filter_map(|claim| claim.restore_test.as_ref());
         if let Some(test) = tests.find(|test| test.result == RestoreTestResult::Failed) {
             conditions.set(
@@ -155,6 +193,9 @@ impl<'a> Observed<'a> {
                 Reason::RestoreTestFailed,
                 format!("{}: {}", test.backup, test.message),
             );
+        } else if let Some(names) = named(&|claim| claim.restore_test.as_ref().is_some_and(is_outdated)) {
+            let message = format!("two restore tests of {names} were missed; test less often, or fewer claims");
+            conditions.set(condition::RESTORE_TESTED, false, Reason::RestoreTestFailed, message);
         } else if let Some(names) = named(&|claim| claim.restore_test.is_none()) {
             conditions.unknown(
                 condition::RESTORE_TESTED,
@@ -227,11 +268,16 @@ mod tests {
             let due = observed.due();
             let claims = observed.protections();
             let mut conditions = Conditions::default();
-            observed.judge(&claims, &mut conditions);
+            observed.judge(&claims, None, &mut conditions);
             self.schedule.status = Some(VolumeBackupScheduleStatus { claims, ..Default::default() });
             let begun = due.iter().filter_map(|backup| backup.spec.claim.clone()).collect();
             self.backups.extend(due);
             (begun, conditions.merge(&[], None, now).remove(0).reason)
+        }
+
+        fn observe<T>(&self, minute: i64, read: impl FnOnce(&Observed<'_>) -> T) -> T {
+            let (times, now) = (&Times::parse("", "@hourly", None).unwrap(), at(minute));
+            read(&Observed { schedule: &self.schedule, times, claims: &self.claims, backups: &self.backups, now })
         }
 
         fn complete(&mut self, claims: &str, minute: i64) {
@@ -300,5 +346,55 @@ mod tests {
         assert_eq!(world.reconcile(60).0, "");
         world.complete("b", 1);
         assert_eq!(world.reconcile(61).0, "abc");
+    }
+
+    #[test]
+    fn a_backup_that_cannot_read_its_snapshot_for_an_hour_gives_way_and_one_that_waits_for_the_store_does_not() {
+        let mut world = World::new(false);
+        world.reconcile(10);
+        for (backup, reason) in world.backups.iter_mut().zip([Reason::SnapshotUnreadable, Reason::StoreFailing]) {
+            let mut waits = Conditions::default();
+            waits.reconciling(reason, "");
+            let (conditions, progress_time) = (waits.merge(&[], None, at(10)), Some(Time(at(10))));
+            backup.status = Some(VolumeBackupStatus { conditions, progress_time, ..Default::default() });
+        }
+        assert_eq!([69, 70].map(|minute| world.observe(minute, |observed| observed.failed(false).len())), [0, 1]);
+    }
+
+    #[test]
+    fn the_backups_of_a_former_claim_expire_only_by_a_rule_and_by_later_backups() {
+        let mut world = World::new(false);
+        world.reconcile(0);
+        world.complete("ab", 0);
+        world.claims.pop();
+        let expired = |world: &World| world.observe(9000, |observed| observed.of_former_claims().len());
+        world.schedule.spec.keep.former_claim_days = Some(2);
+        assert_eq!(expired(&world), 0, "no backup was made since");
+        world.reconcile(3000);
+        world.complete("a", 3000);
+        assert_eq!(expired(&world), 1);
+        world.schedule.spec.keep.former_claim_days = None;
+        assert_eq!(expired(&world), 0);
+    }
+
+    #[test]
+    fn a_restore_test_that_passed_long_ago_does_not_count() {
+        let mut world = World::new(false);
+        world.schedule.spec.restore_test = Some(Default::default());
+        let test = RestoreTest {
+            backup: "b".into(),
+            time: Time(at(0)),
+            result: RestoreTestResult::Passed,
+            message: "".into(),
+        };
+        let holds = |minute| {
+            world.observe(minute, |observed| {
+                let (mut claims, mut conditions) = (observed.protections(), Conditions::default());
+                claims.iter_mut().for_each(|claim| claim.restore_test = Some(test.clone()));
+                observed.judge(&claims, Some(observed.times), &mut conditions);
+                conditions.holds(condition::RESTORE_TESTED)
+            })
+        };
+        assert_eq!([120, 2000].map(holds), [true, false]);
     }
 }

@@ -12,21 +12,20 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
-use kube::api::{Api, DeleteParams, ListParams, PostParams};
+use kube::api::{Api, ListParams};
 use kube::core::Selector;
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 
+use super::act::Changes;
 use super::cron::Times;
 use super::janitor;
 use super::protection::Observed;
 use super::restore_test::Tests;
-use super::retention::{self, Owner};
-use crate::apply;
 use crate::backup_store::{access, mover};
-use crate::conditions::{Conditions, Obstacle};
-use crate::context::{Context, Mover, cached};
+use crate::conditions::Conditions;
+use crate::context::Context;
 use crate::kind::Kind as _;
 use crate::metrics::Metrics;
 use crate::reconciler::{self, Outcome, RETRY_INTERVAL, Reconciler, Shutdown};
@@ -146,22 +145,25 @@ async fn run(
         Err(obstacle) => conditions.hindered(Place::Schedule, obstacle),
         Ok(mover) => {
             conditions.ready(Reason::Scheduled, "backups are made at the times of the schedule");
+            let (changes, mut failure) =
+                (Changes { context, mover: &mover, observed: &observed, tests, objects }, None);
             for backup in observed.due() {
-                match objects.create(&PostParams::default(), &backup).await {
-                    Err(error) if !apply::is_conflict(&error) => return Err(error),
-                    _ => {}
-                }
+                failure = failure.or(changes.create(&backup).await.err());
             }
-            for failed in observed.failed() {
-                apply::ignore_missing(objects.delete(&failed.name_any(), &DeleteParams::default()).await.map(drop))?;
+            let is_locked = context.store(&spec.store).is_some_and(|store| store.spec.object_lock.is_some());
+            for failed in observed.failed(is_locked) {
+                failure = failure.or(changes.give_up(failed).await.err());
             }
-            for claim in &mut status.claims {
-                if let Err(obstacle) = prune(context, &mover, &observed, tests, claim).await {
-                    conditions.reconciling(
-                        Reason::StoreNotReady,
-                        format!("failed to delete old backups: {}", obstacle.message),
-                    );
-                }
+            for former in observed.of_former_claims() {
+                let line = former.status.as_ref().and_then(|status| status.line.as_deref()).unwrap_or_default();
+                failure = failure.or(changes.delete(line, former.backup_id().unwrap_or_default()).await.err());
+            }
+            failure = failure.or(changes.prune(&mut status.claims).await.err());
+            if let Some(obstacle) = failure {
+                conditions.reconciling(
+                    Reason::StoreNotReady,
+                    format!("failed to create or delete backups: {}", obstacle.message),
+                );
             }
             let due = parsed.tests.as_ref().and_then(|times| next_test(&status.claims, times, now));
             if let Some(backup) = due.and_then(|claim| observed.newest(claim)) {
@@ -169,7 +171,7 @@ async fn run(
             }
         }
     }
-    observed.judge(&status.claims, conditions);
+    observed.judge(&status.claims, parsed.tests.as_ref(), conditions);
     Ok(())
 }
 
@@ -189,56 +191,6 @@ async fn claims(context: &Context, namespace: &str, selector: &Selector) -> Resu
         names.extend(is_ours.then(|| claim.name_any()));
     }
     Ok(names.into_iter().collect())
-}
-
-/// Applies the retention once after each complete backup, and so not at all while backups fail.
-async fn prune(
-    context: &Context,
-    mover: &Mover,
-    observed: &Observed<'_>,
-    tests: &Tests,
-    claim: &mut ClaimProtection,
-) -> Result<(), Obstacle> {
-    let newest = observed
-        .newest(&claim.name)
-        .filter(|newest| claim.pruned_after != claim.last_backup && observed.is_whole(newest));
-    let Some(line) = newest.and_then(|newest| newest.status.as_ref()?.line.as_ref()) else { return Ok(()) };
-    let schedule = observed.schedule;
-    let cluster_id = context.cluster(&mover.cluster).and_then(|cluster| cluster.status.as_ref()?.cluster_id.clone());
-    let namespace = schedule.namespace().unwrap_or_default();
-    let name = schedule.name_any();
-    let owner = Owner {
-        cluster_id: &cluster_id.unwrap_or_default(),
-        namespace: &namespace,
-        schedule: &name,
-        claim: &claim.name,
-    };
-    let damaged =
-        context.store(&schedule.spec.store).and_then(|store| Some(store.status.as_ref()?.damaged_backups.clone()));
-    let listed = mover.list(line).await?;
-    let objects: Api<VolumeBackup> = Api::namespaced(context.client.clone(), &namespace);
-    for id in
-        retention::expired(&listed, &owner, (&schedule.spec.keep, observed.times.zone), &damaged.unwrap_or_default())
-    {
-        if is_being_restored(context, id) || tests.uses(id) {
-            continue;
-        }
-        mover.delete(line, id).await?;
-        for object in observed.backups.iter().filter(|object| object.backup_id() == Some(id)) {
-            let deleted = objects.delete(&object.name_any(), &DeleteParams::default()).await.map(drop);
-            apply::ignore_missing(deleted).map_err(Obstacle::of(Reason::StoreNotReady))?;
-        }
-    }
-    claim.pruned_after.clone_from(&claim.last_backup);
-    Ok(())
-}
-
-fn is_being_restored(context: &Context, id: &str) -> bool {
-    cached(&context.volumes).iter().any(|volume| {
-        let state = volume.status.as_ref().and_then(|status| status.state.as_deref());
-        let source = volume.spec.source.as_ref().and_then(|source| source.backup.as_ref());
-        source.is_some_and(|source| source.id == id) && matches!(state, None | Some("Creating" | "Restoring"))
-    })
 }
 
 /// The claim whose test is due for the longest time.

@@ -36,6 +36,8 @@ use crate::{apply, calls, hosts};
 pub const LABEL: &str = "holdfast.dev/restore-test";
 /// A test fails if something prevents it for this long.
 const HINDERED_MAX: Duration = Duration::from_secs(1800);
+/// Enough for 50 TiB at 100 MiB/s.
+const DURATION_MAX: Duration = Duration::from_hours(7 * 24);
 /// Longer than a plugin checks a file system.
 const CHECK_WITHIN: Duration = Duration::from_secs(2400);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -112,8 +114,14 @@ impl Tests {
 
 impl Test {
     async fn run(self) -> Outcome {
-        let mut hindered_since = None;
+        let (begun, mut hindered_since) = (Instant::now(), None);
         loop {
+            if begun.elapsed() > DURATION_MAX {
+                return (
+                    RestoreTestResult::Failed,
+                    "it has not ended within a week; test less often, or fewer claims".into(),
+                );
+            }
             match self.step().await {
                 Ok(Some(outcome)) => return outcome,
                 Ok(None) => {
@@ -211,7 +219,11 @@ impl Test {
             holder = Some(grant.epoch);
             match host.client.check_file_system(v1::CheckFileSystemRequest { volume: Some(grant) }).await {
                 Ok(answer) if answer.get_ref().file_system.is_empty() => {
-                    return Ok(passed("it has no file system yet"));
+                    let destroyed = "the backup has data, but no file system that a pod could mount";
+                    return Ok(match mover.is_empty(&self.source.line, &self.source.id).await? {
+                        true => passed("it has no file system yet"),
+                        false => (RestoreTestResult::Failed, destroyed.into()),
+                    });
                 }
                 Ok(answer) => return Ok(passed(&format!("its {} has no errors", answer.get_ref().file_system))),
                 Err(status) if status.code() == Code::DataLoss => {

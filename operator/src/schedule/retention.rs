@@ -1,7 +1,7 @@
 //! Decides which backups a schedule deletes. Pure, and independent of the present time, so that neither a wrong clock nor
 //! a long pause deletes more.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chrono::{DateTime, Datelike as _, Timelike as _};
 use chrono_tz::Tz;
@@ -13,28 +13,49 @@ pub struct Owner<'a> {
     pub cluster_id: &'a str,
     pub namespace: &'a str,
     pub schedule: &'a str,
-    pub claim: &'a str,
 }
 
-/// The identifiers of the owner's backups that no rule keeps. Damaged ones do not take the place of good ones.
+/// The identifiers of the backups of `claim` in `line` that no rule keeps. `listed`: the backups in all lines of the
+/// schedule. Damaged backups and incomplete groups do not take the place of good ones, and a good group is kept as a whole.
 pub fn expired<'a>(
     listed: &'a [v1::Backup],
     owner: &Owner<'_>,
+    (line, claim): (&str, &str),
     (keep, zone): (&Keep, Tz),
     damaged: &[String],
 ) -> Vec<&'a str> {
-    let is_owned = |backup: &&v1::Backup| {
-        backup.claim.as_ref().is_some_and(|of| {
-            [&of.cluster_id, &of.namespace, &of.schedule, &of.name]
-                == [owner.cluster_id, owner.namespace, owner.schedule, owner.claim]
-        })
-    };
-    let mut all: Vec<&v1::Backup> = listed.iter().filter(is_owned).filter(|_| !owner.cluster_id.is_empty()).collect();
+    let mut claims: BTreeMap<(&str, &str), Vec<&v1::Backup>> = BTreeMap::new();
+    let mut groups: BTreeMap<&str, Vec<&v1::Backup>> = BTreeMap::new();
+    for (backup, of) in listed.iter().filter_map(|backup| Some((backup, backup.claim.as_ref()?))) {
+        if !owner.cluster_id.is_empty()
+            && [&of.cluster_id, &of.namespace, &of.schedule] == [owner.cluster_id, owner.namespace, owner.schedule]
+        {
+            claims.entry((&backup.line, &of.name)).or_default().push(backup);
+            let group = if of.group.is_empty() { &backup.backup_id } else { &of.group };
+            groups.entry(group).or_default().extend((!damaged.contains(&backup.backup_id)).then_some(backup));
+        }
+    }
+    let size = |member: &v1::Backup| member.claim.as_ref().map_or(0, |of| of.group_size as usize);
+    groups.retain(|_, members| members.first().is_some_and(|member| members.len() >= size(member)));
+    let is_in = |members: &[&v1::Backup], id: &str| members.iter().any(|member| member.backup_id == id);
+    let good_ids: BTreeSet<&str> = groups.values().flatten().map(|member| member.backup_id.as_str()).collect();
     // Identifiers rise within a line even if clocks do not.
-    all.sort_by(|a, b| b.backup_id.cmp(&a.backup_id));
-    let good: Vec<&v1::Backup> = all.iter().copied().filter(|backup| !damaged.contains(&backup.backup_id)).collect();
-    let kept = &kept(&all, keep, zone) | &kept(&good, keep, zone);
-    all.iter().map(|backup| backup.backup_id.as_str()).filter(|id| !kept.contains(id)).collect()
+    claims.values_mut().for_each(|backups| backups.sort_by(|a, b| b.backup_id.cmp(&a.backup_id)));
+    let Some(all) = claims.get(&(line, claim)) else { return Vec::new() };
+    let newest_group = groups.values().find(|members| is_in(members, &all[0].backup_id));
+    // A claim that has left the group would keep its last backups, and with them those of the others, for ever.
+    let partners = claims.values().filter(|of| newest_group.is_some_and(|members| is_in(members, &of[0].backup_id)));
+    let mut kept_ids = BTreeSet::new();
+    for backups in partners.chain([all]) {
+        let good: Vec<_> =
+            backups.iter().copied().filter(|backup| good_ids.contains(backup.backup_id.as_str())).collect();
+        let intact: Vec<_> = backups.iter().copied().filter(|backup| !damaged.contains(&backup.backup_id)).collect();
+        kept_ids.extend([backups, &intact, &good].into_iter().flat_map(|backups| kept(backups, keep, zone)));
+    }
+    let is_kept = |member: &&v1::Backup| kept_ids.contains(member.backup_id.as_str());
+    let with_group: Vec<_> = groups.values().filter(|members| members.iter().any(is_kept)).flatten().collect();
+    kept_ids.extend(with_group.into_iter().map(|member| member.backup_id.as_str()));
+    all.iter().map(|backup| backup.backup_id.as_str()).filter(|id| !kept_ids.contains(id)).collect()
 }
 
 fn kept<'a>(newest_first: &[&'a v1::Backup], keep: &Keep, zone: Tz) -> BTreeSet<&'a str> {
@@ -62,7 +83,7 @@ fn kept<'a>(newest_first: &[&'a v1::Backup], keep: &Keep, zone: Tz) -> BTreeSet<
 mod tests {
     use super::*;
 
-    const OWNER: Owner<'static> = Owner { cluster_id: "c", namespace: "shop", schedule: "nightly", claim: "data" };
+    const OWNER: Owner<'static> = Owner { cluster_id: "c", namespace: "shop", schedule: "nightly" };
 
     /// Backups with the identifiers 00, 01 and so on, at these hours since Monday, 5 January 1970.
     fn backups(hours: impl IntoIterator<Item = u64>) -> Vec<v1::Backup> {
@@ -78,7 +99,7 @@ mod tests {
     }
 
     fn left(listed: &[v1::Backup], keep: &str, zone: Tz, damaged: &[String]) -> String {
-        let expired = expired(listed, &OWNER, (&serde_saphyr::from_str(keep).unwrap(), zone), damaged);
+        let expired = expired(listed, &OWNER, ("", "data"), (&serde_saphyr::from_str(keep).unwrap(), zone), damaged);
         listed
             .iter()
             .map(|backup| backup.backup_id.as_str())
@@ -111,5 +132,19 @@ mod tests {
             ("x".into(), "x".into(), String::new(), "x".into());
         *claims.next().unwrap() = None;
         assert_eq!(left(&listed, "{last: 1}", Tz::UTC, &[]), "00 01 02 03 04 06");
+    }
+
+    #[test]
+    fn the_last_whole_group_of_a_period_is_kept_as_a_whole() {
+        // Whole groups on 30 January and 1 February; between them, only `data` was completed.
+        let mut listed = backups([25, 25, 26, 27, 27].map(|day| day * 24));
+        let members = [("data", "a"), ("log", "a"), ("data", "b"), ("data", "c"), ("log", "c")];
+        for (backup, (name, group)) in listed.iter_mut().zip(members) {
+            let claim = backup.claim.as_mut().unwrap();
+            (claim.name, claim.group, claim.group_size) = (name.into(), group.into(), 2);
+        }
+        assert_eq!(left(&listed, "{monthly: 2}", Tz::UTC, &[]), "00 01 02 03 04");
+        assert_eq!(left(&listed, "{last: 1}", Tz::UTC, &[]), "01 03 04");
+        assert_eq!(left(&listed, "{last: 1}", Tz::UTC, &["04".into()]), "00 01 03 04", "its partner is damaged");
     }
 }

@@ -51,6 +51,8 @@ async fn change(
             create(client, &request).await?;
         }
         Some(Step::Idle) if content::tend(context, object, client, seen).await => {}
+        // These states can last for months, and snapshots need the key as the volume does.
+        Some(Step::Blocked { .. } | Step::Stuck { .. }) if content::tend_key(context, object, client, seen).await => {}
         Some(Step::Detach { volume_id, epoch }) => calls::detach(client, &volume_id, epoch).await?,
         Some(Step::Grow { volume_id, size_bytes }) => grow(client, &volume_id, size_bytes).await?,
         Some(Step::SetReplicas { volume_id, replicas }) => set_replicas(client, &volume_id, replicas).await?,

@@ -12,6 +12,7 @@ use holdfast_wire_api::labels::{LINE_LABEL, RESTORE_LABEL};
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::run_job_request::Work;
 
+use super::plan;
 use super::status::{Seen, is_restoring};
 use crate::backup_store::mover;
 use crate::calls;
@@ -68,6 +69,15 @@ pub async fn tend(context: &Context, object: &Volume, client: &Client, seen: &mu
         seen.obstacle = restored.err();
         return seen.obstacle.is_none();
     }
+    tend_key(context, object, client, seen).await
+}
+
+/// Wraps the key of a volume anew if another key wraps now. Returns whether the volume has changed.
+pub async fn tend_key(context: &Context, object: &Volume, client: &Client, seen: &mut Seen) -> bool {
+    let is_own = !seen.step.as_ref().is_some_and(plan::is_anothers);
+    let Some(volume) = seen.volume.clone().filter(|volume| is_own && volume.state() == v1::VolumeState::Ready) else {
+        return false;
+    };
     rewrap(context, object, client, &volume).await.unwrap_or_else(|obstacle| {
         seen.key_obstacle = Some(obstacle);
         false

@@ -59,9 +59,9 @@ pub enum SpecError {
     Replicas { replicas: u8 },
     #[error("an overcommit ratio of {percent} percent is not supported; use 100 to 1000")]
     Overcommit { percent: u16 },
-    #[error("a limit of {iops} requests per second is not supported; use 10 to 1000000000, or 0 for none")]
+    #[error("a limit of {iops} requests per second is not supported; use 10 to 1000000000")]
     Iops { iops: u64 },
-    #[error("a limit of {bytes} bytes per second is not supported; use 65536 to 1000000000000, or 0 for none")]
+    #[error("a limit of {bytes} bytes per second is not supported; use 65536 to 1000000000000")]
     BytesPerSecond { bytes: u64 },
     #[error("{count} labels are more than the 8 that a volume may have")]
     LabelCount { count: usize },

@@ -20,6 +20,8 @@ pub enum Fault {
     ListsNothing,
     Hangs,
     Full,
+    NotImplemented,
+    Archived,
 }
 
 /// Chooses the fault by the number of a request and its first line.
@@ -57,7 +59,7 @@ impl Proxy {
     fn serve(&self, number: usize, mut client: &TcpStream) -> io::Result<()> {
         let (mut reader, mut head) = (BufReader::new(client), String::new());
         while reader.read_line(&mut head)? > 2 {}
-        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let length = head.lines().find_map(|line| line.to_ascii_lowercase().strip_prefix("content-length: ")?.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
         reader.read_exact(&mut body)?;
         let fault = self.chooser.lock().unwrap_or_else(PoisonError::into_inner)(
@@ -67,6 +69,8 @@ impl Proxy {
         let answer = match fault {
             Some(Fault::Unavailable) => reply("503 Slow Down", ""),
             Some(Fault::Full) => reply("507 Insufficient Storage", "<Error><Code>StorageFull</Code></Error>"),
+            Some(Fault::NotImplemented) => reply("501 Not Implemented", ""),
+            Some(Fault::Archived) => reply("403 Forbidden", "<Error><Code>InvalidObjectState</Code></Error>"),
             Some(Fault::ListsNothing) => reply("200 OK", EMPTY_LIST),
             // Until the client gives up.
             Some(Fault::Hangs) => return reader.read(&mut [0]).map(drop),

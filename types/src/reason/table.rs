@@ -994,6 +994,11 @@ reasons! {
             "the daily check did not finish, so space is not freed and object locks are not extended"
             => "repair what the message names; the check is repeated";
     }
+    StoreChanged "StoreChanged" {
+        [Store("Degraded")]
+            "the object of a key was lost, locks keep a former mode, or locked backups were deleted outside their schedule"
+            => "find out who changes the store; `holdfast backup store rewind` brings locked backups back";
+    }
     SourceNotReady "SourceNotReady" {
         [Backup("Reconciling")]
             "the claim is not bound, the VolumeSnapshot is not ready, or the volume has no quorum"
@@ -1011,6 +1016,11 @@ reasons! {
         [Backup("Reconciling")]
             "no replica delivers the snapshot"
             => "start the storage nodes of the volume; the backup continues by itself";
+    }
+    SourceDamaged "SourceDamaged" {
+        [Backup("Stalled")]
+            "every replica has lost a block of the snapshot"
+            => "make a new backup, once the block is written again; a schedule does so at its next time";
     }
     BackupGone "BackupGone" {
         [Backup("Stalled"), Volume("Stalled")]

@@ -17,6 +17,8 @@ pub struct Config {
     pub pki: PathBuf,
     pub location: Location,
     pub key: UserKey,
+    /// If only one of these opens the store, `key` is added to it.
+    pub former_keys: Vec<UserKey>,
     pub options: Options,
     /// Bytes per second from the storage nodes, for each backup.
     pub read_limit: Option<NonZeroU64>,

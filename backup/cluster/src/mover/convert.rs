@@ -32,14 +32,23 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let reason = match &error {
             Error::Location { .. } | Error::Damaged { cause: FormatError::Newer { .. }, .. } => Reason::InvalidStore,
-            Error::Store { .. } | Error::Protocol(_) => Reason::StoreFailing,
+            Error::Store { .. } | Error::Full { .. } | Error::NotLocked { .. } | Error::Protocol(_) => {
+                Reason::StoreFailing
+            }
             Error::Denied { .. } | Error::ReadOnly { .. } => Reason::StoreDenied,
-            Error::NoStore { .. } | Error::FormatMissing { .. } | Error::OtherStore { .. } => Reason::OtherStore,
+            Error::NoStore { .. } | Error::FormatMissing { .. } | Error::OtherStore { .. } | Error::Unmounted => {
+                Reason::OtherStore
+            }
             Error::WrongKey { .. } | Error::KeyInUse { .. } | Error::UnknownKey { .. } => Reason::WrongKey,
-            Error::NotAtomic { .. } => Reason::NotAtomic,
+            Error::NotAtomic { .. } | Error::NoAtomicCreation { .. } => Reason::NotAtomic,
             Error::UnknownBackup { .. } | Error::Unfinished { .. } | Error::Cancelled { .. } => Reason::BackupGone,
-            Error::Damaged { .. } | Error::Missing { .. } | Error::Differs { .. } => Reason::BackupDamaged,
+            Error::Damaged { .. }
+            | Error::Missing { .. }
+            | Error::Differs { .. }
+            | Error::Unreadable { .. }
+            | Error::Archived { .. } => Reason::BackupDamaged,
             Error::Snapshot(_) => Reason::SnapshotUnreadable,
+            Error::SnapshotDamaged(_) => Reason::SourceDamaged,
             Error::Target(_) => Reason::RestoreFailed,
         };
         Failure::new(reason, error)

@@ -1,10 +1,11 @@
 //! [`Jobs`]: runs each job until it succeeds, or until nobody asks for it any more.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use holdfast_backup_repository::BackupId;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::run_job_request::Work;
 use tokio::sync::watch;
@@ -78,8 +79,8 @@ impl Jobs {
     ) {
         let mut pause = PAUSE_MIN;
         tracing::info!(job = name, "job started");
-        while let Some((request, running)) = self.state(&name) {
-            let failure = match worker.attempt(request, &done_bytes, &running).await {
+        while let Some(request) = self.request(&name) {
+            let failure = match worker.attempt(request, &done_bytes, |backup| self.has_backup(backup)).await {
                 Ok(done) => {
                     tracing::info!(
                         job = name,
@@ -102,14 +103,15 @@ impl Jobs {
         }
     }
 
-    /// The last request for a job, and the backups of all jobs.
-    fn state(&self, name: &str) -> Option<(v1::RunJobRequest, BTreeSet<String>)> {
-        let jobs = self.lock();
-        let backup = |job: &Job| match &job.request.work {
-            Some(Work::Backup(job)) => Some(job.backup.as_ref()?.backup_id.clone()),
-            _ => None,
-        };
-        Some((jobs.get(name)?.request.clone(), jobs.values().filter_map(backup).collect()))
+    fn request(&self, name: &str) -> Option<v1::RunJobRequest> {
+        Some(self.lock().get(name)?.request.clone())
+    }
+
+    fn has_backup(&self, id: BackupId) -> bool {
+        self.lock().values().any(|job| match &job.request.work {
+            Some(Work::Backup(job)) => job.backup.as_ref().is_some_and(|backup| backup.backup_id.parse() == Ok(id)),
+            _ => false,
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Job>> {

@@ -39,7 +39,8 @@ impl Service {
 impl Mover for Service {
     async fn open_store(&self, request: Request<v1::OpenStoreRequest>) -> Answer<v1::OpenStoreResponse> {
         let expected = Some(request.get_ref().store_id.as_str()).filter(|id| !id.is_empty());
-        Ok(Response::new(v1::OpenStoreResponse { store_id: self.worker.store(expected).await?.id().to_string() }))
+        let store_id = self.worker.store_with_key(expected).await?.id().to_string();
+        Ok(Response::new(v1::OpenStoreResponse { store_id, warning: self.worker.checks.warning().unwrap_or_default() }))
     }
 
     async fn list_backups(&self, request: Request<v1::ListBackupsRequest>) -> Answer<v1::ListBackupsResponse> {
@@ -53,12 +54,13 @@ impl Mover for Service {
     }
 
     async fn get_backup(&self, request: Request<v1::GetBackupRequest>) -> Answer<v1::GetBackupResponse> {
-        let v1::GetBackupRequest { store_id, line, backup_id } = request.into_inner();
+        let v1::GetBackupRequest { store_id, line, backup_id, read_map } = request.into_inner();
         let store = self.worker.store(Some(&store_id)).await?;
         let id = parse(&backup_id)?;
         let line = if line.is_empty() { store.find(id).await.map_err(Failure::from)? } else { parse(&line)? };
         let summary = store.summary(line, id).await.map_err(Failure::from)?;
-        Ok(Response::new(v1::GetBackupResponse { backup: Some(convert::message(line, id, summary)) }))
+        let is_empty = read_map && store.manifest(line, id).await.map_err(Failure::from)?.pages.entries.is_empty();
+        Ok(Response::new(v1::GetBackupResponse { backup: Some(convert::message(line, id, summary)), is_empty }))
     }
 
     async fn delete_backup(&self, request: Request<v1::DeleteBackupRequest>) -> Answer<v1::DeleteBackupResponse> {

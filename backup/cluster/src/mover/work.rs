@@ -1,6 +1,5 @@
 //! [`Worker`]: opens the store, and makes one attempt of a job.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,7 +8,7 @@ use anyhow::Context as _;
 use holdfast_attach_handle::Volume;
 use holdfast_attach_peers::{AttachMode, IdentityPaths, NodeAddress, PeersConfig};
 use holdfast_backup_format::Manifest;
-use holdfast_backup_mover::{BackupState, BackupStore, Copied, Depth, Error, ListedBackup, OnDamage, Run, Target};
+use holdfast_backup_mover::{BackupState, BackupStore, Copied, Error, ListedBackup, OnDamage, Run, Target};
 use holdfast_backup_repository::{BackupId, State};
 use holdfast_encryption_cipher::{Cipher, VolumeKey};
 use holdfast_types::id::VolumeId;
@@ -21,6 +20,7 @@ use holdfast_wire_transport::TlsConfigs;
 use holdfast_wire_transport::pki::Identity;
 use tokio::sync::{Mutex, Semaphore};
 
+use super::check::Checks;
 use super::config::Config;
 use super::convert::{self, Failure, parse};
 use super::metrics::Metrics;
@@ -30,13 +30,8 @@ use crate::source::Source;
 
 /// Backups at the same time, and restores besides them: a restore does not wait for a long backup.
 const JOBS_MAX: usize = 2;
-/// Restores of a deleted backup have this long to finish.
-const GRACE: Duration = Duration::from_hours(24);
-/// A run that is this old and is no job of this mover was abandoned. It keeps its packs and those of its parent.
-const ABANDONED_AFTER_MS: u64 = 7 * 86_400_000;
 /// The operator has just created the volume, whose replicas may still be starting.
 const ATTACH_TIMEOUT: Duration = UNAVAILABLE_AFTER.saturating_mul(2);
-const DAMAGED_LISTED_MAX: usize = 100;
 
 pub struct Worker {
     pub metrics: Arc<Metrics>,
@@ -44,6 +39,9 @@ pub struct Worker {
     store: Mutex<Option<Arc<BackupStore>>>,
     backups: Semaphore,
     restores: Semaphore,
+    /// Restore tests, for which no restore waits.
+    tests: Semaphore,
+    pub checks: Checks,
 }
 
 /// The target of a restore that only reads.
@@ -57,6 +55,8 @@ impl Worker {
             store: Mutex::default(),
             backups: Semaphore::new(JOBS_MAX),
             restores: Semaphore::new(JOBS_MAX),
+            tests: Semaphore::new(1),
+            checks: Checks::default(),
         }
     }
 
@@ -68,15 +68,11 @@ impl Worker {
 
     /// Returns the store, once its location has answered that it still is the expected one. `None`: any, or a new one.
     pub async fn store(&self, expected: Option<&str>) -> Result<Arc<BackupStore>, Failure> {
-        let Config { location, key, options, .. } = &self.config;
         let mut opened = self.store.lock().await;
         let store = match opened.clone().filter(|store| expected == Some(&store.id().to_string())) {
             Some(store) => store,
             None => {
-                let store = match expected.is_none() && !options.read_only {
-                    true => BackupStore::create(location, key, *options).await?.0,
-                    false => BackupStore::open(location, key, *options).await?,
-                };
+                let store = self.open(expected).await?;
                 if expected.is_none_or(|expected| expected == store.id().to_string()) {
                     store.check_atomic().await?;
                 }
@@ -88,24 +84,49 @@ impl Worker {
         Ok(store)
     }
 
-    /// `running`: the backups that are jobs of this mover.
+    /// As [`Worker::store`], and checks that a new process could open the store too.
+    pub async fn store_with_key(&self, expected: Option<&str>) -> Result<Arc<BackupStore>, Failure> {
+        let store = self.store(expected).await?;
+        self.checks.note(store.check_own_key().await?);
+        Ok(store)
+    }
+
+    async fn open(&self, expected: Option<&str>) -> Result<BackupStore, Error> {
+        let Config { location, key, former_keys, options, .. } = &self.config;
+        let opened = match expected.is_none() && !options.read_only {
+            true => BackupStore::create(location, key, *options).await.map(|(store, _)| store),
+            false => BackupStore::open(location, key, *options).await,
+        };
+        let Err(Error::WrongKey { keys, .. }) = &opened else { return opened };
+        let Some(former) = former_keys.iter().find(|former| keys.contains(&former.name())) else { return opened };
+        let store = BackupStore::open(location, former, *options).await?;
+        if expected.is_some_and(|id| id != store.id().to_string()) || store.is_key_removed(&key.name()).await? {
+            return opened;
+        }
+        store.add_key(key).await?;
+        tracing::info!(key = key.name(), "added the new key to the store");
+        BackupStore::open(location, key, *options).await
+    }
+
+    /// `is_running`: whether a backup is a job of this mover.
     pub async fn attempt(
         &self,
         request: v1::RunJobRequest,
         done_bytes: &Arc<AtomicU64>,
-        running: &BTreeSet<String>,
+        is_running: impl Fn(BackupId) -> bool + Sync,
     ) -> Result<v1::RunJobResponse, Failure> {
         let work = request.work.ok_or_else(|| Failure::invalid("the job has no work"))?;
         let _turn = match &work {
             Work::Backup(_) => self.backups.acquire().await.ok(),
+            Work::Restore(job) if job.read_back || job.target.is_none() => self.tests.acquire().await.ok(),
             Work::Restore(_) => self.restores.acquire().await.ok(),
             Work::Check(_) => None,
         };
-        let store = self.store(Some(&request.store_id)).await?;
+        let store = self.store_with_key(Some(&request.store_id)).await?;
         match work {
             Work::Backup(job) => self.back_up(&store, job, done_bytes).await,
             Work::Restore(job) => self.restore(&store, &job, done_bytes).await,
-            Work::Check(job) => self.check(&store, job, running).await,
+            Work::Check(job) => self.checks.run(&store, job, self.config.options.read_only, is_running).await,
         }
     }
 
@@ -143,7 +164,7 @@ impl Worker {
         self.metrics.read_bytes.fetch_add(copied.read_bytes, Ordering::Relaxed);
         self.metrics.sent_bytes.fetch_add(copied.sent_bytes, Ordering::Relaxed);
         self.metrics.unlisted_changes.fetch_add(copied.found_unlisted_change.into(), Ordering::Relaxed);
-        store.lock(line, Some(backup), unix_ms()).await?;
+        self.checks.note(store.lock(line, Some(backup), unix_ms()).await?.warning());
         Ok(v1::RunJobResponse {
             read_bytes: copied.read_bytes,
             sent_bytes: copied.sent_bytes,
@@ -195,54 +216,12 @@ impl Worker {
         let key = VolumeKey::from_field(&grant.volume_key).map_err(anyhow::Error::msg)?;
         Destination::attach(peers, volume, AttachMode::Resume { epoch: grant.epoch }, key, ATTACH_TIMEOUT).await
     }
-
-    async fn check(
-        &self,
-        store: &Arc<BackupStore>,
-        job: v1::CheckJob,
-        running: &BTreeSet<String>,
-    ) -> Result<v1::RunJobResponse, Failure> {
-        let mut answer = v1::RunJobResponse { done: true, ..Default::default() };
-        let mut damaged = BTreeSet::new();
-        for line in store.lines().await? {
-            // Locks come first, because they expire.
-            if !self.config.options.read_only
-                && let Err(error) = maintain(store, line, running).await
-            {
-                let failure =
-                    Failure::new(Reason::CheckFailed, anyhow::Error::new(error).context(format!("line {line}")));
-                answer.failure.get_or_insert(failure.into());
-            }
-            let depth = if job.read_data { Depth::Data } else { Depth::Lengths };
-            let verified = holdfast_backup_mover::verify(store, line, depth).await?;
-            answer.backups += verified.backups as u64;
-            answer.stored_bytes += verified.pack_bytes;
-            for damage in verified.damage {
-                tracing::error!(backups = ?damage.backups, "the store has lost data: {}", damage.cause);
-                damaged.extend(damage.backups);
-            }
-        }
-        answer.damaged_backup_ids = damaged.iter().rev().take(DAMAGED_LISTED_MAX).map(BackupId::to_string).collect();
-        Ok(answer)
-    }
 }
 
 impl Target for Nowhere {
     fn write(&self, _: u64, _: &[u8]) -> std::io::Result<()> {
         Ok(())
     }
-}
-
-async fn maintain(store: &BackupStore, line: VolumeId, running: &BTreeSet<String>) -> Result<(), Error> {
-    let locked = store.lock(line, None, unix_ms()).await;
-    for run in store.list(line).await? {
-        let is_old = run.id.unix_ms() + ABANDONED_AFTER_MS < unix_ms();
-        if matches!(run.state, BackupState::Unfinished) && is_old && !running.contains(&run.id.to_string()) {
-            tracing::warn!(backup = %run.id, "cancelling a backup that was begun more than a week ago");
-            store.cancel(line, run.id).await?;
-        }
-    }
-    store.sweep(line, unix_ms(), GRACE).await.and(locked)
 }
 
 /// The newest earlier backup whose snapshot still exists; without one, the newest earlier one.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure of a test's own set-up needs no words")]
 
+mod stores;
 mod volume;
 
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use holdfast_backup_format::SLOT_BYTES;
-use holdfast_backup_mover::{BackupStore, Depth, Error, Location, OnDamage, Options, verify};
+use holdfast_backup_mover::{BackupStore, Depth, Error, Location, OnDamage, Options};
 use holdfast_encryption_cipher::UserKey;
 use holdfast_testkit_random::Prng;
 
@@ -69,7 +70,7 @@ async fn every_backup_stays_whole_while_the_volume_changes_and_others_are_delete
         for (backup, content) in &kept {
             backups.check(*backup, content).await;
         }
-        let verified = verify(&backups.store, LINE, Depth::Data).await.unwrap();
+        let verified = backups.verify(Depth::Data).await.unwrap();
         assert!(verified.damage.is_empty() && verified.backups == kept.len(), "seed {seed}: {verified:?}");
         assert_eq!(verified.pack_bytes, backups.stored_bytes(), "seed {seed}: no pack is left that no backup names");
     }
@@ -136,8 +137,8 @@ async fn a_changed_byte_is_found_and_skipped_and_the_next_backup_replaces_its_pa
     volume.write([1500]);
     let (second, _) = backups.create(&mut volume).await;
     flip(&backups.packs()[0], SLOT_BYTES + 100);
-    assert!(verify(&backups.store, LINE, Depth::Lengths).await.unwrap().damage.is_empty());
-    let damage = verify(&backups.store, LINE, Depth::Data).await.unwrap().damage;
+    assert!(backups.verify(Depth::Lengths).await.unwrap().damage.is_empty());
+    let damage = backups.verify(Depth::Data).await.unwrap().damage;
     assert!(damage.len() == 1 && damage[0].backups == [first, second], "{damage:?}");
 
     assert!(matches!(backups.restore(second, OnDamage::Fail).await, Err(Error::Damaged { .. })));
@@ -163,7 +164,7 @@ async fn whatever_object_of_the_parent_is_lost_the_next_backup_is_whole() {
         assert!(backups.restore(parent, OnDamage::Fail).await.is_err());
         // A backup itself reads the manifest and the pages that have changed, but no slots.
         if object == 0 {
-            assert_eq!(verify(&backups.store, LINE, Depth::Data).await.unwrap().damage.len(), 1);
+            assert_eq!(backups.verify(Depth::Data).await.unwrap().damage.len(), 1);
             assert!(!backups.restore(parent, OnDamage::Skip).await.unwrap().1.lost.is_empty());
         }
         volume.write([1]);

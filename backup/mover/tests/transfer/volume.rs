@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use holdfast_backup_format::{Manifest, SLOT_BYTES, Summary};
 use holdfast_backup_mover::{
-    BackupStore, Copied, Error, Location, OnDamage, Options, Ranges, Restored, Run, Snapshot, Target,
+    BackupStore, Copied, Depth, Error, Location, OnDamage, Options, Ranges, Restored, Run, Snapshot, Target, Verified,
 };
 use holdfast_backup_repository::BackupId;
 use holdfast_encryption_cipher::UserKey;
@@ -192,6 +192,10 @@ impl Backups {
             holdfast_backup_mover::restore(&self.store, LINE, &manifest, Arc::clone(&image), on_damage, &0.into())
                 .await?;
         Ok((image.slots.lock().unwrap().clone(), restored))
+    }
+
+    pub async fn verify(&self, depth: Depth) -> Result<Verified, Error> {
+        holdfast_backup_mover::verify(&self.store, LINE, depth, &0.into()).await
     }
 
     /// Deletes all unused packs.

@@ -499,6 +499,22 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              reading:
+                description: The progress of a monthly check that is under way.
+                nullable: true
+                properties:
+                  done:
+                    description: Number of parts that were read.
+                    format: int32
+                    type: integer
+                  parts:
+                    description: Number of parts.
+                    format: int32
+                    type: integer
+                required:
+                - done
+                - parts
+                type: object
               storeId:
                 description: >-
                   Identifier of the store, generated when it was created. No other store is

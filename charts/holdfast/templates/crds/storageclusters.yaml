@@ -140,6 +140,14 @@ spec:
                   with `holdfast.dev/encryption`.
                 nullable: true
                 properties:
+                  formerKmsSockets:
+                    description: "Sockets of further plugins, which only unwrap: for a change of the key with plugins that have one key each. Allowed: at most 4 entries."
+                    items:
+                      maxLength: 253
+                      pattern: ^(/[-_.a-zA-Z0-9]+){2,}$
+                      type: string
+                    maxItems: 4
+                    type: array
                   kmsSocket:
                     description: |-
                       Path of the Unix socket of a plugin with the KMS v2 API of Kubernetes, for volumes with `kms`. The plugin must run

@@ -133,6 +133,29 @@ spec:
                 description: Name of the claim that was backed up.
                 nullable: true
                 type: string
+              claimSettings:
+                description: |-
+                  The StorageClass, access modes and labels that the claim had when the snapshot was taken; until the backup is
+                  complete.
+                nullable: true
+                properties:
+                  accessModes:
+                    default: []
+                    description: As in the claim.
+                    items:
+                      type: string
+                    type: array
+                  labels:
+                    additionalProperties:
+                      type: string
+                    default: {}
+                    description: As in the claim.
+                    type: object
+                  storageClass:
+                    default: ""
+                    description: "Empty: none."
+                    type: string
+                type: object
               completionTime:
                 description: When the backup was found complete.
                 format: date-time
@@ -201,6 +224,9 @@ spec:
                 description: Progress of the backup, as the offset up to which the volume is copied.
                 nullable: true
                 x-kubernetes-int-or-string: true
+              encrypted:
+                description: Whether the volume was encrypted.
+                type: boolean
               line:
                 description: "The backups that may share data with it: those of one volume with its clones and restores."
                 nullable: true
@@ -210,6 +236,11 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              progressTime:
+                description: When `done` last changed, to the minute; until the backup is complete.
+                format: date-time
+                nullable: true
+                type: string
               rootHash:
                 description: Hash of the data. Backups with equal data in one store have the same hash.
                 nullable: true

@@ -70,6 +70,15 @@ spec:
                     minimum: 1.0
                     nullable: true
                     type: integer
+                  formerClaimDays:
+                    description: |-
+                      Deletes the backups of a claim that was deleted, replaced or is no longer selected, once the newest backup of the
+                      schedule is this many days later than the last of them. Default: they stay. Allowed: 1 to 10000.
+                    format: int32
+                    maximum: 10000.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
                   hourly:
                     description: "Keeps the last backup of each hour, for this many hours. Allowed: 1 to 1000."
                     format: int32

@@ -85,9 +85,6 @@ spec:
                 - kms
                 nullable: true
                 type: string
-                x-kubernetes-validations:
-                - message: "the encryption of a volume cannot be changed: restore a backup of it to another volume"
-                  rule: self == oldSelf
               logicalBlockSize:
                 description: "Smallest write in bytes: 512 or 4096; immutable. Default: 4096, for clones the value of their source."
                 format: int32

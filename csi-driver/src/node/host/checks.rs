@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_attach_peers::NodeAddress;
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_host::command::CommandError;
-use holdfast_host::content::Content;
+use holdfast_host::content::{Content, Note, Plan};
 use holdfast_host::file_system::{self, FileSystem};
 use holdfast_host::mounts::{self, MountsError};
 use holdfast_types::id::VolumeId;
@@ -73,8 +73,10 @@ impl Checks {
     }
 }
 
+/// `None`: the device seems to be empty. Content that a mount would refuse is lost data.
 fn check(device: &Path) -> Result<Option<FileSystem>, Status> {
-    let Some(kind) = Content::of(device).map_err(NodeError::from)?.file_system() else { return Ok(None) };
+    let plan = Content::of(device).map_err(NodeError::from)?.plan(device, Note::Nothing, None);
+    let Plan::Use(kind) = plan.map_err(|refusal| Status::data_loss(rpc::text(&refusal)))? else { return Ok(None) };
     // A backup of a mounted file system has a journal and open files that were deleted. A mount resolves both. The
     // directory is not removed with its content, in case it is still mounted.
     let target =
@@ -91,5 +93,19 @@ fn check(device: &Path) -> Result<Option<FileSystem>, Status> {
     match file_system::find_errors(device, kind).map_err(NodeError::from)? {
         Some(report) => Err(Status::data_loss(report)),
         None => Ok(Some(kind)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_without_a_file_system_fail_the_check() {
+        let image = tempfile::NamedTempFile::new().unwrap();
+        image.as_file().set_len(16 << 20).unwrap();
+        assert_eq!(check(image.path()).unwrap(), None);
+        std::os::unix::fs::FileExt::write_all_at(image.as_file(), b"data", 70_000).unwrap();
+        assert_eq!(check(image.path()).unwrap_err().code(), tonic::Code::DataLoss);
     }
 }

@@ -325,10 +325,12 @@ fn with_host_api(inputs: &Inputs<'_>, mut spec: Value) -> Value {
         add(mounts, json!({ "name": "keys", "mountPath": "/keys", "readOnly": true }));
         add(arguments, json!("--wrapping-keys=/keys"));
     }
-    if let Some((directory, socket)) = encryption.kms_socket.as_ref().and_then(|path| path.rsplit_once('/')) {
-        add("/volumes", host_path("kms", directory, "DirectoryOrCreate"));
-        add(mounts, json!({ "name": "kms", "mountPath": "/kms" }));
-        add(arguments, json!(format!("--kms-socket=/kms/{socket}")));
+    let sockets = encryption.kms_socket.iter().chain(&encryption.former_kms_sockets);
+    for (number, (directory, socket)) in sockets.filter_map(|path| path.rsplit_once('/')).enumerate() {
+        let name = if number == 0 { "kms".to_owned() } else { format!("kms-{number}") };
+        add("/volumes", host_path(&name, directory, "DirectoryOrCreate"));
+        add(mounts, json!({ "name": name, "mountPath": format!("/{name}") }));
+        add(arguments, json!(format!("--kms-socket=/{name}/{socket}")));
     }
     spec
 }

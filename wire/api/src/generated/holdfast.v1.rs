@@ -4925,6 +4925,9 @@ pub struct OpenStoreResponse {
     /// Generated when the store was created.
     #[prost(string, tag = "1")]
     pub store_id: ::prost::alloc::string::String,
+    /// A problem of the last day that failed no job, such as a lost object of a key that was written again; empty: none.
+    #[prost(string, tag = "2")]
+    pub warning: ::prost::alloc::string::String,
 }
 /// The line to list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4955,6 +4958,9 @@ pub struct GetBackupRequest {
     /// 24 hexadecimal digits.
     #[prost(string, tag = "3")]
     pub backup_id: ::prost::alloc::string::String,
+    /// Also read its map, to set `is_empty`.
+    #[prost(bool, tag = "4")]
+    pub read_map: bool,
 }
 /// The backup.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4962,6 +4968,9 @@ pub struct GetBackupResponse {
     /// Never absent.
     #[prost(message, optional, tag = "1")]
     pub backup: ::core::option::Option<Backup>,
+    /// The backup has only zeroes. Set only with `read_map`.
+    #[prost(bool, tag = "2")]
+    pub is_empty: bool,
 }
 /// The backup to delete.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5131,6 +5140,12 @@ pub struct CheckJob {
     /// Read and authenticate all data. Otherwise only the lengths of objects are checked.
     #[prost(bool, tag = "1")]
     pub read_data: bool,
+    /// If not zero, the job only reads and authenticates one of this many parts of the data, and does nothing else.
+    #[prost(uint32, tag = "2")]
+    pub parts: u32,
+    /// The number of that part, from zero.
+    #[prost(uint32, tag = "3")]
+    pub part: u32,
 }
 /// The state of a job.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

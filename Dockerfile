@@ -1,6 +1,5 @@
 # The image of all of Holdfast's processes: each pod says which program it runs and as whom.
-# `docker build .` compiles the programs in the image; `--target prebuilt` takes them from the build context
-# (`cargo xtask image`). The order of the stages lets builders that build all stages up to the target do that too.
+# `cargo xtask image` uses only the stage `base`, and adds programs that were compiled outside.
 
 FROM debian:trixie-slim AS base
 # mkfs, fsck and resize of both file systems; mount, blkid and blockdev; smartctl for the wear of disks; the authorities of
@@ -11,9 +10,6 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt /var/log/apt /var/log/dpkg.log
 USER 65534:65534
 CMD ["holdfast", "--help"]
-
-FROM base AS prebuilt
-COPY holdfast holdfast-csi holdfast-operator /usr/bin/
 
 FROM rust:1.95-trixie AS build
 WORKDIR /holdfast

@@ -89,9 +89,66 @@ pub struct StorageClusterSpec {
     /// on. It needs no FUSE, but requests of an agent that has ended wait for a timer of one second.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prefer_nbd: bool,
+    /// Further labels and annotations of the pods of this cluster, such as those that switch a service mesh off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pods: Option<PodMetadata>,
+    /// Where the processes that attach volumes run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub csi: Option<CsiPlacement>,
+    /// Storage nodes whose disks are still on Kubernetes nodes after Kubernetes was installed anew. Only for `devices` and
+    /// `hostPath`, and only when this object is created; it can be removed once the cluster is ready.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 1088))]
+    pub former_members: Vec<FormerMember>,
     /// While this is true, the operator changes nothing in this cluster. Volumes stay available.
     #[serde(default)]
     pub paused: bool,
+}
+
+/// Labels and annotations of pods. Those that the operator sets itself cannot be changed.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PodMetadata {
+    /// Further labels.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Further annotations.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
+}
+
+/// Where the processes that attach volumes run.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CsiPlacement {
+    /// Labels that a Kubernetes node needs to run agent, keeper and CSI plugin, and so pods with volumes. Drain a node
+    /// before it loses them: its devices end with these pods. Default: every node with Linux.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_selector: BTreeMap<String, String>,
+    /// Labels that a Kubernetes node needs to run the CSI controller.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub controller_node_selector: BTreeMap<String, String>,
+    /// Tolerations of the CSI controller, for Kubernetes nodes with taints.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub controller_tolerations: Vec<Toleration>,
+    /// Resource requests and limits (CPU, memory) of each container of the CSI controller.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub controller_resources: Option<ResourceRequirements>,
+}
+
+/// A storage node of a former installation.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FormerMember {
+    /// The name that its pod had, such as `main-main-0`.
+    #[schemars(length(min = 1, max = 63))]
+    pub name: String,
+    /// The identifier that its disks are formatted for.
+    #[schemars(regex(pattern = r"^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$"))]
+    pub node_id: String,
+    /// Name of the Kubernetes node that has its disks.
+    #[schemars(length(min = 1, max = 253))]
+    pub kubernetes_node: String,
 }
 
 /// What wraps the keys of encrypted volumes.
@@ -226,8 +283,8 @@ pub struct RawDevice {
     /// as in clouds: a new volume of that driver is an empty disk too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub all_empty: Option<bool>,
-    /// Shell pattern for the path of a device or of a link to it, such as `/dev/disk/by-id/nvme-*`. It also selects
-    /// partitions, logical volumes and remote disks; without it, a rule selects whole local disks only.
+    /// Shell pattern for the path of a device or of a link to it, such as `/dev/disk/by-partlabel/holdfast-*`. It also
+    /// selects partitions, logical volumes and remote disks; without it, a rule selects whole local disks only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024), regex(pattern = r"^/dev/[!-~]+$"))]
     pub path_pattern: Option<String>,
@@ -417,6 +474,9 @@ pub struct StorageClusterStatus {
     /// Number of volumes in the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes: Option<VolumeCounts>,
+    /// The wrapping keys that encrypted volumes need, with the number of volumes for each.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub wrapping_keys: BTreeMap<String, i32>,
 }
 
 /// State of one storage node.

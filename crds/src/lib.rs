@@ -32,9 +32,9 @@ pub use backup_store::{
     ObjectLock, Reading, S3Location, TransferLimits,
 };
 pub use cluster::{
-    Capacity, Defaults, DeletionPolicy, Disruption, Encryption, HostPathDisk, MemberStatus, Members, NodeGroup,
-    PodFailover, RawDevice, Security, Storage, StorageCluster, StorageClusterSpec, StorageClusterStatus, Update,
-    UpdateType, VolumeClaimDisk, VolumeCounts,
+    Capacity, CsiPlacement, Defaults, DeletionPolicy, Disruption, Encryption, FormerMember, HostPathDisk, MemberStatus,
+    Members, NodeGroup, PodFailover, PodMetadata, RawDevice, Security, Storage, StorageCluster, StorageClusterSpec,
+    StorageClusterStatus, Update, UpdateType, VolumeClaimDisk, VolumeCounts,
 };
 pub use node::{StorageDisk, StorageDiskSpec, StorageDiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
 pub use schedule::{

@@ -8,6 +8,8 @@ pub const CSI_DRIVER: &str = "csi.holdfast.dev";
 pub const VOLUME_FINALIZER: &str = "holdfast.dev/volume";
 /// Annotation of a Volume object that was created for an existing volume without an object: the volume's identifier.
 pub const ADOPTED: &str = "holdfast.dev/adopted-volume-id";
+/// Annotation of a Volume: the identifier of its volume. Programs that restore objects drop their status.
+pub const VOLUME_ID: &str = "holdfast.dev/volume-id";
 /// Annotation of a claim: `true` lets the backup of an encrypted volume be restored to it without encryption.
 pub const DECRYPT: &str = "holdfast.dev/decrypt";
 /// Annotation of a pod: `allow` lets it leave a dead Kubernetes node despite volumes of other drivers; `forbid` keeps it.
@@ -20,6 +22,8 @@ pub const CLUSTER_FINALIZER: &str = "holdfast.dev/cluster";
 pub const LABEL_CLUSTER: &str = "holdfast.dev/cluster";
 /// Label of the pods of storage nodes; its value is the name of their node group.
 pub const LABEL_GROUP: &str = "holdfast.dev/group";
+/// Label of the pod of a storage node that has no working disk, and that the PodDisruptionBudget does not protect.
+pub const LABEL_WITHOUT_DISK: &str = "holdfast.dev/without-disk";
 /// Label of a StorageDisk; its value is the name of the StorageNode that has the disk.
 pub const LABEL_NODE: &str = "holdfast.dev/node";
 /// Label of a VolumeBackup; its value is the name of the schedule that created it.

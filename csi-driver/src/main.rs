@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 use holdfast_crds::ClusterRef;
 use holdfast_csi_driver::controller::cluster::Cluster;
-use holdfast_csi_driver::controller::{ClusterReady, Controller, Inner, attachments, capacity_objects, restores};
+use holdfast_csi_driver::controller::{AlwaysReady, Controller, Inner, attachments, capacity_objects, restores};
 use holdfast_csi_driver::identity::Identity;
 use holdfast_csi_driver::metrics::Metrics;
 use holdfast_csi_driver::node::host::Host;
@@ -164,7 +164,7 @@ async fn serve_controller(options: ControllerOptions) -> Result<()> {
     if options.publish_capacity {
         tokio::spawn(capacity_objects::keep(Arc::clone(&inner), options.pod_name));
     }
-    let identity = Identity::service(Arc::new(ClusterReady(inner.clone())));
+    let identity = Identity::service(Arc::new(AlwaysReady));
     let routes = Controller::add_to(tonic::service::Routes::new(identity), inner, metrics);
     tracing::info!(endpoint = %options.endpoint.display(), "starting the controller service");
     Ok(server::serve(routes, &options.endpoint, shutdown).await?)

@@ -182,6 +182,8 @@ impl<'a> Environment<'a> {
         self.delete_cluster().await?;
         run("helm", &["uninstall", RELEASE, "--namespace", SYSTEM, "--wait"], ROLLOUT_TIMEOUT).await?;
         kubectl(&["delete", "clusterrole", "holdfast-csi-controller", "holdfast-csi-controller-namespaced"]).await?;
+        kubectl(&["delete", "validatingadmissionpolicy,validatingadmissionpolicybinding", "holdfast-local-disks"])
+            .await?;
         kubectl(&[
             "delete",
             "crd",

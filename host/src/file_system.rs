@@ -112,6 +112,10 @@ impl FromStr for FileSystem {
     }
 }
 
+/// The features that Linux 5.10 can mount, because a volume may move to any node. Versions of xfsprogs without this file
+/// set no later ones.
+const XFS_OF_OLDEST_KERNEL: &str = "/usr/share/xfsprogs/mkfs/lts_5.10.conf";
+
 /// Creates a file system over any existing content. The caller must have checked that no data is lost. `options` are
 /// passed to mkfs unchanged.
 pub fn make(device: &Path, kind: FileSystem, before: Before, options: &[String]) -> Result<(), FileSystemError> {
@@ -125,6 +129,9 @@ pub fn make(device: &Path, kind: FileSystem, before: Before, options: &[String])
         FileSystem::Ext4 => command.args(["-q", "-F", "-m", "0", "-e", "remount-ro"]),
         FileSystem::Xfs => command.args(["-q", "-f"]),
     };
+    if kind == FileSystem::Xfs && has_usable_xfs_options() {
+        command.args(["-c", &format!("options={XFS_OF_OLDEST_KERNEL}")]);
+    }
     match (kind, before) {
         (FileSystem::Ext4, Before::Zeroes) => command.args(["-E", "nodiscard"]),
         (FileSystem::Xfs, Before::Zeroes) => command.arg("-K"),
@@ -132,6 +139,13 @@ pub fn make(device: &Path, kind: FileSystem, before: Before, options: &[String])
     };
     command::run(command.args(options).arg(device), MKFS_WITHIN, &[0])?;
     Ok(())
+}
+
+/// In xfsprogs 6.1, `mkfs.xfs` refuses its own file. Its defaults suit that kernel.
+fn has_usable_xfs_options() -> bool {
+    let is_misplaced =
+        |text: String| text.split('[').any(|part| part.starts_with("metadata]") && part.contains("nrext64"));
+    std::fs::read_to_string(XFS_OF_OLDEST_KERNEL).is_ok_and(|text| !is_misplaced(text))
 }
 
 /// Checks that the device is large enough for the file system, before anything is changed on it.

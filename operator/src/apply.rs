@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_crds::names::LABEL_CLUSTER;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::api::{Api, DeleteParams, Patch, PatchParams};
+use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
 use kube::core::DynamicObject;
 use kube::{Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
@@ -19,6 +19,7 @@ use crate::object::{LABEL_CLUSTER_NAMESPACE, Object};
 
 /// Changes that others make to our objects are reverted after at most this time.
 const REAPPLY_INTERVAL: Duration = Duration::from_secs(30);
+pub const PAGE_OBJECTS: u32 = 200;
 
 /// Applies the object if it differs from what was applied last, or if that was more than `REAPPLY_INTERVAL` ago.
 ///
@@ -57,7 +58,30 @@ pub async fn is_ours(context: &Context, object: &Object, layout: &Layout) -> Res
     };
     let label = |key: &str| stored_object.labels().get(key).map(String::as_str);
     Ok(label(LABEL_CLUSTER) == Some(layout.name.as_str())
-        && label(LABEL_CLUSTER_NAMESPACE) == Some(layout.namespace.as_str()))
+        && object.namespace().or(label(LABEL_CLUSTER_NAMESPACE)) == Some(layout.namespace.as_str()))
+}
+
+/// Lists objects, and keeps only what `convert` makes of each: a whole pod or node takes tens of KiB.
+///
+/// # Errors
+/// The API server refused a request.
+pub async fn list_in_pages<K, T>(
+    api: &Api<K>,
+    selection: &ListParams,
+    convert: impl Fn(K) -> T,
+) -> Result<Vec<T>, kube::Error>
+where
+    K: Resource + Clone + DeserializeOwned + Debug,
+{
+    let (mut page, mut converted) = (selection.clone().limit(PAGE_OBJECTS), Vec::new());
+    loop {
+        let listed = api.list(&page).await?;
+        converted.extend(listed.items.into_iter().map(&convert));
+        page.continue_token = listed.metadata.continue_.filter(|token| !token.is_empty());
+        if page.continue_token.is_none() {
+            return Ok(converted);
+        }
+    }
 }
 
 fn key(object: &Object) -> String {

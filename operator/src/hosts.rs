@@ -42,7 +42,8 @@ pub async fn connect(
         Some(node) => ListParams::default().fields(&format!("spec.nodeName={}", node.replace([',', '=', '\\'], ""))),
         None => ListParams::default().fields("status.phase=Running").limit(CANDIDATES_MAX),
     };
-    let pods = plugins(context, cluster, parameters).await?;
+    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &cluster.namespace);
+    let pods = pods.list(&parameters.labels(&selector(cluster))).await.map_err(|error| error.to_string())?;
     let mut hosts = Vec::new();
     let mut failure = format!("no CSI plugin runs on {}", node.unwrap_or("any node"));
     for pod in pods {
@@ -58,13 +59,13 @@ pub async fn connect(
 
 /// The nodes with a running plugin, and its address there.
 pub async fn all(context: &Context, cluster: &ClusterRef) -> Result<Vec<(String, String)>, String> {
-    let pods = plugins(context, cluster, ListParams::default().fields("status.phase=Running")).await?;
+    let running = ListParams::default().fields("status.phase=Running").labels(&selector(cluster));
     let host = |pod: Pod| Some((pod.spec.as_ref()?.node_name.clone()?, address(&pod, HOST_API_PORT)?));
-    Ok(pods.into_iter().filter_map(host).collect())
+    let hosts =
+        crate::apply::list_in_pages(&Api::namespaced(context.client.clone(), &cluster.namespace), &running, host).await;
+    Ok(hosts.map_err(|error| error.to_string())?.into_iter().flatten().collect())
 }
 
-async fn plugins(context: &Context, cluster: &ClusterRef, parameters: ListParams) -> Result<Vec<Pod>, String> {
-    let labels = format!("{LABEL_CLUSTER}={},app.kubernetes.io/component=csi-node", cluster.name);
-    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &cluster.namespace);
-    Ok(pods.list(&parameters.labels(&labels)).await.map_err(|error| error.to_string())?.items)
+fn selector(cluster: &ClusterRef) -> String {
+    format!("{LABEL_CLUSTER}={},app.kubernetes.io/component=csi-node", cluster.name)
 }

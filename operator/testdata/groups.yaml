@@ -9,13 +9,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-critical-pods
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   hard:
     pods: "1000000"
@@ -38,18 +31,13 @@ metadata:
     holdfast.dev/cluster: main
   name: main-nodes
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 ---
 apiVersion: v1
 data:
   ca.pem: |
     PEM
+  hosts: |
+    10.0.0.1 main-main-0
 kind: ConfigMap
 metadata:
   labels:
@@ -59,13 +47,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-ca
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 ---
 apiVersion: v1
 kind: Service
@@ -77,13 +58,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-nodes
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   clusterIP: None
   ports:
@@ -114,13 +88,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-main
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
@@ -282,13 +249,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-big
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain

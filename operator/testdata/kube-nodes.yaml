@@ -9,13 +9,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-critical-pods
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   hard:
     pods: "1000000"
@@ -38,18 +31,13 @@ metadata:
     holdfast.dev/cluster: main
   name: main-nodes
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 ---
 apiVersion: v1
 data:
   ca.pem: |
     PEM
+  hosts: |
+    10.0.0.1 main-main-0
 kind: ConfigMap
 metadata:
   labels:
@@ -59,13 +47,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-ca
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 ---
 apiVersion: v1
 kind: Service
@@ -77,13 +58,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-nodes
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   clusterIP: None
   ports:
@@ -114,16 +88,12 @@ metadata:
     holdfast.dev/cluster: main
   name: main-nodes
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   maxUnavailable: 1
   selector:
+    matchExpressions:
+    - key: holdfast.dev/without-disk
+      operator: DoesNotExist
     matchLabels:
       app.kubernetes.io/component: storage-node
       holdfast.dev/cluster: main
@@ -314,13 +284,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-main
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
@@ -335,13 +298,15 @@ spec:
   serviceName: main-nodes
   template:
     metadata:
+      annotations:
+        karpenter.sh/do-not-disrupt: "true"
       labels:
         app.kubernetes.io/component: storage-node
         app.kubernetes.io/managed-by: holdfast-operator
         app.kubernetes.io/name: holdfast
         holdfast.dev/cluster: main
         holdfast.dev/group: main
-        holdfast.dev/template: 975ad5dc47e9345f
+        holdfast.dev/template: 33430e22386fd078
     spec:
       affinity:
         podAntiAffinity:
@@ -507,13 +472,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-files
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
@@ -528,13 +486,15 @@ spec:
   serviceName: main-nodes
   template:
     metadata:
+      annotations:
+        karpenter.sh/do-not-disrupt: "true"
       labels:
         app.kubernetes.io/component: storage-node
         app.kubernetes.io/managed-by: holdfast-operator
         app.kubernetes.io/name: holdfast
         holdfast.dev/cluster: main
         holdfast.dev/group: files
-        holdfast.dev/template: 312dd65a9a61a7fd
+        holdfast.dev/template: 74517b9080734da2
     spec:
       affinity:
         podAntiAffinity:

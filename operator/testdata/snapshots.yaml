@@ -9,13 +9,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-csi-controller
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   replicas: 1
   selector:
@@ -84,6 +77,9 @@ spec:
           name: csi
         - mountPath: /pki
           name: pki
+          readOnly: true
+        - mountPath: /etc/holdfast
+          name: trust
           readOnly: true
       - args:
         - --csi-address=/csi/csi.sock
@@ -262,6 +258,7 @@ spec:
         - mountPath: /csi
           name: csi
       enableServiceLinks: false
+      nodeSelector: {}
       priorityClassName: system-cluster-critical
       securityContext:
         fsGroup: 65534
@@ -288,6 +285,10 @@ spec:
         secret:
           defaultMode: 288
           secretName: main-csi-controller-tls
+      - configMap:
+          defaultMode: 292
+          name: main-ca
+        name: trust
 ---
 apiVersion: snapshot.storage.k8s.io/v1
 deletionPolicy: Delete

@@ -9,13 +9,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-critical-pods
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   hard:
     pods: "1000000"
@@ -38,18 +31,13 @@ metadata:
     holdfast.dev/cluster: main
   name: main-nodes
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 ---
 apiVersion: v1
 data:
   ca.pem: |
     PEM
+  hosts: |
+    10.0.0.1 main-main-0
 kind: ConfigMap
 metadata:
   labels:
@@ -59,13 +47,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-ca
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 ---
 apiVersion: v1
 kind: Service
@@ -77,13 +58,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-nodes
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   clusterIP: None
   ports:
@@ -114,16 +88,12 @@ metadata:
     holdfast.dev/cluster: main
   name: main-nodes
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   maxUnavailable: 1
   selector:
+    matchExpressions:
+    - key: holdfast.dev/without-disk
+      operator: DoesNotExist
     matchLabels:
       app.kubernetes.io/component: storage-node
       holdfast.dev/cluster: main
@@ -138,13 +108,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-main
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
@@ -324,13 +287,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-agent
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -342,13 +298,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-keeper
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   selector:
     matchLabels:
@@ -361,7 +310,7 @@ spec:
         app.kubernetes.io/managed-by: holdfast-operator
         app.kubernetes.io/name: holdfast
         holdfast.dev/cluster: main
-        holdfast.dev/template: a1eae74d537fc4ba
+        holdfast.dev/template: 8b93174b857092c6
     spec:
       automountServiceAccountToken: false
       containers:
@@ -412,6 +361,10 @@ spec:
         image: holdfast:1
         imagePullPolicy: IfNotPresent
         name: directory
+        resources:
+          requests:
+            cpu: 5m
+            memory: 8Mi
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
@@ -453,13 +406,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-agent
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   selector:
     matchLabels:
@@ -604,13 +550,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-csi-node
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 ---
 apiVersion: v1
 automountServiceAccountToken: false
@@ -623,13 +562,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-csi-controller
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -660,13 +592,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-csi-controller
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -686,13 +611,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-csi-controller
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   replicas: 1
   selector:
@@ -761,6 +679,9 @@ spec:
           name: csi
         - mountPath: /pki
           name: pki
+          readOnly: true
+        - mountPath: /etc/holdfast
+          name: trust
           readOnly: true
       - args:
         - --csi-address=/csi/csi.sock
@@ -896,6 +817,7 @@ spec:
         - mountPath: /csi
           name: csi
       enableServiceLinks: false
+      nodeSelector: {}
       priorityClassName: system-cluster-critical
       securityContext:
         fsGroup: 65534
@@ -922,6 +844,10 @@ spec:
         secret:
           defaultMode: 288
           secretName: main-csi-controller-tls
+      - configMap:
+          defaultMode: 292
+          name: main-ca
+        name: trust
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -933,13 +859,6 @@ metadata:
     holdfast.dev/cluster: main
   name: main-csi-node
   namespace: storage
-  ownerReferences:
-  - apiVersion: holdfast.dev/v1alpha1
-    blockOwnerDeletion: true
-    controller: true
-    kind: StorageCluster
-    name: main
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   selector:
     matchLabels:
@@ -1062,4 +981,6 @@ spec:
             path: config
         name: selinux
   updateStrategy:
+    rollingUpdate:
+      maxUnavailable: 33%
     type: RollingUpdate

@@ -21,3 +21,12 @@ readOnlyRootFilesystem: true
 capabilities:
   drop: [ALL]
 {{- end }}
+
+{{/* `cluster.spec`. Helm merges the default claim into any storage, and a StorageCluster has only one kind. */}}
+{{- define "holdfast.clusterSpec" -}}
+{{- $spec := deepCopy .Values.cluster.spec }}
+{{- if or ($spec.storage).devices ($spec.storage).hostPath }}
+{{- $_ := unset $spec.storage "volumeClaimTemplate" }}
+{{- end }}
+{{- toYaml $spec }}
+{{- end }}

@@ -15,5 +15,5 @@ data:
       name: {{ .Values.cluster.name }}
       namespace: {{ .Release.Namespace }}
     spec:
-      {{- toYaml .Values.cluster.spec | nindent 6 }}
+      {{- include "holdfast.clusterSpec" . | nindent 6 }}
 {{- end }}

@@ -50,9 +50,6 @@ use crate::locks::Locks;
 use crate::metrics::Metrics;
 use crate::{names, rpc};
 
-/// Timeout of a readiness probe; a leader may just be being elected.
-const PROBE_WITHIN: Duration = Duration::from_secs(5);
-
 #[derive(Clone)]
 pub struct Controller {
     inner: Arc<Inner>,
@@ -85,13 +82,13 @@ impl Inner {
     }
 }
 
-/// Ready if the storage cluster answers.
-pub struct ClusterReady(pub Arc<Inner>);
+/// Always ready. The sidecars start only then, and they must not wait for what a failure has taken away.
+pub struct AlwaysReady;
 
 #[tonic::async_trait]
-impl Ready for ClusterReady {
+impl Ready for AlwaysReady {
     async fn is_ready(&self) -> bool {
-        matches!(tokio::time::timeout(PROBE_WITHIN, self.0.cluster.nodes()).await, Ok(Ok(_)))
+        true
     }
 }
 

@@ -1,7 +1,7 @@
 //! How an agent or a storage node in a pod gets its certificate: it sends a request to the operator, with a token that
 //! proves its identity, and renews the certificate when two thirds of its lifetime are over.
 //!
-//! The private key is generated here and never leaves the host. A new certificate is installed only after a check that
+//! Each certificate has a new private key, which never leaves the host. A new certificate is installed only after a check that
 //! it matches this key, this bearer and the authorities that came with it. Agent and storage node read replaced files
 //! without a restart.
 //!
@@ -193,7 +193,8 @@ impl Enrolment {
     }
 
     async fn enrol(&self) -> Result<Validity> {
-        let key = self.key()?;
+        // A certificate is public, so a stolen key would be valid again with the next one.
+        let key = pki::generate_key()?;
         let token = self.token()?;
         let roots = Roots::load(&self.ca)?;
         let channel = channel::connect_to_enroll(&self.address, self.cluster.as_deref(), &roots, CALL_WITHIN).await?;
@@ -211,23 +212,10 @@ impl Enrolment {
         // Between the two writes, the old certificate may have an authority that is no longer trusted. A process that
         // reads both files then rejects them, and reads them again later.
         pki::write(&self.pki.join("ca.pem"), &answer.ca_pem, 0o644)?;
+        pki::write(&self.file("key"), &format!("{key}{}", answer.certificate_pem), 0o600)?;
         pki::write(&self.file("pem"), &answer.certificate_pem, 0o644)?;
         pki::write(&self.pki.join(ZONE_FILE), &answer.zone, 0o644)?;
         Ok(identity.validity())
-    }
-
-    /// Returns the private key. It is generated once, so that certificate and key never have to be replaced together.
-    fn key(&self) -> Result<String> {
-        let path = self.file("key");
-        match pki::read(&path) {
-            Ok(key) if pki::request(&key).is_ok() => return Ok(key),
-            Ok(_) => tracing::warn!(path = %path.display(), "the file contains no private key: generating a new one"),
-            Err(pki::PkiError::File { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error.into()),
-        }
-        let key = pki::generate_key()?;
-        pki::write(&path, &key, 0o600)?;
-        Ok(key)
     }
 
     fn token(&self) -> Result<String> {

@@ -108,8 +108,11 @@ async fn a_host_gets_a_certificate_for_its_own_key() {
     let key = text(&world, "agent-host-1.key");
     let mode = fs::metadata(world.dir.path().join("agent-host-1.key")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
+    let certificate = text(&world, "agent-host-1.pem");
     world.enrolment.enrol().await.unwrap();
-    assert_eq!(text(&world, "agent-host-1.key"), key);
+    assert!(Identity::from_pem(&text(&world, "agent-host-1.pem"), &key).is_err(), "a stolen key does not work again");
+    fs::write(world.dir.path().join("agent-host-1.pem"), certificate).unwrap();
+    world.enrolment.current(SystemTime::now()).expect("a crash between the two writes leaves a valid identity");
     assert!(world.calls.lock().unwrap().iter().all(|request| !request.contains("PRIVATE")));
 }
 

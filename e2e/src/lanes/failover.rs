@@ -2,9 +2,13 @@
 //! the pod continues on another node with all acknowledged writes. The time until its next write is printed, but not
 //! asserted. If half of the nodes are cut off, no pod moves.
 
+mod crowded;
+
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, ResourceExt as _};
 use tokio::time::sleep;
@@ -24,10 +28,10 @@ const FURTHER: u64 = 200;
 /// five minutes after which Kubernetes itself evicts pods.
 const CUT_OFF: Duration = Duration::from_secs(100);
 /// Drops all packets of a node and its pods. `docker exec` needs no network.
-const CUT: &str = "iptables -w -t raw -I PREROUTING -i eth0 -j DROP && \
-                   iptables -w -t mangle -I POSTROUTING -o eth0 -j DROP";
-const CONNECT: &str = "iptables -w -t raw -D PREROUTING -i eth0 -j DROP; \
-                       iptables -w -t mangle -D POSTROUTING -o eth0 -j DROP";
+const CUT: &str = "for tables in iptables ip6tables; do $tables -w -t raw -I PREROUTING -i eth0 -j DROP && \
+                   $tables -w -t mangle -I POSTROUTING -o eth0 -j DROP || exit; done";
+const CONNECT: &str = "for tables in iptables ip6tables; do $tables -w -t raw -D PREROUTING -i eth0 -j DROP; \
+                       $tables -w -t mangle -D POSTROUTING -o eth0 -j DROP; done";
 
 pub async fn run(cases: &Cases<'_>) {
     let environment = cases.environment;
@@ -38,7 +42,7 @@ pub async fn run(cases: &Cases<'_>) {
     for round in 1..=environment.run.failovers {
         let passed = cases
             .case(&format!("failover {round}"), async || {
-                outages.push(node_dies(environment).await?);
+                outages.push(node_dies(environment).await?.1);
                 Ok(())
             })
             .await;
@@ -47,12 +51,13 @@ pub async fn run(cases: &Cases<'_>) {
         }
     }
     summarize(outages);
+    cases.case("failover of a node with everything", async || crowded::node_dies(environment).await).await;
     cases.case("failover half cut off", async || half_cut_off(environment).await).await;
     cases.case("failover end", async || environment.end_writing(CLAIM).await).await;
 }
 
-/// Kills the node of the writer. Returns the milliseconds until its successor's first write was acknowledged.
-async fn node_dies(environment: &Environment<'_>) -> Result<u64> {
+/// Kills the node of the writer. Returns when, and the milliseconds until its successor's first write was acknowledged.
+async fn node_dies(environment: &Environment<'_>) -> Result<(u64, u64)> {
     environment.whole(CLAIM).await?;
     environment.written(CLAIM, FURTHER).await?;
     let old = environment.writer_runs(CLAIM).await?;
@@ -72,7 +77,7 @@ async fn node_dies(environment: &Environment<'_>) -> Result<u64> {
     let now = environment.writer_runs(CLAIM).await?;
     ensure!(now != old, "the writer is on {old} again");
     no_mount(&old).await?;
-    Ok(outage)
+    Ok((died_at, outage))
 }
 
 /// Waits until the writer runs on another node and writes.
@@ -119,7 +124,7 @@ async fn half_cut_off(environment: &Environment<'_>) -> Result<()> {
         stayed = stayed.and(on_node(worker, CUT).await.map(drop));
     }
     if stayed.is_ok() {
-        stayed = stays(&pods, &pod, uid.as_deref()).await;
+        stayed = stays(environment, &workers, (&pod, uid.as_deref())).await;
     }
     for worker in &workers {
         on_node(worker, CONNECT).await?;
@@ -134,10 +139,22 @@ async fn half_cut_off(environment: &Environment<'_>) -> Result<()> {
     environment.whole(CLAIM).await
 }
 
-/// Checks for a while that the pod is neither deleted nor replaced.
-async fn stays(pods: &Api<Pod>, name: &str, uid: Option<&str>) -> Result<()> {
+/// Checks for a while that the pod is neither deleted nor replaced, and that the workers stay cut off.
+async fn stays(environment: &Environment<'_>, workers: &[String], (name, uid): (&str, Option<&str>)) -> Result<()> {
+    let pods: Api<Pod> = environment.work();
+    let leases: Api<Lease> = Api::namespaced(pods.clone().into_client(), "kube-node-lease");
+    let mut versions = BTreeMap::new();
     let begun = Instant::now();
     while begun.elapsed() < CUT_OFF {
+        for worker in workers {
+            let version = leases.get(worker).await?.resource_version();
+            // A renewal may have been under way at the cut.
+            let is_same = versions.insert(worker, version.clone()).is_none_or(|before| before == version);
+            ensure!(
+                is_same || begun.elapsed() < Duration::from_secs(5),
+                "{worker} reaches Kubernetes although it is cut off"
+            );
+        }
         let pod = pods.get_opt(name).await?.context("the writer was deleted")?;
         let is_same = pod.uid().as_deref() == uid && pod.metadata.deletion_timestamp.is_none();
         ensure!(

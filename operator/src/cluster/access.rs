@@ -2,7 +2,6 @@
 
 use std::time::SystemTime;
 
-use holdfast_crds::StorageCluster;
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_transport::TlsConfigs;
 
@@ -71,7 +70,7 @@ async fn authority(context: &Context, layout: &Layout, certificate_days: u32) ->
     };
     let authority = authority::advance(&known, &bearer, certificate_days, now)?;
     if authority != known {
-        files::apply_secret(context, layout, None, &name, &authority).await?;
+        files::apply_secret(context, layout, &name, &authority).await?;
         tracing::info!(cluster = layout.name, "replacing the certificate authority: see the Secret {name}");
     }
     Ok(authority)
@@ -85,7 +84,6 @@ impl Access {
     pub async fn certify(
         self,
         context: &Context,
-        cluster: &StorageCluster,
         valid: &ValidCluster,
         observed: &Observed,
     ) -> Result<Issued, ClusterError> {
@@ -101,11 +99,11 @@ impl Access {
         let with_key = keys::in_secret(enrolls, ids.keys(), observed, &stored.nodes);
         let issued = certificates::issue(&stored, &ids, &with_key, valid.certificate_days, SystemTime::now())?;
         if issued.nodes != stored.nodes {
-            files::apply_secret(context, layout, None, &layout.nodes_tls(), &issued.nodes).await?;
+            files::apply_secret(context, layout, &layout.nodes_tls(), &issued.nodes).await?;
         }
-        if issued.csi_controller != stored.csi_controller {
-            let uid = cluster.metadata.uid.as_deref();
-            files::apply_secret(context, layout, uid, &layout.csi_controller_tls(), &issued.csi_controller).await?;
+        // Released versions gave this Secret an owner, which the first write of this process removes.
+        if issued.csi_controller != stored.csi_controller || context.running(&layout.cluster_ref()).is_none() {
+            files::apply_secret(context, layout, &layout.csi_controller_tls(), &issued.csi_controller).await?;
         }
         if !issued.renewed.is_empty() {
             tracing::info!(cluster = layout.name, certificates = issued.renewed.join(", "), "issued certificates");

@@ -1,11 +1,11 @@
 //! Executes the actions of a plan. I/O; all decisions are in the plan.
 
-use holdfast_crds::names::LABEL_CLUSTER;
+use holdfast_crds::names::{LABEL_CLUSTER, LABEL_WITHOUT_DISK};
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::cluster_client::Client;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
-use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
+use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Value, json};
 
 use super::bootstrap::{Record, Step};
@@ -78,6 +78,28 @@ impl Actor<'_> {
             Action::ReturnDisk { disk, policy } => return_disk(context, disk, policy).await?,
             Action::DeleteClaim { claim } => {
                 ignore_missing(claims.delete(claim, &DeleteParams::default()).await.map(|_| ()))?;
+            }
+            Action::ReserveDisk { disk, claim } => {
+                let claim = json!({ "namespace": layout.namespace, "name": claim });
+                patch_disk(context, disk, json!({ "spec": { "claimRef": claim } })).await?;
+            }
+            Action::DeleteSpareDisk { disk, version } => {
+                let unchanged = Preconditions { resource_version: Some(version.clone()), uid: None };
+                let volumes: Api<PersistentVolume> = Api::all(context.client.clone());
+                match volumes.delete(disk, &DeleteParams::default().preconditions(unchanged)).await {
+                    Err(error) if !apply::is_conflict(&error) => ignore_missing(Err(error))?,
+                    _ => {}
+                }
+            }
+            Action::DeleteBudget => {
+                let budget =
+                    Object::namespaced(layout, None, "policy/v1", "PodDisruptionBudget", &layout.nodes_service(), "");
+                apply::delete(context, &budget).await?;
+            }
+            Action::Protect { pod, is_protected } => {
+                let labels = json!({ LABEL_WITHOUT_DISK: (!is_protected).then_some("true") });
+                let patch = Patch::Merge(json!({ "metadata": { "labels": labels } }));
+                ignore_missing(pods.patch(pod, &PatchParams::default(), &patch).await.map(|_| ()))?;
             }
             Action::Bootstrap(step) => return self.bootstrap(step).await,
             Action::SetOvercommit { percent } => {
@@ -180,10 +202,9 @@ async fn patch_disk(context: &Context, disk: &str, patch: Value) -> Result<(), k
     ignore_missing(volumes.patch(disk, &PatchParams::default(), &Patch::Merge(patch)).await.map(|_| ()))
 }
 
-/// Patch that detaches a pod from its DaemonSet, which then creates another pod on that node. The StorageCluster owns
-/// the pod from then on, so that both are deleted together.
+/// Patch that detaches a pod from its DaemonSet, which then creates another pod on that node.
 fn detached(cluster: &ValidCluster) -> Value {
-    let own = Object::namespaced(&cluster.layout, Some(&cluster.uid), "v1", "Pod", "", update::LEAVING_AGENT);
+    let own = Object::namespaced(&cluster.layout, None, "v1", "Pod", "", update::LEAVING_AGENT);
     let metadata = &own.0["metadata"];
-    json!({ "metadata": { "labels": metadata["labels"], "ownerReferences": metadata["ownerReferences"] } })
+    json!({ "metadata": { "labels": metadata["labels"], "ownerReferences": null } })
 }

@@ -3,6 +3,8 @@
 //! This module does not use the API server. The objects are complete and in a fixed order. Applying them deletes
 //! nothing: other modules decide what is deleted, by name. Names, ports and directories are those of
 //! [`super::layout`].
+//!
+//! No object has an owner: a deletion in the foreground would end the pods whatever finalizer the StorageCluster has.
 
 mod csi;
 mod hosts;
@@ -49,6 +51,8 @@ pub struct Inputs<'a> {
     /// Certificates of the trusted authorities. Processes that read them only at their start are restarted when this
     /// changes.
     pub trust_pem: &'a str,
+    /// The addresses of the storage nodes with their names, for processes that DNS does not answer.
+    pub hosts: &'a str,
     /// Whether Kubernetes may drain a node with a storage node.
     pub may_drain: bool,
 }
@@ -56,10 +60,6 @@ pub struct Inputs<'a> {
 impl Inputs<'_> {
     fn layout(&self) -> &Layout {
         &self.cluster.layout
-    }
-
-    fn uid(&self) -> Option<&str> {
-        Some(&self.cluster.uid)
     }
 
     fn image(&self) -> &str {
@@ -88,10 +88,19 @@ impl Inputs<'_> {
         })
     }
 
+    /// The metadata of a pod with these labels, and with those of the spec.
+    fn pod_metadata(&self, labels: Value) -> Value {
+        let mut metadata = json!({ "labels": merge(json!(self.cluster.pods.labels), labels) });
+        if !self.cluster.pods.annotations.is_empty() {
+            metadata["annotations"] = json!(self.cluster.pods.annotations);
+        }
+        metadata
+    }
+
     fn service_account(&self, component: &str) -> Object {
         let layout = self.layout();
         let name = layout.part(component);
-        let account = Object::namespaced(layout, self.uid(), "v1", "ServiceAccount", &name, component)
+        let account = Object::namespaced(layout, None, "v1", "ServiceAccount", &name, component)
             .with("automountServiceAccountToken", json!(false));
         match &self.settings.image_pull_secrets[..] {
             [] => account,
@@ -119,7 +128,7 @@ pub fn build(inputs: &Inputs<'_>) -> Vec<Object> {
 fn critical_pods(inputs: &Inputs<'_>) -> Object {
     let layout = inputs.layout();
     let classes = ["system-node-critical", "system-cluster-critical"];
-    Object::namespaced(layout, inputs.uid(), "v1", "ResourceQuota", &layout.part("critical-pods"), "quota").with(
+    Object::namespaced(layout, None, "v1", "ResourceQuota", &layout.part("critical-pods"), "quota").with(
         "spec",
         json!({
             "hard": { "pods": "1000000" },

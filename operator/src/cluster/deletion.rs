@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use holdfast_crds::names::{CSI_DRIVER, LABEL_CLUSTER};
 use holdfast_crds::{DeletionPolicy, StorageCluster, Volume};
 use holdfast_types::reason::Reason;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Secret};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret};
 use kube::ResourceExt as _;
 use kube::api::{Api, DeleteParams, ListParams};
 
@@ -18,10 +19,14 @@ use super::error::ClusterError;
 use super::layout::{GROUP_SNAPSHOT_API, Layout, MAIN_GROUP, SNAPSHOT_API, SNAPSHOT_CLASS};
 use super::observed::RETAIN;
 use super::safety::{self, NAMED_MAX};
+use super::update::LEAVING_AGENT;
 use super::{access, act, record, storage, workloads};
 use crate::apply::{self, ignore_missing};
 use crate::context::Context;
 use crate::object::{Object, global_selector};
+
+/// The finalizer of a deletion that is to leave the workloads running.
+const ORPHAN: &str = "orphan";
 
 /// What blocks the deletion, if anything: reason and message.
 pub fn blocked(policy: DeletionPolicy, volumes: &[&Volume]) -> Option<(Reason, String)> {
@@ -57,9 +62,14 @@ pub async fn finish_deletion(
     layout: &Layout,
 ) -> Result<Option<(Reason, String)>, ClusterError> {
     // Read from the API server, not from a cache: a volume that the cache does not have yet would be lost.
-    let volumes = Api::<Volume>::all(context.client.clone()).list(&ListParams::default()).await?;
+    let without_record = |mut volume: Volume| {
+        volume.metadata.managed_fields = None;
+        volume
+    };
+    let volumes =
+        apply::list_in_pages(&Api::all(context.client.clone()), &ListParams::default(), without_record).await?;
     let own = layout.cluster_ref();
-    let ours: Vec<&Volume> = volumes.items.iter().filter(|volume| volume.spec.cluster_ref == own).collect();
+    let ours: Vec<&Volume> = volumes.iter().filter(|volume| volume.spec.cluster_ref == own).collect();
     if let Some(blocked) = blocked(cluster.spec.deletion_policy, &ours) {
         return Ok(Some(blocked));
     }
@@ -75,7 +85,8 @@ pub async fn finish_deletion(
         (GROUP_SNAPSHOT_API, "VolumeGroupSnapshotClass", SNAPSHOT_CLASS.to_owned()),
     ];
     let groups = cluster.spec.node_groups.iter().map(|group| group.name.as_str());
-    let groups = groups.chain([MAIN_GROUP]);
+    // The class stays with its PersistentVolumes, because the chart's policy keeps other claims from them only while it exists.
+    let groups = groups.chain([MAIN_GROUP]).filter(|_| cluster.spec.deletion_policy == DeletionPolicy::Delete);
     global.extend(groups.map(|group| ("storage.k8s.io/v1", "StorageClass", layout.local_class(group))));
     for (api, kind, name) in global {
         let object = Object::global(layout, api, kind, &name, "");
@@ -83,11 +94,45 @@ pub async fn finish_deletion(
             apply::delete(context, &object).await?;
         }
     }
+    if !cluster.finalizers().iter().any(|finalizer| finalizer == ORPHAN) {
+        delete_workloads(context, layout).await?;
+    }
     if cluster.spec.deletion_policy == DeletionPolicy::Delete {
         erase(context, layout).await?;
     }
     context.shared().running.remove(&own);
     Ok(None)
+}
+
+/// Deletes the pods of the cluster, and what they need. Movers belong to their BackupStores.
+async fn delete_workloads(context: &Context, layout: &Layout) -> Result<(), kube::Error> {
+    let object = |api, kind, name: &str| Object::namespaced(layout, None, api, kind, name, "");
+    let sets: Api<StatefulSet> = Api::namespaced(context.client.clone(), &layout.namespace);
+    let sets = sets.list_metadata(&ours(layout)).await?;
+    let mut objects: Vec<_> = sets.iter().map(|set| object("apps/v1", "StatefulSet", &set.name_any())).collect();
+    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &layout.namespace);
+    let detached = format!("{LABEL_CLUSTER}={},app.kubernetes.io/component={LEAVING_AGENT}", layout.name);
+    let detached = pods.list_metadata(&ListParams::default().labels(&detached)).await?;
+    objects.extend(detached.iter().map(|pod| object("v1", "Pod", &pod.name_any())));
+    objects.extend(["keeper", "agent", "csi-node"].map(|part| object("apps/v1", "DaemonSet", &layout.part(part))));
+    objects.push(object("apps/v1", "Deployment", &layout.part("csi-controller")));
+    objects.extend(
+        ["nodes", "agent", "csi-node", "csi-controller"].map(|part| object("v1", "ServiceAccount", &layout.part(part))),
+    );
+    objects.extend([
+        object("rbac.authorization.k8s.io/v1", "RoleBinding", &layout.part("csi-controller")),
+        object("policy/v1", "PodDisruptionBudget", &layout.nodes_service()),
+        object("v1", "Service", &layout.nodes_service()),
+        object("v1", "ConfigMap", &layout.trust()),
+        object("v1", "Secret", &layout.csi_controller_tls()),
+        object("v1", "ResourceQuota", &layout.part("critical-pods")),
+    ]);
+    for object in objects {
+        if apply::is_ours(context, &object, layout).await? {
+            apply::delete(context, &object).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether volumes without a Volume object block the deletion.

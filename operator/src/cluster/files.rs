@@ -37,27 +37,20 @@ pub async fn read_config(context: &Context, namespace: &str, name: &str) -> Resu
 /// # Errors
 /// The API server refused the request.
 pub async fn create_secret(context: &Context, layout: &Layout, name: &str, files: &Files) -> Result<(), kube::Error> {
-    let secret: Secret = typed(&secret(layout, None, name, files));
+    let secret: Secret = typed(&secret(layout, name, files));
     Api::<Secret>::namespaced(context.client.clone(), &layout.namespace)
         .create(&PostParams::default(), &secret)
         .await?;
     Ok(())
 }
 
-/// Applies the complete Secret: files that are not given are removed. `uid`: the StorageCluster owns the Secret, and
-/// both are deleted together.
+/// Applies the complete Secret: files that are not given are removed.
 ///
 /// # Errors
 /// The API server refused the request.
-pub async fn apply_secret(
-    context: &Context,
-    layout: &Layout,
-    uid: Option<&str>,
-    name: &str,
-    files: &Files,
-) -> Result<(), kube::Error> {
+pub async fn apply_secret(context: &Context, layout: &Layout, name: &str, files: &Files) -> Result<(), kube::Error> {
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &layout.namespace);
-    secrets.patch(name, &apply::params(), &Patch::Apply(secret(layout, uid, name, files).dynamic())).await?;
+    secrets.patch(name, &apply::params(), &Patch::Apply(secret(layout, name, files).dynamic())).await?;
     Ok(())
 }
 
@@ -80,10 +73,10 @@ pub async fn apply_record(context: &Context, layout: &Layout, files: &Files) -> 
     Ok(())
 }
 
-fn secret(layout: &Layout, uid: Option<&str>, name: &str, files: &Files) -> Object {
+fn secret(layout: &Layout, name: &str, files: &Files) -> Object {
     let data: BTreeMap<&String, ByteString> =
         files.iter().map(|(file, text)| (file, ByteString(text.clone().into_bytes()))).collect();
-    Object::namespaced(layout, uid, "v1", "Secret", name, "certificates")
+    Object::namespaced(layout, None, "v1", "Secret", name, "certificates")
         .with("type", json!("Opaque"))
         .with("data", json!(data))
 }

@@ -63,7 +63,8 @@ pub fn decide(
     });
     let shown = observed.shown.iter().filter_map(|(name, node)| Some((name.clone(), node.id?)));
     let shown = shown.filter(|(name, _)| is_desired.contains(name));
-    let remembered = named.chain(of_disk).chain(shown).filter(|(_, id)| !retired.contains(id));
+    let listed = cluster.former_members.iter().map(|(name, (id, _))| (name.clone(), *id));
+    let remembered = named.chain(of_disk).chain(shown).chain(listed).filter(|(_, id)| !retired.contains(id));
     for (member, id) in remembered.filter(|_| !holdfast_testkit_planted::is(Bug::IdentityMintedAnew)) {
         ids.entry(member).or_insert(id);
     }

@@ -63,6 +63,11 @@ impl Layout {
         format!("{}.{}.{group}", self.namespace, self.name)
     }
 
+    /// Name of the PersistentVolume for the disks of a group on a Kubernetes node.
+    pub fn local_disk(&self, group: &str, kube_node: &str) -> String {
+        format!("{}.{kube_node}", self.local_class(group))
+    }
+
     /// Directory on a Kubernetes node for the files that a storage node keeps beside its device.
     pub fn records_dir(&self, group: &str) -> String {
         format!("{}/{group}", self.state_dir())

@@ -31,6 +31,7 @@ pub async fn observe(
     let context = &cluster_context.context;
     let layout = &valid.layout;
     let mut observed = workloads::observe(context, valid).await?;
+    holdfast_wire_transport::names::learn(&observed.hosts(layout));
     observed.csi = csi(cluster_context, cluster);
     observed.observed_since = observed_since(context, cluster);
     observed.record = record::read(context, layout).await?;
@@ -43,7 +44,7 @@ pub async fn observe(
     if observed.record.is_some() {
         observed.catalogue = Some(storage::catalogue(&client).await);
     }
-    let issued = access.certify(context, cluster, valid, &observed).await?;
+    let issued = access.certify(context, valid, &observed).await?;
     observed.node_ids = issued.node_ids;
     observed.trust_pem = issued.ca_pem;
 

@@ -10,6 +10,7 @@ use holdfast_wire_api::v1;
 use k8s_openapi::jiff::Timestamp;
 
 use super::bootstrap::{Record, Reported};
+use super::layout::Layout;
 use super::validate::ValidCluster;
 
 /// Reclaim policy of a PersistentVolume that keeps the disk when its claim is deleted.
@@ -36,6 +37,12 @@ pub struct Observed {
     pub disks: BTreeMap<String, Disk>,
     /// The device paths in the PersistentVolumes for disks of Kubernetes nodes, by name. They are immutable.
     pub local_paths: BTreeMap<String, String>,
+    /// Those of these PersistentVolumes that no claim has or had, with their resource versions.
+    pub spare_disks: BTreeMap<String, String>,
+    /// Kubernetes nodes with an agent, keeper or plugin that are not ready themselves.
+    pub unready_nodes: BTreeSet<String>,
+    /// The PodDisruptionBudget exists although the spec asks for none.
+    pub has_stale_budget: bool,
     /// StorageNode objects, by name.
     pub shown: BTreeMap<String, Shown>,
     /// State that each member reported.
@@ -61,6 +68,20 @@ impl Observed {
     /// The catalogue, if the metadata plane answered.
     pub fn known(&self) -> Option<&Catalogue> {
         self.catalogue.as_ref().and_then(|catalogue| catalogue.as_ref().ok())
+    }
+
+    /// Lines of the address of a storage node, its host name, and the name of all.
+    pub fn hosts(&self, layout: &Layout) -> String {
+        let line = |(name, pod): (&String, &Pod)| {
+            let host = layout.host_of(name);
+            Some(format!("{} {host} {}\n", pod.address.as_ref()?, host.split_once('.')?.1))
+        };
+        self.pods.iter().filter_map(line).collect()
+    }
+
+    /// Whether the Kubernetes node of the pod is down, so that nothing happens to the pod.
+    pub fn is_stranded(&self, pod: &Pod) -> bool {
+        pod.kube_node.as_ref().is_some_and(|node| self.unready_nodes.contains(node))
     }
 
     /// Names of all storage nodes that have or should have a pod, according to Kubernetes alone.
@@ -176,6 +197,9 @@ pub struct KubeNode {
 pub struct Pod {
     /// The Kubernetes node, once the pod is scheduled.
     pub kube_node: Option<String>,
+    pub address: Option<String>,
+    /// It has the label that takes it out of the PodDisruptionBudget.
+    pub is_unprotected: bool,
     /// Failure domain of that node, if Kubernetes copies the label to pods.
     pub zone: Option<String>,
     pub ready: bool,

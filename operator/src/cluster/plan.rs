@@ -72,6 +72,22 @@ pub enum Action {
     DeleteClaim {
         claim: String,
     },
+    /// Let only this claim bind to the PersistentVolume, which has the disk of a former storage node.
+    ReserveDisk {
+        disk: String,
+        claim: String,
+    },
+    /// Delete a PersistentVolume that no claim ever had, unless it has changed since this version.
+    DeleteSpareDisk {
+        disk: String,
+        version: String,
+    },
+    DeleteBudget,
+    /// Take the pod out of the PodDisruptionBudget, or put it back.
+    Protect {
+        pod: String,
+        is_protected: bool,
+    },
     /// Run the next step of the bootstrap.
     Bootstrap(Step),
     SetOvercommit {
@@ -112,6 +128,13 @@ impl fmt::Display for Action {
             Action::ResumeDisk { disk, .. } => write!(f, "record that the disk {disk} is in use again"),
             Action::ReturnDisk { disk, policy } => write!(f, "restore policy {policy} of the disk {disk}"),
             Action::DeleteClaim { claim } => write!(f, "delete the claim {claim}"),
+            Action::ReserveDisk { disk, claim } => write!(f, "reserve the disk {disk} for the claim {claim}"),
+            Action::DeleteSpareDisk { disk, .. } => write!(f, "delete the unused PersistentVolume {disk}"),
+            Action::DeleteBudget => write!(f, "delete the PodDisruptionBudget"),
+            Action::Protect { pod, is_protected: true } => write!(f, "protect the pod {pod} from drains again"),
+            Action::Protect { pod, is_protected: false } => {
+                write!(f, "let drains evict {pod}, which has no working disk")
+            }
             Action::Bootstrap(step) => write!(f, "{step}"),
             Action::SetOvercommit { percent } => write!(f, "set the overcommit ratio to {percent} %"),
             Action::SetNodeState { node, state } => write!(f, "set the storage node {node} to {}", state.as_str_name()),
@@ -200,6 +223,7 @@ pub fn plan(cluster: &ValidCluster, settings: &Settings, observed: &Observed, no
         with_csi: observed.csi == Csi::Here,
         snapshots: observed.snapshots,
         trust_pem: &observed.trust_pem,
+        hosts: &observed.hosts(&cluster.layout),
         may_drain: drain.is_ok(),
     });
     if let Err(why) = drain {
@@ -215,7 +239,28 @@ pub fn plan(cluster: &ValidCluster, settings: &Settings, observed: &Observed, no
         return plan;
     }
 
+    if let Some(disk) = disks::misbound(cluster, observed) {
+        let message = format!(
+            "the PersistentVolume {disk} has another claim than spec.formerMembers says; if it is not being deleted, delete \
+             this StorageCluster with deletionPolicy Delete, and create it again"
+        );
+        plan.objects.retain(|object| !object.runs_pods());
+        plan.notes.push(Note::new(Effect::Reconciling, Reason::ClaimingDisks, message));
+        return plan;
+    }
+    plan.actions = disks::to_reserve(cluster, observed);
+    if let Some(Action::ReserveDisk { disk, .. }) = plan.actions.first() {
+        let message = format!(
+            "reserving the disks of spec.formerMembers; the Kubernetes node of {disk} must exist and be selected"
+        );
+        plan.objects.retain(|object| !object.runs_pods());
+        plan.notes.push(Note::new(Effect::Reconciling, Reason::ClaimingDisks, message));
+        return plan;
+    }
+
     plan.bootstrap_or_join(cluster, observed);
+    plan.actions.extend(disks::spare(observed, &plan.objects));
+    plan.budget(observed);
     plan.actions.extend(disks::to_mark(cluster, observed));
     plan.actions.extend(disks::to_resume(cluster, observed, now));
     plan.settings_and_losses(cluster, observed, now);
@@ -261,6 +306,18 @@ impl Plan {
             Step::Complete { .. } | Step::Wait { .. } | Step::Stuck { .. } => {}
             Step::Join { names } if names.is_empty() => {}
             _ => self.actions.push(Action::Bootstrap(step)),
+        }
+    }
+
+    /// The budget must not prevent the replacement of a failed disk.
+    fn budget(&mut self, observed: &Observed) {
+        self.actions.extend(observed.has_stale_budget.then_some(Action::DeleteBudget));
+        for (name, pod) in &observed.pods {
+            let is_connected = observed.known().and_then(|known| known.node(name)).is_some_and(|node| node.connected);
+            let is_protected = is_connected || !matches!(observed.reported.get(name), Some(Reported::Unusable { .. }));
+            if is_protected == pod.is_unprotected {
+                self.actions.push(Action::Protect { pod: name.clone(), is_protected });
+            }
         }
     }
 

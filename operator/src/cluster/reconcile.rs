@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::stream;
-use holdfast_crds::names::{CLUSTER_FINALIZER, condition};
+use holdfast_crds::names::{CLUSTER_FINALIZER, LABEL_CLUSTER, LABEL_STORE, condition};
 use holdfast_crds::{StorageCluster, StorageClusterStatus};
 use holdfast_types::reason::Reason;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
@@ -75,7 +75,11 @@ impl Reconciler for ClusterContext {
     async fn apply(&self, _: &Arc<Context>, cluster: &StorageCluster) -> Result<Outcome<StorageCluster>, ClusterError> {
         let problems = match validate(cluster) {
             Ok(valid) => match validate::device_conflict(cluster, &self.clusters.state()) {
-                None => return reconcile_valid(self, cluster, &valid).await,
+                None => {
+                    let (status, conditions, delay) = reconcile_valid(self, cluster, &valid).await?;
+                    let status = cluster.complete_status(status, &conditions, Timestamp::now());
+                    return Ok(Outcome::WriteStatus(status, Action::requeue(delay)));
+                }
                 Some(problem) => vec![problem],
             },
             Err(problems) => problems,
@@ -90,7 +94,22 @@ impl Reconciler for ClusterContext {
     ) -> Result<Outcome<StorageCluster>, ClusterError> {
         let blocker = deletion::finish_deletion(context, cluster, &layout_of(cluster)).await?;
         let Some((reason, message)) = blocker else { return Ok(Outcome::Release) };
-        let conditions = status::deletion_blocked(reason, &message);
+        // Volumes are in use for as long as this lasts, which may be for ever.
+        if let Some(valid) = validate(cluster).ok().filter(|_| !cluster.spec.paused)
+            && validate::device_conflict(cluster, &self.clusters.state()).is_none()
+        {
+            match reconcile_valid(self, cluster, &valid).await {
+                Ok((status, mut conditions, _)) => {
+                    status::block_deletion(&mut conditions, reason, &message);
+                    let status = StorageClusterStatus { phase: Some(Phase::Deleting.as_str().to_owned()), ..status };
+                    let status = cluster.complete_status(status, &conditions, Timestamp::now());
+                    return Ok(Outcome::WriteStatus(status, Action::requeue(RETRY_INTERVAL)));
+                }
+                Err(error) => tracing::warn!(%error, "failed to reconcile a StorageCluster whose deletion is blocked"),
+            }
+        }
+        let mut conditions = Conditions::default();
+        status::block_deletion(&mut conditions, reason, &message);
         Ok(report_phase(cluster, Phase::Deleting, &conditions, Action::requeue(RETRY_INTERVAL)))
     }
 }
@@ -109,9 +128,9 @@ pub fn controller(
     let controller = Controller::new(Api::<StorageCluster>::all(client.clone()), watcher::Config::default())
         .with_config(Config::default().concurrency(CONCURRENT_RECONCILES_MAX))
         .reconcile_on(stream::poll_fn(move |task| triggers.poll_recv(task)))
-        .owns(Api::<StatefulSet>::all(client.clone()), owned_workloads())
-        .owns(Api::<DaemonSet>::all(client.clone()), owned_workloads())
-        .owns(Api::<Deployment>::all(client.clone()), owned_workloads());
+        .watches(Api::<StatefulSet>::all(client.clone()), owned_workloads(), cluster_of)
+        .watches(Api::<DaemonSet>::all(client.clone()), owned_workloads(), cluster_of)
+        .watches(Api::<Deployment>::all(client.clone()), owned_workloads(), cluster_of);
     context.clusters.get_or_init(|| controller.store());
     let cluster_context = ClusterContext {
         context: Arc::clone(context),
@@ -132,11 +151,12 @@ fn report_phase(
     Outcome::WriteStatus(cluster.complete_status(status, conditions, Timestamp::now()), action)
 }
 
+/// Returns the status with its conditions, and when the next reconcile is due.
 async fn reconcile_valid(
     cluster_context: &ClusterContext,
     cluster: &StorageCluster,
     valid: &ValidCluster,
-) -> Result<Outcome<StorageCluster>, ClusterError> {
+) -> Result<(StorageClusterStatus, Conditions, Duration), ClusterError> {
     let context = &cluster_context.context;
     let (observed, running) = observe(cluster_context, cluster, valid).await?;
     let plan = plan::plan(valid, &context.settings, &observed, Timestamp::now());
@@ -161,5 +181,13 @@ async fn reconcile_valid(
         Step::Stuck { .. } => RETRY_INTERVAL,
         _ => REQUEUE_WHILE_BOOTSTRAPPING,
     };
-    Ok(Outcome::WriteStatus(cluster.complete_status(status, &conditions, Timestamp::now()), Action::requeue(delay)))
+    // No key may seem unused while the metadata plane does not answer.
+    let wrapping_keys =
+        if observed.known().is_some() { status.wrapping_keys } else { cluster.last_status().wrapping_keys };
+    Ok((StorageClusterStatus { wrapping_keys, ..status }, conditions, delay))
+}
+
+fn cluster_of(workload: impl kube::Resource) -> Option<ObjectRef<StorageCluster>> {
+    let name = workload.labels().get(LABEL_CLUSTER).filter(|_| !workload.labels().contains_key(LABEL_STORE))?;
+    Some(ObjectRef::new(name).within(&workload.namespace()?))
 }

@@ -69,11 +69,20 @@ pub fn paused() -> Conditions {
 }
 
 /// The conditions of a cluster that cannot be deleted yet.
-pub fn deletion_blocked(reason: Reason, message: &str) -> Conditions {
-    let mut conditions = Conditions::default();
+pub fn block_deletion(conditions: &mut Conditions, reason: Reason, message: &str) {
     conditions.set(condition::DELETION_BLOCKED, true, reason, message);
     conditions.reconciling(Reason::DeletionBlocked, message);
-    conditions
+}
+
+/// The number of volumes for each wrapping key. A volume whose replicas still have its former one counts as `changing`.
+fn wrapping_keys(catalogue: &Catalogue) -> std::collections::BTreeMap<String, i32> {
+    let mut keys = std::collections::BTreeMap::new();
+    for volume in &catalogue.volumes {
+        if let Ok(Some(key)) = holdfast_encryption_keyring::WrappedKey::from_field(&volume.wrapped_key) {
+            *keys.entry(if volume.recorded { key.key_id } else { "changing".to_owned() }).or_default() += 1;
+        }
+    }
+    keys
 }
 
 /// Computes the status without the times of the conditions. `bootstrap`: the current step of the bootstrap. `notes`:
@@ -116,6 +125,7 @@ pub fn status<'a>(
         phase = Phase::Updating;
     }
     StorageClusterStatus {
+        wrapping_keys: observed.known().map(wrapping_keys).unwrap_or_default(),
         observed_generation: None,
         phase: Some(phase.as_str().to_owned()),
         conditions: Vec::new(),

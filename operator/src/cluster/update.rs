@@ -7,7 +7,7 @@
 //! On each Kubernetes node the agent is replaced first, then its keeper. Never are both away at the same time, because
 //! a device is lost only if both are. An agent serves until the process of its successor runs and waits to take over:
 //! its pod is detached from its DaemonSet, which then creates the successor. An agent whose keeper is away is not
-//! ready but still serves, so it must not be replaced then.
+//! ready but still serves, so it must not be replaced then. Kubernetes nodes that are down get their turn when they are back.
 
 use std::collections::BTreeMap;
 
@@ -107,7 +107,7 @@ fn hosts(observed: &Observed, templates: &BTreeMap<String, String>) -> Step {
     let of = |desired: &[&str]| -> Vec<&(String, String, Pod)> {
         let others = observed.others.iter();
         let is_meant = |(component, _, pod): &&(String, String, Pod)| {
-            desired.contains(&component.as_str()) && pod.kube_node.is_some()
+            desired.contains(&component.as_str()) && pod.kube_node.is_some() && !observed.is_stranded(pod)
         };
         let mut pods: Vec<_> = others.filter(is_meant).collect();
         pods.sort_by(|(a, _, pod), (b, _, other)| (&pod.kube_node, a).cmp(&(&other.kube_node, b)));
@@ -147,10 +147,13 @@ fn hosts(observed: &Observed, templates: &BTreeMap<String, String>) -> Step {
             None => Step::Wait { why: format!("waiting for the successor of {name}") },
         };
     }
-    if let Some((_, name, _)) = unready.first() {
+    // A new pod that fails may fail everywhere. An old one holds up its own Kubernetes node only.
+    let is_free = |pod: &Pod| unready.iter().all(|(.., other)| other.kube_node != pod.kube_node);
+    let next = pods.iter().find(|pod| !current(pod) && is_free(&pod.2));
+    if let Some((_, name, _)) = unready.iter().find(|pod| current(pod) || next.is_none()) {
         return Step::Wait { why: format!("{name} is not ready yet") };
     }
-    match pods.iter().find(|pod| !current(pod)) {
+    match next {
         Some((component, name, _)) if component == "agent" => Step::Detach { pod: name.clone() },
         Some((_, name, _)) => Step::Replace { pod: name.clone() },
         None => Step::Done,
@@ -367,5 +370,18 @@ mod tests {
         assert!(matches!(both(unready(true), keeper), Step::Wait { .. }), "the new keeper is starting");
         assert_eq!(both(unready(false), unready(true)), replace("agent-w1"), "the keeper has the devices");
         assert_eq!(both(unready(true), pod("old", "w1")), replace("agent-w1"), "the new template may repair it");
+    }
+
+    #[test]
+    fn a_kubernetes_node_that_is_down_holds_up_no_other() {
+        let templates = [("agent".to_owned(), "new".to_owned())].into();
+        let mut observed = Observed::default();
+        for (component, node) in [("agent", "w0"), ("keeper", "w0"), ("agent", "w1"), ("keeper", "w1")] {
+            let pod = Pod { ready: node == "w1", terminating: node == "w0", ..pod("old", node) };
+            observed.others.push((component.into(), format!("{component}-{node}"), pod));
+        }
+        assert!(matches!(hosts(&observed, &templates), Step::Wait { .. }));
+        observed.unready_nodes.insert("w0".into());
+        assert_eq!(hosts(&observed, &templates), Step::Detach { pod: "agent-w1".into() });
     }
 }

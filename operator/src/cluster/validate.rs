@@ -6,8 +6,11 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_crds::{DeletionPolicy, Members, RawDevice, Storage, StorageCluster, StorageClusterSpec, UpdateType};
+use holdfast_crds::{
+    DeletionPolicy, FormerMember, Members, RawDevice, Storage, StorageCluster, StorageClusterSpec, UpdateType,
+};
 use holdfast_types::device_rule::DeviceRule;
+use holdfast_types::id::NodeId;
 use holdfast_types::reason::Reason;
 use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
 
@@ -41,6 +44,10 @@ pub struct ValidCluster {
     pub encryption: holdfast_crds::Encryption,
     pub node_loss_timeout: Duration,
     pub deletion_policy: DeletionPolicy,
+    pub pods: holdfast_crds::PodMetadata,
+    pub csi: holdfast_crds::CsiPlacement,
+    /// By name: the identifier, and the PersistentVolume with the disk.
+    pub former_members: BTreeMap<String, (NodeId, String)>,
 }
 
 /// A group of storage nodes, which becomes one StatefulSet.
@@ -139,6 +146,10 @@ pub fn validate(cluster: &StorageCluster) -> Result<ValidCluster, Vec<Problem>> 
         let storage = further.storage.as_ref().unwrap_or(&spec.storage);
         groups.extend(group(&layout, &further.name, &further.members, storage, &mut problems));
     }
+    let former_members = former_members(&layout, &groups, spec).unwrap_or_else(|message| {
+        problems.push(Problem { reason: Reason::InvalidStorage, message: format!("spec.formerMembers: {message}") });
+        BTreeMap::new()
+    });
     if !problems.is_empty() {
         return Err(problems);
     }
@@ -157,7 +168,33 @@ pub fn validate(cluster: &StorageCluster) -> Result<ValidCluster, Vec<Problem>> 
         encryption: spec.encryption.clone().unwrap_or_default(),
         node_loss_timeout: spec.disruption.node_loss_timeout.into(),
         deletion_policy: spec.deletion_policy,
+        pods: spec.pods.clone().unwrap_or_default(),
+        csi: spec.csi.clone().unwrap_or_default(),
+        former_members,
     })
+}
+
+fn former_members(
+    layout: &Layout,
+    groups: &[Group],
+    spec: &StorageClusterSpec,
+) -> Result<BTreeMap<String, (NodeId, String)>, String> {
+    let mut members: BTreeMap<String, (NodeId, String)> = BTreeMap::new();
+    for FormerMember { name, node_id, kubernetes_node } in &spec.former_members {
+        let has_it =
+            |group: &&Group| layout.ordinal(&group.name, &layout.claim_of(name)).is_some() && group.disk.is_local();
+        let group = groups.iter().find(has_it).ok_or_else(|| {
+            format!("{name} is in no group with devices or hostPath; use the former names of the StorageCluster and its groups")
+        })?;
+        let id = node_id.to_ascii_lowercase().parse().map_err(|_| format!("the nodeId of {name} is invalid"))?;
+        let disk = layout.local_disk(&group.name, kubernetes_node);
+        if members.iter().any(|(other, (other_id, other_disk))| other == name || *other_id == id || *other_disk == disk)
+        {
+            return Err(format!("the name, nodeId or kubernetesNode of {name} is listed twice"));
+        }
+        members.insert(name.clone(), (id, disk));
+    }
+    Ok(members)
 }
 
 /// Reports a device that an older StorageCluster uses, possibly on the same Kubernetes nodes.

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_crds::StorageNode;
-use holdfast_crds::names::{HOST_SERVES, LABEL_CLUSTER, LABEL_GROUP, condition};
+use holdfast_crds::names::{HOST_SERVES, LABEL_CLUSTER, LABEL_GROUP, LABEL_WITHOUT_DISK, condition};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod as KubePod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
 
-use super::build::{HOST_CHECK, RESTARTED_ANNOTATION, TEMPLATE_LABEL, made_from};
+use super::build::{HOST_CHECK, LOCAL_DISK, RESTARTED_ANNOTATION, TEMPLATE_LABEL, made_from};
 use super::layout::{GROUP_SNAPSHOT_API, Layout, SNAPSHOT_API};
 use super::observed::RETAIN;
 use super::observed::{Claim, Disk, Kept, KubeNode, Observed, Pod, Shown, Snapshots};
@@ -19,8 +20,6 @@ use crate::apply;
 use crate::context::Context;
 use crate::object::global_selector;
 
-/// Most pods of one cluster that are read: its storage nodes, and three pods on every Kubernetes node.
-const PODS_MAX: u32 = 5000;
 /// Annotation of a PersistentVolume: the storage node that its disk was formatted for.
 pub const NODE_ANNOTATION: &str = "holdfast.dev/node-id";
 /// Annotation of a PersistentVolume: its reclaim policy before the operator changed it to Retain.
@@ -39,22 +38,33 @@ const PROCESSES: [&str; 3] = ["storage-node", "agent", "keeper"];
 pub async fn observe(context: &Context, cluster: &ValidCluster) -> Result<Observed, kube::Error> {
     let layout = &cluster.layout;
     let mut observed = Observed::default();
-    if cluster.groups.iter().any(|group| group.disk.is_local()) {
-        // Served from the API server's cache: a new Kubernetes node is seen a little later.
-        let nodes = Api::<Node>::all(context.client.clone()).list(&ListParams::default().match_any()).await?;
-        let kube_node = |node: Node| KubeNode { name: node.name_any(), labels: node.labels().clone() };
-        observed.kube_nodes = nodes.items.into_iter().map(kube_node).collect();
+    let all = ListParams::default().labels(&format!("{LABEL_CLUSTER}={}", layout.name));
+    let pods = Api::<KubePod>::namespaced(context.client.clone(), &layout.namespace);
+    let described = |pod: KubePod| {
+        (pod.labels().get("app.kubernetes.io/component").cloned().unwrap_or_default(), pod.name_any(), read(&pod))
+    };
+    for (component, name, seen) in apply::list_in_pages(&pods, &all, described).await? {
+        if component == "storage-node" {
+            observed.pods.insert(name, seen);
+        } else {
+            observed.others.push((component, name, seen));
+        }
+    }
+    let has_local_disks = cluster.groups.iter().any(|group| group.disk.is_local());
+    if has_local_disks || observed.others.iter().any(|(.., pod)| !pod.ready || pod.terminating) {
+        let described =
+            |node: Node| (is_ready(&node), KubeNode { name: node.name_any(), labels: node.labels().clone() });
+        let nodes = apply::list_in_pages(&Api::all(context.client.clone()), &ListParams::default(), described).await?;
+        observed.unready_nodes =
+            nodes.iter().filter(|(is_ready, _)| !is_ready).map(|(_, node)| node.name.clone()).collect();
+        observed.kube_nodes = nodes.into_iter().map(|(_, node)| node).filter(|_| has_local_disks).collect();
         observed.kube_nodes.sort_by(|a, b| a.name.cmp(&b.name));
     }
-    let all = ListParams::default().labels(&format!("{LABEL_CLUSTER}={}", layout.name)).limit(PODS_MAX);
-    for pod in Api::<KubePod>::namespaced(context.client.clone(), &layout.namespace).list(&all).await? {
-        let component = pod.labels().get("app.kubernetes.io/component").cloned().unwrap_or_default();
-        let seen = read(&pod);
-        if component == "storage-node" {
-            observed.pods.insert(pod.name_any(), seen);
-        } else {
-            observed.others.push((component, pod.name_any(), seen));
-        }
+    if !cluster.manage_budget {
+        let budgets = Api::<PodDisruptionBudget>::namespaced(context.client.clone(), &layout.namespace);
+        let budget = budgets.get_metadata_opt(&layout.nodes_service()).await?;
+        observed.has_stale_budget =
+            budget.is_some_and(|budget| budget.labels().get(LABEL_CLUSTER) == Some(&layout.name));
     }
     let sets: Api<StatefulSet> = Api::namespaced(context.client.clone(), &layout.namespace);
     for set in sets.list(&all).await? {
@@ -85,11 +95,17 @@ pub async fn observe(context: &Context, cluster: &ValidCluster) -> Result<Observ
         |volume: &PersistentVolume| Some((volume.name_any(), volume.spec.as_ref()?.local.as_ref()?.path.clone()));
     observed.disks = disks(layout, &volumes);
     observed.local_paths = volumes.iter().filter_map(path).collect();
+    let is_spare = |volume: &&PersistentVolume| {
+        let is_local = volume.labels().get("app.kubernetes.io/component").is_some_and(|of| of == LOCAL_DISK);
+        is_local && volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none())
+    };
+    let version = |volume: &PersistentVolume| Some((volume.name_any(), volume.resource_version()?));
+    observed.spare_disks = volumes.iter().filter(is_spare).filter_map(version).collect();
     let nodes: Api<StorageNode> = Api::namespaced(context.client.clone(), &layout.namespace);
     for node in nodes.list(&all).await?.items.iter().filter(|node| node.spec.cluster == layout.name) {
         observed.shown.insert(node.name_any(), shown(node));
     }
-    observed.csi_waits = csi_waits(context, layout, &daemons).await?;
+    observed.csi_waits = csi_waits(context, layout, &daemons, &observed).await?;
     observed.snapshots = snapshots(context).await?;
     Ok(observed)
 }
@@ -144,6 +160,11 @@ fn disk(layout: &Layout, volume: &PersistentVolume) -> Option<Disk> {
     })
 }
 
+fn is_ready(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
 fn shown(node: &StorageNode) -> Shown {
     let conditions = node.status.iter().flat_map(|status| &status.conditions);
     let mut gone = conditions.filter(|condition| condition.type_ == condition::READY && condition.status != "True");
@@ -183,6 +204,8 @@ fn read(pod: &KubePod) -> Pod {
     };
     Pod {
         kube_node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
+        address: status.pod_ip.clone(),
+        is_unprotected: pod.labels().contains_key(LABEL_WITHOUT_DISK),
         zone: pod.labels().get(ZONE_LABEL).cloned(),
         ready,
         running: status
@@ -232,7 +255,12 @@ async fn knows(context: &Context, api: &str, kinds: [&str; 3]) -> Result<bool, k
 }
 
 /// CSI workloads that are not ready, with the reason.
-async fn csi_waits(context: &Context, layout: &Layout, daemons: &[DaemonSet]) -> Result<Vec<String>, kube::Error> {
+async fn csi_waits(
+    context: &Context,
+    layout: &Layout,
+    daemons: &[DaemonSet],
+    observed: &Observed,
+) -> Result<Vec<String>, kube::Error> {
     let mut waits = Vec::new();
     let desired = BTreeSet::from(["keeper", "agent", "csi-node"].map(|part| layout.part(part)));
     let mut missing = desired;
@@ -242,8 +270,12 @@ async fn csi_waits(context: &Context, layout: &Layout, daemons: &[DaemonSet]) ->
             continue;
         }
         let status = set.status.clone().unwrap_or_default();
+        let is_stranded = |(component, _, pod): &&(String, String, Pod)| {
+            layout.part(component) == name && !pod.ready && observed.is_stranded(pod)
+        };
+        let stranded = observed.others.iter().filter(is_stranded).count() as i32;
         if status.observed_generation != set.metadata.generation
-            || status.number_ready < status.desired_number_scheduled
+            || status.number_ready + stranded < status.desired_number_scheduled
         {
             waits.push(format!("{name}: {} of {} ready", status.number_ready, status.desired_number_scheduled));
         }

@@ -1,12 +1,15 @@
 //! Executes the step that a plan chose, and reads the volume again afterwards. I/O.
 
 use holdfast_crds::Volume;
-use holdfast_crds::names::VOLUME_FINALIZER;
+use holdfast_crds::VolumeStatus;
+use holdfast_crds::names::{VOLUME_FINALIZER, VOLUME_ID};
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};
 use holdfast_wire_api::v1;
 use kube::api::{Api, PostParams};
+use kube::api::{Patch, PatchParams};
 use kube::{Resource as _, ResourceExt as _};
+use serde_json::json;
 
 use super::content;
 use super::error::VolumeError;
@@ -95,6 +98,22 @@ pub async fn keep(context: &Context, volume: &Volume, volume_id: &str, owner: &s
         }
     }
     Ok(())
+}
+
+/// Records the identifier where it outlasts a restore of the object, before the status lets anybody use the volume. Velero
+/// is asked to leave the object out, since `adopt` creates it again if the volume exists.
+///
+/// # Errors
+/// The API server refused the request.
+pub async fn note_identifier(context: &Context, volume: &Volume, status: &VolumeStatus) -> Result<(), kube::Error> {
+    let id = status.volume_id.as_ref().filter(|id| volume.annotations().get(VOLUME_ID) != Some(id));
+    let Some(id) = id.filter(|_| !plan::is_deleting(volume)) else { return Ok(()) };
+    let labels = json!({ "velero.io/exclude-from-backup": "true" });
+    let patch = json!({ "metadata": { "uid": volume.uid(), "annotations": { VOLUME_ID: id }, "labels": labels } });
+    let volumes: Api<Volume> = Api::all(context.client.clone());
+    apply::ignore_missing(
+        volumes.patch(&volume.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await.map(drop),
+    )
 }
 
 fn create_request(desired: &DesiredVolume, running: &Running, object: &Volume) -> v1::CreateVolumeRequest {

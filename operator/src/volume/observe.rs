@@ -54,7 +54,8 @@ async fn needed_by(context: &Context, volume: &Volume) -> Result<Option<String>,
 /// name.
 pub async fn get(client: &Client, desired: &DesiredVolume) -> Result<Option<v1::Volume>, CallError> {
     for id_or_name in desired.known_id.iter().chain([&desired.name]) {
-        if let Some(volume) = calls::volume(client, id_or_name).await? {
+        // A copy of an object has the identifier of the original, whose volume it must neither change nor delete.
+        if let Some(volume) = calls::volume(client, id_or_name).await?.filter(|volume| volume.name == desired.name) {
             return Ok(Some(volume));
         }
     }

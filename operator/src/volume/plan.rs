@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use holdfast_crds::names::{ADOPTED, CSI_DRIVER, VOLUME_FINALIZER};
+use holdfast_crds::names::{ADOPTED, CSI_DRIVER, VOLUME_FINALIZER, VOLUME_ID};
 use holdfast_crds::{Qos, Spread, Volume, VolumeSource, quantity};
 use holdfast_testkit_planted::Bug;
 use holdfast_types::reason::{Reason, ReasonCode};
@@ -229,6 +229,7 @@ pub fn desired(volume: &Volume, default_replicas: i32) -> Result<DesiredVolume, 
     let spec = &volume.spec;
     let requested = quantity::bytes(&spec.size).map_err(|error| error.to_string())?;
     let annotation = volume.metadata.annotations.as_ref().and_then(|annotations| annotations.get(ADOPTED)).cloned();
+    let noted = volume.metadata.annotations.as_ref().and_then(|annotations| annotations.get(VOLUME_ID)).cloned();
     let reported = volume.status.as_ref().and_then(|status| status.volume_id.clone());
     let default_block = if spec.source.is_some() { 0 } else { DEFAULT_BLOCK };
     Ok(DesiredVolume {
@@ -245,7 +246,7 @@ pub fn desired(volume: &Volume, default_replicas: i32) -> Result<DesiredVolume, 
         is_encrypted: spec.encryption.is_some(),
         limits: spec.qos.as_ref().map(limits).transpose()?,
         adopted: annotation.is_some(),
-        known_id: reported.or(annotation),
+        known_id: reported.or(annotation).or(noted),
     })
 }
 

@@ -13,7 +13,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::Api;
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::reflector::ObjectRef;
-use kube::runtime::watcher;
+use kube::runtime::{WatchStreamExt as _, reflector, watcher};
 use tokio::sync::mpsc;
 
 use super::act::{self, act};
@@ -77,6 +77,7 @@ impl Reconciler for VolumeReconciler {
             seen.usage = observe::usage(client, volume, &seen).await;
         }
         let status = status::status(volume, &seen, Timestamp::now());
+        act::note_identifier(context, volume, &status).await?;
         let action = requeue(context, volume, &seen, &status);
         Ok(Outcome::WriteStatus(status, action))
     }
@@ -93,14 +94,19 @@ pub fn controller(
     mut hints: mpsc::Receiver<Hint>,
     shutdown: Shutdown,
 ) -> impl Future<Output = ()> + use<> {
-    let controller = Controller::new(Api::<Volume>::all(context.client.clone()), watcher::Config::default());
+    let in_pages = || watcher::Config::default().page_size(crate::apply::PAGE_OBJECTS);
+    // The record of who has written which field is larger than the rest of an object.
+    let changes = watcher(Api::<Volume>::all(context.client.clone()), in_pages())
+        .modify(|volume| volume.metadata.managed_fields = None);
+    let (cache, writer) = reflector::store();
+    let controller = Controller::for_stream(changes.reflect(writer).applied_objects(), cache);
     let volumes = context.volumes.get_or_init(|| controller.store()).clone();
     let hinted_volumes = stream::poll_fn(move |task| hints.poll_recv(task))
         .flat_map(move |hint| stream::iter(hint.volumes(&volumes.state())));
     let controller = controller
         .reconcile_on(hinted_volumes)
         .with_config(Config::default().concurrency(CONCURRENT_RECONCILES_MAX))
-        .watches(Api::<VolumeAttachment>::all(context.client.clone()), watcher::Config::default(), attached_volume);
+        .watches(Api::<VolumeAttachment>::all(context.client.clone()), in_pages(), attached_volume);
     reconciler::run(VolumeReconciler, controller, Arc::clone(context), shutdown)
 }
 

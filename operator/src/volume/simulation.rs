@@ -67,7 +67,7 @@ impl Operator for VolumeOperator {
 async fn happen(world: &mut Kubernetes<VolumeOperator>, dice: &mut Dice) -> String {
     let claim = ["a", "b"][dice.below(2) as usize];
     let kube_node = WORKERS[dice.below(3) as usize];
-    match dice.below(21) {
+    match dice.below(22) {
         0..=3 => {
             world.create_claim(claim, kube_node);
             format!("claim {claim}, its pod on {kube_node}")
@@ -124,6 +124,10 @@ async fn happen(world: &mut Kubernetes<VolumeOperator>, dice: &mut Dice) -> Stri
             world.grow(claim);
             format!("claim {claim} grows")
         }
+        20 => {
+            world.restore_without_statuses();
+            "Kubernetes restored without statuses".to_owned()
+        }
         _ => {
             world.set_faults(None);
             "calls succeed".to_owned()
@@ -176,4 +180,20 @@ fn planted_bugs_are_found() {
     for bug in [Bug::NeededVolumeDeleted, Bug::ForgottenAttachmentStays] {
         holdfast_testkit_planted::must_find(bug, events);
     }
+}
+
+#[tokio::test]
+async fn an_object_without_its_status_gets_no_empty_volume_and_a_copy_does_not_get_the_original() {
+    let mut world: Kubernetes<VolumeOperator> = Kubernetes::start();
+    world.create_claim("a", WORKERS[0]);
+    for _ in 0..10 {
+        world.run().await;
+    }
+    let mut copy = world.api.list("volumes").remove(0);
+    copy.as_object_mut().unwrap().remove("status");
+    (copy["metadata"]["name"], copy["metadata"]["uid"]) = ("restored".into(), "other".into());
+    world.api.put("volumes", copy);
+    world.run().await;
+    let status = world.api.get("volumes", "restored").unwrap()["status"].clone();
+    assert!(status.to_string().contains("VolumeLost"), "{status}");
 }

@@ -1,6 +1,8 @@
 //! Tests what the API server accepts, and what the operator does with it.
 
 mod failover;
+mod ownership;
+mod scale;
 
 use std::time::{Duration, Instant, SystemTime};
 

@@ -36,6 +36,15 @@ pub struct Process {
     log: PathBuf,
 }
 
+impl Process {
+    /// The most memory that the process has had.
+    pub fn peak_mib(&self) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
+        let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        kib.trim_end_matches("kB").trim().parse::<u64>().unwrap() >> 10
+    }
+}
+
 impl Drop for Process {
     fn drop(&mut self) {
         // The process may have ended already.
@@ -175,7 +184,7 @@ impl Servers {
         let mut command = self.with_names(env!("CARGO_BIN_EXE_holdfast-operator"));
         command
             .env("KUBECONFIG", self.directory.path().join("operator.kubeconfig"))
-            .env("HOLDFAST_DEFAULT_CLUSTER", self.directory.path().join("none"))
+            .env("HOLDFAST_DEFAULT_CLUSTER", self.directory.path().join("default-cluster.yaml"))
             .args(["--image=holdfast:test", "--namespace", SYSTEM, "--pod-name=operator-0"])
             .args(["--provisioner-image=provisioner", "--attacher-image=attacher", "--resizer-image=resizer"])
             .arg("--snapshotter-image=snapshotter")

@@ -279,6 +279,18 @@ pub fn usable_bytes(file: &File) -> io::Result<u64> {
     Ok(bytes - bytes % BLOCK_BYTES as u64)
 }
 
+/// The number of the block device behind a loop device; zero if that is a file.
+pub fn device_behind_loop(loop_device: &File) -> io::Result<u64> {
+    const LOOP_GET_STATUS64: libc::Ioctl = 0x4C05;
+    // `struct loop_info64` has 232 bytes, and `lo_rdevice` is its third field.
+    let mut status = [0_u64; 29];
+    // SAFETY: the descriptor is open for the length of the call, which writes one such struct to the address that it gets.
+    if unsafe { libc::ioctl(loop_device.as_raw_fd(), LOOP_GET_STATUS64, status.as_mut_ptr()) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(status[2])
+}
+
 /// Marks the errors of a device that has disappeared, so that the store does not regard its blocks as damaged.
 fn mark_if_gone(error: io::Error) -> io::Error {
     match error.raw_os_error() {

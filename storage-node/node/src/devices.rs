@@ -1,35 +1,33 @@
 //! Finds the devices of a storage node: its own disks, and the empty devices that its rules select.
 //!
-//! Nothing here writes to a device. A device is read if a present or former rule matches it, apart from the rule's
+//! Only `claim` writes to a device. A device is read if a present or former rule matches it, apart from the rule's
 //! upper limit of the size; no other is opened. A device that does not answer in time is not used.
 
 mod block;
+pub(crate) mod claim;
+mod owners;
 mod probes;
 pub(crate) mod smart;
 
 use std::collections::BTreeSet;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use holdfast_storage_node_disk::file::{FileDevice, usable_bytes};
-use holdfast_storage_node_store::device::Device;
 use holdfast_storage_node_store::group::OpenError;
-use holdfast_storage_node_store::ops::AlignedBuffer;
 use holdfast_storage_node_store::store::Store;
 use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::id::{DiskId, NODE_DISKS_MAX, NodeId};
+use holdfast_wire_transport::pki::Identity;
 
 use self::block::BlockDevice;
 use self::probes::Probes;
 use crate::config::{Config, DISK_BYTES_MIN};
 use crate::records::Selection;
 
-/// A device is empty if this much is zero at both of its ends. RAID members, ZFS and GPT have labels at the end.
-const EDGE_BYTES: usize = 1 << 20;
 /// The kernel's default time limit for a request to a SCSI or NVMe disk. It allows for a disk that spins up.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
@@ -125,22 +123,27 @@ fn judge(config: &Config, selection: &Selection, node: NodeId, device: &BlockDev
         return Verdict::NotSelected;
     }
     let (probed, released) = (device.clone(), selection.released.clone());
-    let content = PROBES.run(&device.path, move || content(&probed, node, &released));
+    let of_probe = config.clone();
+    let content = PROBES.run(&device.path, move || content(&of_probe, &probed, node, &released));
     let content = content.unwrap_or_else(|error| Verdict::Unusable(format!("cannot be read: {error}")));
     match content {
         Verdict::Own(_) | Verdict::Released(_) => content,
         _ if !config.device_rules.iter().any(|rule| device.meets(rule)) => Verdict::NotSelected,
         Verdict::Empty if !config.devices.contains(&device.path) => {
-            match OpenOptions::new().read(true).custom_flags(libc::O_EXCL).open(&device.path) {
-                Ok(_) => Verdict::Empty,
-                Err(error) => Verdict::Unusable(format!("is used by another process or device: {error}")),
+            let rules: Vec<DeviceRule> =
+                config.device_rules.iter().filter(|rule| device.meets(rule)).cloned().collect();
+            let probed = device.clone();
+            match PROBES.run(&device.path, move || owners::objection(&probed, &rules)) {
+                Ok(None) => Verdict::Empty,
+                Ok(Some(objection)) => Verdict::Unusable(objection),
+                Err(error) => Verdict::Unusable(format!("may be in use: {error}")),
             }
         }
         _ => content,
     }
 }
 
-fn content(device: &BlockDevice, node: NodeId, released: &BTreeSet<DiskId>) -> io::Result<Verdict> {
+fn content(config: &Config, device: &BlockDevice, node: NodeId, released: &BTreeSet<DiskId>) -> io::Result<Verdict> {
     if device.bytes < DISK_BYTES_MIN {
         return Ok(Verdict::Unusable(format!("is smaller than {} MiB", DISK_BYTES_MIN >> 20)));
     }
@@ -158,24 +161,30 @@ fn content(device: &BlockDevice, node: NodeId, released: &BTreeSet<DiskId>) -> i
             }
         }
         Ok(Some(superblock)) => {
-            Verdict::Foreign(format!("is a disk of another storage node, in the cluster {}", superblock.cluster))
+            let (cluster, advice) = (superblock.cluster, reinstall_advice(config, superblock.node));
+            Verdict::Foreign(format!("is a disk of another storage node, in the cluster {cluster}. {advice}"))
         }
-        Ok(None) if is_blank(&file)? => Verdict::Empty,
+        Ok(None) if claim::is_blank(&file, node)? => Verdict::Empty,
         Ok(None) | Err(OpenError::Foreign) => Verdict::Foreign("contains data that Holdfast did not write".into()),
         Err(OpenError::Io(error)) => return Err(error),
         Err(error) => Verdict::Unusable(format!("cannot be opened: {error}")),
     })
 }
 
-fn is_blank(file: &FileDevice) -> io::Result<bool> {
-    let (mut edge, zeroes) = (AlignedBuffer::zeroed(EDGE_BYTES), vec![0; EDGE_BYTES]);
-    for offset in [0, file.len()?.saturating_sub(EDGE_BYTES as u64)] {
-        file.read_at(offset, &mut edge)?;
-        if edge[..] != zeroes[..] {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+/// Has the name under which the owner of a disk ran on this host, if its certificate is still there.
+pub(crate) fn reinstall_advice(config: &Config, owner: NodeId) -> String {
+    let files = std::fs::read_dir(&config.pki).into_iter().flatten().flatten().map(|entry| entry.path());
+    let found = files.filter(|path| path.extension().is_some_and(|kind| kind == "pem")).find_map(|path| {
+        let id = Identity::load(&path, &path.with_extension("key")).ok()?.peer().id;
+        let node = NodeId::from_bytes(id.to_be_bytes()).filter(|node| node.disk_number(owner).is_some())?;
+        Some((path.file_stem()?.to_string_lossy().into_owned(), node))
+    });
+    // Otherwise this node has replaced that certificate, and so has the same name.
+    let (name, node) = found.unwrap_or((config.name.clone(), owner));
+    format!(
+        "If Kubernetes was installed anew, do not erase it: see spec.formerMembers of the StorageCluster, which needs \
+         name: {name}, nodeId: {node}"
+    )
 }
 
 /// A node has at most [`NODE_DISKS_MAX`] disks, and those with data come first. It needs one to run and to report its

@@ -26,6 +26,7 @@ use holdfast_types::time::Timestamp;
 use crate::clock;
 use crate::config::Config;
 use crate::control::{DiskState, DiskView, Place};
+use crate::devices::{claim, reinstall_advice};
 use crate::medium::Medium;
 use crate::records::{self, FailedDisk};
 
@@ -72,6 +73,12 @@ impl Disk {
             }
         };
         let found = if medium.was_empty && part.index > 0 { Ok(None) } else { Store::probe(&*device) };
+        let found = match found {
+            Ok(None) if medium.was_empty && medium.is_block_device && !claim::is_blank(&medium.file, node)? => {
+                Err(OpenError::Foreign)
+            }
+            found => found,
+        };
         let (state, number) = match found {
             Ok(None) => (DiskState::Empty, None),
             Ok(Some(superblock)) => {
@@ -148,18 +155,26 @@ impl Disk {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).context("the clock is before 1970")?;
         let options = FormatOptions::new(cluster, self.node.of_disk(number), disk);
         let options = FormatOptions { boot_epoch: now.as_secs(), part: self.part, ..options };
-        let Medium { file, layout, failure, .. } = &*self.medium;
-        match self.part {
-            Part::WHOLE => {}
-            Part { index: 0, .. } => layout.clear(file)?,
-            _ => ensure!(
-                Layout::read(file)? == Some(*layout) && failure.get().is_none(),
-                "the first part of the device is not formatted, or another part has failed"
-            ),
-        }
-        let superblock = Store::format(&*self.device, &options)?;
+        let Medium { file, layout, failure, is_block_device, .. } = &*self.medium;
+        let format = || {
+            match self.part {
+                Part::WHOLE => {}
+                Part { index: 0, .. } => layout.clear(file)?,
+                _ => ensure!(
+                    Layout::read(file)? == Some(*layout) && failure.get().is_none() && self.owns_first_part()?,
+                    "the first part of the device is not formatted, or another part has failed"
+                ),
+            }
+            Ok(Store::format(&*self.device, &options)?)
+        };
+        let is_first = *is_block_device && self.part.index == 0;
+        let superblock = if is_first { claim::while_claimed(file, self.node, format)? } else { format()? };
         self.state = DiskState::Formatted(superblock);
         Ok(())
+    }
+
+    fn owns_first_part(&self) -> Result<bool> {
+        Ok(Store::probe(&self.medium.file)?.is_some_and(|first| self.node.disk_number(first.node).is_some()))
     }
 
     /// `None` if the disk belongs to no cluster.
@@ -168,6 +183,10 @@ impl Disk {
             self.fail(reason.clone());
         }
         let DiskState::Formatted(superblock) = &self.state else { return Ok(None) };
+        ensure!(
+            Store::probe(&*self.device)?.is_some_and(|found| found.disk == superblock.disk),
+            "another storage node has formatted the device too: give each device to one node only"
+        );
         let gained_bytes = Store::grow(&*self.device)?;
         if gained_bytes > 0 {
             tracing::info!(disk = %superblock.disk, gained_bytes, "the disk has grown to the size of its device");
@@ -256,7 +275,8 @@ fn check_owner(config: &Config, path: &Path, node: NodeId, superblock: &Superblo
         let pki = config.pki.display();
         format!(
             "the disk {path} belongs to node {owner} of cluster {cluster}, the certificate in {pki} belongs to node \
-             {node}: start the node with a disk and a certificate that match"
+             {node}: start the node with a disk and a certificate that match. {}",
+            reinstall_advice(config, owner)
         )
     })?;
     if let Some(join) = config.join.as_ref().filter(|join| join.cluster != cluster) {

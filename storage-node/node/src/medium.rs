@@ -20,6 +20,8 @@ pub(crate) struct Medium {
     pub(crate) layout: Layout,
     /// No part was in use when it was opened, whatever those behind the first contain.
     pub(crate) was_empty: bool,
+    /// Another host may see it too.
+    pub(crate) is_block_device: bool,
     /// Why one of its disks failed. That ends all of them: a flush that fails may have lost the writes of any.
     pub(crate) failure: OnceLock<String>,
 }
@@ -31,7 +33,9 @@ impl Medium {
         let whole = Layout::even(file.len()?, 1);
         // If the first superblock is of no use, opening the one disk reports why.
         let found = Layout::read(&file).unwrap_or(Some(whole));
-        Ok(Medium { index, file, layout: found.unwrap_or(whole), was_empty: found.is_none(), failure: OnceLock::new() })
+        let is_block_device = std::fs::metadata(&config.devices[index])?.file_type().is_block_device();
+        let (layout, was_empty) = (found.unwrap_or(whole), found.is_none());
+        Ok(Medium { index, file, layout, was_empty, is_block_device, failure: OnceLock::new() })
     }
 }
 

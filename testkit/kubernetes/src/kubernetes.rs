@@ -181,6 +181,17 @@ impl<O: Operator> Kubernetes<O> {
         self.is_restored = true;
     }
 
+    /// As [`Kubernetes::restore`], by a program that does not restore the status of Volumes.
+    pub fn restore_without_statuses(&mut self) {
+        if self.saved.is_some() {
+            self.restore();
+            for mut volume in self.api.list("volumes") {
+                volume.as_object_mut().unwrap().remove("status");
+                self.api.put("volumes", volume);
+            }
+        }
+    }
+
     /// A mistaken `kubectl delete volume` for a volume with a claim. It is skipped if no PersistentVolume exists,
     /// since nothing protects the volume then.
     pub fn delete_object(&mut self, claim: &str) {

@@ -59,7 +59,8 @@ impl Proxy {
     fn serve(&self, number: usize, mut client: &TcpStream) -> io::Result<()> {
         let (mut reader, mut head) = (BufReader::new(client), String::new());
         while reader.read_line(&mut head)? > 2 {}
-        let length = head.lines().find_map(|line| line.to_ascii_lowercase().strip_prefix("content-length: ")?.parse().ok());
+        let length =
+            head.lines().find_map(|line| line.to_ascii_lowercase().strip_prefix("content-length: ")?.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
         reader.read_exact(&mut body)?;
         let fault = self.chooser.lock().unwrap_or_else(PoisonError::into_inner)(

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -9,12 +10,12 @@ use std::time::{Duration, SystemTime};
 
 use crate::http::Places;
 use holdfast_wire_transport::pki::Roots;
-use holdfast_wire_transport::{PeerIdentity, PeerRole, TlsConfigs, enrollment, pki};
+use holdfast_wire_transport::{PeerIdentity, PeerRole, TlsConfigs, enrollment, names, pki};
 use hyper_util::rt::TokioIo;
+use rustix::net::sockopt;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio::time::Sleep;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{self, AlertDescription, ClientConfig, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, server};
@@ -24,6 +25,10 @@ use tonic::transport::{Channel, Endpoint};
 
 /// Time for the TCP connection and the TLS handshake together, for clients and servers.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(3);
+/// Shorter, so that the error names DNS.
+const RESOLVE_WITHIN: Duration = Duration::from_millis(2500);
+/// A client gives up a connection on which the other kernel acknowledges nothing for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(6);
 /// Maximum number of accepted connections in the TLS handshake. A further one replaces the oldest.
 const HANDSHAKES_MAX: usize = 64;
 
@@ -142,21 +147,38 @@ pub fn is_certificate_refused(error: &(dyn Error + 'static)) -> bool {
     }
 }
 
+/// See [`names::resolve`].
+pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(literal) = address.parse() {
+        return Ok(vec![literal]);
+    }
+    // Not a thread of the runtime, which would wait for the name server at its end.
+    let ((sender, answer), name) = (tokio::sync::oneshot::channel(), address.to_owned());
+    std::thread::Builder::new().name("resolve".into()).spawn(move || sender.send(names::resolve(&name)).is_ok())?;
+    let late = || io::Error::new(io::ErrorKind::TimedOut, format!("DNS does not answer for {address}"));
+    tokio::time::timeout(RESOLVE_WITHIN, answer).await.ok().and_then(Result::ok).ok_or_else(late)?
+}
+
 async fn dial(
     address: &str,
     name: ServerName<'static>,
     expected: PeerRole,
     tls: Arc<ClientConfig>,
 ) -> io::Result<TokioIo<Certified<tokio_rustls::client::TlsStream<BufReader<TcpStream>>, ()>>> {
-    let stream = TcpStream::connect(address).await?;
+    let stream = TcpStream::connect(&resolve(address).await?[..]).await?;
     stream.set_nodelay(true)?;
+    // A call to a host that has died would otherwise wait for its whole deadline. The kernel of a busy one still answers.
+    sockopt::set_socket_keepalive(&stream, true)?;
+    sockopt::set_tcp_keepidle(&stream, SILENCE_MAX / 2)?;
+    sockopt::set_tcp_keepintvl(&stream, Duration::from_secs(1))?;
+    sockopt::set_tcp_user_timeout(&stream, SILENCE_MAX.as_millis() as u32)?;
     let mut stream = TlsConnector::from(tls).connect(name, BufReader::with_capacity(READ_BYTES, stream)).await?;
     let PeerIdentity { role, .. } = identity(stream.get_ref().1.peer_certificates())?;
     if role == expected {
         // In TLS 1.3 the server checks our certificate after our side has finished the handshake. Wait here for its
         // first data: either its first HTTP/2 frame or its alert. Later on, the alert would be an error without a type.
         stream.fill_buf().await?;
-        let expiry = expiry_of(stream.get_ref().1.peer_certificates());
+        let expiry = expiry_of(stream.get_ref().1.peer_certificates(), None);
         return Ok(TokioIo::new(Certified { stream, expiry, peer: () }));
     }
     let refusal = format!("{address} has a certificate of role {role}, not {expected}");
@@ -169,18 +191,32 @@ fn identity(certificates: Option<&[CertificateDer<'_>]>) -> io::Result<PeerIdent
     pki::identity_of(certificate).map_err(|error| refused(error.to_string()))
 }
 
+type Expiry = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+
 /// A connection that is closed when the certificate of the peer expires.
 pub struct Certified<S, P> {
     stream: S,
-    expiry: Option<Pin<Box<Sleep>>>,
+    expiry: Option<Expiry>,
     /// The identity of the peer, on the server side.
     peer: P,
 }
 
-/// Returns a timer for the expiry of the peer's certificate, or `None` if the peer has none.
-fn expiry_of(certificates: Certificates<'_>) -> Option<Pin<Box<Sleep>>> {
-    let validity = pki::validity_in(certificates?.first()?).ok()?;
-    Some(Box::pin(tokio::time::sleep(validity.not_after.duration_since(SystemTime::now()).unwrap_or_default())))
+/// Ends when the peer's certificate expires, or when `trust` loses its authority. `None` if the peer has none.
+fn expiry_of(certificates: Certificates<'_>, trust: Option<watch::Receiver<TlsConfigs>>) -> Option<Expiry> {
+    let certificate = certificates?.first()?.clone().into_owned();
+    let left = pki::validity_in(&certificate).ok()?.not_after.duration_since(SystemTime::now()).unwrap_or_default();
+    let until = tokio::time::Instant::now() + left;
+    let distrusted = async move {
+        if let Some(mut trust) = trust {
+            while trust.changed().await.is_ok() {
+                if trust.borrow().roots().is_foreign(&certificate) {
+                    return;
+                }
+            }
+        }
+        std::future::pending().await
+    };
+    Some(Box::pin(async move { _ = tokio::time::timeout_at(until, distrusted).await }))
 }
 
 impl<S: AsyncRead + Unpin, P: Unpin> AsyncRead for Certified<S, P> {
@@ -188,7 +224,9 @@ impl<S: AsyncRead + Unpin, P: Unpin> AsyncRead for Certified<S, P> {
         if let Some(expiry) = &mut self.expiry
             && expiry.as_mut().poll(cx).is_ready()
         {
-            let ended = io::Error::new(io::ErrorKind::ConnectionAborted, "the certificate of the peer has expired");
+            self.expiry = Some(Box::pin(std::future::poll_fn(|_| Poll::Ready(()))));
+            let ended =
+                io::Error::new(io::ErrorKind::ConnectionAborted, "the certificate of the peer is no longer valid");
             return Poll::Ready(Err(ended));
         }
         Pin::new(&mut self.stream).poll_read(cx, buffer)
@@ -227,7 +265,7 @@ pub fn incoming(
     listener: TcpListener,
     tls: watch::Receiver<TlsConfigs>,
 ) -> ReceiverStream<io::Result<Accepted<PeerIdentity>>> {
-    accept(listener, move || Some(tls.borrow().server()), judge)
+    accept(listener, Some(tls.clone()), move || Some(tls.borrow().server()), judge)
 }
 
 /// Like [`incoming`], for a service that only the role admin may use. `tls` is asked for each connection, so that it
@@ -238,6 +276,7 @@ pub fn incoming_of_admins(
 ) -> ReceiverStream<io::Result<Accepted<PeerIdentity>>> {
     accept(
         listener,
+        None,
         move || Some(tls()?.server()),
         |certificates| {
             let peer = Some(identity(certificates)?).filter(|peer| peer.role == PeerRole::Admin);
@@ -252,7 +291,7 @@ pub fn incoming_to_enroll(
     listener: TcpListener,
     tls: watch::Receiver<enrollment::Server>,
 ) -> ReceiverStream<io::Result<Accepted<()>>> {
-    accept(listener, move || Some(Arc::clone(&tls.borrow())), |_| Ok(()))
+    accept(listener, None, move || Some(Arc::clone(&tls.borrow())), |_| Ok(()))
 }
 
 type Certificates<'a> = Option<&'a [CertificateDer<'a>]>;
@@ -269,6 +308,7 @@ fn judge(certificates: Certificates<'_>) -> io::Result<PeerIdentity> {
 
 fn accept<P: Send + 'static>(
     listener: TcpListener,
+    trust: Option<watch::Receiver<TlsConfigs>>,
     tls: impl Fn() -> Option<Arc<ServerConfig>> + Send + 'static,
     judge: fn(Certificates<'_>) -> io::Result<P>,
 ) -> ReceiverStream<io::Result<Accepted<P>>> {
@@ -286,13 +326,13 @@ fn accept<P: Send + 'static>(
                 }
             };
             let Some(tls) = tls() else { continue };
-            let (acceptor, sender) = (TlsAcceptor::from(tls), sender.clone());
+            let (acceptor, sender, trust) = (TlsAcceptor::from(tls), sender.clone(), trust.clone());
             let handshake = tokio::spawn(async move {
                 let accepted_tls = tokio::time::timeout(HANDSHAKE_WITHIN, accept_tls(acceptor, stream)).await;
                 if let Ok(Ok(stream)) = accepted_tls
                     && let Ok(peer) = judge(stream.get_ref().1.peer_certificates())
                 {
-                    let expiry = expiry_of(stream.get_ref().1.peer_certificates());
+                    let expiry = expiry_of(stream.get_ref().1.peer_certificates(), trust);
                     // Sending fails only if the server has stopped.
                     let _ = sender.send(Ok(Certified { stream, expiry, peer })).await;
                 }

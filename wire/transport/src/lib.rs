@@ -22,6 +22,7 @@ mod inbox;
 mod link;
 mod listen;
 mod memory;
+pub mod names;
 mod outbox;
 mod outgoing;
 pub mod pki;

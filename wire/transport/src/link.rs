@@ -128,6 +128,11 @@ impl Link {
         self.lacks_probe
     }
 
+    /// Whether the peer has shown a certificate that these authorities have not issued.
+    pub fn is_peer_foreign(&self, roots: &crate::pki::Roots) -> bool {
+        self.tls.as_ref().and_then(TlsSession::certificate).is_some_and(|certificate| roots.is_foreign(certificate))
+    }
+
     /// When the peer's certificate expires.
     pub fn peer_expires_at(&self) -> Option<SystemTime> {
         self.tls.as_ref().and_then(TlsSession::peer_expires_at)

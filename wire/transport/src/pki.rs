@@ -94,6 +94,17 @@ impl Roots {
         Roots::from_pem(&read(path)?)
     }
 
+    /// Whether none of these authorities has issued the certificate. An expired one of theirs is not foreign.
+    pub fn is_foreign(&self, certificate: &CertificateDer<'_>) -> bool {
+        let Ok(verifier) = WebPkiClientVerifier::builder_with_provider(self.store(), provider()).build() else {
+            return true;
+        };
+        let Ok(validity) = validity_in(certificate) else { return true };
+        let last = validity.not_after.min(SystemTime::now()).max(validity.not_before);
+        let time = UnixTime::since_unix_epoch(last.duration_since(UNIX_EPOCH).unwrap_or_default());
+        verifier.verify_client_cert(certificate, &[], time).is_err()
+    }
+
     pub(crate) fn store(&self) -> Arc<RootCertStore> {
         Arc::clone(&self.store)
     }
@@ -156,8 +167,14 @@ impl Identity {
         })
     }
 
+    /// The file of the key may have its certificate too, so that one write replaces both. That one is used if the other
+    /// file has the certificate of another key.
     pub fn load(certificate: &Path, key: &Path) -> Result<Identity, PkiError> {
-        Identity::from_pem(&read(certificate)?, &read(key)?)
+        let (certificate, key) = (read(certificate)?, read(key)?);
+        match (Identity::from_pem(&certificate, &key), key.find("-----BEGIN CERTIFICATE-----")) {
+            (Err(PkiError::KeyMismatch), Some(at)) => Identity::from_pem(&key[at..], &key),
+            (loaded, _) => loaded,
+        }
     }
 
     /// Replaces each file atomically; the key is readable by its owner only.

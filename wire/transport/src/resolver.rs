@@ -4,14 +4,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use holdfast_types::id::NodeId;
 
-/// Resolves `host:port` to its present addresses, the best first.
-pub type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
+pub use crate::names::Lookup;
 
 /// The result of a node's lookup.
 pub type Resolved = (NodeId, io::Result<Vec<SocketAddr>>);
@@ -37,9 +36,9 @@ impl Resolver {
         self.under_way.contains(&node)
     }
 
-    /// Uses the system's own resolver.
+    /// Uses [`crate::names::resolve`].
     pub fn of_the_system(notify: Arc<dyn Fn() + Send + Sync>) -> Resolver {
-        Resolver::new(|address| address.to_socket_addrs().map(Iterator::collect), notify)
+        Resolver::new(crate::names::resolve, notify)
     }
 
     /// Starts a lookup, unless the node has one running. [`Resolver::take`] returns the result, also if no thread could

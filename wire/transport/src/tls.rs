@@ -40,6 +40,7 @@ pub struct TlsConfigs {
     client: Arc<ClientConfig>,
     client_of_any_role: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
+    roots: Roots,
 }
 
 impl TlsConfigs {
@@ -62,7 +63,12 @@ impl TlsConfigs {
             client: Arc::new(client),
             client_of_any_role: Arc::new(without_names(any_role)),
             server: Arc::new(without_resumption(server)),
+            roots: roots.clone(),
         })
+    }
+
+    pub fn roots(&self) -> &Roots {
+        &self.roots
     }
 
     /// For other protocols with the same trust, such as the control API.
@@ -205,7 +211,7 @@ impl TlsSession {
         }
     }
 
-    fn certificate(&self) -> Option<&CertificateDer<'static>> {
+    pub fn certificate(&self) -> Option<&CertificateDer<'static>> {
         let certificates = match &self.side {
             Side::Client(connection) => connection.peer_certificates(),
             Side::Server(connection) => connection.peer_certificates(),

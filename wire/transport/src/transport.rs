@@ -245,11 +245,22 @@ impl Transport {
         }
     }
 
-    /// New connections present and trust these; existing ones keep what they began with.
+    /// New connections present and trust these; existing ones keep what they began with, unless the authority of
+    /// the peer is no longer trusted.
     pub fn set_identity(&mut self, identity: Identity, roots: Roots) -> Result<(), TransportError> {
         self.tls = TlsConfigs::new(&identity, &roots)?;
         self.options.identity = identity;
         self.options.roots = roots;
+        for slot in 0..self.slots.len() {
+            match std::mem::replace(&mut self.slots[slot], Slot::Free) {
+                Slot::Connection(connection)
+                    if connection.phase != Phase::Lingering && connection.link.is_peer_foreign(&self.options.roots) =>
+                {
+                    self.fail(slot, connection, CloseReason::Certificate(crate::CertificateRefusal::UnknownAuthority));
+                }
+                other => self.slots[slot] = other,
+            }
+        }
         Ok(())
     }
 

@@ -33,6 +33,9 @@ const REFUSED_BEFORE: [[&str; 2]; 2] = [
     ["--kube-version=1.31.14", "--set=operator.replicas=1"],
     ["--kube-version=1.33.13", "--set=volumeAttributesClasses[0].name=a,volumeAttributesClasses[0].parameters.b=c"],
 ];
+/// The fields of `cluster.spec.storage`, each with the rest of a value that sets it.
+const KINDS_OF_STORAGE: [(&str, &str); 3] =
+    [("volumeClaimTemplate", ".size=2Gi"), ("devices", "[0].path=/dev/sdb"), ("hostPath", ".path=/data")];
 /// Golden files of the rendered chart, each with its values.
 const GOLDEN: [(&str, Option<&str>); 2] =
     [("xtask/testdata/chart/default.yaml", None), (RENDERED, Some("xtask/testdata/chart/everything.values.yaml"))];
@@ -54,6 +57,14 @@ pub fn check(workspace: &Workspace) -> Result<()> {
     for options in REFUSED_BEFORE {
         let rendered = helm(workspace, &path, &[&["template", CHART], &options[..]].concat());
         ensure!(rendered.is_err(), "the chart accepts {}", options.join(" "));
+    }
+    for (kind, value) in KINDS_OF_STORAGE {
+        let values = format!("--set=cluster.create=true,cluster.spec.storage.{kind}{value}");
+        let rendered =
+            helm(workspace, &path, &["template", CHART, "--show-only=templates/default-cluster.yaml", &values])?;
+        let has_only_it =
+            KINDS_OF_STORAGE.iter().all(|(other, _)| rendered.contains(&format!("{other}:")) == (*other == kind));
+        ensure!(has_only_it, "the StorageCluster of {values} has another kind of storage:\n{rendered}");
     }
     for (golden, values) in GOLDEN {
         let values = values.map(|values| format!("--values={values}"));

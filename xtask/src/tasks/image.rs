@@ -141,9 +141,33 @@ fn docker(
             }
         }
     }
-    let file = workspace.root.join(dockerfile);
+    let file = built.join("context.Dockerfile");
+    fs::write(&file, prebuilt(&fs::read_to_string(workspace.root.join(dockerfile))?, programs))?;
     let args = ["build", "--quiet", "--target", "prebuilt", "--tag", tag, "--file"];
     let arguments: Vec<_> = args.iter().map(Path::new).chain([file.as_path(), context.as_path()]).collect();
     Step::program(workspace, &format!("image {tag}"), "docker", &arguments).stdout_to_stderr().run()?;
     Ok(tag.to_owned())
+}
+
+/// Adds the stage `prebuilt` after the first one, unless the file has it. The file of the product cannot: a builder without
+/// BuildKit builds all stages, and a clone has no programs.
+fn prebuilt(dockerfile: &str, programs: &[(&str, &str)]) -> String {
+    if dockerfile.contains(" AS prebuilt") {
+        return dockerfile.to_owned();
+    }
+    let end = dockerfile.match_indices("\nFROM ").nth(1).map_or(dockerfile.len(), |(at, _)| at);
+    let names: Vec<&str> = programs.iter().map(|(_, name)| *name).collect();
+    format!("{}\nFROM base AS prebuilt\nCOPY {} /usr/bin/\n", &dockerfile[..end], names.join(" "))
+}
+
+#[cfg(test)]
+mod dockerfile_tests {
+    #[test]
+    fn every_stage_copies_only_what_a_clone_or_an_earlier_stage_has() {
+        let dockerfile = include_str!("../../../Dockerfile");
+        let mut copies = dockerfile.lines().filter(|line| line.starts_with("COPY "));
+        assert!(copies.all(|line| line == "COPY . ." || line.starts_with("COPY --from=build ")));
+        let prebuilt = super::prebuilt(dockerfile, &[("", "holdfast")]);
+        assert!(prebuilt.ends_with("COPY holdfast /usr/bin/\n") && !prebuilt.contains("cargo build"), "{prebuilt}");
+    }
 }

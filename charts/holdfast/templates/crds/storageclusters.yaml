@@ -60,6 +60,182 @@ spec:
               Storage nodes that replicate block volumes, and the processes that attach these
               volumes to pods.
             properties:
+              csi:
+                description: Where the processes that attach volumes run.
+                nullable: true
+                properties:
+                  controllerNodeSelector:
+                    additionalProperties:
+                      type: string
+                    description: Labels that a Kubernetes node needs to run the CSI controller.
+                    type: object
+                  controllerResources:
+                    description: >-
+                      Resource requests and limits (CPU, memory) of each container of the CSI
+                      controller.
+                    nullable: true
+                    properties:
+                      claims:
+                        description: |-
+                          Claims lists the names of resources, defined in spec.resourceClaims, that are used by this container.
+
+                          This field depends on the DynamicResourceAllocation feature gate.
+
+                          This field is immutable. It can only be set for containers.
+                        items:
+                          description: ResourceClaim references one entry in PodSpec.ResourceClaims.
+                          properties:
+                            name:
+                              description: >-
+                                Name must match the name of one entry in pod.spec.resourceClaims of the Pod
+                                where this field is used. It makes that resource available inside a container.
+                              type: string
+                            request:
+                              description: >-
+                                Request is the name chosen for a request in the referenced claim. If empty,
+                                everything from the claim is made available, otherwise only the result of this
+                                request.
+                              type: string
+                          required:
+                          - name
+                          type: object
+                        type: array
+                      limits:
+                        additionalProperties:
+                          description: |-
+                            Quantity is a fixed-point representation of a number. It provides convenient marshaling/unmarshaling in JSON and YAML, in addition to String() and AsInt64() accessors.
+
+                            The serialization format is:
+
+                            ``` <quantity>        ::= <signedNumber><suffix>
+
+                            	(Note that <suffix> may be empty, from the "" case in <decimalSI>.)
+
+                            <digit>           ::= 0 | 1 | ... | 9 <digits>          ::= <digit> | <digit><digits> <number>          ::= <digits> | <digits>.<digits> | <digits>. | .<digits> <sign>            ::= "+" | "-" <signedNumber>    ::= <number> | <sign><number> <suffix>          ::= <binarySI> | <decimalExponent> | <decimalSI> <binarySI>        ::= Ki | Mi | Gi | Ti | Pi | Ei
+
+                            	(International System of units; See: http://physics.nist.gov/cuu/Units/binary.html)
+
+                            <decimalSI>       ::= m | "" | k | M | G | T | P | E
+
+                            	(Note that 1024 = 1Ki but 1000 = 1k; I didn't choose the capitalization.)
+
+                            <decimalExponent> ::= "e" <signedNumber> | "E" <signedNumber> ```
+
+                            No matter which of the three exponent forms is used, no quantity may represent a number greater than 2^63-1 in magnitude, nor may it have more than 3 decimal places. Numbers larger or more precise will be capped or rounded up. (E.g.: 0.1m will rounded up to 1m.) This may be extended in the future if we require larger or smaller quantities.
+
+                            When a Quantity is parsed from a string, it will remember the type of suffix it had, and will use the same type again when it is serialized.
+
+                            Before serializing, Quantity will be put in "canonical form". This means that Exponent/suffix will be adjusted up or down (with a corresponding increase or decrease in Mantissa) such that:
+
+                            - No precision is lost - No fractional digits will be emitted - The exponent (or suffix) is as large as possible.
+
+                            The sign will be omitted unless the number is negative.
+
+                            Examples:
+
+                            - 1.5 will be serialized as "1500m" - 1.5Gi will be serialized as "1536Mi"
+
+                            Note that the quantity will NEVER be internally represented by a floating point number. That is the whole point of this exercise.
+
+                            Non-canonical values will still parse as long as they are well formed, but will be re-emitted in their canonical form. (So always use canonical form, or don't diff.)
+
+                            This format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation.
+                          x-kubernetes-int-or-string: true
+                        description: "Limits describes the maximum amount of compute resources allowed. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/"
+                        type: object
+                      requests:
+                        additionalProperties:
+                          description: |-
+                            Quantity is a fixed-point representation of a number. It provides convenient marshaling/unmarshaling in JSON and YAML, in addition to String() and AsInt64() accessors.
+
+                            The serialization format is:
+
+                            ``` <quantity>        ::= <signedNumber><suffix>
+
+                            	(Note that <suffix> may be empty, from the "" case in <decimalSI>.)
+
+                            <digit>           ::= 0 | 1 | ... | 9 <digits>          ::= <digit> | <digit><digits> <number>          ::= <digits> | <digits>.<digits> | <digits>. | .<digits> <sign>            ::= "+" | "-" <signedNumber>    ::= <number> | <sign><number> <suffix>          ::= <binarySI> | <decimalExponent> | <decimalSI> <binarySI>        ::= Ki | Mi | Gi | Ti | Pi | Ei
+
+                            	(International System of units; See: http://physics.nist.gov/cuu/Units/binary.html)
+
+                            <decimalSI>       ::= m | "" | k | M | G | T | P | E
+
+                            	(Note that 1024 = 1Ki but 1000 = 1k; I didn't choose the capitalization.)
+
+                            <decimalExponent> ::= "e" <signedNumber> | "E" <signedNumber> ```
+
+                            No matter which of the three exponent forms is used, no quantity may represent a number greater than 2^63-1 in magnitude, nor may it have more than 3 decimal places. Numbers larger or more precise will be capped or rounded up. (E.g.: 0.1m will rounded up to 1m.) This may be extended in the future if we require larger or smaller quantities.
+
+                            When a Quantity is parsed from a string, it will remember the type of suffix it had, and will use the same type again when it is serialized.
+
+                            Before serializing, Quantity will be put in "canonical form". This means that Exponent/suffix will be adjusted up or down (with a corresponding increase or decrease in Mantissa) such that:
+
+                            - No precision is lost - No fractional digits will be emitted - The exponent (or suffix) is as large as possible.
+
+                            The sign will be omitted unless the number is negative.
+
+                            Examples:
+
+                            - 1.5 will be serialized as "1500m" - 1.5Gi will be serialized as "1536Mi"
+
+                            Note that the quantity will NEVER be internally represented by a floating point number. That is the whole point of this exercise.
+
+                            Non-canonical values will still parse as long as they are well formed, but will be re-emitted in their canonical form. (So always use canonical form, or don't diff.)
+
+                            This format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation.
+                          x-kubernetes-int-or-string: true
+                        description: "Requests describes the minimum amount of compute resources required. If Requests is omitted for a container, it defaults to Limits if that is explicitly specified, otherwise to an implementation-defined value. Requests cannot exceed Limits. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/"
+                        type: object
+                    type: object
+                  controllerTolerations:
+                    description: Tolerations of the CSI controller, for Kubernetes nodes with taints.
+                    items:
+                      description: >-
+                        The pod this Toleration is attached to tolerates any taint that matches the
+                        triple <key,value,effect> using the matching operator <operator>.
+                      properties:
+                        effect:
+                          description: >-
+                            Effect indicates the taint effect to match. Empty means match all taint
+                            effects. When specified, allowed values are NoSchedule, PreferNoSchedule and NoExecute.
+                          type: string
+                        key:
+                          description: >-
+                            Key is the taint key that the toleration applies to. Empty means match all
+                            taint keys. If the key is empty, operator must be Exists; this combination means to
+                            match all values and all keys.
+                          type: string
+                        operator:
+                          description: >-
+                            Operator represents a key's relationship to the value. Valid operators are
+                            Exists, Equal, Lt, and Gt. Defaults to Equal. Exists is equivalent to wildcard for
+                            value, so that a pod can tolerate all taints of a particular category. Lt and Gt
+                            perform numeric comparisons (requires feature gate
+                            TaintTolerationComparisonOperators).
+                          type: string
+                        tolerationSeconds:
+                          description: >-
+                            TolerationSeconds represents the period of time the toleration (which must be
+                            of effect NoExecute, otherwise this field is ignored) tolerates the taint. By
+                            default, it is not set, which means tolerate the taint forever (do not evict). Zero
+                            and negative values will be treated as 0 (evict immediately) by the system.
+                          format: int64
+                          type: integer
+                        value:
+                          description: >-
+                            Value is the taint value the toleration matches to. If the operator is Exists,
+                            the value should be empty, otherwise just a regular string.
+                          type: string
+                      type: object
+                    type: array
+                  nodeSelector:
+                    additionalProperties:
+                      type: string
+                    description: |-
+                      Labels that a Kubernetes node needs to run agent, keeper and CSI plugin, and so pods with volumes. Drain a node
+                      before it loses them: its devices end with these pods. Default: every node with Linux.
+                    type: object
+                type: object
               defaults:
                 default:
                   replicas: 3
@@ -165,6 +341,34 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              formerMembers:
+                description: |-
+                  Storage nodes whose disks are still on Kubernetes nodes after Kubernetes was installed anew. Only for `devices` and
+                  `hostPath`, and only when this object is created; it can be removed once the cluster is ready. Allowed: at most 1088 entries.
+                items:
+                  description: A storage node of a former installation.
+                  properties:
+                    kubernetesNode:
+                      description: "Name of the Kubernetes node that has its disks. Allowed: at most 253 characters."
+                      maxLength: 253
+                      minLength: 1
+                      type: string
+                    name:
+                      description: "The name that its pod had, such as `main-main-0`. Allowed: at most 63 characters."
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                    nodeId:
+                      description: The identifier that its disks are formatted for.
+                      pattern: ^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$
+                      type: string
+                  required:
+                  - kubernetesNode
+                  - name
+                  - nodeId
+                  type: object
+                maxItems: 1088
+                type: array
               image:
                 description: "Container image of all processes of this cluster. Default: the image of the operator."
                 nullable: true
@@ -531,8 +735,8 @@ spec:
                                 type: string
                               pathPattern:
                                 description: |-
-                                  Shell pattern for the path of a device or of a link to it, such as `/dev/disk/by-id/nvme-*`. It also selects
-                                  partitions, logical volumes and remote disks; without it, a rule selects whole local disks only. Allowed: at most 1024 characters.
+                                  Shell pattern for the path of a device or of a link to it, such as `/dev/disk/by-partlabel/holdfast-*`. It also
+                                  selects partitions, logical volumes and remote disks; without it, a rule selects whole local disks only. Allowed: at most 1024 characters.
                                 maxLength: 1024
                                 nullable: true
                                 pattern: ^/dev/[!-~]+$
@@ -714,6 +918,23 @@ spec:
                 default: false
                 description: "While this is true, the operator changes nothing in this cluster. Volumes stay available. Default: false."
                 type: boolean
+              pods:
+                description: >-
+                  Further labels and annotations of the pods of this cluster, such as those that
+                  switch a service mesh off.
+                nullable: true
+                properties:
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    description: Further annotations.
+                    type: object
+                  labels:
+                    additionalProperties:
+                      type: string
+                    description: Further labels.
+                    type: object
+                type: object
               preferNbd:
                 description: |-
                   Whether Kubernetes nodes on which the kernel's nbd driver is loaded use it for volumes that they attach from now
@@ -774,8 +995,8 @@ spec:
                           type: string
                         pathPattern:
                           description: |-
-                            Shell pattern for the path of a device or of a link to it, such as `/dev/disk/by-id/nvme-*`. It also selects
-                            partitions, logical volumes and remote disks; without it, a rule selects whole local disks only. Allowed: at most 1024 characters.
+                            Shell pattern for the path of a device or of a link to it, such as `/dev/disk/by-partlabel/holdfast-*`. It also
+                            selects partitions, logical volumes and remote disks; without it, a rule selects whole local disks only. Allowed: at most 1024 characters.
                           maxLength: 1024
                           nullable: true
                           pattern: ^/dev/[!-~]+$
@@ -1068,6 +1289,14 @@ spec:
                 required:
                 - ready
                 - total
+                type: object
+              wrappingKeys:
+                additionalProperties:
+                  format: int32
+                  type: integer
+                description: >-
+                  The wrapping keys that encrypted volumes need, with the number of volumes for
+                  each.
                 type: object
             type: object
         required:

@@ -9,7 +9,7 @@
 use holdfast_crds::names::CSI_DRIVER;
 use serde_json::{Value, json};
 
-use super::hosts::{daemon_set, host_path, with_nbd};
+use super::hosts::{daemon_set, host_path, trust, with_nbd};
 use super::{Inputs, merge, probe};
 use crate::cluster::layout::{
     CSI_CONTROLLER_HTTP_PORT, CSI_NODE_HTTP_PORT, GROUP_SNAPSHOT_API, HOST_API_PORT, SNAPSHOT_API, SNAPSHOT_CLASS,
@@ -71,7 +71,7 @@ fn bindings(inputs: &Inputs<'_>) -> [Object; 2] {
         Object::global(layout, api, "ClusterRoleBinding", &layout.global(CONTROLLER), CONTROLLER)
             .with("roleRef", role(CONTROLLER_ROLE))
             .with("subjects", subjects.clone()),
-        Object::namespaced(layout, inputs.uid(), api, "RoleBinding", &account, CONTROLLER)
+        Object::namespaced(layout, None, api, "RoleBinding", &account, CONTROLLER)
             .with("roleRef", role(CAPACITY_ROLE))
             .with("subjects", subjects),
     ]
@@ -107,11 +107,21 @@ fn controller(inputs: &Inputs<'_>) -> Object {
             "volumeMounts": [
                 { "name": "csi", "mountPath": "/csi" },
                 { "name": "pki", "mountPath": "/pki", "readOnly": true },
+                { "name": "trust", "mountPath": "/etc/holdfast", "readOnly": true },
             ],
         }),
     );
     let mut containers = vec![driver];
     containers.extend(sidecars(inputs));
+    let placement = &inputs.cluster.csi;
+    if let Some(resources) = &placement.controller_resources {
+        containers.iter_mut().for_each(|container| container["resources"] = json!(resources));
+    }
+    // After a node failure the controller moves after 30 seconds, not after the default five minutes, because the volumes
+    // of the failed pods wait for it.
+    let moves = |key| json!({ "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 30 });
+    let mut tolerations = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].map(moves).to_vec();
+    tolerations.extend(placement.controller_tolerations.iter().map(|own| json!(own)));
     let spec = json!({
         "serviceAccountName": layout.part(CONTROLLER),
         // No other process of the cluster uses the API server.
@@ -126,25 +136,22 @@ fn controller(inputs: &Inputs<'_>) -> Object {
             "fsGroup": NOBODY,
             "seccompProfile": { "type": "RuntimeDefault" },
         },
-        // After a node failure the controller moves after 30 seconds, not after the default five minutes, because the
-        // volumes of the failed pods wait for it.
-        "tolerations": [
-            { "key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 30 },
-            { "key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 30 },
-        ],
+        "tolerations": tolerations,
+        "nodeSelector": placement.controller_node_selector,
         "containers": containers,
         "volumes": [
             { "name": "csi", "emptyDir": {} },
             { "name": "pki", "secret": { "secretName": layout.csi_controller_tls(), "defaultMode": 0o440 } },
+            trust(layout),
         ],
     });
-    Object::namespaced(layout, inputs.uid(), "apps/v1", "Deployment", &layout.part(CONTROLLER), CONTROLLER).with(
+    Object::namespaced(layout, None, "apps/v1", "Deployment", &layout.part(CONTROLLER), CONTROLLER).with(
         "spec",
         json!({
             "replicas": 1,
             "strategy": { "type": "Recreate" },
             "selector": { "matchLabels": selector(layout, CONTROLLER) },
-            "template": { "metadata": { "labels": labels(layout, CONTROLLER) }, "spec": spec },
+            "template": { "metadata": inputs.pod_metadata(labels(layout, CONTROLLER)), "spec": spec },
         }),
     )
 }
@@ -300,7 +307,9 @@ fn node(inputs: &Inputs<'_>) -> Object {
             selinux_configuration(),
         ],
     });
-    daemon_set(inputs, "csi-node", "RollingUpdate", with_nbd(inputs, with_host_api(inputs, spec)))
+    // The pod of a node that is down counts as unavailable.
+    let strategy = json!({ "type": "RollingUpdate", "rollingUpdate": { "maxUnavailable": "33%" } });
+    daemon_set(inputs, "csi-node", &strategy, with_nbd(inputs, with_host_api(inputs, spec)))
 }
 
 /// Adds what the plugin needs for backups and for encrypted volumes.

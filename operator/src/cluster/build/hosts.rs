@@ -24,7 +24,7 @@ pub(super) fn build(inputs: &Inputs<'_>) -> Vec<Object> {
 }
 
 /// Builds a DaemonSet for all Kubernetes nodes.
-pub(super) fn daemon_set(inputs: &Inputs<'_>, component: &str, strategy: &str, spec: Value) -> Object {
+pub(super) fn daemon_set(inputs: &Inputs<'_>, component: &str, strategy: &Value, spec: Value) -> Object {
     let layout = inputs.layout();
     let spec = merge(
         json!({
@@ -32,17 +32,17 @@ pub(super) fn daemon_set(inputs: &Inputs<'_>, component: &str, strategy: &str, s
             "enableServiceLinks": false,
             "priorityClassName": "system-node-critical",
             "terminationGracePeriodSeconds": 30,
-            "nodeSelector": { "kubernetes.io/os": "linux" },
+            "nodeSelector": merge(json!(inputs.cluster.csi.node_selector), json!({ "kubernetes.io/os": "linux" })),
             "tolerations": [{ "operator": "Exists" }],
         }),
         spec,
     );
-    Object::namespaced(layout, inputs.uid(), "apps/v1", "DaemonSet", &layout.part(component), component).with(
+    Object::namespaced(layout, None, "apps/v1", "DaemonSet", &layout.part(component), component).with(
         "spec",
         json!({
             "selector": { "matchLabels": selector(layout, component) },
-            "updateStrategy": { "type": strategy },
-            "template": with_template_label(json!({ "metadata": { "labels": labels(layout, component) }, "spec": spec })),
+            "updateStrategy": strategy,
+            "template": with_template_label(json!({ "metadata": inputs.pod_metadata(labels(layout, component)), "spec": spec })),
         }),
     )
 }
@@ -149,6 +149,7 @@ fn keeper(inputs: &Inputs<'_>) -> Object {
                 "readOnlyRootFilesystem": true,
                 "capabilities": { "drop": ["ALL"], "add": ["CHOWN"] },
             },
+            "resources": { "requests": { "cpu": "5m", "memory": "8Mi" } },
             "volumeMounts": mount,
         }),
     );
@@ -161,7 +162,7 @@ fn keeper(inputs: &Inputs<'_>) -> Object {
         "containers": [keeper],
         "volumes": [host_path("run", &run, "DirectoryOrCreate")],
     });
-    daemon_set(inputs, "keeper", "OnDelete", spec)
+    daemon_set(inputs, "keeper", &json!({ "type": "OnDelete" }), spec)
 }
 
 fn agent(inputs: &Inputs<'_>) -> Object {
@@ -214,5 +215,5 @@ fn agent(inputs: &Inputs<'_>) -> Object {
             trust(layout),
         ],
     });
-    daemon_set(inputs, "agent", "OnDelete", with_nbd(inputs, spec))
+    daemon_set(inputs, "agent", &json!({ "type": "OnDelete" }), with_nbd(inputs, spec))
 }

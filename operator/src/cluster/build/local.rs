@@ -46,7 +46,7 @@ pub(super) fn build(inputs: &Inputs<'_>, group: &Group) -> Vec<Object> {
             "nodeAffinity": on(kube_node),
         });
         spec.as_object_mut().expect("it is an object").extend(source.as_object().expect("it is an object").clone());
-        let name = format!("{class}.{}", kube_node.name);
+        let name = layout.local_disk(&group.name, &kube_node.name);
         // The group had a single device before.
         if let (Disk::Selected { .. }, Some(path)) = (&group.disk, inputs.local_paths.get(&name)) {
             spec["local"]["path"] = json!(path);

@@ -16,7 +16,7 @@ use crate::cluster::layout::{API_PORT, CLAIM, DATA_DIR, NODE_HTTP_PORT, PEER_POR
 use crate::cluster::observed::Disk;
 use crate::cluster::validate::{self, Group, ValidCluster};
 use crate::object::{Object, labels, selector};
-use holdfast_crds::names::LABEL_GROUP;
+use holdfast_crds::names::{LABEL_GROUP, LABEL_WITHOUT_DISK};
 
 const COMPONENT: &str = "storage-node";
 /// Path of the node's device in the pod.
@@ -41,14 +41,14 @@ pub(super) fn build(inputs: &Inputs<'_>) -> Vec<Object> {
 
 fn authorities(inputs: &Inputs<'_>) -> Object {
     let layout = inputs.layout();
-    Object::namespaced(layout, inputs.uid(), "v1", "ConfigMap", &layout.trust(), "trust")
-        .with("data", json!({ "ca.pem": inputs.trust_pem }))
+    Object::namespaced(layout, None, "v1", "ConfigMap", &layout.trust(), "trust")
+        .with("data", json!({ "ca.pem": inputs.trust_pem, "hosts": inputs.hosts }))
 }
 
 fn service(inputs: &Inputs<'_>) -> Object {
     let layout = inputs.layout();
     let port = |name: &str, port: u16| json!({ "name": name, "port": port, "targetPort": port, "protocol": "TCP" });
-    Object::namespaced(layout, inputs.uid(), "v1", "Service", &layout.nodes_service(), COMPONENT).with(
+    Object::namespaced(layout, None, "v1", "Service", &layout.nodes_service(), COMPONENT).with(
         "spec",
         json!({
             "clusterIP": "None",
@@ -64,17 +64,24 @@ fn service(inputs: &Inputs<'_>) -> Object {
 fn budget(inputs: &Inputs<'_>) -> Object {
     let layout = inputs.layout();
     let may_go = u8::from(inputs.may_drain);
-    Object::namespaced(layout, inputs.uid(), "policy/v1", "PodDisruptionBudget", &layout.nodes_service(), COMPONENT)
-        .with("spec", json!({ "maxUnavailable": may_go, "selector": { "matchLabels": selector(layout, COMPONENT) } }))
+    let with_disk = json!([{ "key": LABEL_WITHOUT_DISK, "operator": "DoesNotExist" }]);
+    let selector = json!({ "matchLabels": selector(layout, COMPONENT), "matchExpressions": with_disk });
+    Object::namespaced(layout, None, "policy/v1", "PodDisruptionBudget", &layout.nodes_service(), COMPONENT)
+        .with("spec", json!({ "maxUnavailable": may_go, "selector": selector }))
 }
 
 fn stateful_set(inputs: &Inputs<'_>, group: &Group) -> Object {
     let layout = inputs.layout();
     let matched = merge(selector(layout, COMPONENT), json!({ LABEL_GROUP: group.name }));
     let pod_labels = merge(labels(layout, COMPONENT), json!({ LABEL_GROUP: group.name }));
+    let mut metadata = inputs.pod_metadata(pod_labels);
+    if group.disk.is_local() {
+        // Karpenter does not know that the disk would go with the node.
+        metadata["annotations"]["karpenter.sh/do-not-disrupt"] = json!("true");
+    }
     let name = layout.stateful_set(&group.name);
     let replicas = inputs.replicas.get(&group.name).copied().unwrap_or(group.replicas);
-    Object::namespaced(layout, inputs.uid(), "apps/v1", "StatefulSet", &name, COMPONENT).with(
+    Object::namespaced(layout, None, "apps/v1", "StatefulSet", &name, COMPONENT).with(
         "spec",
         json!({
             "replicas": replicas,
@@ -84,7 +91,7 @@ fn stateful_set(inputs: &Inputs<'_>, group: &Group) -> Object {
             "persistentVolumeClaimRetentionPolicy": { "whenDeleted": "Retain", "whenScaled": "Retain" },
             "selector": { "matchLabels": matched },
             "template": with_template_label(json!({
-                "metadata": { "labels": pod_labels },
+                "metadata": metadata,
                 "spec": pod(inputs, group),
             })),
             "volumeClaimTemplates": [claim(inputs, group)],

@@ -43,6 +43,7 @@ fn built_with(cluster: &ValidCluster, with_csi: bool, snapshots: Snapshots) -> V
         with_csi,
         snapshots,
         trust_pem: "PEM\n",
+        hosts: "10.0.0.1 main-main-0\n",
         may_drain: true,
     })
 }

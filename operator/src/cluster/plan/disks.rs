@@ -21,6 +21,7 @@ use crate::cluster::observed::RETAIN;
 use crate::cluster::observed::{Catalogue, Observed, is_gone};
 use crate::cluster::safety::{self, Change};
 use crate::cluster::validate::{self, ValidCluster};
+use crate::object::Object;
 
 /// Claims to create before the pods that use them start. `replicas`: the number of pods that each group will have.
 pub fn to_claim(cluster: &ValidCluster, observed: &Observed, replicas: impl Fn(&str) -> i32) -> Vec<Action> {
@@ -54,6 +55,30 @@ pub fn to_claim(cluster: &ValidCluster, observed: &Observed, replicas: impl Fn(&
         }
     }
     actions
+}
+
+/// The disks of `spec.formerMembers` that any pod could still take.
+pub fn to_reserve(cluster: &ValidCluster, observed: &Observed) -> Vec<Action> {
+    let former = cluster.former_members.iter().filter(|_| observed.record.is_none());
+    let open = former.filter(|(_, (_, disk))| !observed.disks.contains_key(disk));
+    open.map(|(name, (_, disk))| Action::ReserveDisk { disk: disk.clone(), claim: cluster.layout.claim_of(name) })
+        .collect()
+}
+
+/// A disk of `spec.formerMembers` that the claim of another storage node has taken.
+pub fn misbound<'a>(cluster: &'a ValidCluster, observed: &Observed) -> Option<&'a str> {
+    let mut former = cluster.former_members.iter().filter(|_| observed.record.is_none());
+    let is_other =
+        |name: &str, disk| observed.disks.get(disk).is_some_and(|disk| disk.claim != cluster.layout.claim_of(name));
+    former.find(|(name, (_, disk))| is_other(name, disk)).map(|(_, (_, disk))| disk.as_str())
+}
+
+/// PersistentVolumes without a claim whose Kubernetes node is gone, or is no longer selected.
+pub fn spare(observed: &Observed, objects: &[Object]) -> Vec<Action> {
+    let built: BTreeSet<&str> =
+        objects.iter().filter(|object| object.kind() == "PersistentVolume").map(Object::name).collect();
+    let unused = observed.spare_disks.iter().filter(|(disk, _)| !built.contains(disk.as_str()));
+    unused.map(|(disk, version)| Action::DeleteSpareDisk { disk: disk.clone(), version: version.clone() }).collect()
 }
 
 /// Disks to keep, because they would be deleted with their claims, and disks to release, because nothing needs them

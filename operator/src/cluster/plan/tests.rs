@@ -169,3 +169,22 @@ fn events() {
         );
     });
 }
+
+#[test]
+fn a_storage_node_without_a_working_disk_leaves_the_budget_until_it_has_one() {
+    let mut world = World::new();
+    run(&mut world, "run-until-idle");
+    let pod = "main-main-1".to_owned();
+    let actions = |seen: &Observed| {
+        let mut actions = plan(&world.cluster, &world.settings, seen, world.now).actions;
+        actions.retain(|action| matches!(action, Action::Protect { .. }));
+        actions
+    };
+    let mut seen = Observed { catalogue: None, ..world.seen.clone() };
+    seen.reported.insert(pod.clone(), Reported::Unusable { why: "its disk has failed".into() });
+    assert_eq!(actions(&seen), [Action::Protect { pod: pod.clone(), is_protected: false }]);
+    seen.pods.get_mut(&pod).unwrap().is_unprotected = true;
+    assert_eq!(actions(&seen), []);
+    seen.reported.remove(&pod);
+    assert_eq!(actions(&seen), [Action::Protect { pod, is_protected: true }]);
+}

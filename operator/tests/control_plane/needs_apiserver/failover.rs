@@ -52,7 +52,7 @@ async fn the_pods_of_a_dead_node_are_deleted_after_their_volumes_were_fenced() {
     for worker in WORKERS {
         add_node(&servers, worker).await;
         let dies = (worker == WORKER).then(|| Arc::clone(&is_dead));
-        tokio::spawn(renew_lease(servers.client.clone(), worker, dies));
+        tokio::spawn(renew_lease(servers.client.clone(), worker.to_owned(), dies, Duration::from_secs(1)));
     }
     let _controller = Controller::start(&servers).await;
     let data = bound_claim(&servers, "data").await;
@@ -94,7 +94,7 @@ async fn the_pods_of_a_dead_node_are_deleted_after_their_volumes_were_fenced() {
 }
 
 /// Renews the Lease of a Kubernetes node until the node dies.
-async fn renew_lease(client: Client, kube_node: &str, is_dead: Option<Arc<AtomicBool>>) {
+pub async fn renew_lease(client: Client, kube_node: String, is_dead: Option<Arc<AtomicBool>>, every: Duration) {
     let leases: Api<Lease> = Api::namespaced(client, "kube-node-lease");
     let params = PatchParams::apply("kubelet").force();
     while !is_dead.as_ref().is_some_and(|is_dead| is_dead.load(Ordering::Relaxed)) {
@@ -104,8 +104,8 @@ async fn renew_lease(client: Client, kube_node: &str, is_dead: Option<Arc<Atomic
             "spec": {"holderIdentity": kube_node, "leaseDurationSeconds": LEASE_SECONDS, "renewTime": now},
         });
         // As a kubelet, it tries again if the API server is busy.
-        let _ = leases.patch(kube_node, &params, &Patch::Apply(&lease)).await;
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        let _ = leases.patch(&kube_node, &params, &Patch::Apply(&lease)).await;
+        tokio::time::sleep(every).await;
     }
 }
 

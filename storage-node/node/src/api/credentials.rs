@@ -1,6 +1,6 @@
 //! Certificates that are replaced while the node runs: their files are checked at intervals, and on SIGHUP.
 //!
-//! Connections keep the certificates they began with; new ones, in both directions, use the present files. Files that
+//! Connections keep the certificates they began with, as long as their authority is trusted; new ones, in both directions, use the present files. Files that
 //! cannot be used change nothing: their replacement may still be under way. They are tried again at each check, since
 //! they may not be valid yet.
 

@@ -10,6 +10,16 @@ use holdfast_types::device_rule::DeviceRule;
 
 /// How the kernel's names of disks begin: SCSI and SATA, NVMe, virtio, Xen, persistent memory.
 const DISK_NAMES: [&str; 5] = ["sd", "nvme", "vd", "xvd", "pmem"];
+/// How the models of the network disks of clouds begin: AWS, Google, Azure, Oracle, Alibaba.
+const CLOUD_MODELS: [&str; 7] = [
+    "Amazon Elastic Block Store",
+    "PersistentDisk",
+    "nvme_card-pd",
+    "Virtual Disk",
+    "MSFT NVMe Accelerator",
+    "BlockVolume",
+    "Alibaba Cloud Elastic Block",
+];
 /// The unit of sizes in sysfs, whatever the device's own sectors are.
 const SECTOR_BYTES: u64 = 512;
 
@@ -26,6 +36,10 @@ pub(super) struct BlockDevice {
     /// A whole disk that is neither removable nor reached over iSCSI or NVMe over Fabrics, as volumes of other storage
     /// systems are.
     pub is_local: bool,
+    /// A disk of a cloud or of a SAN. A volume of another driver cannot be distinguished from it.
+    pub is_of_storage_service: bool,
+    /// The name of the whole disk in `/dev`, if this is a partition.
+    pub partition_of: Option<String>,
 }
 
 impl BlockDevice {
@@ -56,6 +70,8 @@ impl BlockDevice {
             is_rotational: attribute(disk, "queue/rotational") == "1",
             is_read_only: attribute(sysfs, "ro") == "1",
             is_local: is_disk && attribute(disk, "removable") != "1" && !is_remote(disk),
+            is_of_storage_service: is_of_storage_service(disk),
+            partition_of: (!partition.is_empty()).then(|| name.to_owned()),
         })
     }
 
@@ -81,6 +97,13 @@ pub(super) fn local() -> impl Iterator<Item = BlockDevice> {
     DISK_NAMES.iter().flat_map(|prefix| matching(&format!("/dev/{prefix}*"))).filter(|device| device.is_local)
 }
 
+fn is_of_storage_service(disk: &Path) -> bool {
+    let is_fibre_channel = disk.iter().any(|part| part.as_encoded_bytes().starts_with(b"rport-"));
+    let model = attribute(disk, "device/model");
+    // DigitalOcean and Hetzner call theirs just that.
+    is_fibre_channel || model == "Volume" || CLOUD_MODELS.iter().any(|cloud| model.starts_with(cloud))
+}
+
 fn is_remote(disk: &Path) -> bool {
     let is_iscsi = disk.iter().any(|part| part.as_encoded_bytes().starts_with(b"session"));
     // The device of an NVMe namespace is its controller, or a subsystem with links to its controllers.
@@ -91,6 +114,6 @@ fn is_remote(disk: &Path) -> bool {
 }
 
 /// Empty if the device has no such attribute.
-fn attribute(directory: &Path, name: &str) -> String {
+pub(super) fn attribute(directory: &Path, name: &str) -> String {
     fs::read_to_string(directory.join(name)).unwrap_or_default().trim().to_owned()
 }

@@ -119,3 +119,57 @@ fn only_empty_devices_and_own_disks_are_used_needs_root() {
     assert_eq!(scanned("*")[0], "/a was removed or declared lost");
     assert_eq!(scanned("none")[0], expected[0], "the node has no other disk to run with");
 }
+
+#[test]
+fn disks_of_clouds_and_of_fibre_channel_are_recognised() {
+    let is_of_service = |place, model| described(place, &[("device/model", model)]).unwrap().is_of_storage_service;
+    assert!(
+        is_of_service("nvme1n1", "Amazon Elastic Block Store") && is_of_service("host1/rport-1:0-0/block/sdb", "LUN")
+    );
+    assert!(!is_of_service("nvme1n1", "Amazon EC2 NVMe Instance Storage"));
+}
+
+/// Returns what the program has printed.
+fn run(program: &str, arguments: &[&str]) -> String {
+    let output = Command::new(program).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
+}
+
+#[test]
+fn a_pinned_volume_and_partitions_of_others_are_not_empty_needs_root() {
+    let directory = tempfile::tempdir().unwrap();
+    let objection = |path: &str, pattern: Option<&str>| {
+        let rule = DeviceRule { path: pattern.map(str::to_owned), ..DeviceRule::default() };
+        owners::objection(&BlockDevice::at(Path::new(path)).unwrap(), &[rule]).unwrap().unwrap_or_default()
+    };
+    let disk = Loop::new(directory.path().join("disk"), 64 << 20, None);
+    let path = fs::read_link(&disk.0).unwrap().display().to_string();
+    assert_eq!(objection(&path, None), "");
+    let cloud = BlockDevice { is_of_storage_service: true, ..BlockDevice::at(&disk.0).unwrap() };
+    assert!(owners::objection(&cloud, &[DeviceRule::default()]).unwrap().is_some());
+    let pin = Loop(run("losetup", &["--find", "--show", &path]).into());
+    assert!(objection(&path, Some(&path)).contains("as a volume of a pod"));
+    drop(pin);
+
+    // A table of MBR with partitions of 8 MiB: two of Linux, and one of another type.
+    let mut table = [0; 512];
+    for (number, kind) in [0x83, 0x83, 0xda].into_iter().enumerate() {
+        let entry = &mut table[446 + 16 * number..][..16];
+        entry[4] = kind;
+        entry[8..12].copy_from_slice(&(2048 + 16384 * number as u32).to_le_bytes());
+        entry[12..].copy_from_slice(&16384_u32.to_le_bytes());
+    }
+    table[510..].copy_from_slice(&[0x55, 0xaa]);
+    File::options().write(true).open(&path).unwrap().write_all_at(&table, 0).unwrap();
+    run("partx", &["--add", &path]);
+    let [first, second, third] = [1, 2, 3].map(|number| format!("{path}p{number}"));
+    let found = [(&second, "/dev/*"), (&third, "/dev/*"), (&third, &third)]
+        .map(|(path, pattern)| objection(path, Some(pattern)));
+    let system = FileDevice::open(Path::new(&first)).unwrap();
+    let beside = ["/dev/*", "/dev/loop*p2"].map(|pattern| objection(&second, Some(pattern)));
+    drop(system);
+    run("partx", &["--delete", &path]);
+    assert!(found[0].is_empty() && found[1].contains("reserved") && found[2].is_empty(), "{found:?}");
+    assert!(beside[0].contains("which is in use") && beside[1].is_empty(), "{beside:?}");
+}

@@ -11,13 +11,14 @@ use crate::v1::node_client::NodeClient;
 use crate::{channel, refusal, v1};
 use holdfast_types::reason::Reason;
 use holdfast_wire_transport::{PeerRole, TlsConfigs};
+use tokio::task::JoinSet;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::error::{CallError, is_worth_another_try, message, unreachable};
 
-/// Timeout for resolving a host name.
-const RESOLVE_WITHIN: Duration = Duration::from_secs(3);
+/// The next node is tried beside one that has not accepted a connection within this time.
+const CONNECT_NEXT_AFTER: Duration = Duration::from_millis(500);
 /// Pause between two rounds over all nodes if none of them is the leader. An election takes several hundred
 /// milliseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -239,10 +240,12 @@ impl Client {
             for address in &addresses {
                 candidates.extend(resolve(address).await);
             }
+            let tried = hint.clone();
             let round: Vec<String> = hint.take().into_iter().chain(search.without_slow_nodes(candidates)).collect();
-            for address in &round {
-                let began = Instant::now();
-                let channel = match self.connect(address).await {
+            let mut connecting = Connecting { client: self, waiting: round.into_iter(), begun: JoinSet::new() };
+            while let Some((address, began, connected)) = connecting.next().await {
+                let address = &address;
+                let channel = match connected {
                     Ok(channel) => channel,
                     Err(error) => {
                         search.note_attempt(address, began);
@@ -263,8 +266,9 @@ impl Client {
                         } else if leader.is_none() {
                             no_answer = None;
                         }
+                        // A leader that is slow to accept must not be dropped for a follower that names it.
                         hint = leader;
-                        if hint.is_some() || search.is_over() {
+                        if hint.is_some() && (hint != tried || connecting.begun.is_empty()) || search.is_over() {
                             break;
                         }
                     }
@@ -280,6 +284,32 @@ impl Client {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
+    }
+}
+
+/// Connects to nodes in their order, without waiting for one that is dead.
+struct Connecting<'a> {
+    client: &'a Client,
+    waiting: std::vec::IntoIter<String>,
+    begun: JoinSet<Connected>,
+}
+
+/// An address, when the attempt began, and its result.
+type Connected = (String, Instant, Result<Channel, channel::ConnectError>);
+
+impl Connecting<'_> {
+    async fn next(&mut self) -> Option<Connected> {
+        for address in self.waiting.by_ref() {
+            let (client, began) = (self.client.clone(), Instant::now());
+            self.begun.spawn(async move {
+                let connected = client.connect(&address).await;
+                (address, began, connected)
+            });
+            if let Ok(ended) = tokio::time::timeout(CONNECT_NEXT_AFTER, self.begun.join_next()).await {
+                return ended?.ok();
+            }
+        }
+        self.begun.join_next().await?.ok()
     }
 }
 
@@ -307,8 +337,7 @@ impl Search {
 
 /// Returns all addresses of a host name. Behind the name of a cluster, perhaps only some nodes know the leader.
 async fn resolve(address: &str) -> Vec<String> {
-    let resolved = tokio::time::timeout(RESOLVE_WITHIN, tokio::net::lookup_host(address)).await;
-    let resolved: BTreeSet<SocketAddr> = resolved.ok().and_then(Result::ok).map(Iterator::collect).unwrap_or_default();
+    let resolved: BTreeSet<SocketAddr> = channel::resolve(address).await.into_iter().flatten().collect();
     match resolved.len() {
         // Keep the address as it was given, so that connecting to it reports what is wrong with it.
         0 | 1 => vec![address.to_owned()],

@@ -527,17 +527,22 @@ fn certificates_are_replaced_without_a_restart() {
         net.next_connected(0);
         net.next_connected(1);
     }
-    for (at, peer) in [(1, two), (0, one)] {
-        net.transports[at].set_identity(new.issue(peer, valid()).expect("issued"), roots(&[&new])).expect("set");
-        net.connect(0, address, Some(two));
-        net.next_connected(0);
-        net.next_connected(1);
+    net.transports[0].send(before, Class::Data, frame(KIND, b"as before")).expect("open");
+    assert_eq!(net.next_frame(1), frame(KIND, b"as before"));
+    let last = net.connect(0, address, Some(two));
+    net.next_connected(0);
+    net.next_connected(1);
+    // The first two connections were made with the old certificate of the first node.
+    net.transports[1].set_identity(new.issue(two, valid()).expect("issued"), roots(&[&new])).expect("set");
+    for _ in 0..2 {
+        assert_eq!(net.next_closed(1), CloseReason::Certificate(CertificateRefusal::UnknownAuthority));
+        net.next_closed(0);
     }
     net.transports[0].set_identity(old.issue(one, valid()).expect("issued"), both()).expect("set");
     net.connect(0, address, Some(two));
     assert_eq!(net.next_closed(0), CloseReason::Refused(Refusal::UnknownAuthority));
     assert_eq!(net.next_closed(1), CloseReason::Certificate(CertificateRefusal::UnknownAuthority));
-    net.transports[0].send(before, Class::Data, frame(KIND, b"as before")).expect("open");
+    net.transports[0].send(last, Class::Data, frame(KIND, b"as before")).expect("open");
     assert_eq!(net.next_frame(1), frame(KIND, b"as before"));
 }
 

@@ -161,7 +161,14 @@ impl World {
             Action::Shrink { group, pods } => _ = self.seen.replicas.insert(group.clone(), *pods),
             Action::Disband { group } => _ = self.seen.replicas.remove(group),
             Action::ReplacePod { pod } => _ = self.seen.pods.remove(pod),
-            Action::SetOvercommit { .. } | Action::Detach { .. } => {}
+            Action::Protect { pod, is_protected } => {
+                self.seen.pods.get_mut(pod).into_iter().for_each(|pod| pod.is_unprotected = !is_protected);
+            }
+            Action::SetOvercommit { .. }
+            | Action::Detach { .. }
+            | Action::ReserveDisk { .. }
+            | Action::DeleteSpareDisk { .. }
+            | Action::DeleteBudget => {}
         }
     }
 

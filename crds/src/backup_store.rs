@@ -241,6 +241,9 @@ pub struct BackupStoreStatus {
     /// What the last check had to leave out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check_failure: Option<String>,
+    /// What the last reading of all data had to leave out. It is repeated after three days.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_failure: Option<String>,
     /// Ready, Reconciling, Stalled and Degraded; each message states the cause and what to do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
@@ -255,4 +258,7 @@ pub struct Reading {
     pub parts: i32,
     /// Number of parts that were read.
     pub done: i32,
+    /// Whether something was left out in one of them.
+    #[serde(default)]
+    pub failed: bool,
 }

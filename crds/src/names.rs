@@ -10,6 +10,10 @@ pub const VOLUME_FINALIZER: &str = "holdfast.dev/volume";
 pub const ADOPTED: &str = "holdfast.dev/adopted-volume-id";
 /// Annotation of a Volume: the identifier of its volume. Programs that restore objects drop their status.
 pub const VOLUME_ID: &str = "holdfast.dev/volume-id";
+/// Annotation of a VolumeBackup, for the same reason: `NAME/LINE/IDENTIFIER`.
+pub const BACKUP_ID: &str = "holdfast.dev/backup-id";
+/// Annotation of a BackupStore, for the same reason: `NAME/IDENTIFIER`.
+pub const STORE_ID: &str = "holdfast.dev/store-id";
 /// Annotation of a claim: `true` lets the backup of an encrypted volume be restored to it without encryption.
 pub const DECRYPT: &str = "holdfast.dev/decrypt";
 /// Annotation of a pod: `allow` lets it leave a dead Kubernetes node despite volumes of other drivers; `forbid` keeps it.

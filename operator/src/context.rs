@@ -28,6 +28,8 @@ pub struct Context {
     /// Start of this process. Outages are counted from here at the earliest, because the process did not observe
     /// earlier ones.
     pub started: Timestamp,
+    /// The time for backups and their schedules, which a simulation sets.
+    pub clock: Box<dyn Fn() -> Timestamp + Send + Sync>,
     pub client: kube::Client,
     pub settings: Settings,
     pub metrics: Metrics,
@@ -103,6 +105,7 @@ impl Context {
         let started = Timestamp::now();
         Context {
             started,
+            clock: Box::new(Timestamp::now),
             client,
             settings,
             metrics: Metrics::default(),
@@ -120,6 +123,10 @@ impl Context {
     /// Lock this only for short accesses, never across an await.
     pub fn shared(&self) -> MutexGuard<'_, Shared> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn now(&self) -> Timestamp {
+        (self.clock)()
     }
 
     pub fn running(&self, cluster: &ClusterRef) -> Option<Running> {

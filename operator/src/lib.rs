@@ -34,8 +34,11 @@ mod lease;
 mod metrics;
 mod object;
 mod reconciler;
+mod recorded;
 mod schedule;
 mod settings;
+#[cfg(test)]
+mod simulation;
 mod volume;
 
 use std::sync::Arc;

@@ -22,6 +22,4 @@ pub mod observe;
 pub mod plan;
 mod pods;
 pub mod reconcile;
-#[cfg(test)]
-mod simulation;
 pub mod status;

@@ -147,7 +147,7 @@ struct Flushed {
 
 async fn flush(sources: &Sources<'_>, volume: &v1::Volume, freeze: bool) -> Result<Flushed, String> {
     let mut host =
-        hosts::connect(sources.context, sources.cluster, Some(&volume.attached_to), FLUSH_WITHIN).await?.remove(0);
+        hosts::connect(sources.context, &sources.cluster, Some(&volume.attached_to), FLUSH_WITHIN).await?.remove(0);
     let answer = host.client.flush_volume(v1::FlushVolumeRequest { volume: volume.name.clone(), freeze }).await;
     let freeze_id =
         answer.map_err(|status| format!("the CSI plugin on {}: {}", host.node, status.message()))?.get_ref().freeze_id;

@@ -18,7 +18,7 @@ use crate::context::Context;
 pub struct Sources<'a> {
     pub context: &'a Context,
     pub namespace: &'a str,
-    pub cluster: &'a ClusterRef,
+    pub cluster: ClusterRef,
     pub client: Client,
 }
 
@@ -54,7 +54,7 @@ impl Sources<'_> {
         let handle = source.ok_or_else(|| invalid(format!("the claim {name} is no volume of Holdfast")))?.volume_handle;
         let object = self.context.volumes.get().and_then(|volumes| volumes.get(&ObjectRef::new(&handle)));
         let object = object.ok_or_else(|| not_ready(format!("the Volume {handle} does not exist")))?;
-        if object.spec.cluster_ref != *self.cluster {
+        if object.spec.cluster_ref != self.cluster {
             return Err(invalid(format!("the claim {name} belongs to another StorageCluster than the store")));
         }
         self.volume(object.status.as_ref().and_then(|status| status.volume_id.as_deref()).unwrap_or(&handle)).await

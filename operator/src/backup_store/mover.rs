@@ -1,9 +1,11 @@
 //! Calls of a mover, with their failures as reasons of conditions.
 
+use holdfast_crds::BackupStore;
 use holdfast_crds::names::condition;
 use holdfast_types::reason::{Reason, ReasonCode};
 use holdfast_wire_api::v1::run_job_request::Work;
 use holdfast_wire_api::{refusal, v1};
+use kube::ResourceExt as _;
 use tonic::{Code, Status};
 
 use crate::conditions::Obstacle;
@@ -11,6 +13,11 @@ use crate::context::{Context, Mover};
 
 /// Begins the name of every mover as a holder. No Kubernetes node has a slash in its name.
 pub const HOLDER_PREFIX: &str = "mover/";
+
+/// The name of the mover as the holder of volumes that it restores.
+pub fn holder(store: &BackupStore) -> String {
+    format!("{HOLDER_PREFIX}{}", store.name_any())
+}
 
 /// The mover of a store that is ready.
 pub fn of(context: &Context, store: &str) -> Result<Mover, Obstacle> {

@@ -23,12 +23,16 @@ pub async fn run(context: &Context, tests: &Tests) -> Infallible {
     }
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let schedules = cached(&context.schedules);
-        tests.retain(|uid| schedules.iter().any(|schedule| schedule.metadata.uid.as_deref() == Some(uid)));
-        for volume in cached(&context.volumes) {
-            if let Err(error) = clean(context, tests, &volume).await {
-                tracing::warn!(volume = volume.name_any(), "failed to clean up after backups, retrying: {error:#}");
-            }
+        sweep(context, tests).await;
+    }
+}
+
+pub async fn sweep(context: &Context, tests: &Tests) {
+    let schedules = cached(&context.schedules);
+    tests.retain(|uid| schedules.iter().any(|schedule| schedule.metadata.uid.as_deref() == Some(uid)));
+    for volume in cached(&context.volumes) {
+        if let Err(error) = clean(context, tests, &volume).await {
+            tracing::warn!(volume = volume.name_any(), "failed to clean up after backups, retrying: {error:#}");
         }
     }
 }

@@ -6,6 +6,7 @@ use holdfast_crds::names::{LABEL_SCHEDULE, condition};
 use holdfast_crds::{
     BackupGroup, ClaimProtection, RestoreTest, RestoreTestResult, VolumeBackup, VolumeBackupSchedule, VolumeBackupSpec,
 };
+use holdfast_testkit_planted::Bug;
 use holdfast_types::reason::Reason;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -24,6 +25,8 @@ pub struct Observed<'a> {
     pub times: &'a Times,
     /// Names of the selected claims, sorted.
     pub claims: &'a [String],
+    /// Names of selected claims that have no volume at the moment.
+    pub unbound: &'a [String],
     /// The objects that it has created.
     pub backups: &'a [VolumeBackup],
     pub now: Timestamp,
@@ -89,7 +92,14 @@ impl<'a> Observed<'a> {
         let limit = newest.min(self.now) - SignedDuration::from_hours(24 * i64::from(days));
         let mut kept: BTreeSet<_> = current.into_iter().map(source).collect();
         kept.extend(complete().filter(|backup| taken(backup).is_none_or(|taken| taken > limit)).map(source));
-        complete().filter(|backup| !kept.contains(&source(backup))).collect()
+        // After a restore of Kubernetes, a claim is not bound at once, and its newest backup is not found at once.
+        let is_unsettled = |claim: &String| {
+            (self.unbound.contains(claim) && !holdfast_testkit_planted::is(Bug::UnboundClaimIsFormer))
+                || self.of(claim).any(|backup| backup.is_under_way() && backup.backup_id().is_none())
+        };
+        let is_kept =
+            |backup: &'a VolumeBackup| kept.contains(&source(backup)) || backup.spec.claim.iter().any(is_unsettled);
+        complete().filter(|backup| !is_kept(backup)).collect()
     }
 
     /// The lines with backups of the schedule.
@@ -263,8 +273,14 @@ mod tests {
         fn reconcile(&mut self, minute: i64) -> (String, String) {
             let times = Times::parse("", "@hourly", None).unwrap();
             let now = at(minute);
-            let observed =
-                Observed { schedule: &self.schedule, times: &times, claims: &self.claims, backups: &self.backups, now };
+            let observed = Observed {
+                schedule: &self.schedule,
+                times: &times,
+                claims: &self.claims,
+                unbound: &[],
+                backups: &self.backups,
+                now,
+            };
             let due = observed.due();
             let claims = observed.protections();
             let mut conditions = Conditions::default();
@@ -277,7 +293,14 @@ mod tests {
 
         fn observe<T>(&self, minute: i64, read: impl FnOnce(&Observed<'_>) -> T) -> T {
             let (times, now) = (&Times::parse("", "@hourly", None).unwrap(), at(minute));
-            read(&Observed { schedule: &self.schedule, times, claims: &self.claims, backups: &self.backups, now })
+            read(&Observed {
+                schedule: &self.schedule,
+                times,
+                claims: &self.claims,
+                unbound: &[],
+                backups: &self.backups,
+                now,
+            })
         }
 
         fn complete(&mut self, claims: &str, minute: i64) {

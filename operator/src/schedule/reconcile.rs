@@ -1,26 +1,22 @@
 //! Reconciles one VolumeBackupSchedule: creates the backups that are due, applies its retention, and runs restore tests.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use holdfast_crds::names::{CSI_DRIVER, LABEL_SCHEDULE, condition};
-use holdfast_crds::{ClaimProtection, VolumeBackup, VolumeBackupSchedule, VolumeBackupScheduleStatus};
+use holdfast_crds::names::{LABEL_SCHEDULE, condition};
+use holdfast_crds::{VolumeBackup, VolumeBackupSchedule, VolumeBackupScheduleStatus};
 use holdfast_types::reason::{Place, Reason};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use k8s_openapi::jiff::Timestamp;
-use kube::ResourceExt as _;
-use kube::api::{Api, ListParams};
-use kube::core::Selector;
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
+use kube::{Api, ResourceExt as _};
 
 use super::act::Changes;
-use super::cron::Times;
 use super::janitor;
+use super::observe::{Objects, observe};
+use super::plan::{Parsed, parse, plan};
 use super::protection::Observed;
 use super::restore_test::Tests;
 use crate::backup_store::{access, mover};
@@ -35,8 +31,9 @@ const DEBOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 /// As for a group snapshot.
 const TOGETHER_MAX: usize = 64;
 
-struct ScheduleReconciler {
-    tests: Arc<Tests>,
+#[derive(Default)]
+pub struct ScheduleReconciler {
+    pub tests: Arc<Tests>,
 }
 
 impl Reconciler for ScheduleReconciler {
@@ -57,7 +54,7 @@ impl Reconciler for ScheduleReconciler {
     ) -> Result<Outcome<VolumeBackupSchedule>, kube::Error> {
         let mut status = schedule.last_status();
         let mut conditions = Conditions::default();
-        let now = Timestamp::now();
+        let now = context.now();
         match parse(schedule) {
             Ok(parsed) => run(context, &self.tests, (schedule, &parsed), &mut status, &mut conditions).await?,
             Err(message) => {
@@ -68,7 +65,7 @@ impl Reconciler for ScheduleReconciler {
         }
         let is_busy = self.tests.is_running(schedule) || conditions.holds(condition::RECONCILING);
         let delay_max = if is_busy { RETRY_INTERVAL } else { context.settings.resync() };
-        let time_until = |time: &Time| Duration::try_from(time.0.duration_since(Timestamp::now())).ok();
+        let time_until = |time: &Time| Duration::try_from(time.0.duration_since(context.now())).ok();
         let delay = status.next_time.as_ref().and_then(time_until).unwrap_or(RETRY_INTERVAL).min(delay_max);
         Ok(Outcome::WriteStatus(schedule.complete_status(status, &conditions, now), Action::requeue(delay)))
     }
@@ -97,24 +94,6 @@ pub fn controller(context: &Arc<Context>, shutdown: Shutdown) -> impl Future<Out
     }
 }
 
-struct Parsed {
-    times: Times,
-    tests: Option<Times>,
-    selector: Selector,
-}
-
-fn parse(schedule: &VolumeBackupSchedule) -> Result<Parsed, String> {
-    let spec = &schedule.spec;
-    let zone = schedule.spec.time_zone.as_deref();
-    let tests = spec.restore_test.as_ref().map(|test| Times::parse("spec.restoreTest.schedule", &test.schedule, zone));
-    let selector = Selector::try_from(spec.selector.clone().unwrap_or_default());
-    Ok(Parsed {
-        times: Times::parse("spec.schedule", &spec.schedule, zone)?,
-        tests: tests.transpose()?,
-        selector: selector.map_err(|error| format!("spec.selector is invalid: {error}"))?,
-    })
-}
-
 async fn run(
     context: &Arc<Context>,
     tests: &Tests,
@@ -124,13 +103,9 @@ async fn run(
 ) -> Result<(), kube::Error> {
     let namespace = schedule.namespace().unwrap_or_default();
     let spec = &schedule.spec;
-    let now = Timestamp::now();
-    let objects: Api<VolumeBackup> = Api::namespaced(context.client.clone(), &namespace);
-    let mut backups =
-        objects.list(&ListParams::default().labels(&format!("{LABEL_SCHEDULE}={}", schedule.name_any()))).await?.items;
-    backups.retain(|backup| backup.spec.store == spec.store);
-    let claims = claims(context, &namespace, &parsed.selector).await?;
-    let observed = Observed { schedule, times: &parsed.times, claims: &claims, backups: &backups, now };
+    let Objects { claims, unbound, backups } = &observe(context, schedule, &parsed.selector).await?;
+    let now = context.now();
+    let observed = Observed { schedule, times: &parsed.times, claims, unbound, backups, now };
     status.claims = observed.protections();
     status.next_time = parsed.times.after(now).filter(|_| !spec.suspend).map(Time);
     tests.collect(schedule, &mut status.claims);
@@ -145,59 +120,21 @@ async fn run(
         Err(obstacle) => conditions.hindered(Place::Schedule, obstacle),
         Ok(mover) => {
             conditions.ready(Reason::Scheduled, "backups are made at the times of the schedule");
-            let (changes, mut failure) =
-                (Changes { context, mover: &mover, observed: &observed, tests, objects }, None);
-            for backup in observed.due() {
-                failure = failure.or(changes.create(&backup).await.err());
-            }
             let is_locked = context.store(&spec.store).is_some_and(|store| store.spec.object_lock.is_some());
-            for failed in observed.failed(is_locked) {
-                failure = failure.or(changes.give_up(failed).await.err());
-            }
-            for former in observed.of_former_claims() {
-                let line = former.status.as_ref().and_then(|status| status.line.as_deref()).unwrap_or_default();
-                failure = failure.or(changes.delete(line, former.backup_id().unwrap_or_default()).await.err());
-            }
-            failure = failure.or(changes.prune(&mut status.claims).await.err());
-            if let Some(obstacle) = failure {
+            let plan = plan(&observed, &status.claims, parsed.tests.as_ref(), is_locked);
+            let objects = Api::namespaced(context.client.clone(), &namespace);
+            let changes = Changes { context, mover: &mover, observed: &observed, tests, objects };
+            if let Err(obstacle) = changes.act(&plan, &mut status.claims).await {
                 conditions.reconciling(
                     Reason::StoreNotReady,
                     format!("failed to create or delete backups: {}", obstacle.message),
                 );
             }
-            let due = parsed.tests.as_ref().and_then(|times| next_test(&status.claims, times, now));
-            if let Some(backup) = due.and_then(|claim| observed.newest(claim)) {
+            if let Some(backup) = plan.test {
                 tests.begin(context, schedule, backup);
             }
         }
     }
     observed.judge(&status.claims, parsed.tests.as_ref(), conditions);
     Ok(())
-}
-
-/// The selected claims that are bound to volumes of Holdfast.
-async fn claims(context: &Context, namespace: &str, selector: &Selector) -> Result<Vec<String>, kube::Error> {
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
-    let mut names = BTreeSet::new();
-    for claim in claims.list(&ListParams::default().labels_from(selector)).await? {
-        let is_bound = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
-        let disk = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref());
-        let Some(disk) = disk.filter(|_| is_bound && claim.metadata.deletion_timestamp.is_none()) else { continue };
-        // A PersistentVolume of the provisioner has the name of its Volume, one that a person wrote has any.
-        let is_ours = context.volumes.get().is_some_and(|volumes| volumes.get(&ObjectRef::new(disk)).is_some()) || {
-            let disk = Api::<PersistentVolume>::all(context.client.clone()).get_opt(disk).await?;
-            disk.and_then(|disk| disk.spec?.csi).is_some_and(|source| source.driver == CSI_DRIVER)
-        };
-        names.extend(is_ours.then(|| claim.name_any()));
-    }
-    Ok(names.into_iter().collect())
-}
-
-/// The claim whose test is due for the longest time.
-fn next_test<'a>(claims: &'a [ClaimProtection], times: &Times, now: Timestamp) -> Option<&'a str> {
-    let tested = |claim: &ClaimProtection| claim.restore_test.as_ref().map(|test| test.time.0);
-    let is_due = |claim: &&ClaimProtection| {
-        claim.last_backup.is_some() && tested(claim).is_none_or(|at| times.last(at) != times.last(now))
-    };
-    claims.iter().filter(is_due).min_by_key(|claim| tested(claim)).map(|claim| claim.name.as_str())
 }

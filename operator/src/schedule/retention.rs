@@ -15,6 +15,14 @@ pub struct Owner<'a> {
     pub schedule: &'a str,
 }
 
+impl Owner<'_> {
+    pub fn has(&self, backup: &v1::Backup) -> bool {
+        let own = [self.cluster_id, self.namespace, self.schedule];
+        let is_own = |of: &v1::BackupClaim| [&of.cluster_id, &of.namespace, &of.schedule] == own;
+        !self.cluster_id.is_empty() && backup.claim.as_ref().is_some_and(is_own)
+    }
+}
+
 /// The identifiers of the backups of `claim` in `line` that no rule keeps. `listed`: the backups in all lines of the
 /// schedule. Damaged backups and incomplete groups do not take the place of good ones, and a good group is kept as a whole.
 pub fn expired<'a>(
@@ -27,9 +35,7 @@ pub fn expired<'a>(
     let mut claims: BTreeMap<(&str, &str), Vec<&v1::Backup>> = BTreeMap::new();
     let mut groups: BTreeMap<&str, Vec<&v1::Backup>> = BTreeMap::new();
     for (backup, of) in listed.iter().filter_map(|backup| Some((backup, backup.claim.as_ref()?))) {
-        if !owner.cluster_id.is_empty()
-            && [&of.cluster_id, &of.namespace, &of.schedule] == [owner.cluster_id, owner.namespace, owner.schedule]
-        {
+        if owner.has(backup) {
             claims.entry((&backup.line, &of.name)).or_default().push(backup);
             let group = if of.group.is_empty() { &backup.backup_id } else { &of.group };
             groups.entry(group).or_default().extend((!damaged.contains(&backup.backup_id)).then_some(backup));

@@ -18,13 +18,14 @@ use tonic::{Request, Response, Status};
 
 use crate::api_server::{ApiServer, Objects};
 use crate::faults::Faults;
+use crate::mover::Mover;
 use crate::storage_cluster::StorageCluster;
 
 /// Time limit of the CSI controller for waiting until the operator has created a volume. Both run in the same thread.
 const PATIENCE: Duration = Duration::from_millis(30);
 const OPERATOR_PAUSE: Duration = Duration::from_millis(1);
 pub const WORKERS: [&str; 3] = ["worker-1", "worker-2", "worker-3"];
-const NAMESPACE: &str = "shop";
+pub const NAMESPACE: &str = "shop";
 const GIB: u64 = 1 << 30;
 
 #[derive(Clone, Debug)]
@@ -60,10 +61,19 @@ struct KubeNode {
     devices: BTreeMap<String, Device>,
 }
 
+/// What an operator is connected to.
+pub struct Surroundings {
+    pub api: ApiServer,
+    pub cluster: ClusterRef,
+    /// Reaches `storage`, the storage cluster of the StorageCluster `cluster`.
+    pub client: Client,
+    pub storage: StorageCluster,
+    pub mover: Mover,
+}
+
 /// The controllers under test.
 pub trait Operator {
-    /// `client` reaches the storage cluster of the StorageCluster `cluster`.
-    fn start(api: ApiServer, cluster: ClusterRef, client: Client) -> Self;
+    fn start(surroundings: &Surroundings) -> Self;
 
     /// Reconciles every object once. The future may be dropped at any point, as if the process had died.
     fn reconcile_all(&self) -> impl Future<Output = ()>;
@@ -72,6 +82,8 @@ pub trait Operator {
 pub struct Kubernetes<O> {
     pub api: ApiServer,
     pub storage: StorageCluster,
+    pub mover: Mover,
+    surroundings: Surroundings,
     operator: O,
     csi: Controller,
     claims: BTreeMap<String, Claim>,
@@ -94,12 +106,22 @@ impl<O: Operator> Kubernetes<O> {
         let storage = StorageCluster::new(api.clone());
         let cluster = ClusterRef { namespace: "storage".into(), name: "main".into() };
         let client = storage.client().with_times(Times { leader: Duration::ZERO, ..Times::default() });
-        let operator = O::start(api.clone(), cluster.clone(), client.clone());
+        let mover = Mover::new(api.clone(), storage.clone());
+        let surroundings = Surroundings {
+            api: api.clone(),
+            cluster: cluster.clone(),
+            client: client.clone(),
+            storage: storage.clone(),
+            mover: mover.clone(),
+        };
+        let operator = O::start(&surroundings);
         let connections = (api.client(), Cluster::with_client(client));
         let csi = Controller::new(Inner::with_patience(cluster, 3, connections, PATIENCE), Arc::default());
         let mut kubernetes = Kubernetes {
             api,
             storage,
+            mover,
+            surroundings,
             operator,
             csi,
             claims: BTreeMap::new(),
@@ -119,6 +141,21 @@ impl<O: Operator> Kubernetes<O> {
         let faults = || seed.map_or_else(Faults::none, Faults::with_seed);
         self.api.set_faults(faults());
         self.storage.set_faults(faults());
+        self.mover.set_faults(faults());
+    }
+
+    /// The operator dies after it has waited for this many answers, and another one takes over.
+    pub async fn change_leader(&mut self, waits: u64) {
+        let (mut reconciles, mut left) = (Box::pin(self.operator.reconcile_all()), waits);
+        std::future::poll_fn(move |task| match left.checked_sub(1) {
+            Some(less) => {
+                left = less;
+                reconciles.as_mut().poll(task)
+            }
+            None => std::task::Poll::Ready(()),
+        })
+        .await;
+        self.operator = O::start(&self.surroundings);
     }
 
     /// Creates a claim of this name, with a pod.
@@ -133,6 +170,7 @@ impl<O: Operator> Kubernetes<O> {
         if let Some(claim) = self.claims.get_mut(name) {
             claim.is_deleted = true;
             claim.pod = None;
+            self.api.delete("persistentvolumeclaims", &format!("{NAMESPACE}/{name}"));
         }
     }
 
@@ -181,13 +219,17 @@ impl<O: Operator> Kubernetes<O> {
         self.is_restored = true;
     }
 
-    /// As [`Kubernetes::restore`], by a program that does not restore the status of Volumes.
+    /// As [`Kubernetes::restore`], by a program that does not restore the status of claims and of Holdfast's objects.
     pub fn restore_without_statuses(&mut self) {
         if self.saved.is_some() {
             self.restore();
-            for mut volume in self.api.list("volumes") {
-                volume.as_object_mut().unwrap().remove("status");
-                self.api.put("volumes", volume);
+            for resource in
+                ["volumes", "persistentvolumeclaims", "backupstores", "volumebackups", "volumebackupschedules"]
+            {
+                for mut object in self.api.list(resource) {
+                    object.as_object_mut().unwrap().remove("status");
+                    self.api.put(resource, object);
+                }
             }
         }
     }
@@ -219,7 +261,26 @@ impl<O: Operator> Kubernetes<O> {
         if !self.is_operator_down {
             self.operator.reconcile_all().await;
         }
+        self.mover.run();
+        self.bind_one_claim();
         self.refusals.take()
+    }
+
+    /// Claims are bound one after the other, so the operator sees some of them unbound.
+    fn bind_one_claim(&self) {
+        let object = |name: &str| self.api.get("persistentvolumeclaims", &format!("{NAMESPACE}/{name}"));
+        let is_due = |(name, claim): &(&String, &Claim)| {
+            let is_bound = object(name).is_some_and(|object| object["status"]["phase"] == "Bound");
+            !is_bound && !claim.is_deleted && self.api.get("persistentvolumes", &claim.volume()).is_some()
+        };
+        if let Some((name, claim)) = self.claims.iter().find(is_due) {
+            let (metadata, spec) =
+                (json!({ "name": name, "namespace": NAMESPACE }), json!({ "volumeName": claim.volume() }));
+            self.api.put(
+                "persistentvolumeclaims",
+                json!({ "metadata": metadata, "spec": spec, "status": { "phase": "Bound" } }),
+            );
+        }
     }
 
     /// The request of the provisioner for a claim without a volume.
@@ -399,6 +460,9 @@ impl<O: Operator> Kubernetes<O> {
         if let Some(lost) = self.storage.lost() {
             return Some(format!("the data of {lost} was deleted"));
         }
+        if let Some(violation) = self.mover.violation() {
+            return Some(violation);
+        }
         let all = self.kube_nodes.values().chain(&self.former);
         let mut writers = BTreeSet::new();
         for (kube_node, (volume, device)) in
@@ -447,7 +511,15 @@ impl<O: Operator> Kubernetes<O> {
     }
 
     pub fn describe(&self) -> String {
-        let objects = ["volumes", "persistentvolumes", "volumeattachments"].map(|resource| self.api.list(resource));
+        let objects = [
+            "volumes",
+            "persistentvolumes",
+            "volumeattachments",
+            "backupstores",
+            "volumebackupschedules",
+            "volumebackups",
+        ]
+        .map(|resource| self.api.list(resource));
         let objects: Vec<String> = objects.iter().flatten().map(Value::to_string).collect();
         format!("{:#?}\n{:#?}\n{}\n{:#?}", self.claims, self.kube_nodes, objects.join("\n"), self.storage.volumes())
     }

@@ -4,6 +4,7 @@
 //! - [`storage`] has storage nodes and their disks around the production catalogue. It is synchronous, for pure plans.
 //! - [`storage_cluster`] serves that over gRPC, and [`api_server`] serves objects to a `kube::Client`. Both run in
 //!   memory, and their requests can have [`faults`].
+//! - [`mover`] is a backup store with its mover.
 //! - [`kubernetes`] adds claims, pods, nodes and the production CSI controller, and runs an operator beside them.
 //!
 //! Events come from a [`script`], or are drawn with [`dice`].
@@ -15,6 +16,8 @@ pub mod api_server;
 pub mod dice;
 pub mod faults;
 pub mod kubernetes;
+mod memory;
+pub mod mover;
 pub mod script;
 pub mod storage;
 pub mod storage_cluster;

@@ -1,33 +1,31 @@
 //! A simulated storage cluster of three nodes with the API that the operator and the CSI driver call. It has the
-//! production catalogue of the metadata plane, and simulated attachments.
+//! production catalogue of the metadata plane, and simulated attachments and snapshots.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use futures::StreamExt as _;
 use holdfast_storage_node_metadata::command::{DeleteVolume, ResizeVolume, SetVolumeReplicas};
 use holdfast_storage_node_metadata::{Command, Outcome};
 use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::{not_leader, refuse};
 use holdfast_wire_api::v1;
-use hyper_util::rt::TokioIo;
 use prost::Message;
 use tonic::body::Body;
-use tonic::codegen::http::{Request, Response, Uri};
+use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
-use tonic::transport::{Channel, Endpoint, Server};
+use tonic::transport::Server;
 use tonic::{Code, Status};
 
 use crate::api_server::ApiServer;
 use crate::faults::{Fault, Faults};
+use crate::memory;
 use crate::storage::{Present, Process, Storage};
 
 /// Rounds that a request may take until it is complete, such as until a volume has its replicas or is deleted.
 const ROUNDS: usize = 10;
-/// Size of the buffers of a connection in memory.
-const BUFFER_BYTES: usize = 1 << 16;
+/// Half past an hour.
+const START_UNIX_MS: u64 = 1_800_001_800_000;
 
 #[derive(Clone)]
 pub struct StorageCluster(Arc<Mutex<State>>);
@@ -39,6 +37,9 @@ struct State {
     silent: bool,
     faults: Faults,
     attachments: BTreeMap<String, Attachment>,
+    /// Oldest first.
+    snapshots: Vec<v1::Snapshot>,
+    unix_ms: u64,
     kubernetes: ApiServer,
     lost: Option<String>,
 }
@@ -70,6 +71,8 @@ impl StorageCluster {
             silent: false,
             faults: Faults::none(),
             attachments: BTreeMap::new(),
+            snapshots: Vec::new(),
+            unix_ms: START_UNIX_MS,
             kubernetes,
             lost: None,
         };
@@ -79,23 +82,21 @@ impl StorageCluster {
 
     pub fn client(&self) -> holdfast_wire_api::cluster_client::Client {
         let storage = self.clone();
-        let connect = move |_: Uri| {
-            let storage = storage.clone();
-            async move {
-                let (ours, theirs) = tokio::io::duplex(BUFFER_BYTES);
-                let server = Server::builder()
-                    .add_service(Service::<false>(storage.clone()))
-                    .add_service(Service::<true>(storage))
-                    .serve_with_incoming(
-                        futures::stream::iter([Ok::<_, io::Error>(theirs)]).chain(futures::stream::pending()),
-                    );
-                tokio::spawn(server);
-                Ok::<_, io::Error>(TokioIo::new(ours))
-            }
-        };
-        let channel: Channel =
-            Endpoint::from_static("http://storage").connect_with_connector_lazy(tower::service_fn(connect));
+        let channel = memory::channel(move || {
+            Server::builder()
+                .add_service(Service::<false>(storage.clone()))
+                .add_service(Service::<true>(storage.clone()))
+        });
         holdfast_wire_api::cluster_client::Client::over(channel)
+    }
+
+    /// The time of the simulation. It advances by a second with each snapshot.
+    pub fn unix_ms(&self) -> u64 {
+        self.lock().unix_ms
+    }
+
+    pub fn pass_hours(&self, hours: u64) {
+        self.lock().unix_ms += hours * 3_600_000;
     }
 
     pub fn set_silent(&self, silent: bool) {
@@ -172,6 +173,7 @@ impl State {
             let attachment = self.attachments.get(&volume.volume_id).cloned().unwrap_or_default();
             volume.attached_to = attachment.holder.unwrap_or_default();
             volume.epoch = attachment.epoch;
+            volume.snapshots = self.snapshots.iter().filter(|of| of.volume_id == volume.volume_id).cloned().collect();
         }
         volumes
     }
@@ -221,6 +223,9 @@ impl State {
         if !volume.attached_to.is_empty() {
             return Err(refuse(Code::FailedPrecondition, Reason::Attached, "it is attached"));
         }
+        if !volume.snapshots.is_empty() {
+            return Err(refuse(Code::FailedPrecondition, Reason::HasSnapshots, "it has snapshots"));
+        }
         let mut disks = self.kubernetes.list("persistentvolumes").into_iter();
         let needs = disks
             .find(|disk| disk["spec"]["csi"]["volumeHandle"] == *volume.name && disk["status"]["phase"] != "Released");
@@ -244,6 +249,45 @@ impl State {
         let replicas = u8::try_from(request.replicas).unwrap();
         self.apply(&Command::SetVolumeReplicas(SetVolumeReplicas { volume, replicas, expected_generation: None }))?;
         Ok(v1::SetVolumeReplicasResponse { volume: Some(self.find(&request.volume)?) })
+    }
+
+    /// A repetition returns the snapshot of the first request.
+    fn snapshot(&mut self, volume: v1::Volume, name: &str) -> v1::Snapshot {
+        volume.snapshots.into_iter().find(|snapshot| snapshot.name == name).unwrap_or_else(|| {
+            self.unix_ms += 1000;
+            let snapshot = v1::Snapshot {
+                snapshot_id: format!("{}@{}", volume.volume_id, self.unix_ms),
+                name: name.to_owned(),
+                volume_id: volume.volume_id,
+                volume_name: volume.name,
+                size_bytes: volume.size_bytes,
+                created_unix_ms: self.unix_ms,
+                ready: true,
+                ..v1::Snapshot::default()
+            };
+            self.snapshots.push(snapshot.clone());
+            snapshot
+        })
+    }
+
+    fn create_snapshot(&mut self, request: v1::CreateSnapshotRequest) -> Result<v1::CreateSnapshotResponse, Status> {
+        let volume = self.find(&request.volume_id)?;
+        Ok(v1::CreateSnapshotResponse { snapshot: Some(self.snapshot(volume, &request.name)), ..Default::default() })
+    }
+
+    fn create_group(
+        &mut self,
+        request: v1::CreateGroupSnapshotRequest,
+    ) -> Result<v1::CreateGroupSnapshotResponse, Status> {
+        let volumes = request.volumes.iter().map(|volume| self.find(volume)).collect::<Result<Vec<_>, _>>()?;
+        let snapshots = volumes.into_iter().map(|volume| self.snapshot(volume, &request.name)).collect();
+        Ok(v1::CreateGroupSnapshotResponse { snapshots })
+    }
+
+    fn delete_snapshot(&mut self, request: v1::DeleteSnapshotRequest) -> Result<v1::DeleteSnapshotResponse, Status> {
+        self.find(request.snapshot_id.split('@').next().unwrap())?;
+        self.snapshots.retain(|snapshot| snapshot.snapshot_id != request.snapshot_id);
+        Ok(v1::DeleteSnapshotResponse::default())
     }
 
     /// A holder that attaches the volume again keeps its epoch, as in the volume's own state machine.
@@ -307,6 +351,9 @@ impl<const NODE: bool> tower::Service<Request<Body>> for Service<NODE> {
                 "SetVolumeReplicas" => storage.answer(request, State::set_replicas).await,
                 "AttachVolume" => storage.answer(request, State::attach_volume).await,
                 "DetachVolume" => storage.answer(request, State::detach_volume).await,
+                "CreateSnapshot" => storage.answer(request, State::create_snapshot).await,
+                "CreateGroupSnapshot" => storage.answer(request, State::create_group).await,
+                "DeleteSnapshot" => storage.answer(request, State::delete_snapshot).await,
                 method => panic!("the simulated storage cluster does not support {method}"),
             })
         })

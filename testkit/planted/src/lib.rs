@@ -194,6 +194,10 @@ bugs! {
     NowTakenBeforeStop,
     /// An attachment that Kubernetes has forgotten blocks the next attachment forever.
     ForgottenAttachmentStays,
+    /// A VolumeBackup or a BackupStore that was restored without its status begins anew.
+    FactOnlyInStatus,
+    /// The backups of a claim that is not bound at the moment count as those of a former claim.
+    UnboundClaimIsFormer,
     /// Of the former disks of a storage node, the one that was created last is claimed, not the one that was used last.
     NewestDiskClaimed,
     /// A sweep of a backup store lists the manifests before the deletion marks.

@@ -210,11 +210,15 @@ rules:
     resources: [storageclusters/finalizers, volumes/finalizers, storagenodes/finalizers, storagedisks/finalizers]
     verbs: [update]
   - apiGroups: [holdfast.dev]
-    resources: [backupstores, volumebackupschedules]
+    resources: [volumebackupschedules]
     verbs: [get, list, watch]
+  # Stores and backups get their identifiers as annotations.
+  - apiGroups: [holdfast.dev]
+    resources: [backupstores]
+    verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.dev]
     resources: [volumebackups]
-    verbs: [get, list, watch, create, delete]
+    verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.dev]
     resources: [backupstores/status, volumebackups/status, volumebackupschedules/status]
     verbs: [patch]
@@ -568,6 +572,63 @@ spec:
                   matchLabels:
                     app.kubernetes.io/name: holdfast
                     app.kubernetes.io/component: operator
+
+---
+# Source: holdfast/templates/local-disks.yaml
+# The operator offers the disks of Kubernetes nodes to storage nodes as PersistentVolumes. A claim of any other namespace
+# would get a raw device or a directory of the node. Kept when the release is uninstalled, as those PersistentVolumes are.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-local-disks
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  failurePolicy: Fail
+  paramKind: {apiVersion: storage.k8s.io/v1, kind: StorageClass}
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [persistentvolumeclaims]}
+  matchConditions:
+    # A claim that exists can still be changed and deleted.
+    - name: sets-class
+      expression: >-
+        oldObject == null || object.spec.?storageClassName != oldObject.spec.?storageClassName ||
+        object.metadata.?annotations[?'volume.beta.kubernetes.io/storage-class'] !=
+        oldObject.metadata.?annotations[?'volume.beta.kubernetes.io/storage-class']
+  validations:
+    - expression: >-
+        request.namespace == params.metadata.labels['holdfast.dev/cluster-namespace'] ||
+        (params.metadata.name != object.spec.?storageClassName.orValue('') &&
+        params.metadata.name != object.metadata.?annotations[?'volume.beta.kubernetes.io/storage-class'].orValue(''))
+      message: this StorageClass has the disks of Holdfast's storage nodes; choose a class of the driver csi.holdfast.dev
+---
+# Source: holdfast/templates/local-disks.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-local-disks
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  policyName: holdfast-local-disks
+  validationActions: [Deny]
+  paramRef:
+    parameterNotFoundAction: Allow
+    selector:
+      matchLabels: {app.kubernetes.io/managed-by: holdfast-operator, app.kubernetes.io/component: disk}
 ---
 # Source: holdfast/templates/tests/volume.yaml
 # `helm test`: creates a volume for a claim; a pod writes to it and compares the data that it reads back.

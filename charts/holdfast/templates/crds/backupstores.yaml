@@ -499,6 +499,12 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              readFailure:
+                description: >-
+                  What the last reading of all data had to leave out. It is repeated after three
+                  days.
+                nullable: true
+                type: string
               reading:
                 description: The progress of a monthly check that is under way.
                 nullable: true
@@ -507,6 +513,10 @@ spec:
                     description: Number of parts that were read.
                     format: int32
                     type: integer
+                  failed:
+                    default: false
+                    description: Whether something was left out in one of them.
+                    type: boolean
                   parts:
                     description: Number of parts.
                     format: int32

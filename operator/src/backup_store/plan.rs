@@ -16,6 +16,7 @@ const CHECK_INTERVAL_AFTER_FAILURE: SignedDuration = SignedDuration::from_hours(
 /// Locks have two spare days.
 const CHECK_OVERDUE_AFTER: SignedDuration = SignedDuration::from_hours(48);
 const FULL_READ_INTERVAL: SignedDuration = SignedDuration::from_hours(30 * 24);
+const FULL_READ_INTERVAL_AFTER_FAILURE: SignedDuration = SignedDuration::from_hours(3 * 24);
 /// Less than two hours at 10 MiB/s.
 const PART_BYTES: u64 = 64 << 30;
 const PARTS_MAX: u64 = 1024;
@@ -37,18 +38,19 @@ pub fn due(status: &mut BackupStoreStatus, now: Timestamp) -> Option<(String, v1
     // A new object does not read all data at once: it is created for restores, which need the bandwidth.
     let last_read = status.last_read_time.get_or_insert(in_seconds(now)).clone();
     let is_sound = status.check_failure.is_none() && status.damaged_backups.is_empty();
-    let interval = if is_sound { CHECK_INTERVAL } else { CHECK_INTERVAL_AFTER_FAILURE };
+    // A check displaces the part that is being read.
+    let interval = if is_sound || status.reading.is_some() { CHECK_INTERVAL } else { CHECK_INTERVAL_AFTER_FAILURE };
     if status.last_check_time.as_ref().is_none_or(|last| is_older(last, interval, now)) {
         let last = status.last_check_time.as_ref().map_or(0, |last| last.0.as_second());
         return Some((format!("check/false/{last}"), v1::CheckJob::default()));
     }
-    if !is_older(&last_read, FULL_READ_INTERVAL, now) {
-        status.reading = None;
+    let interval = if status.read_failure.is_none() { FULL_READ_INTERVAL } else { FULL_READ_INTERVAL_AFTER_FAILURE };
+    if status.reading.is_none() && !is_older(&last_read, interval, now) {
         return None;
     }
     let stored = status.stored.as_ref().and_then(|stored| quantity::bytes(stored).ok()).unwrap_or(0);
     let parts = stored.div_ceil(PART_BYTES).clamp(1, PARTS_MAX) as i32;
-    let Reading { parts, done } = *status.reading.get_or_insert(Reading { parts, done: 0 });
+    let Reading { parts, done, .. } = *status.reading.get_or_insert(Reading { parts, done: 0, failed: false });
     let job = v1::CheckJob { read_data: true, parts: parts.unsigned_abs().max(1), part: done.unsigned_abs() };
     Some((format!("read/{}/{done}", last_read.0.as_second()), job))
 }
@@ -65,10 +67,12 @@ pub fn record(status: &mut BackupStoreStatus, job: v1::CheckJob, state: v1::RunJ
     }
     let damaged: BTreeSet<String> = status.damaged_backups.drain(..).chain(state.damaged_backup_ids).collect();
     status.damaged_backups = damaged.into_iter().rev().take(DAMAGED_LISTED_MAX).collect();
-    status.check_failure = status.check_failure.take().or(failure);
-    let done = job.part + 1;
-    status.reading = (done < job.parts).then(|| Reading { parts: job.parts.cast_signed(), done: done.cast_signed() });
+    let failed = failure.is_some() || status.reading.is_some_and(|reading| reading.failed);
+    status.read_failure = failure.or(status.read_failure.take());
+    let (parts, done) = (job.parts.cast_signed(), job.part.cast_signed() + 1);
+    status.reading = (done < parts).then_some(Reading { parts, done, failed });
     if status.reading.is_none() {
+        status.read_failure = status.read_failure.take().filter(|_| failed);
         status.last_read_time = Some(in_seconds(now));
     }
 }
@@ -90,7 +94,7 @@ pub fn degradation(status: &BackupStoreStatus, found: Found, now: Timestamp) -> 
     let last = status.last_check_time.as_ref().or(status.last_read_time.as_ref());
     let overdue = last.filter(|last| is_older(last, CHECK_OVERDUE_AFTER, now));
     let overdue = overdue.map(|last| format!("no daily check has ended since {}; read the log of the mover", last.0));
-    let failure = found.check_error.or(status.check_failure.clone()).or(overdue);
+    let failure = found.check_error.or(status.check_failure.clone()).or(status.read_failure.clone()).or(overdue);
     let warning = found.warning.map(|warning| Obstacle::new(Reason::StoreChanged, warning));
     failure.map(|message| Obstacle::new(Reason::CheckFailed, message)).or(warning)
 }
@@ -145,5 +149,20 @@ mod tests {
             reason(Found { vanished: ["a/b".into()].into(), ..Found::default() }, 1),
             Some(Reason::StoreChanged)
         );
+    }
+
+    #[test]
+    fn data_that_could_not_be_read_is_reported_until_all_of_it_was_read() {
+        let mut status = BackupStoreStatus::default();
+        run(&mut status, 0, &[]);
+        run(&mut status, 720, &[]);
+        let (_, job) = due(&mut status, at(720)).unwrap();
+        let state = v1::RunJobResponse { failure: Some(v1::Reason::default()), ..Default::default() };
+        record(&mut status, job, state, at(720));
+        for hour in [720, 744, 768, 792] {
+            assert!(degradation(&status, Found::default(), at(hour)).is_some(), "{hour}");
+            while run(&mut status, hour, &[]).is_some() {}
+        }
+        assert!(degradation(&status, Found::default(), at(792)).is_none());
     }
 }

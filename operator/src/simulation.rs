@@ -1,73 +1,28 @@
-//! Runs the production code of the operator and the CSI controller in a simulated Kubernetes with nodes and a storage
-//! cluster. Claims and pods are created and deleted, nodes are lost and replaced, Kubernetes is restored from a
-//! backup, and requests fail before or after they took effect.
+//! Runs the production code of the operator and the CSI controller in a simulated Kubernetes with nodes, a storage
+//! cluster and a backup store. Claims, pods and backups are created and deleted, nodes are lost and replaced, Kubernetes is
+//! restored from a backup, the operator dies at any point, and requests fail before or after they took effect.
 
-use std::collections::BTreeMap;
+mod backups;
+mod controllers;
+
 use std::fmt::Write as _;
-use std::sync::Arc;
 
-use holdfast_crds::ClusterRef;
-use holdfast_testkit_kubernetes::api_server::ApiServer;
 use holdfast_testkit_kubernetes::dice::Dice;
-use holdfast_testkit_kubernetes::kubernetes::{Kubernetes, Operator, WORKERS};
+use holdfast_testkit_kubernetes::kubernetes::{Kubernetes, WORKERS};
 use holdfast_testkit_planted::Bug;
-use holdfast_wire_api::cluster_client::Client;
-use serde_json::Value;
 
-use super::adopt;
-use super::reconcile::VolumeReconciler;
-use crate::cluster::build::tests::settings;
-use crate::cluster::{storage, subscription};
-use crate::context::{Context, Running};
-use crate::reconciler;
+use self::backups::Backups;
+use self::controllers::{Controllers, World};
 
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 20;
 const EVENTS: usize = 40;
 /// More rounds than the longest sequence of steps needs to reach the desired state.
 const ROUNDS_MAX: usize = 60;
 
-/// The part of the operator that handles Volumes.
-struct VolumeOperator {
-    api: ApiServer,
-    cluster: ClusterRef,
-    context: Arc<Context>,
-}
-
-impl Operator for VolumeOperator {
-    fn start(api: ApiServer, cluster: ClusterRef, client: Client) -> VolumeOperator {
-        let context = Arc::new(Context::new(api.client(), settings(), subscription::channel().0));
-        let running = Running {
-            client,
-            fingerprint: 0,
-            nodes_by_kube_node: BTreeMap::new(),
-            default_replicas: 3,
-            paused: false,
-            subscription: None,
-        };
-        context.shared().running.insert(cluster.clone(), running);
-        VolumeOperator { api, cluster, context }
-    }
-
-    /// Reconciles every Volume, and creates the objects of volumes that have none.
-    async fn reconcile_all(&self) {
-        for object in self.api.list("volumes") {
-            let volume = serde_json::from_value(object).unwrap();
-            // The next round repeats a reconcile that failed.
-            let _ = reconciler::reconcile(&VolumeReconciler, &self.context, &volume).await;
-        }
-        let client = self.context.running(&self.cluster).unwrap().client;
-        let Ok(catalogue) = storage::catalogue(&client).await else { return };
-        let name = |object: &Value| object["metadata"]["name"].as_str().unwrap().to_owned();
-        let objects = self.api.list("volumes").iter().map(name).collect();
-        let missing_volumes = adopt::missing(&objects, &catalogue.volumes);
-        let _ = adopt::adopt(&self.context, &self.cluster, &client, &missing_volumes).await;
-    }
-}
-
-async fn happen(world: &mut Kubernetes<VolumeOperator>, dice: &mut Dice) -> String {
+async fn happen(world: &mut World, backups: &mut Backups, dice: &mut Dice) -> String {
     let claim = ["a", "b"][dice.below(2) as usize];
     let kube_node = WORKERS[dice.below(3) as usize];
-    match dice.below(22) {
+    match dice.below(32) {
         0..=3 => {
             world.create_claim(claim, kube_node);
             format!("claim {claim}, its pod on {kube_node}")
@@ -94,10 +49,12 @@ async fn happen(world: &mut Kubernetes<VolumeOperator>, dice: &mut Dice) -> Stri
         }
         12 => {
             world.save();
+            backups.save();
             "Kubernetes saved".to_owned()
         }
         13 => {
             world.restore();
+            backups.restore();
             "Kubernetes restored".to_owned()
         }
         14 => {
@@ -126,12 +83,19 @@ async fn happen(world: &mut Kubernetes<VolumeOperator>, dice: &mut Dice) -> Stri
         }
         20 => {
             world.restore_without_statuses();
+            backups.restore();
             "Kubernetes restored without statuses".to_owned()
         }
-        _ => {
+        21 => {
             world.set_faults(None);
             "calls succeed".to_owned()
         }
+        22 | 23 => {
+            let waits = dice.below(40);
+            world.change_leader(waits).await;
+            format!("the operator dies after {waits} answers")
+        }
+        _ => backups.happen(world, claim, dice),
     }
 }
 
@@ -139,11 +103,12 @@ async fn simulate(seed: u64) {
     let mut world = Kubernetes::start();
     let mut dice = Dice(seed);
     let mut log = String::new();
+    let mut backups = Backups::start(&mut world, dice.below(3) == 0).await;
     for _ in 0..EVENTS {
-        writeln!(log, "{}", happen(&mut world, &mut dice).await).unwrap();
-        for _ in 0..dice.below(3) {
+        writeln!(log, "{}", happen(&mut world, &mut backups, &mut dice).await).unwrap();
+        for _ in 0..dice.below(4) {
             writeln!(log, "  controllers run, refused: {:?}", world.run().await).unwrap();
-            if let Some(violation) = world.violation() {
+            if let Some(violation) = world.violation().or_else(|| backups.violation(&world)) {
                 panic!("seed {seed}: {violation}\n{log}{}", world.describe());
             }
         }
@@ -151,19 +116,23 @@ async fn simulate(seed: u64) {
     world.set_faults(None);
     world.storage.set_silent(false);
     world.is_operator_down = false;
-    for _ in 0..ROUNDS_MAX {
+    world.mover.restart(true);
+    let calm_since_ms = world.storage.unix_ms();
+    for round in 0..ROUNDS_MAX {
+        world.storage.pass_hours(u64::from(round % 15 == 0));
         writeln!(log, "  controllers run, refused: {:?}", world.run().await).unwrap();
-        let wrong = world.violation();
-        if wrong.is_some() || world.incomplete().is_none() {
+        let wrong = world.violation().or_else(|| backups.violation(&world));
+        if wrong.is_some() || world.incomplete().or_else(|| backups.incomplete(&world, calm_since_ms)).is_none() {
             assert_eq!(wrong, None, "seed {seed}:\n{log}{}", world.describe());
             return;
         }
     }
-    panic!("seed {seed}: {}\n{log}{}", world.incomplete().unwrap(), world.describe());
+    let incomplete = world.incomplete().or_else(|| backups.incomplete(&world, calm_since_ms));
+    panic!("seed {seed}: {}\n{log}{}", incomplete.unwrap(), world.describe());
 }
 
-/// No data that a claim needs is lost, no two nodes write to a volume, no pod loses its volume, and in the end all
-/// objects are in their desired state.
+/// No data that a claim needs is lost, no two nodes write to a volume, no pod loses its volume, no backup is deleted early
+/// or exchanged for another, and in the end all objects are in their desired state and all claims are backed up.
 #[test]
 fn events_in_any_order_keep_every_claims_data_and_attach_it_once() {
     events();
@@ -177,14 +146,14 @@ fn events() {
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [Bug::NeededVolumeDeleted, Bug::ForgottenAttachmentStays] {
+    for bug in [Bug::NeededVolumeDeleted, Bug::ForgottenAttachmentStays, Bug::FactOnlyInStatus] {
         holdfast_testkit_planted::must_find(bug, events);
     }
 }
 
 #[tokio::test]
 async fn an_object_without_its_status_gets_no_empty_volume_and_a_copy_does_not_get_the_original() {
-    let mut world: Kubernetes<VolumeOperator> = Kubernetes::start();
+    let mut world: Kubernetes<Controllers> = Kubernetes::start();
     world.create_claim("a", WORKERS[0]);
     for _ in 0..10 {
         world.run().await;
@@ -196,4 +165,15 @@ async fn an_object_without_its_status_gets_no_empty_volume_and_a_copy_does_not_g
     world.run().await;
     let status = world.api.get("volumes", "restored").unwrap()["status"].clone();
     assert!(status.to_string().contains("VolumeLost"), "{status}");
+}
+
+#[test]
+fn a_claim_that_is_not_bound_yet_after_a_restore_keeps_its_old_backups() {
+    let test = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(backups::with_unbound_claim());
+    };
+    test();
+    #[cfg(debug_assertions)]
+    holdfast_testkit_planted::must_find(Bug::UnboundClaimIsFormer, test);
 }

@@ -1,0 +1,26 @@
+//! Facts of a status that guard data are also kept in an annotation, since programs such as Velero restore objects
+//! without their status. The value begins with the name of the object, so that a copy under another name is a new object.
+
+use holdfast_testkit_planted::Bug;
+use kube::ResourceExt as _;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+
+use crate::kind::Kind;
+
+/// The users of the object can write it too, so it gives them no right that the spec would not give.
+pub fn get<'a>(object: &'a impl Kind, annotation: &str) -> Option<&'a str> {
+    let (name, fact) = object.annotations().get(annotation)?.split_once('/')?;
+    (name == object.name_any()).then_some(fact)
+}
+
+/// As [`get`], for an object whose status lacks the fact.
+pub fn recover<'a>(object: &'a impl Kind, annotation: &str) -> Option<&'a str> {
+    get(object, annotation).filter(|_| !holdfast_testkit_planted::is(Bug::FactOnlyInStatus))
+}
+
+pub async fn set(client: &kube::Client, object: &impl Kind, annotation: &str, fact: &str) -> Result<(), kube::Error> {
+    let name = object.name_any();
+    let patch = json!({ "metadata": { "uid": object.uid(), "annotations": { annotation: format!("{name}/{fact}") } } });
+    object.api(client).patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
+}

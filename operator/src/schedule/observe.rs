@@ -1,0 +1,52 @@
+//! Reads the claims and the VolumeBackups of a schedule. I/O.
+
+use holdfast_crds::names::{CSI_DRIVER, LABEL_SCHEDULE};
+use holdfast_crds::{VolumeBackup, VolumeBackupSchedule};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::ResourceExt as _;
+use kube::api::{Api, ListParams};
+use kube::core::Selector;
+use kube::runtime::reflector::ObjectRef;
+
+use crate::context::Context;
+
+#[derive(Default)]
+pub struct Objects {
+    /// Names of the selected claims that are bound to volumes of Holdfast, sorted.
+    pub claims: Vec<String>,
+    /// Names of the selected claims that wait for a volume, or have lost it.
+    pub unbound: Vec<String>,
+    pub backups: Vec<VolumeBackup>,
+}
+
+pub async fn observe(
+    context: &Context,
+    schedule: &VolumeBackupSchedule,
+    selector: &Selector,
+) -> Result<Objects, kube::Error> {
+    let namespace = schedule.namespace().unwrap_or_default();
+    let backups: Api<VolumeBackup> = Api::namespaced(context.client.clone(), &namespace);
+    let own = ListParams::default().labels(&format!("{LABEL_SCHEDULE}={}", schedule.name_any()));
+    let mut objects = Objects { backups: backups.list(&own).await?.items, ..Objects::default() };
+    objects.backups.retain(|backup| backup.spec.store == schedule.spec.store && backup.spec.claim.is_some());
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &namespace);
+    let claims = claims.list(&ListParams::default().labels_from(selector)).await?;
+    for claim in claims.iter().filter(|claim| claim.metadata.deletion_timestamp.is_none()) {
+        let is_bound = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
+        match claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref()).filter(|_| is_bound) {
+            Some(disk) => objects.claims.extend(is_ours(context, disk).await?.then(|| claim.name_any())),
+            None => objects.unbound.push(claim.name_any()),
+        }
+    }
+    objects.claims.sort();
+    Ok(objects)
+}
+
+/// A PersistentVolume of the provisioner has the name of its Volume, one that a person wrote has any.
+async fn is_ours(context: &Context, disk: &str) -> Result<bool, kube::Error> {
+    if context.volumes.get().is_some_and(|volumes| volumes.get(&ObjectRef::new(disk)).is_some()) {
+        return Ok(true);
+    }
+    let disk = Api::<PersistentVolume>::all(context.client.clone()).get_opt(disk).await?;
+    Ok(disk.and_then(|disk| disk.spec?.csi).is_some_and(|source| source.driver == CSI_DRIVER))
+}

@@ -21,6 +21,6 @@ mod sweep;
 
 pub use error::Error;
 pub use id::{BackupId, InvalidId, PackId};
-pub use line::{Commit, Deletion, Line, MARK, State, is_data, is_deletion, is_slots};
+pub use line::{Commit, Deletion, Line, MARK, State, is_data, is_deletion, is_slots, is_sweep};
 pub use store::{Created, Listed, Store};
 pub use sweep::Swept;

@@ -293,6 +293,11 @@ pub fn is_deletion(key: &str) -> bool {
     matches!(in_line(key), Some((DELETED | SWEEPS, _)))
 }
 
+/// Whether the object lets a sweep delete packs.
+pub fn is_sweep(key: &str) -> bool {
+    matches!(in_line(key), Some((SWEEPS, _)))
+}
+
 /// The directory and the name of an object of a line.
 fn in_line(key: &str) -> Option<(&str, &str)> {
     key.strip_prefix("l/")?.split_once('/')?.1.split_once('/').filter(|(_, name)| !name.starts_with(PROBE))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use holdfast_backup_repository::{Store as _, is_data, is_deletion};
+use holdfast_backup_repository::{Store as _, is_data, is_deletion, is_sweep};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStoreExt as _};
 
@@ -66,6 +66,10 @@ fn plan(key: &str, mut history: Vec<Version>, unix_ms: u64) -> Option<Step> {
         if then.is_none_or(|then| history[then].is_marker) {
             return (!history[0].is_marker).then_some(Step::Hide);
         }
+        // The notice of a sweep that has ended would only condemn packs again.
+        if is_sweep(key) {
+            return None;
+        }
     } else if !is_data(key) && key != FORMAT {
         return None;
     }
@@ -127,6 +131,7 @@ mod tests {
         assert_eq!(step("keys/a", &[1, 6, -7]), Some(Step::WriteAgain("1".into())));
         assert_eq!(step("l/1/b/a", &[6, 7]), Some(Step::WriteAgain("6".into())));
         assert_eq!(step("l/1/x/a", &[6]), Some(Step::Hide));
+        assert_eq!(step("l/1/s/a", &[1, -6]), None);
         for (key, times) in [("l/1/p/a", &[1, -2][..]), ("l/1/p/a", &[6]), ("l/1/x/a", &[1]), ("other", &[1, -6])] {
             assert_eq!(step(key, times), None, "{key} {times:?}");
         }

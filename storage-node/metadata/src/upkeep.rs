@@ -68,11 +68,25 @@ impl Observations {
         }
     }
 
+    /// Whether the disk is not expected back: its node is gone, or runs with another disk in its place.
+    fn is_disk_gone(&self, catalogue: &Catalogue, disk: DiskId) -> bool {
+        self.is_gone(catalogue, catalogue.disks()[&disk].node) || is_former_disk(catalogue, disk)
+    }
+
     /// Members that can take part, and how many of them form a quorum.
     fn quorum(&self, catalogue: &Catalogue, placement: &Placement<'_>) -> (usize, usize) {
         let (_, needed) = placement.quorum(catalogue);
         (placement.members.iter().filter(|location| self.sees(catalogue, location)).count(), needed)
     }
+}
+
+/// Whether the node of this disk has registered another one in its place. The disk is kept because some volume has no
+/// quorum without it, and it may return.
+fn is_former_disk(catalogue: &Catalogue, id: DiskId) -> bool {
+    let disk = &catalogue.disks()[&id];
+    let is_successor =
+        |other: &Disk| (other.node, other.number, other.state) == (disk.node, disk.number, DiskState::Active);
+    disk.state == DiskState::Removing && catalogue.disks().values().any(is_successor)
 }
 
 /// A change that a group's members need.
@@ -198,7 +212,7 @@ fn count_active_replacements(catalogue: &Catalogue, observations: &Observations)
     catalogue.changing_volumes().map(|(_, volume)| volume).filter(makes_progress).count()
 }
 
-/// If the disk of a new replica refuses it, or its node is gone, the replica is created on another disk, if there is
+/// If the disk of a new replica refuses it or is gone, the replica is created on another disk, if there is
 /// one.
 fn retarget_replacement(
     catalogue: &Catalogue,
@@ -217,7 +231,7 @@ fn retarget_replacement(
             }
             Some(Obstacle::OriginGone | Obstacle::Conflict | Obstacle::Internal) | None => false,
         };
-        if !is_refused && !observations.is_gone(catalogue, member.node) {
+        if !is_refused && !observations.is_disk_gone(catalogue, member.disk) {
             return None;
         }
         send_elsewhere(catalogue, observations, &placement, fresh_replica)
@@ -254,7 +268,7 @@ fn cancel_replacement(catalogue: &Catalogue, observations: &Observations) -> Opt
         // A replica on a lost disk has no vote. One on a node that is gone may have a vote, which the others must not
         // need.
         let lost = placement.replacement.is_some_and(|replacement| replacement.is_lost(catalogue));
-        if !lost && !observations.is_gone(catalogue, member.node) {
+        if !lost && !observations.is_disk_gone(catalogue, member.disk) {
             return None;
         }
         let volume = placement.volume;
@@ -276,8 +290,8 @@ fn cancel_replacement(catalogue: &Catalogue, observations: &Observations) -> Opt
 pub fn awaits_members<'a>(catalogue: &'a Catalogue, observations: &Observations) -> Vec<Placement<'a>> {
     let awaits = |placement: &Placement<'_>| {
         let Some(new) = placement.incoming().filter(|new| !new.created) else { return false };
-        let is_hopeless =
-            !catalogue.counts(&ReplicaLocation::from(new.member)) || observations.is_gone(catalogue, new.member.node);
+        let is_hopeless = !catalogue.counts(&ReplicaLocation::from(new.member))
+            || observations.is_disk_gone(catalogue, new.member.disk);
         let (left, needed) = observations.quorum(catalogue, placement);
         is_hopeless && left >= needed
     };
@@ -315,8 +329,9 @@ fn drop_uncreated_replica(catalogue: &Catalogue, observations: &Observations) ->
     let new_volumes = catalogue.changing_volumes().filter(|(_, volume)| is_being_created(volume));
     new_volumes.filter(|(_, volume)| volume.replacement.is_none()).find_map(|(id, volume)| {
         let is_hopeless = |entry: &&VolumeMember| {
-            let is_disconnected = !entry.created && observations.disconnected.contains(&entry.member.node);
-            entry.obstacle == Some(Obstacle::OriginGone) || is_disconnected && volume.members.len() > 2
+            let Member { node, disk, .. } = entry.member;
+            let is_unreachable = observations.disconnected.contains(&node) || is_former_disk(catalogue, disk);
+            entry.obstacle == Some(Obstacle::OriginGone) || !entry.created && is_unreachable && volume.members.len() > 2
         };
         let old = Some(volume.members.iter().find(is_hopeless)?.member.replica);
         let planned_at = catalogue.revision();
@@ -327,18 +342,7 @@ fn drop_uncreated_replica(catalogue: &Catalogue, observations: &Observations) ->
 
 /// Removes a volume that is being deleted, if all replicas that are left are on nodes or disks that are gone for now.
 fn forget_deleted_volume(catalogue: &Catalogue, observations: &Observations) -> Option<Command> {
-    let is_replaced = |id: DiskId, disk: &Disk| {
-        let other_disks = catalogue.disks().iter().filter(|(other, _)| **other != id);
-        let mut other_disks = other_disks.filter(|(_, other)| (other.node, other.number) == (disk.node, disk.number));
-        other_disks.any(|(_, other)| other.state == DiskState::Active)
-    };
-    // A disk that its node does not use any more, but that may return.
-    let is_former = |id: DiskId| {
-        let disk = &catalogue.disks()[&id];
-        disk.state == DiskState::Removing && is_replaced(id, disk)
-    };
-    let is_awaited =
-        |tombstone: &&Tombstone| !observations.is_gone(catalogue, tombstone.node) && !is_former(tombstone.disk);
+    let is_awaited = |tombstone: &&Tombstone| !observations.is_disk_gone(catalogue, tombstone.disk);
     let awaited_volumes: BTreeSet<VolumeId> =
         catalogue.tombstones().values().filter(is_awaited).map(|tombstone| tombstone.volume).collect();
     let deleted_volumes = catalogue.changing_volumes().filter(|(_, volume)| volume.state == VolumeState::Deleting);
@@ -436,7 +440,7 @@ fn finish_removal(catalogue: &Catalogue, observations: &Observations) -> Option<
     let is_unconfirmable = |tombstone: &&Tombstone| {
         let is_leaving = catalogue.disks()[&tombstone.disk].state == DiskState::Removing
             || catalogue.nodes()[&tombstone.node].state == NodeState::Removing;
-        is_leaving && observations.is_gone(catalogue, tombstone.node) && !disks_in_use.contains(&tombstone.disk)
+        is_leaving && observations.is_disk_gone(catalogue, tombstone.disk) && !disks_in_use.contains(&tombstone.disk)
     };
     let disk = catalogue.tombstones().values().find(is_unconfirmable)?.disk;
     Some(Command::SetDiskState(SetDiskState { disk, state: DiskState::Failed }))

@@ -38,3 +38,9 @@ fn a_set_back_disk_reports_the_loss_of_its_only_replica() {
 fn an_agent_that_knows_only_a_node_without_the_catalogue_finds_its_volume() {
     scenario::run(8955, Options::default()).expect("a seed that succeeds");
 }
+
+/// The disk of a new replica is exchanged, but stays in the catalogue because another volume has no quorum without it.
+#[test]
+fn a_move_does_not_wait_for_a_disk_that_was_exchanged() {
+    scenario::run(16_163, Options::default()).expect("a seed that succeeds");
+}

@@ -126,7 +126,7 @@ async fn copy<S: Snapshot>(
         .try_flatten()
         .map_ok(|read| {
             let task = tokio::spawn(read.run(Arc::clone(store), Arc::clone(&run.snapshot), Arc::clone(&pace)));
-            async { joined(task.await) }
+            async { joined(task.await).await }
         })
         .try_buffered(READS_MAX.min(SLOTS_MAX / per_read))
         .boxed();

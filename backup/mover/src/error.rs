@@ -104,7 +104,11 @@ impl From<holdfast_backup_repository::Error<Error>> for Error {
     }
 }
 
-/// The result of a task that nobody cancels. Its panic continues here.
-pub(crate) fn joined<T>(result: Result<T, tokio::task::JoinError>) -> T {
-    result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+/// The result of a task. Its panic continues here. Only the end of the runtime cancels it, and that ends the caller too.
+pub(crate) async fn joined<T>(result: Result<T, tokio::task::JoinError>) -> T {
+    match result.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(value) => value,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        Err(Err(_)) => std::future::pending().await,
+    }
 }

@@ -251,7 +251,7 @@ impl Objects {
         call: impl FnOnce() -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
         let failed = |error: std::io::Error| object_store::Error::Generic { store: DIRECTORY, source: error.into() };
-        self.within(bytes, async { joined(tokio::task::spawn_blocking(call).await).map_err(failed) }).await
+        self.within(bytes, async { joined(tokio::task::spawn_blocking(call).await).await.map_err(failed) }).await
     }
 
     pub(crate) fn check_writable(&self, action: &'static str, key: &str) -> Result<(), Error> {

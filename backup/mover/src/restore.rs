@@ -76,7 +76,7 @@ pub async fn restore<T: Target>(
         .try_flatten()
         .map_ok(|part| {
             let (offset, task) = (part.offset(), tokio::spawn(Arc::clone(&job).restore(part)));
-            async move { joined(task.await).map(|restored| (offset, restored)) }
+            async move { joined(task.await).await.map(|restored| (offset, restored)) }
         })
         .try_buffered(REQUESTS_MAX);
     let (mut parts, mut all) = (pin!(parts), Restored::default());
@@ -116,7 +116,7 @@ pub async fn compare(
             }
             Ok(())
         };
-        joined(tokio::task::spawn_blocking(compare).await)?;
+        joined(tokio::task::spawn_blocking(compare).await).await?;
     }
     Ok(())
 }
@@ -155,7 +155,7 @@ impl<T: Target> Job<T> {
         let Some((name, reader, sealed)) = self.unless_skipped(fetched)? else {
             return Ok(Restored { written_bytes: 0, lost: slots.iter().map(|(slot, _)| self.slot(*slot)).collect() });
         };
-        joined(tokio::task::spawn_blocking(move || self.write(&slots, &name, &reader, sealed)).await)
+        joined(tokio::task::spawn_blocking(move || self.write(&slots, &name, &reader, sealed)).await).await
     }
 
     fn write(

@@ -215,7 +215,7 @@ impl BackupStore {
     pub async fn sweep(&self, line: VolumeId, unix_ms: u64, grace: Duration) -> Result<Swept, Error> {
         if let Location::Directory(root) = &self.location {
             let packs = root.join(format!("{LINES}/{line}/p"));
-            joined(tokio::task::spawn_blocking(move || directory::delete_partial_files(&packs)).await);
+            joined(tokio::task::spawn_blocking(move || directory::delete_partial_files(&packs)).await).await;
         }
         let packs_of = |backup, content: Bytes| Ok(self.decode(line, backup, &content)?.packs.into_keys().collect());
         let swept = self.with_reserve(|| async { Ok(self.line(line).sweep(unix_ms, grace, packs_of).await?) }).await?;

@@ -125,5 +125,5 @@ async fn check_data(store: &Arc<BackupStore>, name: String) -> Result<(), Error>
     let content = store.objects.get(&name).await?.ok_or_else(|| Error::Missing { object: name.clone() })?;
     let store = Arc::clone(store);
     let check = move || PackReader::new(&store.key, &name).verify(&store.key, &content).map_err(Error::damaged(&name));
-    joined(tokio::task::spawn_blocking(check).await)
+    joined(tokio::task::spawn_blocking(check).await).await
 }

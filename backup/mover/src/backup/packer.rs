@@ -75,14 +75,17 @@ impl Packer {
             self.upload(pack).await?;
         }
         while let Some(upload) = self.uploads.join_next().await {
-            joined(upload)?;
+            joined(upload).await?;
         }
         Ok(self.lengths)
     }
 
     async fn upload(&mut self, pack: PackWriter) -> Result<(), Error> {
         if self.uploads.len() == UPLOADS_MAX {
-            self.uploaded = self.uploads.join_next().await.map(joined).transpose()?;
+            self.uploaded = match self.uploads.join_next().await {
+                Some(upload) => Some(joined(upload).await?),
+                None => None,
+            };
         }
         let (id, content) = (pack.id(), pack.finish());
         self.lengths.insert(id, content.len() as u64);

@@ -77,7 +77,7 @@ impl Read {
         if data.len() as u64 != length {
             return Err(Error::Snapshot(format!("it returned {} of {length} bytes", data.len()).into()).into());
         }
-        joined(tokio::task::spawn_blocking(move || self.compare(&store.key, &data)).await)
+        joined(tokio::task::spawn_blocking(move || self.compare(&store.key, &data)).await).await
     }
 
     fn compare(self, key: &MasterKey, data: &Bytes) -> Result<Done, Stop> {

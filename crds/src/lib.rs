@@ -21,6 +21,7 @@ mod cluster;
 pub mod describe;
 pub mod names;
 mod node;
+pub mod pods;
 pub mod quantity;
 mod schedule;
 mod volume;

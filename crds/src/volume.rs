@@ -229,9 +229,12 @@ pub struct VolumeStatus {
     /// snapshots or with their source. Measured when a snapshot is created or deleted, and every hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<VolumeUsage>,
-    /// The node that has the volume attached. Absent: no node has.
+    /// The node that has the volume attached, the latest if there are several. Absent: no node has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attachment: Option<Attachment>,
+    /// All nodes that have the volume attached, if its claim is `ReadWriteMany` or `ReadOnlyMany`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_attachments: Vec<Attachment>,
     /// Absent if the volume is not encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<VolumeEncryption>,
@@ -297,7 +300,7 @@ pub struct VolumeUsage {
 pub struct Attachment {
     /// Name of the Kubernetes node; outside Kubernetes the name that the client gave.
     pub node: String,
-    /// Number of the attachment, which increases with each one. Writes of earlier attachments are rejected.
+    /// Number of the attachment, which increases with each one. Writes of attachments that have ended are rejected.
     pub epoch: i64,
 }
 

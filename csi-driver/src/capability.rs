@@ -1,6 +1,7 @@
-//! Checks what a `VolumeCapability` requests: use on one node at a time, as a file system or as a raw device.
+//! Checks what a `VolumeCapability` requests: use on one node or on several, as a file system or as a raw device.
 
 use holdfast_host::file_system::{FileSystem, FileSystemError};
+use holdfast_wire_api::v1;
 
 use crate::csi::VolumeCapability;
 use crate::csi::volume_capability::AccessType;
@@ -14,6 +15,8 @@ pub struct Access {
     pub read_only: bool,
     /// The volume may be published at one target path at a time.
     pub single_writer: bool,
+    /// Several nodes may use the volume at the same time.
+    pub is_shared: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +37,13 @@ pub enum CapabilityError {
     NoKind,
     #[error("the volume capability has no access mode")]
     NoMode,
-    #[error("access mode {0} is not supported: a volume is used on one node at a time")]
-    Mode(&'static str),
+    #[error("access mode MULTI_NODE_SINGLE_WRITER is not supported: use MULTI_NODE_MULTI_WRITER")]
+    SingleWriterOfSeveral,
+    #[error(
+        "several nodes can share a volume only as a raw device: set volumeMode: Block, or use the access mode \
+         ReadWriteOnce"
+    )]
+    SharedFileSystem,
     #[error(transparent)]
     FileSystem(#[from] FileSystemError),
     #[error("volume_mount_group is not supported: kubelet sets the group (fsGroupPolicy File)")]
@@ -60,15 +68,17 @@ impl Access {
         };
         let mode = capability.access_mode.as_ref().ok_or(CapabilityError::NoMode)?.mode();
         let (read_only, single_writer) = match mode {
-            Mode::SingleNodeWriter | Mode::SingleNodeMultiWriter => (false, false),
-            Mode::SingleNodeReaderOnly => (true, false),
+            Mode::SingleNodeWriter | Mode::SingleNodeMultiWriter | Mode::MultiNodeMultiWriter => (false, false),
+            Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly => (true, false),
             Mode::SingleNodeSingleWriter => (false, true),
             Mode::Unknown => return Err(CapabilityError::NoMode),
-            Mode::MultiNodeReaderOnly | Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter => {
-                return Err(CapabilityError::Mode(mode.as_str_name()));
-            }
+            Mode::MultiNodeSingleWriter => return Err(CapabilityError::SingleWriterOfSeveral),
         };
-        Ok(Access { kind, read_only, single_writer })
+        let is_shared = matches!(mode, Mode::MultiNodeMultiWriter | Mode::MultiNodeReaderOnly);
+        if is_shared && kind != Kind::Block {
+            return Err(CapabilityError::SharedFileSystem);
+        }
+        Ok(Access { kind, read_only, single_writer, is_shared })
     }
 
     /// Checks every capability of a list, which must not be empty.
@@ -82,6 +92,15 @@ impl Access {
     pub fn is_block(&self) -> bool {
         self.kind == Kind::Block
     }
+
+    /// How the volume has to be attached.
+    pub fn of_attachment(&self) -> v1::Access {
+        match (self.is_shared, self.read_only) {
+            (false, _) => v1::Access::Exclusive,
+            (true, false) => v1::Access::Writer,
+            (true, true) => v1::Access::Reader,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -94,16 +113,16 @@ mod tests {
     }
 
     #[test]
-    fn only_single_node_modes_are_accepted() {
+    fn a_raw_device_has_every_mode_of_kubernetes() {
         for (mode, expected) in [
             (Mode::SingleNodeWriter, Some((false, false))),
             (Mode::SingleNodeMultiWriter, Some((false, false))),
             (Mode::SingleNodeSingleWriter, Some((false, true))),
             (Mode::SingleNodeReaderOnly, Some((true, false))),
             (Mode::Unknown, None),
-            (Mode::MultiNodeReaderOnly, None),
+            (Mode::MultiNodeReaderOnly, Some((true, false))),
             (Mode::MultiNodeSingleWriter, None),
-            (Mode::MultiNodeMultiWriter, None),
+            (Mode::MultiNodeMultiWriter, Some((false, false))),
         ] {
             let access = Access::of(Some(&capability(mode, AccessType::Block(BlockVolume {}))));
             assert_eq!(access.ok().map(|access| (access.read_only, access.single_writer)), expected, "{mode:?}");
@@ -119,6 +138,8 @@ mod tests {
         assert_eq!(of("").unwrap(), Kind::Mount { file_system: None, options: vec![] });
         assert_eq!(of("xfs").unwrap(), Kind::Mount { file_system: Some(FileSystem::Xfs), options: vec![] });
         assert!(matches!(of("btrfs"), Err(CapabilityError::FileSystem(_))));
+        let shared = capability(Mode::MultiNodeMultiWriter, AccessType::Mount(MountVolume::default()));
+        assert!(matches!(Access::of(Some(&shared)), Err(CapabilityError::SharedFileSystem)));
         assert!(matches!(Access::of_all(&[]), Err(CapabilityError::Missing)));
     }
 }

@@ -63,6 +63,8 @@ pub mod context {
     pub const WRAPPED_KEY: &str = "wrappedKey";
     /// The attachment's epoch, decimal.
     pub const EPOCH: &str = "epoch";
+    /// Set if the attachment may only read.
+    pub const READ_ONLY: &str = "readOnly";
     /// Where the replicas are: `[{"node":"<id>","address":"host:port"}]`.
     pub const NODES: &str = "nodes";
     /// Arguments for mkfs, from the volume's class.

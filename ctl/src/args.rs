@@ -10,6 +10,7 @@ mod keys;
 mod node;
 mod quantity;
 mod secrets;
+mod share;
 mod volume;
 
 use clap::parser::ValueSource;
@@ -20,10 +21,11 @@ pub use self::backup::{
 };
 pub use self::cluster::{Cluster, ClusterOptions, Explain, Recover, Subject};
 pub use self::daemon::{Agent, Enrollment, Keeper, StorageNode, Supervise};
-pub use self::dev::{Demo, Dev, DevNode, DevUp};
+pub use self::dev::{Demo, Dev, DevNode, DevUp, Service};
 pub use self::format::Format;
 pub use self::keys::WrappingKeys;
 pub use self::node::{Disk, Node};
+pub use self::share::{Serve, Share, ShareFiles};
 pub use self::volume::{Attach, AttachHow, Changes, Detach, Snapshot, Volume};
 
 #[derive(Parser)]
@@ -53,6 +55,9 @@ pub enum Verb {
     /// Create, change and delete volumes
     #[command(subcommand)]
     Volume(Volume),
+    /// Create and delete file systems that several hosts mount at the same time
+    #[command(subcommand)]
+    Share(Share),
     /// Create, list, compare and delete snapshots
     #[command(subcommand)]
     Snapshot(Snapshot),
@@ -81,6 +86,9 @@ pub enum Verb {
     Keeper(Keeper),
     /// Run the process that copies backups to one store and back for the operator
     Mover(Box<Mover>),
+    /// Run the server of a service on volumes
+    #[command(subcommand)]
+    Serve(Serve),
     /// Run holdfast with the given arguments, and restart it immediately if it dies
     Supervise(Supervise),
 }
@@ -105,8 +113,11 @@ impl Arguments {
 
 impl Verb {
     pub fn is_daemon(&self) -> bool {
-        use Verb::{Agent, Keeper, Mover, StorageNode, Supervise};
-        matches!(self, Mover(_) | StorageNode(_) | Agent(_) | Keeper(_) | Supervise(_) | Verb::Dev(Dev::Up(_)))
+        use Verb::{Agent, Keeper, Mover, Serve, StorageNode, Supervise};
+        matches!(
+            self,
+            Mover(_) | Serve(_) | StorageNode(_) | Agent(_) | Keeper(_) | Supervise(_) | Verb::Dev(Dev::Up(_))
+        )
     }
 }
 

@@ -96,7 +96,14 @@ async fn with_nodes(mut demo_run: DemoRun) -> Result<()> {
     demo_run.say(&format!("starting {NODES} storage nodes in {}", demo_run.dir.display()));
     let file = bootstrap::prepare(&demo_run.dir, NODES, &[1])?;
     let disk_bytes = (512 << 20) + 4 * demo_run.data_bytes;
-    let options = Options { dir: demo_run.dir.clone(), restart: false, disk_bytes, shards: None, device_fault: None };
+    let options = Options {
+        dir: demo_run.dir.clone(),
+        restart: false,
+        disk_bytes,
+        shards: None,
+        serves_shares: false,
+        device_fault: None,
+    };
     let supervisor = Supervisor::start(options, file).await?;
     demo_run.is_bootstrapped = supervisor.is_bootstrapped();
     let (stop, stopped) = oneshot::channel::<()>();
@@ -206,14 +213,14 @@ impl DemoRun {
         // Remove what the failed attempt may have left of the device.
         let _ = detach_here(&self.dir, volume, AGENT, true);
         let socket = self.dir.join("demo.sock");
-        let how = AttachHow { nbd_socket: Some(socket.clone()), device: false, mount: None };
+        let how = AttachHow { share: None, nbd_socket: Some(socket.clone()), device: false, mount: None };
         attach_here(&self.dir, &attach_options(how))?;
         Ok(Place::Blocks(NbdClient::connect(&socket, "", Duration::from_secs(REQUEST_WITHIN_SECONDS.into()))?))
     }
 
     /// Attaches and mounts the volume. Returns the path of the device.
     fn mount(&self, directory: &Path) -> Result<PathBuf> {
-        let how = AttachHow { nbd_socket: None, device: false, mount: Some(directory.to_owned()) };
+        let how = AttachHow { share: None, nbd_socket: None, device: false, mount: Some(directory.to_owned()) };
         device::device_of(&attach_here(&self.dir, &attach_options(how))?)
     }
 
@@ -373,6 +380,9 @@ fn attach_options(how: AttachHow) -> Attach {
         fs: None,
         overwrite: false,
         take_over: false,
+        shared: false,
+        read_only: false,
+        no_cache: false,
         unavailable_after: Some(REQUEST_WITHIN_SECONDS),
         agent: AGENT.into(),
         format: Format { json: false },

@@ -41,6 +41,23 @@ pub fn is_mounted_at(device: &Path, directory: &Path) -> Result<bool> {
 /// the volume; `agent` sends one command to the agent.
 pub fn mount(status: &Value, desired: &MountOptions<'_>, agent: impl Fn(Value) -> Result<Value>) -> Result<()> {
     let device = device_of(status)?;
+    let mounting = Mounting {
+        device: &device,
+        target: desired.directory,
+        desired: desired.kind,
+        overwrite: desired.overwrite,
+        mkfs_options: &[],
+        mount_options: &[],
+        read_only: false,
+    };
+    run_mounting(&mounting, status, agent).map_err(|error| match error.downcast_ref::<FileSystemError>() {
+        Some(refusal) if refusal.is_about_content() => with_next_steps(refusal, desired, &device),
+        _ => error,
+    })
+}
+
+/// Mounts, and has the agent record each step of a new file system in the volume.
+pub fn run_mounting(mounting: &Mounting<'_>, status: &Value, agent: impl Fn(Value) -> Result<Value>) -> Result<()> {
     let noted = match status["formatted"].as_str() {
         Some("none") => Note::Nothing,
         Some("formatting") => Note::Begun,
@@ -55,19 +72,7 @@ pub fn mount(status: &Value, desired: &MountOptions<'_>, agent: impl Fn(Value) -
         };
         agent(json!({ "command": "set-formatted", "volume": status["volume"], "formatted": formatted })).map(drop)
     };
-    let mounting = Mounting {
-        device: &device,
-        target: desired.directory,
-        desired: desired.kind,
-        overwrite: desired.overwrite,
-        mkfs_options: &[],
-        mount_options: &[],
-        read_only: false,
-    };
-    mounting.run(noted, note).map_err(|error| match error.downcast_ref::<FileSystemError>() {
-        Some(refusal) if refusal.is_about_content() => with_next_steps(refusal, desired, &device),
-        _ => error,
-    })
+    mounting.run(noted, note)
 }
 
 /// Adds the commands that resolve the refusal.

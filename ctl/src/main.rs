@@ -21,6 +21,7 @@ mod progress;
 mod recover;
 #[cfg(test)]
 mod reference;
+mod share;
 mod show;
 mod snapshot;
 mod volume;
@@ -29,7 +30,7 @@ use std::process::ExitCode;
 
 use holdfast_daemon_process::logging::{self, Format};
 
-use crate::args::{Arguments, Verb};
+use crate::args::{Arguments, Serve, Verb};
 
 /// The data path allocates buffers at page boundaries and frees them in another order, which glibc's allocator is slow at.
 #[global_allocator]
@@ -55,6 +56,7 @@ fn main() -> ExitCode {
         Verb::Disk(verb) => disk::run(arguments.cluster, verb),
         Verb::Status(format) => show::status(arguments.cluster, format),
         Verb::Volume(verb) => volume::run(arguments.cluster, verb),
+        Verb::Share(verb) => share::run(arguments.cluster, verb),
         Verb::Snapshot(verb) => snapshot::run(arguments.cluster, verb),
         Verb::Backup(backup) => backup::run(arguments.cluster, backup),
         Verb::Explain(options) => show::explain(arguments.cluster, options),
@@ -66,6 +68,11 @@ fn main() -> ExitCode {
         Verb::Agent(options) => daemon::agent(options),
         Verb::Keeper(options) => daemon::keeper(options),
         Verb::Mover(options) => daemon::mover(*options),
+        Verb::Serve(Serve::Share) => {
+            dev::directory(arguments.cluster).and_then(|dir| client::block_on(share::pool::run(&dir)))
+        }
+        Verb::Serve(Serve::DropPages) => holdfast_attach_agent::drop_pages().map_err(Into::into),
+        Verb::Serve(Serve::ShareFiles(options)) => share::server::run(&options),
         Verb::Supervise(options) => holdfast_daemon_process::supervisor::run(&options.words),
         Verb::Attach(options) => volume::attaching::attach(arguments.cluster, options),
         Verb::Detach(options) => volume::attaching::detach(arguments.cluster, options),

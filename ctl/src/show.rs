@@ -59,6 +59,7 @@ pub fn volume_json(volume: &v1::Volume) -> Value {
         "leader": leader.map(|replica| replica.node_name.clone()),
         "epoch": volume.epoch,
         "attachedTo": volume.attached_to,
+        "attachments": volume.holders().iter().map(attachment).collect::<Vec<_>>(),
         "generation": volume.generation,
         "encryption": wrapped_key(volume).map(|key| json!({ "provider": key.provider.name(), "wrappingKey": key.key_id })),
         "replicas": replicas,
@@ -150,12 +151,24 @@ pub fn print_volumes(volumes: &[v1::Volume]) {
                 state(volume).into(),
                 health(volume).into(),
                 nodes.join(","),
-                if volume.attached_to.is_empty() { "-".into() } else { volume.attached_to.clone() },
+                if volume.attached_to.is_empty() { "-".into() } else { volume.holder_names() },
                 why,
             ]
         })
         .collect();
     print_table(&["NAME", "SIZE", "STATE", "HEALTH", "NODES", "ATTACHED", "REASON"], &rows);
+}
+
+fn attachment(attachment: &v1::Attachment) -> Value {
+    json!({ "holder": attachment.holder, "epoch": attachment.epoch, "access": access(attachment) })
+}
+
+fn access(attachment: &v1::Attachment) -> &'static str {
+    match attachment.access() {
+        v1::Access::Exclusive => "exclusive",
+        v1::Access::Writer => "writer",
+        v1::Access::Reader => "reader",
+    }
 }
 
 fn wrapped_key(volume: &v1::Volume) -> Option<holdfast_encryption_keyring::WrappedKey> {
@@ -181,6 +194,12 @@ pub fn print_volume(volume: &v1::Volume) {
         })
         .collect();
     print_table(&["NODE", "STATE", "CONDITION", "FLUSHED", "APPLIED", "REASON"], &rows);
+    if volume.attachments.iter().any(|attachment| attachment.access().is_shared()) {
+        let row =
+            |shared: &v1::Attachment| vec![shared.holder.clone(), access(shared).into(), shared.epoch.to_string()];
+        print_line!();
+        print_table(&["HOLDER", "ACCESS", "EPOCH"], &volume.attachments.iter().map(row).collect::<Vec<_>>());
+    }
     if let Some(limits) = &volume.limits {
         print_line!();
         print_line!("limits: {}", limits_text(limits));
@@ -220,10 +239,15 @@ pub async fn list_nodes(cluster: &Cluster) -> Result<v1::ListNodesResponse> {
 
 /// Returns all volumes, with the state that their replicas report.
 pub async fn all_volumes(cluster: &Cluster) -> Result<Vec<v1::Volume>> {
+    volumes(cluster, true).await
+}
+
+/// `with_replicas`: also what only the replicas know, such as health and holders.
+pub async fn volumes(cluster: &Cluster, with_replicas: bool) -> Result<Vec<v1::Volume>> {
     let mut volumes = Vec::new();
     let mut after = String::new();
     loop {
-        let request = v1::ListVolumesRequest { after, limit: 0, with_replicas: true };
+        let request = v1::ListVolumesRequest { after, limit: 0, with_replicas };
         let page = cluster.call(|mut client| {
             let request = request.clone();
             async move { client.list_volumes(request).await }

@@ -59,15 +59,19 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
             let message = format!("the key of {name} is wrapped with the key {}", key.escape_debug());
             print_result(format, &message, &json!({ "wrappingKey": key }))
         }
-        Volume::Fence { name, format } => {
-            let holder = block_on(fence(&cluster, &name))?;
+        Volume::Fence { name, holder: named, format } => {
+            let holder = block_on(fence(&cluster, &name, named.as_deref()))?;
             let message = match &holder {
                 Some(holder) => format!("detached {name} from {holder}; writes from there fail from now on"),
-                None => format!("{name} is not attached"),
+                None => {
+                    format!("{name} is not attached{}", named.map(|host| format!(" to {host}")).unwrap_or_default())
+                }
             };
             print_result(format, &message, &json!({ "fenced": holder }))
         }
         Volume::Delete { name, force, format } => {
+            let is_share = block_on(get(&cluster, &name)).is_ok_and(|volume| crate::share::is_share(&volume));
+            ensure!(force || !is_share, "volume {name} is a share: delete it with: holdfast share delete {name}");
             let gone = block_on(delete(&cluster, &name, force))?;
             let message = if gone { "deleted" } else { "deletion recorded; it continues in the background" };
             print_result(format, message, &json!({ "gone": gone }))
@@ -76,7 +80,7 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
 }
 
 /// Prints a volume after a change.
-fn print_changed(cluster: &Cluster, volume: &v1::Volume, format: Format) -> Result<()> {
+pub fn print_changed(cluster: &Cluster, volume: &v1::Volume, format: Format) -> Result<()> {
     if format.json {
         return print_json(&show::volume_json(volume));
     }
@@ -222,18 +226,14 @@ async fn set(cluster: &Cluster, name: &str, changes: &Changes) -> Result<v1::Vol
     Ok(volume)
 }
 
-/// Ends the attachment of the volume. Returns the former holder, or `None` if the volume was not attached.
-pub async fn fence(cluster: &Cluster, name: &str) -> Result<Option<String>> {
+/// Ends the attachment of this holder, or of the only one. Returns the former holder, or `None` if there was none.
+pub async fn fence(cluster: &Cluster, name: &str, holder: Option<&str>) -> Result<Option<String>> {
     let volume = get(cluster, name).await?;
     ensure!(!volume.leader_node_id.is_empty(), "volume {name} has no leader now, so its holder is unknown: try again");
-    if volume.attached_to.is_empty() {
-        return Ok(None);
-    }
-    let request = v1::DetachVolumeRequest { volume_id: volume.volume_id.clone(), epoch: volume.epoch };
-    let detach = cluster.call_volume(&volume.volume_id, |mut node| {
-        let request = request.clone();
-        async move { node.detach_volume(request).await }
-    });
-    detach.await?;
-    Ok(Some(volume.attached_to))
+    let mut attachments = volume.holders();
+    attachments.retain(|attachment| holder.is_none_or(|holder| attachment.holder == holder));
+    ensure!(attachments.len() <= 1, "volume {name} is shared by {}: name one with --holder", volume.holder_names());
+    let Some(attachment) = attachments.pop() else { return Ok(None) };
+    cluster.client().detach_volume(&volume.volume_id, attachment.epoch).await?;
+    Ok(Some(attachment.holder))
 }

@@ -39,7 +39,7 @@ DriverInfo:
     groupSnapshot: true
     pvcDataSource: true
     capacity: true
-    # A volume is used on one node at a time,
+    # A file system is used on one node at a time,
     RWX: false
     capReadOnlyMany: false
     # and on any: there is no place that a pod could be kept from.

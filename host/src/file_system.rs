@@ -247,6 +247,12 @@ pub fn is_same_device(path: &Path, device: &Path) -> Result<bool, FileSystemErro
     Ok(device_number(path)?.is_some_and(|number| device_number(device).is_ok_and(|other| other == Some(number))))
 }
 
+/// Drops what this host has cached of a device that other hosts write to, as far as it is neither dirty nor mapped.
+pub fn drop_cached_pages(device: &Path) -> Result<(), FileSystemError> {
+    let advise = |file| Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?);
+    fs::File::open(device).and_then(advise).map_err(|source| FileSystemError::Io { path: device.to_owned(), source })
+}
+
 /// Total, used and available space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {

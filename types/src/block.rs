@@ -20,6 +20,8 @@ pub const REQUEST_BYTES_MAX: u32 = 1 << 20;
 pub const ZEROES_BYTES_MAX: u64 = 64 << 20;
 /// The largest volume: 64 TiB, so that a physical block number fits 34 bits and a map needs at most three levels.
 pub const VOLUME_BYTES_MAX: u64 = 64 << 40;
+/// The most holders that share a volume: each has a window of requests in the volume's state.
+pub const HOLDERS_MAX: usize = 16;
 
 /// The checksum of one physical block; it must be stored outside the block. Half of an XXH3 instead of a CRC: file
 /// systems end blocks with a CRC-32C of the rest, and the CRC-32C of such a whole block is the same number for any

@@ -4,6 +4,7 @@ mod attaching;
 mod commands;
 mod controls;
 mod handover;
+mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,6 +24,7 @@ use crate::config::AgentConfig;
 use crate::device::{Device, Devices};
 use crate::keeper_link::KeeperLinkError;
 use crate::record::{Record, RecordError, Recorder};
+use crate::share::{Host, Share};
 use crate::socket::{ServerSocket, SocketError};
 use crate::tokens::{CONTROL, CONTROL_FIRST, KEEPER, SHUTDOWN, TRANSPORT, VOLUME_FIRST, VOLUME_TOKENS, WAKER};
 use crate::volume::Volume;
@@ -68,6 +70,9 @@ pub struct Agent {
     records: BTreeMap<VolumeId, Record>,
     /// The attached volumes, and those that are being attached or detached.
     volumes: BTreeMap<VolumeId, Volume>,
+    /// The mounted shares, by their volumes.
+    shares: BTreeMap<VolumeId, Share>,
+    share_host: Host,
     /// The `volumes` by the first of their tokens.
     by_token: BTreeMap<usize, VolumeId>,
     /// The first token of the next volume; only rises.
@@ -106,6 +111,7 @@ impl Agent {
         let poll = Poll::new().map_err(setup("create the event loop"))?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER).map_err(setup("create the event loop"))?);
         let holder = config.peers.holder.clone();
+        let share_host = Host { name: holder.clone(), identity: config.peers.identity.clone(), waker: waker.clone() };
         let peers = Peers::start(config.peers, poll.registry(), TRANSPORT, waker.clone(), SharedPayloads::Borrowed)?;
         let (recorder, records) = Recorder::open(&config.state_directory, waker.clone())?;
         let mut control = ServerSocket::bind(&config.control_socket)?;
@@ -119,6 +125,8 @@ impl Agent {
             devices: config.keeper.map(|keeper| Devices::new(keeper, config.state_directory, waker)),
             records,
             volumes: BTreeMap::new(),
+            shares: BTreeMap::new(),
+            share_host,
             by_token: BTreeMap::new(),
             token_next: VOLUME_FIRST,
             dirty: BTreeSet::new(),
@@ -158,6 +166,7 @@ impl Agent {
             if self.shutdown_deadline.is_some_and(|shutdown_deadline| now >= shutdown_deadline || self.has_drained()) {
                 self.controls.write();
                 if let Some(devices) = &mut self.devices
+                    && self.shares.is_empty()
                     && self.volumes.values().all(|volume| volume.device().and_then(Device::descriptors).is_none())
                 {
                     devices.keeper.shut_down();
@@ -169,7 +178,7 @@ impl Agent {
 
     fn shut_down_if_idle(&mut self, now: Timestamp) {
         let Some(idle_until) = &mut self.idle_until else { return };
-        if !self.volumes.is_empty() || !self.controls.is_empty() {
+        if !self.volumes.is_empty() || !self.shares.is_empty() || !self.controls.is_empty() {
             *idle_until = now + IDLE_MAX;
         } else if *idle_until <= now {
             self.shut_down(now);
@@ -218,6 +227,7 @@ impl Agent {
         self.peers.on_deadline(now);
         self.take_written_records(now);
         self.take_device_outcomes(now);
+        self.forget_ended_shares();
         if self.keeper_due().is_some_and(|due| due <= now) {
             self.restore_keeper(now);
         }

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
+use holdfast_attach_control::VolumeSpec;
 use holdfast_attach_fuse::{Session, request_bytes_max};
 use holdfast_attach_handover::KEEPER_RETRY;
 use holdfast_attach_kernel::loop_device::{self, DeviceError, Removal, step};
@@ -223,20 +224,21 @@ pub(crate) struct Device {
 impl Device {
     /// Starts to create the device; [`Outcome::Made`] reports the result.
     pub fn start(
-        volume: VolumeId,
+        spec: &VolumeSpec,
         epoch: u64,
         geometry: Geometry,
-        (note, is_encrypted): (serde_json::Value, bool),
+        note: serde_json::Value,
         devices: &mut Devices,
         (registry, token): (&Registry, Token),
     ) -> Result<Device, OpenError> {
         let io = |step| move |source| OpenError::Io { step, source };
+        let (volume, is_read_only) = (spec.volume, spec.read_only);
         let name = loop_device::name(volume, epoch);
-        let unanswered = match devices.recovery(is_encrypted)? {
+        let unanswered = match devices.recovery(spec.key.is_some())? {
             Recovery::Kernel => None,
             Recovery::Memory => Some(Unanswered::create().map_err(io("create a memory file for unanswered requests"))?),
             Recovery::Nbd => {
-                let started = Device::start_nbd(volume, &name, geometry, note, devices, (registry, token));
+                let started = Device::start_nbd(spec, &name, geometry, note, devices, (registry, token));
                 return started.map_err(io("prepare the nbd device"));
             }
         };
@@ -249,19 +251,22 @@ impl Device {
         channel.register(registry, token).map_err(io("watch /dev/fuse"))?;
         let device = Device::new(volume, name.clone(), geometry, Channel::Fuse(channel.into()), Stage::Making);
         devices
-            .start(&device, move || Outcome::Made(loop_device::make(mount, &name, geometry.logical_block_bytes)))
+            .start(&device, move || {
+                Outcome::Made(loop_device::make(mount, &name, geometry.logical_block_bytes, is_read_only))
+            })
             .map_err(io("start a thread"))?;
         Ok(device)
     }
 
     fn start_nbd(
-        volume: VolumeId,
+        spec: &VolumeSpec,
         name: &str,
         geometry: Geometry,
         note: serde_json::Value,
         devices: &Devices,
         watch: (&Registry, Token),
     ) -> io::Result<Device> {
+        let (volume, is_read_only) = (spec.volume, spec.read_only);
         // A device that was removed by force keeps its name until its last user closes it.
         let name = format!("{name}-{}", clock::now().since(Timestamp::ZERO).as_micros());
         let (mut channel, notes) = (NbdChannel::default(), devices.notes.clone());
@@ -269,7 +274,7 @@ impl Device {
         let device = Device::new(volume, name.clone(), geometry, Channel::Nbd(channel.into()), Stage::Making);
         devices.start(&device, move || {
             let noted = notes.write(&name, &note).map_err(step("recording the nbd device"));
-            Outcome::Made(noted.and_then(|()| nbd_device::make(&socket, &name, geometry)))
+            Outcome::Made(noted.and_then(|()| nbd_device::make(&socket, &name, geometry, is_read_only)))
         })?;
         Ok(device)
     }

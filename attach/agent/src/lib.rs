@@ -1,6 +1,6 @@
 //! The attach agent: attaches volumes to this host and serves each of them over NBD on a Unix socket, or as a device:
 //! a loop device over a FUSE file, or one of the kernel's nbd driver. The [`Keeper`], another process, keeps a loop device
-//! alive while no agent runs.
+//! alive while no agent runs. The agent also mounts shares, each with a [`holdfast_attach_share::Client`] on a thread of its own.
 //!
 //! The agent combines parts that make their own decisions: a [`holdfast_attach_client::Client`] per volume, the
 //! [`holdfast_attach_peers::Peers`] to the nodes, a [`holdfast_attach_nbd::Session`] per NBD connection, all on one thread with one
@@ -26,6 +26,7 @@ mod keeper_link;
 mod nbd;
 mod packet;
 mod record;
+mod share;
 mod socket;
 mod stall;
 mod sys;
@@ -39,4 +40,5 @@ pub use config::{AgentConfig, KeeperConfig};
 pub use keeper::{Keeper, KeeperError, KeeperView, PublishedKeeperView};
 pub use keeper_link::KeeperLinkError;
 pub use record::{RecordError, wait_for_predecessor};
+pub use share::drop_pages;
 pub use socket::SocketError;

@@ -97,16 +97,7 @@ impl Unanswered {
 
     fn map(file: File) -> io::Result<Unanswered> {
         let mut memory = sys::map_shared(&file)?;
-        // All of this place is in memory before the first read: if the process were killed in a page fault while the
-        // kernel copies a request, that request would fail.
-        let incoming = &mut memory[INCOMING];
-        for page in incoming.chunks_mut(4096) {
-            let last = page.len() - 1;
-            page[last] = std::hint::black_box(page[last]);
-        }
-        if let Err(error) = sys::lock_memory(incoming) {
-            tracing::debug!(%error, "the agent cannot lock a device's request buffer in memory; continuing without");
-        }
+        sys::make_resident(&mut memory[INCOMING]);
         Ok(Unanswered { file, memory, free: BTreeSet::new(), kept: BTreeMap::new() })
     }
 

@@ -53,11 +53,11 @@ impl Volume {
         token_base: usize,
         context: &mut Context<'_>,
     ) -> Result<Volume, SocketError> {
-        let id = spec.volume;
+        let (id, is_read_only) = (spec.volume, spec.read_only);
         let mut volume = Volume {
             attachment: Attachment::new(spec, record),
             requests: Requests::default(),
-            nbd: NbdServer::new(id, token_base),
+            nbd: NbdServer::new(id, is_read_only, token_base),
             device: DeviceSlot::new(id, Token(token_base)),
             geometry: None,
         };

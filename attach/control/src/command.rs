@@ -4,6 +4,7 @@ use holdfast_types::id::VolumeId;
 use serde::Deserialize;
 
 use crate::answer::{Code, Failure};
+use crate::share::ShareSpec;
 use crate::spec::VolumeSpec;
 use crate::status::FormattedState;
 
@@ -35,6 +36,13 @@ pub enum Command {
         formatted: FormattedState,
         #[serde(default = "wait_default")]
         wait_ms: u64,
+    },
+    MountShare {
+        share: ShareSpec,
+    },
+    /// Gives up what a share has not written, and fails every call on its mount.
+    StopShare {
+        volume: VolumeId,
     },
     Status {},
     Shutdown {},

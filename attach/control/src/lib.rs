@@ -10,17 +10,22 @@
 //! outlive this agent, and `device_warning`, if present, why devices can hang on this host. An answer is
 //! `{"version":1,"result":...}` or `{"version":1,"error":{"code":"...","message":"..."}}`. A command that is not finished
 //! after `wait_ms` continues in the background; the answer is then the error `pending`.
+//!
+//! `{"version":1,"command":"mount-share","share":{...}}` mounts a share, and `shares` in the status shows whether its server
+//! answers. It ends when it is unmounted, or at once with `{"version":1,"command":"stop-share","volume":"<id>"}`.
 
 #![forbid(unsafe_code)]
 
 mod answer;
 mod client;
 mod command;
+mod share;
 mod spec;
 mod status;
 
 pub use answer::{Abandoned, Code, Failure};
 pub use client::{ANSWER_BYTES_MAX, CallError, call, parse_answer};
 pub use command::{CONTROL_VERSION, Command};
+pub use share::{ShareSpec, ShareStatus};
 pub use spec::{VOLUMES_MAX, VolumeSpec};
 pub use status::{AgentStatus, FormattedState, VolumeState, VolumeStatus};

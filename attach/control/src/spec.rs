@@ -27,6 +27,9 @@ pub struct VolumeSpec {
     /// Serve the volume as a loop device of this host, which outlives the agent.
     #[serde(default)]
     pub device: bool,
+    /// Refuse the writes of the volume's users. An epoch that may only read needs it: its first write would fence it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
     /// Fail a request that has waited this long; without it, requests wait indefinitely.
     #[serde(default)]
     pub unavailable_after_ms: Option<u64>,

@@ -5,13 +5,14 @@
 //! Node IDs are fixed (root 1, file 2, handle = node ID), so a successor process needs nothing from its predecessor
 //! except the descriptor, and no second INIT.
 //!
-//! Deliberately not included: mounting, loop devices, descriptors, and every file system operation that a block device
-//! does not need.
+//! [`tree`] has the further operations that a share needs. Deliberately not included: mounting, loop devices and
+//! descriptors.
 
 #![forbid(unsafe_code)]
 
 mod offer;
 pub mod session;
+pub mod tree;
 pub mod wire;
 
 pub use offer::Offer;

@@ -9,6 +9,7 @@ pub mod loop_device;
 pub mod nbd_device;
 mod netlink;
 pub mod reclaim;
+pub mod share_mount;
 mod support;
 mod sys;
 

@@ -72,11 +72,23 @@ pub fn open_fuse() -> Result<OwnedFd, DeviceError> {
 /// The mount is attached to no path: only the loop device keeps it alive, so it does not propagate to other namespaces,
 /// and no path can hang.
 pub fn mount(fuse: impl AsFd, read_bytes_max: u32) -> Result<OwnedFd, DeviceError> {
+    let fs = create_file_system(fuse, "holdfast", read_bytes_max, &[])?;
+    let attributes =
+        MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NOEXEC;
+    rustix::mount::fsmount(&fs, FsMountFlags::FSMOUNT_CLOEXEC, attributes).map_err(step("fsmount"))
+}
+
+pub(crate) fn create_file_system(
+    fuse: impl AsFd,
+    source: &str,
+    read_bytes_max: u32,
+    flags: &[&str],
+) -> Result<OwnedFd, DeviceError> {
     let fs = rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC).map_err(step("fsopen"))?;
     let descriptor = fuse.as_fd().as_raw_fd().to_string();
     let max_read = read_bytes_max.to_string();
     let options = [
-        ("source", "holdfast"),
+        ("source", source),
         ("fd", descriptor.as_str()),
         ("rootmode", "40000"),
         ("user_id", "0"),
@@ -86,15 +98,18 @@ pub fn mount(fuse: impl AsFd, read_bytes_max: u32) -> Result<OwnedFd, DeviceErro
     for (key, value) in options {
         rustix::mount::fsconfig_set_string(&fs, key, value).map_err(step("fsconfig"))?;
     }
+    for flag in flags {
+        rustix::mount::fsconfig_set_flag(&fs, *flag).map_err(step("fsconfig"))?;
+    }
     rustix::mount::fsconfig_create(&fs).map_err(step("creating the FUSE file system"))?;
-    let attributes =
-        MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NOEXEC;
-    rustix::mount::fsmount(&fs, FsMountFlags::FSMOUNT_CLOEXEC, attributes).map_err(step("fsmount"))
+    Ok(fs)
 }
 
 /// Creates a loop device over the only file of the file system; returns the device's number.
-pub fn make(mount: OwnedFd, name: &str, block_bytes: u32) -> Result<u32, DeviceError> {
-    let file = rustix::fs::openat(&mount, name, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())
+pub fn make(mount: OwnedFd, name: &str, block_bytes: u32, is_read_only: bool) -> Result<u32, DeviceError> {
+    // The device is read-only if its file is. Unlike `BLKROSET`, that ends with the device.
+    let access = if is_read_only { OFlags::RDONLY } else { OFlags::RDWR };
+    let file = rustix::fs::openat(&mount, name, access | OFlags::CLOEXEC, Mode::empty())
         .map_err(step("opening the FUSE file"))?;
     let control = File::open("/dev/loop-control").map_err(step("opening /dev/loop-control"))?;
     for _ in 0..TRIES {

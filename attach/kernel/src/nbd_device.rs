@@ -14,6 +14,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use holdfast_attach_nbd::{KERNEL_FLAGS, KERNEL_FLAGS_READ_ONLY};
 use holdfast_types::block::Geometry;
 use rustix::fs::FileType;
 
@@ -81,13 +82,14 @@ pub fn find(name: &str) -> Option<u32> {
 }
 
 /// Creates a device whose requests arrive at the other end of the socket; returns its number.
-pub fn make(socket: &UnixStream, name: &str, geometry: Geometry) -> Result<u32, DeviceError> {
+pub fn make(socket: &UnixStream, name: &str, geometry: Geometry, is_read_only: bool) -> Result<u32, DeviceError> {
+    let flags = if is_read_only { KERNEL_FLAGS_READ_ONLY } else { KERNEL_FLAGS };
     // It gets its size last, so that it has no requests while its queue is set up.
     let request = with_socket(socket)
         .with_text(ATTR_BACKEND_IDENTIFIER, name)
         .with(ATTR_SIZE_BYTES, 0_u64.to_ne_bytes())
         .with(ATTR_BLOCK_SIZE_BYTES, u64::from(geometry.logical_block_bytes).to_ne_bytes())
-        .with(ATTR_SERVER_FLAGS, u64::from(holdfast_attach_nbd::KERNEL_FLAGS).to_ne_bytes())
+        .with(ATTR_SERVER_FLAGS, u64::from(flags).to_ne_bytes())
         .with(ATTR_TIMEOUT, 0_u64.to_ne_bytes())
         .with(ATTR_DEAD_CONN_TIMEOUT, RECONNECT_SECONDS.to_ne_bytes());
     let index = driver().and_then(|driver| driver.call(CMD_CONNECT, &request)?.get(ATTR_INDEX));

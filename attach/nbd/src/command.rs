@@ -1,7 +1,8 @@
 //! Validates transmission requests, and converts errors to those of the protocol.
 
-use holdfast_types::block::{Error, Geometry, REQUEST_BYTES_MAX, ZEROES_BYTES_MAX};
+use holdfast_types::block::{Error, REQUEST_BYTES_MAX, ZEROES_BYTES_MAX};
 
+use crate::export::Export;
 use crate::option::Negotiated;
 use crate::wire::{Errno, PAYLOAD_BYTES_MAX, RequestHeader, command_code, command_flag};
 
@@ -37,7 +38,7 @@ const fn invalid(message: &'static str) -> Rejected {
 
 /// Checks everything about a request except its payload. The session handles a disconnect itself and never passes one
 /// to this function.
-pub(crate) fn check(header: &RequestHeader, geometry: Geometry, negotiated: Negotiated) -> Result<Kind, Rejected> {
+pub(crate) fn check(header: &RequestHeader, export: &Export, negotiated: Negotiated) -> Result<Kind, Rejected> {
     let (kind, flags) = match header.command {
         command_code::READ if negotiated.structured => (Kind::Read, command_flag::DF),
         command_code::READ => (Kind::Read, 0),
@@ -59,6 +60,10 @@ pub(crate) fn check(header: &RequestHeader, geometry: Geometry, negotiated: Nego
             Err(invalid("offset and length of a flush must be zero"))
         };
     }
+    if kind != Kind::Read && export.is_read_only() {
+        return Err(Rejected { errno: Errno::Permission, message: "the volume is attached read-only" });
+    }
+    let geometry = export.geometry();
     let unit = u64::from(geometry.logical_block_bytes);
     if length == 0 || !offset.is_multiple_of(unit) || !length.is_multiple_of(unit) {
         return Err(reject(Error::Misaligned, kind, "offset or length is not a multiple of the minimum block size"));

@@ -9,12 +9,22 @@ use crate::wire::STRING_BYTES_MAX;
 pub struct Export {
     name: String,
     geometry: Geometry,
+    is_read_only: bool,
 }
 
 impl Export {
     /// `None` if the name is longer than 4096 bytes, which the protocol does not allow.
     pub fn new(name: String, geometry: Geometry) -> Option<Export> {
-        (name.len() <= STRING_BYTES_MAX).then_some(Export { name, geometry })
+        (name.len() <= STRING_BYTES_MAX).then_some(Export { name, geometry, is_read_only: false })
+    }
+
+    /// Clients of a read-only export are told so, and their writes are refused.
+    pub fn with_read_only(self, is_read_only: bool) -> Export {
+        Export { is_read_only, ..self }
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.is_read_only
     }
 
     pub(crate) fn name(&self) -> &str {

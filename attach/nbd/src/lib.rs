@@ -26,5 +26,5 @@ mod session;
 mod wire;
 
 pub use export::Export;
-pub use session::{BYTES_MAX, End, KERNEL_FLAGS, REQUESTS_MAX, Session, Violation};
+pub use session::{BYTES_MAX, End, KERNEL_FLAGS, KERNEL_FLAGS_READ_ONLY, REQUESTS_MAX, Session, Violation};
 pub use wire::PAYLOAD_BYTES_MAX;

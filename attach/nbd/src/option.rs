@@ -31,8 +31,10 @@ pub(crate) enum Next {
 struct Refused(u32);
 
 impl Negotiated {
-    pub fn transmission_flags(self) -> u16 {
+    pub fn transmission_flags(self, export: &Export) -> u16 {
+        let read_only = if export.is_read_only() { transmission_flag::READ_ONLY } else { 0 };
         let flags = transmission_flag::HAS_FLAGS
+            | read_only
             | transmission_flag::SEND_FLUSH
             | transmission_flag::SEND_FUA
             | transmission_flag::SEND_TRIM
@@ -82,7 +84,7 @@ impl Negotiated {
             return Next::UnknownExport;
         }
         out.put_u64(export.geometry().size_bytes);
-        out.put_u16(self.transmission_flags());
+        out.put_u16(self.transmission_flags(export));
         if !self.no_zeroes {
             out.put_bytes(0, wire::EXPORT_NAME_ZEROES);
         }
@@ -105,7 +107,7 @@ impl Negotiated {
         let mut info = BytesMut::new();
         info.put_u16(info_code::EXPORT);
         info.put_u64(export.geometry().size_bytes);
-        info.put_u16(self.transmission_flags());
+        info.put_u16(self.transmission_flags(export));
         wire::put_option_reply(out, option, reply_code::INFO, &info);
         info.clear();
         // Sent even without a request, so that every client that supports "Size constraints" knows them.

@@ -22,6 +22,8 @@ pub const BYTES_MAX: usize = 64 << 20;
 pub const KERNEL_FLAGS: u16 = wire::transmission_flag::HAS_FLAGS
     | wire::transmission_flag::SEND_TRIM
     | wire::transmission_flag::SEND_WRITE_ZEROES;
+/// The same for a device that is only read.
+pub const KERNEL_FLAGS_READ_ONLY: u16 = wire::transmission_flag::HAS_FLAGS | wire::transmission_flag::READ_ONLY;
 /// Maximum number of options that a client may send; normal clients need fewer than ten.
 const OPTIONS_MAX: u32 = 256;
 /// Buffer space for the next read from the peer: enough for many small commands.
@@ -392,7 +394,7 @@ impl Session {
             self.violate(Violation::WriteTooLong(header.length));
             return false;
         }
-        match command::check(&header, self.export.geometry(), self.negotiated) {
+        match command::check(&header, &self.export, self.negotiated) {
             Ok(kind) => self.start(&header, kind),
             Err(rejected) if is_write => {
                 let remaining = header.length as usize;

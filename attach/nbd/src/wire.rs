@@ -27,6 +27,7 @@ pub(crate) mod handshake_flag {
 
 pub(crate) mod transmission_flag {
     pub const HAS_FLAGS: u16 = 1 << 0;
+    pub const READ_ONLY: u16 = 1 << 1;
     pub const SEND_FLUSH: u16 = 1 << 2;
     pub const SEND_FUA: u16 = 1 << 3;
     pub const SEND_TRIM: u16 = 1 << 5;
@@ -88,6 +89,7 @@ pub(crate) mod chunk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum Errno {
+    Permission = 1,
     Io = 5,
     Invalid = 22,
     NoSpace = 28,

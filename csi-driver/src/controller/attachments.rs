@@ -62,10 +62,9 @@ fn outdated(
     volumes: &BTreeMap<String, v1::Volume>,
 ) -> Option<BTreeMap<String, String>> {
     let volume = volumes.get(metadata.get(context::VOLUME_ID).or(metadata.get(context::ENCRYPTED_VOLUME_ID))?)?;
-    if volume.replicas.is_empty() || metadata.get(context::EPOCH)?.parse() != Ok(volume.epoch) {
-        return None;
-    }
-    let mut changed = publish_context(volume, volume.epoch);
+    let epoch = metadata.get(context::EPOCH)?.parse().ok().filter(|_| !volume.replicas.is_empty())?;
+    let attachment = volume.holders().into_iter().find(|attachment| attachment.epoch == epoch)?;
+    let mut changed = publish_context(volume, epoch, attachment.access());
     changed.retain(|field, value| metadata.get(field) != Some(value));
     Some(changed).filter(|changed| !changed.is_empty())
 }
@@ -81,13 +80,19 @@ mod tests {
             ..v1::ReplicaStatus::default()
         };
         let replicas = nodes.iter().map(replica).collect();
-        v1::Volume { volume_id: "v".into(), epoch: 3, replicas, ..v1::Volume::default() }
+        v1::Volume {
+            volume_id: "v".into(),
+            attached_to: "worker-1".into(),
+            epoch: 3,
+            replicas,
+            ..v1::Volume::default()
+        }
     }
 
     #[test]
     fn an_attachment_gets_a_key_that_was_wrapped_anew_and_former_plugins_cannot_use_it() {
         let encrypted = |key: &str| v1::Volume { wrapped_key: key.into(), ..volume(&["a"]) };
-        let metadata = publish_context(&encrypted("old"), 3);
+        let metadata = publish_context(&encrypted("old"), 3, v1::Access::Exclusive);
         assert!(!metadata.contains_key(context::VOLUME_ID));
         let changed = outdated(&metadata, &BTreeMap::from([("v".to_owned(), encrypted("new"))]));
         assert_eq!(changed, Some([(context::WRAPPED_KEY.to_owned(), "new".to_owned())].into()));
@@ -95,11 +100,14 @@ mod tests {
 
     #[test]
     fn an_attachment_gets_the_addresses_of_replicas_that_have_moved() {
-        let metadata = publish_context(&volume(&["a", "b", "c"]), 3);
+        let metadata = publish_context(&volume(&["a", "b", "c"]), 3, v1::Access::Exclusive);
         let now = |volume: v1::Volume| outdated(&metadata, &BTreeMap::from([(volume.volume_id.clone(), volume)]));
         assert_eq!(now(volume(&["c", "a", "b"])), None, "in another order they are the same");
         let moved = now(volume(&["d", "e", "f"])).unwrap();
-        assert_eq!(moved[context::NODES], publish_context(&volume(&["d", "e", "f"]), 3)[context::NODES]);
+        assert_eq!(
+            moved[context::NODES],
+            publish_context(&volume(&["d", "e", "f"]), 3, v1::Access::Exclusive)[context::NODES]
+        );
         assert_eq!(now(v1::Volume { epoch: 4, ..volume(&["d"]) }), None, "another attachment has replaced it");
         assert_eq!(now(volume(&[])), None, "the replicas are not known");
         assert_eq!(outdated(&metadata, &BTreeMap::new()), None);

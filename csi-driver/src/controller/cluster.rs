@@ -184,28 +184,22 @@ impl Cluster {
 
     /// Attaches the volume to the holder and returns the epoch; if it is attached there already, the present one.
     /// `lead`: the storage node on the same host, which then leads the volume if possible.
-    pub async fn attach(&self, volume_id: &str, holder: &str, lead: Option<String>) -> Result<u64, ClusterError> {
-        let (volume_id, holder) = (volume_id.to_owned(), holder.to_owned());
+    pub async fn attach(
+        &self,
+        volume_id: &str,
+        holder: &str,
+        access: v1::Access,
+        lead: Option<String>,
+    ) -> Result<u64, ClusterError> {
+        let (volume_id, holder, access) = (volume_id.to_owned(), holder.to_owned(), access.into());
         let lead_node_id = lead.unwrap_or_default();
-        let request = v1::AttachVolumeRequest { volume_id: volume_id.clone(), holder, take_over: false, lead_node_id };
-        let client = self.client()?;
-        let attach = client.call_volume(&volume_id, |mut client| {
-            let request = request.clone();
-            async move { client.attach_volume(request).await }
-        });
-        Ok(attach.await?.epoch)
+        let request = v1::AttachVolumeRequest { volume_id, holder, take_over: false, lead_node_id, access };
+        Ok(self.client()?.attach_volume(&request).await?.epoch)
     }
 
     /// Ends an attachment: requests of its epoch have no effect any more.
     pub async fn detach(&self, volume_id: &str, epoch: u64) -> Result<(), ClusterError> {
-        let request = v1::DetachVolumeRequest { volume_id: volume_id.to_owned(), epoch };
-        let client = self.client()?;
-        let detach = client.call_volume(volume_id, |mut client| {
-            let request = request.clone();
-            async move { client.detach_volume(request).await }
-        });
-        detach.await?;
-        Ok(())
+        Ok(self.client()?.detach_volume(volume_id, epoch).await?)
     }
 
     fn client(&self) -> Result<Client, ClusterError> {

@@ -55,6 +55,10 @@ pub enum ControllerError {
     Attached { name: String, node: String },
     #[error("volume {0} has no leader, so it is unknown which node has it attached")]
     NotLed(String),
+    #[error(
+        "volume {0} is shared, and a storage node of a former version does not report its holders: finish the update"
+    )]
+    HoldersUnknown(String),
     #[error("volume {0} is not created yet")]
     NotCreated(String),
     #[error("volume {0} lost its Volume object; it is deleted once the operator has created that object again")]
@@ -111,9 +115,10 @@ impl ControllerError {
             | ControllerError::Backup { .. }
             | ControllerError::SnapshotUsed { .. }
             | ControllerError::Deleting(_) => Code::FailedPrecondition,
-            ControllerError::NotLed(_) | ControllerError::NotCreated(_) | ControllerError::NoObject(_) => {
-                Code::Unavailable
-            }
+            ControllerError::NotLed(_)
+            | ControllerError::HoldersUnknown(_)
+            | ControllerError::NotCreated(_)
+            | ControllerError::NoObject(_) => Code::Unavailable,
             // The resizer treats this code as final, and reports it in the claim.
             ControllerError::Shrink { .. } | ControllerError::NoSpace { .. } => Code::OutOfRange,
             ControllerError::Cluster(error) => match error {

@@ -199,11 +199,11 @@ impl Inner {
     /// Deletes the object and waits; returns the same as [`Objects::wait_until_deleted`].
     async fn delete_object(&self, name: &str, volume: &Volume) -> Result<bool, ControllerError> {
         // The deletion of an object cannot be undone, so the attachment is checked first.
-        if let Some(cluster_volume) = self.of_cluster(volume).await?
-            && !cluster_volume.attached_to.is_empty()
-        {
-            let why = holders::why_unneeded(&self.objects, volume, &cluster_volume).await?;
-            self.fence(&cluster_volume, &why).await?;
+        if let Some(cluster_volume) = self.of_cluster(volume).await? {
+            for attachment in cluster_volume.holders() {
+                let why = holders::why_unneeded(&self.objects, volume, &attachment).await?;
+                self.fence(&cluster_volume, &attachment, &why).await?;
+            }
         }
         self.objects.delete(volume).await?;
         self.objects.wait_until_deleted(name).await
@@ -244,10 +244,7 @@ impl Inner {
         let known = self.objects.known_epochs().await?;
         let published = |volume: &Volume| {
             let cluster_volume = volume_id(volume).and_then(|id| attached.get(id));
-            cluster_volume
-                .and_then(|cluster_volume| holders::published(volume, cluster_volume, &known))
-                .into_iter()
-                .collect()
+            cluster_volume.map(|cluster_volume| holders::published(volume, cluster_volume, &known)).unwrap_or_default()
         };
         let entry = |volume: &Volume| list_volumes_response::Entry {
             volume: Some(csi_volume(name_of(volume), bytes_of(volume), &volume.spec, BTreeMap::new())),
@@ -262,9 +259,8 @@ impl Inner {
         let cluster_volume = self.of_cluster(&volume).await?;
         let known = self.objects.known_epochs().await?;
         let published_node_ids = cluster_volume
-            .and_then(|cluster_volume| holders::published(&volume, &cluster_volume, &known))
-            .into_iter()
-            .collect();
+            .map(|cluster_volume| holders::published(&volume, &cluster_volume, &known))
+            .unwrap_or_default();
         let status = controller_get_volume_response::VolumeStatus { published_node_ids };
         Ok(csi::ControllerGetVolumeResponse {
             volume: Some(csi_volume(name_of(&volume), bytes_of(&volume), &volume.spec, BTreeMap::new())),

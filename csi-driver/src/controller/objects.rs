@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
 use holdfast_crds::names::{CSI_DRIVER, LABEL_CLUSTER, VOLUME_FINALIZER, condition};
-use holdfast_crds::{ClusterRef, Qos, StorageNode, Volume, quantity};
+use holdfast_crds::{ClusterRef, Qos, StorageNode, Volume, pods, quantity};
 use holdfast_types::reason::Reason;
-use k8s_openapi::api::core::v1::{Event, EventSource, Node, ObjectReference, PersistentVolume};
+use k8s_openapi::api::core::v1::{Event, EventSource, Node, ObjectReference, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -74,6 +74,24 @@ impl Objects {
             system.or(node.metadata.uid).unwrap_or_default()
         };
         Ok(within(self.nodes.get_opt(name)).await?.map(identify))
+    }
+
+    /// Whether the node exists, and its kubelet is known to work.
+    pub async fn is_node_ready(&self, name: &str) -> Result<bool, ControllerError> {
+        if name.contains('/') {
+            return Ok(false);
+        }
+        let conditions = within(self.nodes.get_opt(name)).await?.and_then(|node| node.status?.conditions);
+        Ok(conditions.iter().flatten().any(|condition| condition.type_ == "Ready" && condition.status == "True"))
+    }
+
+    /// Whether a pod on the node uses the claim, and is neither ended nor being deleted.
+    pub async fn is_claim_used_on(&self, namespace: &str, claim: &str, node: &str) -> Result<bool, ControllerError> {
+        let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
+        let pods = within(pods.list(&ListParams::default().fields(&format!("spec.nodeName={node}")))).await?;
+        let mut staying =
+            pods.items.iter().filter(|pod| !pods::has_ended(pod) && pod.metadata.deletion_timestamp.is_none());
+        Ok(staying.any(|pod| pods::claims_of(pod).iter().any(|used| used == claim)))
     }
 
     /// Whether any Kubernetes node has the label.

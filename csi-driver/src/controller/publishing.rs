@@ -7,6 +7,7 @@ use holdfast_wire_api::v1;
 use kube::ResourceExt as _;
 
 use super::error::ControllerError;
+use super::holders::Applicant;
 use super::{Inner, holders, present, volume_id};
 use crate::capability::Access;
 use crate::{context, csi};
@@ -18,7 +19,7 @@ impl Inner {
     ) -> Result<csi::ControllerPublishVolumeResponse, ControllerError> {
         present("volume_id", &request.volume_id)?;
         present("node_id", &request.node_id)?;
-        Access::of(request.volume_capability.as_ref())?;
+        let access = Access::of(request.volume_capability.as_ref())?.of_attachment();
         let volume = self.must_volume(&request.volume_id).await?;
         let Some(node_host) = self.objects.node_host(&request.node_id).await? else {
             return Err(ControllerError::UnknownNode(request.node_id));
@@ -28,53 +29,63 @@ impl Inner {
         if cluster_volume.labels.contains_key(RESTORE_LABEL) {
             return Err(ControllerError::NotCreated(request.volume_id));
         }
-        let obstacle = holders::obstacle(&self.objects, &volume, &cluster_volume, &request.node_id, &node_host).await?;
+        if !holders::are_all_known(&volume, &cluster_volume) {
+            return Err(ControllerError::HoldersUnknown(request.volume_id));
+        }
+        let applicant = Applicant { node: &request.node_id, host: &node_host, access };
+        let obstacles = holders::obstacles(&self.objects, &volume, &cluster_volume, &applicant).await?;
         // A holder may repeat its request even while the volume is being deleted.
         let leaves =
             volume.metadata.deletion_timestamp.is_some() || cluster_volume.state() == v1::VolumeState::Deleting;
         if leaves && cluster_volume.attached_to.is_empty() {
             return Err(ControllerError::Deleting(request.volume_id));
         }
-        if let Some(why) = obstacle {
-            self.fence(&cluster_volume, &why).await?;
+        for (attachment, why) in &obstacles {
+            self.fence(&cluster_volume, attachment, why).await?;
         }
         let beside = self.objects.storage_nodes_on(&self.ours, &request.node_id).await;
         // If no such node is known, the volume works the same with a leader on another node, only with a longer way.
         let lead =
             beside.unwrap_or_default().into_iter().find(|id| cluster_volume.replicas.iter().any(|r| r.node_id == *id));
-        let epoch = self.cluster.attach(&cluster_volume.volume_id, &request.node_id, lead).await?;
-        let note = holders::note(epoch, &node_host);
+        let epoch = self.cluster.attach(&cluster_volume.volume_id, &request.node_id, access, lead).await?;
+        let note = holders::note(&volume, &cluster_volume, &applicant, epoch);
         if volume.annotations().get(holders::ATTACHED_HOST) != Some(&note) {
             self.objects.annotate(&request.volume_id, holders::ATTACHED_HOST, &note).await?;
         }
-        Ok(csi::ControllerPublishVolumeResponse { publish_context: publish_context(&cluster_volume, epoch) })
+        Ok(csi::ControllerPublishVolumeResponse { publish_context: publish_context(&cluster_volume, epoch, access) })
     }
 
     /// Ends an attachment that its holder did not release.
-    pub(super) async fn fence(&self, cluster_volume: &v1::Volume, why: &str) -> Result<(), ControllerError> {
-        tracing::warn!(
-            volume = cluster_volume.name,
-            holder = cluster_volume.attached_to,
-            epoch = cluster_volume.epoch,
-            why,
-            "fencing the volume's holder"
-        );
-        Ok(self.cluster.detach(&cluster_volume.volume_id, cluster_volume.epoch).await?)
+    pub(super) async fn fence(
+        &self,
+        cluster_volume: &v1::Volume,
+        attachment: &v1::Attachment,
+        why: &str,
+    ) -> Result<(), ControllerError> {
+        let v1::Attachment { holder, epoch, .. } = attachment;
+        tracing::warn!(volume = cluster_volume.name, holder, epoch, why, "fencing a holder of the volume");
+        Ok(self.cluster.detach(&cluster_volume.volume_id, *epoch).await?)
     }
 
     pub(super) async fn unpublish(&self, name: &str, node: &str) -> Result<(), ControllerError> {
-        let id = self.objects.volume(name).await?.and_then(|volume| volume_id(&volume).map(str::to_owned));
+        let volume = self.objects.volume(name).await?;
+        let id = volume.as_ref().and_then(volume_id);
         // The object may be missing because it was deleted, or because a restored backup of Kubernetes did not contain
         // it.
-        let cluster_volume = self.cluster.volume(id.as_deref().unwrap_or(name)).await?;
+        let cluster_volume = self.cluster.volume(id.unwrap_or(name)).await?;
         // A volume that does not exist is not attached.
         let Some(cluster_volume) = cluster_volume else { return Ok(()) };
         if cluster_volume.leader_node_id.is_empty() {
             return Err(ControllerError::NotLed(name.to_owned()));
         }
-        // Without a node name, the volume is detached from any node.
-        if !cluster_volume.attached_to.is_empty() && (node.is_empty() || cluster_volume.attached_to == node) {
-            self.cluster.detach(&cluster_volume.volume_id, cluster_volume.epoch).await?;
+        if volume.is_some_and(|volume| !holders::are_all_known(&volume, &cluster_volume)) {
+            return Err(ControllerError::HoldersUnknown(name.to_owned()));
+        }
+        // Without a node name, the volume is detached from every node.
+        for attachment in cluster_volume.holders() {
+            if node.is_empty() || attachment.holder == node {
+                self.cluster.detach(&cluster_volume.volume_id, attachment.epoch).await?;
+            }
         }
         Ok(())
     }
@@ -90,11 +101,12 @@ fn addresses(volume: &v1::Volume) -> String {
     serde_json::Value::Array(replicas.into_values().map(node).collect()).to_string()
 }
 
-pub(super) fn publish_context(volume: &v1::Volume, epoch: u64) -> BTreeMap<String, String> {
+pub(super) fn publish_context(volume: &v1::Volume, epoch: u64, access: v1::Access) -> BTreeMap<String, String> {
     let key = Some(&volume.wrapped_key).filter(|key| !key.is_empty());
     let id = if key.is_some() { context::ENCRYPTED_VOLUME_ID } else { context::VOLUME_ID };
     let entries =
         [(id, volume.volume_id.clone()), (context::EPOCH, epoch.to_string()), (context::NODES, addresses(volume))];
     let entries = entries.into_iter().chain(key.map(|key| (context::WRAPPED_KEY, key.clone())));
+    let entries = entries.chain((access == v1::Access::Reader).then(|| (context::READ_ONLY, "true".to_owned())));
     entries.map(|(name, value)| (name.to_owned(), value)).collect()
 }

@@ -56,6 +56,7 @@ impl Agent {
         epoch: u64,
         nodes: Vec<NodeAddress>,
         key: Option<VolumeKey>,
+        read_only: bool,
     ) -> Result<VolumeStatus, AgentError> {
         let spec = VolumeSpec {
             volume,
@@ -63,6 +64,7 @@ impl Agent {
             mode: AttachMode::Resume { epoch },
             nbd_socket: None,
             device: true,
+            read_only,
             unavailable_after_ms: None,
             key,
         };

@@ -20,6 +20,7 @@ use crate::names;
 pub struct Grant {
     pub volume: VolumeId,
     pub epoch: u64,
+    pub is_read_only: bool,
     pub nodes: Vec<NodeAddress>,
     pub key: Option<WrappedKey>,
 }
@@ -82,7 +83,7 @@ impl Grant {
         let epoch = parse("publish_context.epoch", get(context::EPOCH)?)?;
         let nodes = serde_json::from_str(get(context::NODES)?)
             .map_err(|error| NodeError::Malformed { what: "publish_context.nodes", detail: error.to_string() })?;
-        Ok(Grant { volume, epoch, nodes, key })
+        Ok(Grant { volume, epoch, is_read_only: publish_context.contains_key(context::READ_ONLY), nodes, key })
     }
 }
 

@@ -23,7 +23,7 @@ use super::error::NodeError;
 use super::keys::WrappingKeys;
 use super::plan::{self, Served, Step};
 use super::record::{Record, Records};
-use super::request::{Publish, Stage};
+use super::request::{Grant, Publish, Stage};
 use crate::capability::Kind;
 use crate::locks::Locks;
 
@@ -84,6 +84,7 @@ impl Volumes {
         }
         let served = self.device(stage)?;
         match &stage.access.kind {
+            Kind::Block if stage.grant.is_read_only => Ok(()),
             Kind::Block => {
                 // Marks the volume as formatted, so that no file system is ever created over its user's data. The state
                 // changes one step at a time.
@@ -133,6 +134,10 @@ impl Volumes {
             self.records.save(name, &record)?;
         }
         let served = self.device(stage)?;
+        if stage.access.is_shared {
+            // udev has read the device when it appeared, and other nodes may have written since.
+            file_system::drop_cached_pages(&served.device)?;
+        }
         if stage.access.is_block() {
             publish_device(&served.device, target, *read_only)
         } else {
@@ -219,13 +224,13 @@ impl Volumes {
 
     /// Gets the volume's device in the epoch that was granted.
     fn device(&self, stage: &Stage) -> Result<Served, NodeError> {
-        let (volume, epoch) = (stage.grant.volume, stage.grant.epoch);
+        let Grant { volume, epoch, is_read_only, ref nodes, .. } = stage.grant;
         for _ in 0..TURNS_MAX {
             let status = self.agent.volume(volume)?;
             match plan::device(status.as_ref(), epoch) {
                 Step::Use(served) => return Ok(served),
                 Step::Refuse(refusal) => return Err(refusal.into()),
-                Step::Attach => match self.agent.attach(volume, epoch, stage.grant.nodes.clone(), self.key(stage)?) {
+                Step::Attach => match self.agent.attach(volume, epoch, nodes.clone(), self.key(stage)?, is_read_only) {
                     // The state changed in the meantime: the next attempt reads it again.
                     Ok(_)
                     | Err(AgentError::Call(CallError::Refused {

@@ -176,7 +176,7 @@ impl Volume<'_> {
             volume_id: there.volume_id.clone(),
             holder: holder.to_owned(),
             take_over,
-            lead_node_id: String::new(),
+            ..v1::AttachVolumeRequest::default()
         };
         let attach = self.world.client.call_volume(&there.volume_id, |mut client| {
             let request = request.clone();

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 use super::quantity::size;
 
@@ -51,12 +51,21 @@ pub struct DevUp {
     /// Do not reserve the space of a new cluster's disks, so that they can be larger than their file system
     #[arg(long)]
     pub sparse: bool,
+    /// Also run the servers of these services
+    #[arg(long, value_name = "KIND", value_delimiter = ',', ignore_case = true)]
+    pub serve: Vec<Service>,
     /// Do not restart nodes that die
     #[arg(long)]
     pub no_restart: bool,
     /// Faults to inject into every disk, such as lose-unflushed
     #[arg(long)]
     pub device_fault: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Service {
+    /// File systems that several hosts mount; needs root
+    Share,
 }
 
 #[derive(Subcommand)]

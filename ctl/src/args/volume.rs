@@ -95,6 +95,9 @@ pub enum Volume {
     Fence {
         /// Name or identifier of the volume
         name: String,
+        /// End only the attachment of this host; needed if several hosts share the volume
+        #[arg(long, value_name = "NAME")]
+        holder: Option<String>,
         #[command(flatten)]
         format: Format,
     },
@@ -193,14 +196,23 @@ pub struct Attach {
     #[command(flatten)]
     pub how: AttachHow,
     /// File system to create if the volume has none: ext4 or xfs (default: ext4)
-    #[arg(long, value_name = "TYPE", conflicts_with_all = ["device", "nbd_socket"])]
+    #[arg(long, value_name = "TYPE", conflicts_with_all = ["device", "nbd_socket", "share"])]
     pub fs: Option<FileSystem>,
     /// Create a new file system even if the volume contains data; that data is lost
-    #[arg(long, conflicts_with_all = ["device", "nbd_socket"])]
+    #[arg(long, conflicts_with_all = ["device", "nbd_socket", "share"])]
     pub overwrite: bool,
-    /// Take the volume over from the host that has it attached; writes from that host fail from then on
+    /// Take the volume over from the hosts that have it attached; their writes fail from then on
     #[arg(long)]
     pub take_over: bool,
+    /// Let up to 16 hosts attach the volume at the same time, as a raw device; their programs need O_DIRECT
+    #[arg(long, conflicts_with_all = ["mount", "take_over", "share"])]
+    pub shared: bool,
+    /// Share the volume for reading only
+    #[arg(long, requires = "shared")]
+    pub read_only: bool,
+    /// With --share: see other hosts' changes of names and attributes at once, not after up to a second; slower
+    #[arg(long, conflicts_with_all = ["device", "nbd_socket", "mount"])]
+    pub no_cache: bool,
     /// Fail requests that the volume does not answer within this time; by default, they wait until it does
     #[arg(long, value_name = "SECONDS", value_parser = time::<u32>(SECOND, 1..=u32::MAX.into()))]
     pub unavailable_after: Option<u32>,
@@ -225,6 +237,9 @@ pub struct AttachHow {
     /// Mount the volume at this directory, and create a file system if it has none; needs root
     #[arg(long, value_name = "DIR")]
     pub mount: Option<PathBuf>,
+    /// Mount a share at this directory, as other hosts may at the same time; needs root
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["take_over", "unavailable_after"])]
+    pub share: Option<PathBuf>,
 }
 
 #[derive(Args)]

@@ -238,7 +238,7 @@ async fn create(cluster: &Cluster, request: v1::CreateVolumeRequest) -> Result<v
 
 async fn remove(cluster: &Cluster, temporary: &v1::Volume) -> Result<()> {
     // A restore leaves its volume attached, which prevents the deletion. If it stays so, the deletion reports that.
-    if let Err(error) = volume::fence(cluster, &temporary.volume_id).await {
+    if let Err(error) = volume::fence(cluster, &temporary.volume_id, None).await {
         tracing::debug!("failed to detach volume {}: {error:#}", temporary.name);
     }
     volume::delete(cluster, &temporary.volume_id, true).await.map(drop)

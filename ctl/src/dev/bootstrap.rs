@@ -6,9 +6,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use holdfast_attach_peers::IdentityPaths;
+use holdfast_share_server::Credentials;
 use holdfast_types::id::ReplicaId;
 use holdfast_wire_api::v1;
-use holdfast_wire_transport::pki::{Authority, Identity, Validity};
+use holdfast_wire_transport::pki::{Authority, Identity, Roots, Validity};
 use holdfast_wire_transport::{PeerIdentity, PeerRole};
 
 use super::layout::{ClusterFile, NodeEntry, random_id};
@@ -68,6 +69,17 @@ pub fn agent_identity(dir: &Path, holder: &str) -> Result<IdentityPaths> {
         authority.issue(peer, validity())?.save(&paths.certificate, &paths.key)?;
     }
     Ok(paths)
+}
+
+/// The certificate of the cluster's servers, which is created when it is first needed.
+pub fn service_credentials(dir: &Path) -> Result<Credentials> {
+    let pki = ClusterFile::pki(dir);
+    let [certificate, key, roots] = ["service.pem", "service.key", "ca.pem"].map(|name| pki.join(name));
+    if Identity::load(&certificate, &key).is_err() {
+        let peer = PeerIdentity { role: PeerRole::Service, id: u128::from_be_bytes(random_id()?) };
+        Authority::load(&roots, &pki.join("ca.key"))?.issue_server(peer, validity())?.save(&certificate, &key)?;
+    }
+    Ok(Credentials { identity: Identity::load(&certificate, &key)?, roots: Roots::load(&roots)? })
 }
 
 /// A node uses a file that exists as it is.

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::Write;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use holdfast_types::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 
 const LAYOUT_VERSION: u32 = 1;
+const SERVER_PORT: u16 = 7773;
 /// Time for all nodes to start and to form a cluster.
 const MADE_WITHIN: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -82,6 +83,11 @@ impl ClusterFile {
     /// Directory of the Unix sockets on which agents of this host connect to nodes without TLS.
     pub fn sockets(dir: &Path) -> PathBuf {
         dir.join("sockets")
+    }
+
+    /// Where the server of the shares listens, if one runs.
+    pub fn share_server(&self) -> SocketAddr {
+        (address(self.cluster), SERVER_PORT).into()
     }
 
     pub fn load(dir: &Path) -> Result<ClusterFile> {

@@ -5,11 +5,12 @@ pub mod control;
 pub mod layout;
 pub mod supervisor;
 
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result};
 
-use crate::args::{ClusterOptions, Dev, DevNode, DevUp};
+use crate::args::{ClusterOptions, Dev, DevNode, DevUp, Service};
 use crate::client::{Cluster, block_on};
 use crate::output::print_line;
 use layout::ClusterFile;
@@ -26,7 +27,16 @@ pub fn run(cluster: ClusterOptions, verb: Dev) -> Result<()> {
     control::call(&dir, &command(options.name))
 }
 
+/// The directory of the cluster that the command line names.
+pub fn directory(cluster: ClusterOptions) -> Result<PathBuf> {
+    Ok(cluster.dir.context("no cluster given: add --cluster DIR, the directory given to `dev up`")?.canonicalize()?)
+}
+
 async fn up(options: DevUp) -> Result<()> {
+    let serves_shares = options.serve.contains(&Service::Share);
+    if serves_shares {
+        crate::share::pool::check_user()?;
+    }
     std::fs::create_dir_all(&options.dir).with_context(|| format!("create {}", options.dir.display()))?;
     let dir = options.dir.canonicalize()?;
     let file = if ClusterFile::path(&dir).exists() {
@@ -45,6 +55,7 @@ async fn up(options: DevUp) -> Result<()> {
             disk_bytes: options.disk_size,
             shards: options.shards,
             device_fault: options.device_fault,
+            serves_shares,
         },
         file,
     )

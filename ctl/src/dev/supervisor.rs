@@ -41,6 +41,7 @@ pub struct Options {
     pub disk_bytes: u64,
     pub shards: Option<u8>,
     pub device_fault: Option<String>,
+    pub serves_shares: bool,
 }
 
 enum Running {
@@ -55,6 +56,8 @@ pub struct Supervisor {
     options: Options,
     file: ClusterFile,
     nodes: BTreeMap<String, Running>,
+    /// It restarts the server of the shares.
+    share_supervisor: Option<Child>,
     listener: UnixListener,
     /// Set by the code that bootstraps the cluster, once that is done. The supervisor then records it in
     /// `cluster.json`.
@@ -80,9 +83,13 @@ impl Supervisor {
         let now = Instant::now();
         let nodes = file.nodes.iter().map(|node| (node.name.clone(), Running::Due(now))).collect();
         let is_bootstrapped = Arc::new(AtomicBool::new(file.is_bootstrapped));
-        let mut supervisor = Supervisor { options, file, nodes, listener, is_bootstrapped, is_unsaved: false };
+        let mut supervisor =
+            Supervisor { options, file, nodes, share_supervisor: None, listener, is_bootstrapped, is_unsaved: false };
         supervisor.file.store(&supervisor.options.dir)?;
         supervisor.check_nodes().await?;
+        if supervisor.options.serves_shares {
+            supervisor.share_supervisor = Some(spawn_share_server(&supervisor.options.dir)?);
+        }
         Ok(supervisor)
     }
 
@@ -124,6 +131,13 @@ impl Supervisor {
 
     /// Stops all nodes. A node that still runs after [`STOP_WITHIN`] is killed.
     pub async fn stop_all(&mut self) -> Result<()> {
+        // First, because it needs the nodes to unmount its file systems.
+        if let Some(mut server) = self.share_supervisor.take() {
+            terminate(&server);
+            if tokio::time::timeout(STOP_WITHIN, server.wait()).await.is_err() {
+                tracing::warn!("the server of the shares has not stopped in time");
+            }
+        }
         let names: Vec<String> = self.nodes.keys().cloned().collect();
         for name in &names {
             if let Some(Running::Child(child)) = self.nodes.get(name) {
@@ -294,17 +308,30 @@ fn spawn(options: &Options, file: &ClusterFile, name: &str) -> Result<Child> {
     if let Some(fault) = &options.device_fault {
         command.args(["--device-fault", fault]);
     }
-    // The kernel kills the nodes when their supervisor ends for any reason, so that no node is left running.
-    // SAFETY: prctl is async-signal-safe and touches only the child.
-    unsafe {
-        command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
-            0 => Ok(()),
-            _ => Err(std::io::Error::last_os_error()),
-        });
-    }
+    end_with_this_process(&mut command, libc::SIGKILL);
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
     // With its own process group the node does not receive Ctrl-C from the terminal. Only the supervisor does, and it
     // stops the nodes in order.
     command.process_group(0);
     command.spawn().with_context(|| format!("start {name}"))
+}
+
+fn spawn_share_server(dir: &Path) -> Result<Child> {
+    let log = fs::OpenOptions::new().create(true).append(true).open(log_of(dir, "share-server"))?;
+    let mut command = Command::new(std::env::current_exe().context("find the path of this program")?);
+    command.args(["supervise", "serve", "share"]).env("HOLDFAST_CLUSTER", dir);
+    end_with_this_process(&mut command, libc::SIGTERM);
+    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
+    command.spawn().context("start the server of the shares")
+}
+
+/// The kernel sends the process this signal when the calling thread ends for any reason, so that none is left running.
+pub fn end_with_this_process(command: &mut Command, signal: libc::c_int) {
+    // SAFETY: prctl is async-signal-safe and touches only the child.
+    unsafe {
+        command.pre_exec(move || match libc::prctl(libc::PR_SET_PDEATHSIG, signal) {
+            0 => Ok(()),
+            _ => Err(std::io::Error::last_os_error()),
+        });
+    }
 }

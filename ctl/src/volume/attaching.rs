@@ -15,11 +15,17 @@ use super::local_agent::{agent_dir, call_agent, ensure_agent, status_of};
 use crate::args::{Attach, ClusterOptions, Detach};
 use crate::client::{Cluster, block_on};
 use crate::output::print_line;
-use crate::{device, keys, output, volume};
+use crate::share::mounting;
+use crate::{dev, device, keys, output, share, volume};
+
+/// How long the kernel keeps the names and attributes of a share.
+const SHARE_CACHE_MS: u32 = 1000;
 
 pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
-    let dir =
-        cluster.dir.context("no cluster given: add --cluster DIR, the directory given to `dev up`")?.canonicalize()?;
+    let dir = dev::directory(cluster)?;
+    if let Some(directory) = &options.how.share {
+        return attach_share(&dir, directory, &options);
+    }
     let status = attach_here(&dir, &options)?;
     // The volume is attached, also if its agent is being restarted now.
     if status["device"].is_string()
@@ -36,6 +42,20 @@ pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
     Ok(())
 }
 
+fn attach_share(dir: &Path, directory: &Path, options: &Attach) -> Result<()> {
+    let volume = block_on(volume::get_unless_deleting(&Cluster::open(dir)?, &options.volume))?;
+    let (directory, cache_ms) = (mount_directory(directory)?, if options.no_cache { 0 } else { SHARE_CACHE_MS });
+    let status = mounting::mount(dir, &volume, &directory, cache_ms, &options.agent)?;
+    std::fs::write(name_note(dir, &options.agent, &volume.volume_id), &volume.name)
+        .context("record the share's name")?;
+    output::print_result(options.format, &directory.display().to_string(), &json!(status))
+}
+
+fn mount_directory(directory: &Path) -> Result<PathBuf> {
+    let created = std::fs::create_dir_all(directory).and_then(|()| directory.canonicalize());
+    created.with_context(|| format!("cannot use {} as the directory of the mount", directory.display()))
+}
+
 /// Attaches a volume through an agent of this host, and starts the agent if it is not running. Returns the agent's
 /// status of the volume.
 pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
@@ -46,12 +66,22 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
         "volume {} is still being restored from a backup; wait until that is complete",
         volume.name
     );
+    ensure!(
+        !share::is_share(&volume),
+        "volume {0} is a share: mount it with: holdfast attach {0} --share DIR, or attach a clone of it",
+        volume.name
+    );
+    let is_own_shared =
+        |attachment: &v1::Attachment| attachment.holder == options.agent && attachment.access().is_shared();
+    ensure!(
+        options.shared || !volume.attachments.iter().any(is_own_shared),
+        "this host has volume {0} attached with --shared: add that option, or end the attachment with `holdfast detach \
+         {0}` or `holdfast volume fence {0} --holder {1}`",
+        volume.name,
+        options.agent
+    );
     let key = block_on(keys::unwrap(&options.keys, &volume))?;
-    let directory = options.how.mount.as_ref().map(|directory| {
-        let created = std::fs::create_dir_all(directory).and_then(|()| directory.canonicalize());
-        created.with_context(|| format!("cannot use {} as the directory of the mount", directory.display()))
-    });
-    let directory = directory.transpose()?;
+    let directory = options.how.mount.as_deref().map(mount_directory).transpose()?;
     let call = |command| call_agent(dir, &options.agent, command);
     let attach = || {
         ensure_agent(dir, &options.agent)?;
@@ -59,7 +89,11 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
             let status = status_of(dir, &volume.volume_id, &options.agent)?;
             device::check_unused(directory, status.and_then(|status| device::device_of(&status).ok()).as_deref())?;
         }
-        call(json!({ "command": "attach", "volume": spec(&volume, key.clone(), options)? }))
+        let spec = spec(&volume, key.clone(), options)?;
+        if options.shared {
+            return attach_shared(&cluster, spec, &options.agent, call);
+        }
+        call(json!({ "command": "attach", "volume": spec }))
     };
     let status = match attach() {
         // An agent without volumes shuts down after a minute, which may just have happened. Start another one.
@@ -83,6 +117,26 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
     Ok(status)
 }
 
+/// The control API grants a shared epoch, and the agent serves it.
+fn attach_shared(
+    cluster: &Cluster,
+    mut spec: VolumeSpec,
+    holder: &str,
+    call_agent: impl Fn(Value) -> Result<Value>,
+) -> Result<Value> {
+    let access = if spec.read_only { v1::Access::Reader } else { v1::Access::Writer };
+    let (volume_id, holder) = (spec.volume.to_string(), holder.to_owned());
+    let request = v1::AttachVolumeRequest { volume_id, holder, access: access.into(), ..Default::default() };
+    let granted = block_on(async { Ok(cluster.client().attach_volume(&request).await?) })?;
+    spec.mode = AttachMode::Resume { epoch: granted.epoch };
+    let status = call_agent(json!({ "command": "attach", "volume": spec }));
+    // An agent that is still at work on the command will use the epoch.
+    if status.as_ref().is_err_and(|error| !error.to_string().ends_with("(pending)")) && !granted.already {
+        block_on(async { Ok(cluster.client().detach_volume(&request.volume_id, granted.epoch).await?) })?;
+    }
+    status
+}
+
 /// The agent serves the volume on the NBD socket if there is one, and as a device otherwise.
 fn spec(volume: &v1::Volume, key: Option<VolumeKey>, options: &Attach) -> Result<VolumeSpec> {
     let nbd_socket = options.how.nbd_socket.as_ref().map(std::path::absolute).transpose()?;
@@ -92,6 +146,7 @@ fn spec(volume: &v1::Volume, key: Option<VolumeKey>, options: &Attach) -> Result
         mode: if options.take_over { AttachMode::TakeOver } else { AttachMode::Attach },
         device: nbd_socket.is_none(),
         nbd_socket,
+        read_only: options.read_only,
         unavailable_after_ms: options.unavailable_after.map(|seconds| u64::from(seconds) * 1000),
         key,
     })
@@ -118,19 +173,29 @@ fn name_note(cluster_dir: &Path, agent: &str, volume: &str) -> PathBuf {
 }
 
 pub fn detach(cluster: ClusterOptions, options: Detach) -> Result<()> {
-    let dir =
-        cluster.dir.context("no cluster given: add --cluster DIR, the directory given to `dev up`")?.canonicalize()?;
+    let dir = dev::directory(cluster)?;
     let volume = match attached_as(&dir, &options.agent, &options.volume) {
         Some(volume) => volume,
         None => block_on(volume::get(&Cluster::open(&dir)?, &options.volume))?.volume_id,
     };
+    if let Some(share) = mounting::status(&dir, &volume, &options.agent)? {
+        let lost = mounting::unmount(&dir, &share, &options.agent, options.force)?;
+        let message =
+            if lost == 0 { "detached".to_owned() } else { format!("detached; {lost} writes were not confirmed") };
+        return output::print_result(
+            options.format,
+            &message,
+            &json!({ "detached": options.volume, "unconfirmedWrites": lost }),
+        );
+    }
     let detached = detach_here(&dir, &volume, &options.agent, options.force)?;
     let Some(unconfirmed) = detached["unconfirmed_writes"].as_u64() else {
         return output::print_result(options.format, "detached", &json!({ "detached": options.volume }));
     };
     let message = format!(
         "detached from this host, but the storage nodes did not answer: {unconfirmed} writes were not confirmed, and \
-         the cluster still has the volume attached to this host. To attach it again: holdfast attach {} --take-over",
+         the cluster still has the volume attached to this host. To attach it again: holdfast attach {} --take-over, \
+         or --shared if it was shared",
         options.volume
     );
     output::print_result(
@@ -145,10 +210,11 @@ pub fn detach(cluster: ClusterOptions, options: Detach) -> Result<()> {
 fn attached_as(dir: &Path, agent: &str, name: &str) -> Option<String> {
     let status = call_agent(dir, agent, json!({ "command": "status" })).ok()?;
     let attached = status["volumes"].as_array()?.iter().filter_map(|volume| volume["volume"].as_str());
+    let shares = status["shares"].as_array().into_iter().flatten().filter_map(|share| share["spec"]["volume"].as_str());
     let is_named = |volume: &&str| {
         *volume == name || std::fs::read_to_string(name_note(dir, agent, volume)).is_ok_and(|noted| noted == name)
     };
-    let mut found = attached.filter(is_named);
+    let mut found = attached.chain(shares).filter(is_named);
     // Two volumes can have the same name here: one was deleted, and its name was given to another.
     found.next().filter(|_| found.next().is_none()).map(str::to_owned)
 }

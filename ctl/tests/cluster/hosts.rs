@@ -100,7 +100,7 @@ impl Api {
             volume_id: volume.volume_id.clone(),
             holder: holder.into(),
             take_over,
-            lead_node_id: String::new(),
+            ..v1::AttachVolumeRequest::default()
         };
         let answer = self.client.call_volume(&volume.volume_id, |mut node| {
             let request = request.clone();

@@ -28,6 +28,7 @@ mod requests;
 mod rights;
 mod rot;
 mod shards;
+mod sharing;
 mod slow_disks;
 mod snapshots;
 mod stored;

@@ -11,5 +11,7 @@ mod pods;
 mod postgres;
 mod reclaim;
 mod requests;
+mod shares;
+mod sharing;
 mod ways;
 mod world;

@@ -43,11 +43,11 @@ const EXCUSES: [Excuse; 13] = [
     },
     Excuse {
         reason: "ROX access mode",
-        why: "ReadOnlyMany is not supported: a volume is attached to one node at a time",
+        why: "ReadOnlyMany is supported for raw devices only, and the suite can declare it only together with file systems",
     },
     Excuse {
         reason: "doesn't support RWX",
-        why: "ReadWriteMany is not supported: a volume is attached to one node at a time",
+        why: "ReadWriteMany is supported for raw devices only, and the suite can declare it only together with file systems",
     },
     Excuse { reason: "performance test options", why: "performance of a test cluster is not meaningful" },
     Excuse { reason: "covered by block volume case", why: "the suite tests it with a raw volume" },

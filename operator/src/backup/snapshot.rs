@@ -95,9 +95,12 @@ pub async fn take(
         volumes.push(sources.volume_of(other).await?);
     }
     let desired = backup.spec.consistency;
+    let may_write =
+        |attachment: &v1::Attachment| attachment.access() != v1::Access::Reader && desired != Consistency::None;
+    let writers_of = |volume: &v1::Volume| volume.holders().into_iter().filter(may_write);
     let in_use: Vec<_> =
-        volumes.iter().filter(|volume| !volume.attached_to.is_empty() && desired != Consistency::None).collect();
-    let flush_all = |freeze| join_all(in_use.iter().map(move |volume| flush(sources, volume, freeze)));
+        volumes.iter().flat_map(|volume| writers_of(volume).map(move |writer| (volume, writer.holder))).collect();
+    let flush_all = |freeze| join_all(in_use.iter().map(move |(volume, node)| flush(sources, volume, node, freeze)));
     // No file system is frozen while another one is still flushed for the first time.
     let mut flushed = flush_all(false).await;
     let mut failure = flushed.iter().find_map(|result| Some((Consistency::None, result.as_ref().err()?.clone())));
@@ -145,9 +148,8 @@ struct Flushed {
     request: v1::ThawVolumeRequest,
 }
 
-async fn flush(sources: &Sources<'_>, volume: &v1::Volume, freeze: bool) -> Result<Flushed, String> {
-    let mut host =
-        hosts::connect(sources.context, &sources.cluster, Some(&volume.attached_to), FLUSH_WITHIN).await?.remove(0);
+async fn flush(sources: &Sources<'_>, volume: &v1::Volume, node: &str, freeze: bool) -> Result<Flushed, String> {
+    let mut host = hosts::connect(sources.context, &sources.cluster, Some(node), FLUSH_WITHIN).await?.remove(0);
     let answer = host.client.flush_volume(v1::FlushVolumeRequest { volume: volume.name.clone(), freeze }).await;
     let freeze_id =
         answer.map_err(|status| format!("the CSI plugin on {}: {}", host.node, status.message()))?.get_ref().freeze_id;

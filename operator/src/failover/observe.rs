@@ -89,7 +89,9 @@ fn is_csi_controller(cluster: &StorageCluster, pod: &Pod) -> bool {
 async fn claims(client: &Client, pods: &[Pod]) -> Result<Claims, kube::Error> {
     let used: BTreeSet<(String, String)> = pods
         .iter()
-        .flat_map(|pod| pods::claims_of(pod).into_iter().map(|claim| (pod.namespace().unwrap_or_default(), claim)))
+        .flat_map(|pod| {
+            holdfast_crds::pods::claims_of(pod).into_iter().map(|claim| (pod.namespace().unwrap_or_default(), claim))
+        })
         .collect();
     let disks = stream::iter(used).map(|(namespace, name)| async move {
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &namespace);

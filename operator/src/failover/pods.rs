@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_crds::names::{CSI_DRIVER, FAILOVER};
+use holdfast_crds::pods::{claim_of, has_ended};
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, Pod, PodSpec, Volume};
 use kube::{Resource as _, ResourceExt as _};
 
@@ -41,25 +42,9 @@ impl PodOnNode {
     }
 }
 
-/// Names of the claims that the pod uses.
-pub fn claims_of(pod: &Pod) -> Vec<String> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.filter_map(|volume| claim_of(pod, volume)).collect()
-}
-
-fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
-    match (&volume.persistent_volume_claim, &volume.ephemeral) {
-        (Some(source), _) => Some(source.claim_name.clone()),
-        // Kubernetes creates the claim of a generic ephemeral volume under this name.
-        (None, Some(_)) => Some(format!("{}-{}", pod.name_any(), volume.name)),
-        (None, None) => None,
-    }
-}
-
 /// `None`: the pod has ended.
 pub fn on_node(pod: &Pod, claims: &Claims) -> Option<PodOnNode> {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    let spec = pod.spec.as_ref().filter(|_| !matches!(phase, Some("Succeeded" | "Failed")))?;
+    let spec = pod.spec.as_ref().filter(|_| !has_ended(pod))?;
     let (mut volumes, mut foreign) = (Vec::new(), None);
     for volume in spec.volumes.iter().flatten() {
         let claim = claim_of(pod, volume);

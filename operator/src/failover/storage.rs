@@ -159,11 +159,11 @@ fn judge(kube_node: &str, volume_ids: &[String], nodes: &[(String, String)], ans
         let Some((name, replica)) = replicas.max_by_key(|(_, replica)| replica.term) else {
             return Attachment::Unknown("it has no leader, and only a leader can fence it".to_owned());
         };
-        if replica.attached_to != kube_node {
+        let Some(held) = replica.holders().into_iter().find(|attachment| attachment.holder == kube_node) else {
             return Attachment::Over;
-        }
+        };
         let leader = nodes.iter().find(|(node, _)| node == name).map(|(_, address)| address.clone());
-        Attachment::Here(Epoch { volume_id: id.clone(), number: replica.epoch, leader: leader.unwrap_or_default() })
+        Attachment::Here(Epoch { volume_id: id.clone(), number: held.epoch, leader: leader.unwrap_or_default() })
     };
     Answer { agent, volumes: volume_ids.iter().map(|id| (id.clone(), attachment(id))).collect() }
 }
@@ -215,5 +215,15 @@ mod tests {
             matches!(judged(vec![with(Some(&[])), with(None)]).0, Presence::Unknown(why) if why.contains("main-1"))
         );
         assert!(matches!(judged(vec![]).0, Presence::Unknown(_)));
+    }
+
+    #[test]
+    fn a_silent_node_that_shares_a_volume_is_fenced_by_its_own_epoch() {
+        let writer =
+            |holder: &str, epoch| v1::Attachment { holder: holder.into(), epoch, access: v1::Access::Writer.into() };
+        let attachments = vec![writer("worker-1", 4), writer("worker-2", 5)];
+        let shared = answer(v1::LocalReplica { attachments, ..replica(true, 3, "worker-2", 5) }, Some(&[]));
+        let epoch = Epoch { volume_id: "v".into(), number: 4, leader: "10.0.0.0:7701".into() };
+        assert_eq!(judged(vec![shared]).1, Attachment::Here(epoch));
     }
 }

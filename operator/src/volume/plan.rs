@@ -363,7 +363,8 @@ fn kept(volume: &v1::Volume) -> Option<(Reason, String)> {
         let message = format!(
             "it is attached to {} (epoch {}): delete the pods that use it, and its data is deleted after it is \
              detached",
-            volume.attached_to, volume.epoch
+            volume.holder_names(),
+            volume.epoch
         );
         return Some((Reason::Attached, message));
     }

@@ -151,10 +151,13 @@ fn learn(status: &mut VolumeStatus, volume: &v1::Volume, deleting: bool, shares:
     if status.snapshots.is_empty() && !shares {
         status.usage = None;
     }
-    status.attachment = (!volume.attached_to.is_empty()).then(|| Attachment {
-        node: volume.attached_to.clone(),
-        epoch: i64::try_from(volume.epoch).unwrap_or(i64::MAX),
-    });
+    let holders = volume.holders();
+    status.attachment = holders.last().map(attachment);
+    status.shared_attachments = holders.iter().filter(|holder| holder.access().is_shared()).map(attachment).collect();
+}
+
+fn attachment(attachment: &v1::Attachment) -> Attachment {
+    Attachment { node: attachment.holder.clone(), epoch: i64::try_from(attachment.epoch).unwrap_or(i64::MAX) }
 }
 
 /// The current snapshots. Their measured sizes are dropped if a snapshot was created or deleted, because that changes

@@ -3,6 +3,7 @@
 mod failover;
 mod ownership;
 mod scale;
+mod sharing;
 
 use std::time::{Duration, Instant, SystemTime};
 

@@ -109,7 +109,8 @@ impl World {
         let grant = self.controller.controller_publish_volume(request).await.unwrap().into_inner().publish_context;
         let volume = grant["volumeId"].parse().unwrap();
         let epoch = grant["epoch"].parse().unwrap();
-        let status = self.agent.attach(volume, epoch, serde_json::from_str(&grant["nodes"]).unwrap(), None).unwrap();
+        let status =
+            self.agent.attach(volume, epoch, serde_json::from_str(&grant["nodes"]).unwrap(), None, false).unwrap();
         let result = work(&status.device.unwrap());
         self.agent.release(volume, false).unwrap();
         let request = csi::ControllerUnpublishVolumeRequest {

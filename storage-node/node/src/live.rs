@@ -13,7 +13,7 @@ use holdfast_types::id::{ClusterId, NodeId};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::peer::disks::Disks;
 use holdfast_wire_protocol::wire::Encoded;
-use holdfast_wire_transport::{ConnectionId, Frame, PeerRole, TransportEvent};
+use holdfast_wire_transport::{CloseReason, ConnectionId, Frame, PeerRole, TransportEvent};
 use mio::Events;
 use tokio::sync::oneshot;
 
@@ -206,16 +206,20 @@ impl Live {
     fn on_transport_event(&mut self, now: Timestamp, event: TransportEvent) {
         match event {
             TransportEvent::Connected { connection, identity, holder, version, is_narrow, .. } => {
-                match NodeId::from_bytes(identity.id.to_be_bytes()).filter(|_| identity.role == PeerRole::Node) {
-                    Some(node) => {
+                match (identity.role, NodeId::from_bytes(identity.id.to_be_bytes()), holder) {
+                    (PeerRole::Node, Some(node), _) => {
                         self.sockets.peers.on_connected(node, connection);
                         self.sockets.peers.note_width(node, is_narrow);
                         self.router.on_node_connected(&mut self.sockets, connection, node, version);
                     }
-                    // Every `node-agent` has a holder, and no other role has one.
-                    None => {
-                        let role = holder.map_or(ClientRole::Agent, ClientRole::NodeAgent);
-                        self.router.on_client_connected(connection, role);
+                    (PeerRole::Agent | PeerRole::Admin, ..) => {
+                        self.router.on_client_connected(connection, ClientRole::Agent)
+                    }
+                    (PeerRole::NodeAgent, _, Some(holder)) => {
+                        self.router.on_client_connected(connection, ClientRole::NodeAgent(holder));
+                    }
+                    (role @ (PeerRole::Node | PeerRole::NodeAgent | PeerRole::Mover | PeerRole::Service), ..) => {
+                        self.sockets.transport.refuse(connection, &CloseReason::RoleNotAllowed { role });
                     }
                 }
             }

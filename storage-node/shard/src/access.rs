@@ -45,8 +45,8 @@ pub(crate) fn judge(role: &ClientRole, volume: &Volume, request: &Request) -> Re
         // The log entry that grants this epoch to another holder may be on its way.
         return Err(Denial::NotGranted { epoch });
     }
-    match volume.attachment() {
-        Some(attachment) if epoch == volume.epoch() && attachment.holder.as_str() != &**host => {
+    match volume.attachment(epoch) {
+        Some(attachment) if attachment.holder.as_str() != &**host => {
             let (holder, host) = (attachment.holder.to_string(), host.to_string());
             Err(Denial::OtherHolder { epoch, holder, host })
         }

@@ -5,7 +5,7 @@
 //! the volume keeps it under the same epoch, without a log entry. That is only correct for a state in which this
 //! replica provably led and no other attachment was in progress; the group ensures both.
 
-use holdfast_storage_node_volume::{Command, Name, Outcome, Volume};
+use holdfast_storage_node_volume::{Access, Attachment, Command, Name, Outcome, Volume};
 use holdfast_types::id::NodeId;
 use holdfast_types::log::LogIndex;
 use holdfast_wire_protocol::session::Epoch;
@@ -18,6 +18,7 @@ pub(crate) struct Attaching {
     pub(crate) token: u64,
     pub(crate) holder: Name,
     pub(crate) instance: Instance,
+    pub(crate) access: Access,
     pub(crate) take_over: bool,
     pub(crate) lead: Option<NodeId>,
 }
@@ -29,20 +30,27 @@ pub(crate) enum Decision {
 
 impl Attaching {
     pub(crate) fn decide(self, volume: &Volume) -> Decision {
-        let epoch = volume.epoch();
-        match volume.attachment() {
-            Some(attachment) if attachment.holder == self.holder => {
-                Decision::Answer(AdminReply::Attached { epoch, already: true })
-            }
-            Some(attachment) if !self.take_over => {
-                let holder = attachment.holder.to_string();
-                Decision::Answer(AdminReply::Failed(AdminError::AttachedElsewhere { holder, epoch }))
-            }
-            _ => {
-                let Attaching { holder, instance, take_over, lead, .. } = self;
-                Decision::Propose(Command::Attach { holder, instance, take_over }, Order::Attach { lead })
-            }
+        let Attaching { holder, instance, access, take_over, lead, .. } = self;
+        let attachments = volume.attachments();
+        let is_same = |attachment: &&Attachment| attachment.holder == holder && attachment.access == access;
+        if let Some(attachment) = attachments.iter().find(is_same) {
+            return Decision::Answer(AdminReply::Attached { epoch: attachment.epoch, already: true });
         }
+        // That includes the holder's own attachment with other access, whose device may be in use.
+        let is_in_the_way = |attachment: &&Attachment| match access.is_shared() {
+            true => !attachment.access.is_shared() || attachment.holder == holder,
+            false => !take_over,
+        };
+        if let Some(attachment) = attachments.iter().rfind(is_in_the_way) {
+            let (holder, epoch) = (attachment.holder.to_string(), attachment.epoch);
+            return Decision::Answer(AdminReply::Failed(AdminError::AttachedElsewhere { holder, epoch }));
+        }
+        if !access.is_shared() {
+            return Decision::Propose(Command::Attach { holder, instance, take_over }, Order::Attach { lead });
+        }
+        // The leader stays with the holders that are at work.
+        let order = Order::Attach { lead: lead.filter(|_| attachments.is_empty()) };
+        Decision::Propose(Command::AttachShared { holder, instance, read_only: access == Access::Reader }, order)
     }
 }
 
@@ -66,6 +74,7 @@ impl Order {
             (Order::Attach { .. }, Outcome::AttachedElsewhere { holder, epoch }) => {
                 AdminReply::Failed(AdminError::AttachedElsewhere { holder: holder.to_string(), epoch: *epoch })
             }
+            (Order::Attach { .. }, Outcome::TooManyHolders) => AdminReply::Failed(AdminError::TooManyHolders),
             (Order::Detach { .. }, Outcome::Detached) => AdminReply::Detached,
             (Order::Detach { epoch }, Outcome::Stale { epoch: latest }) if *epoch > *latest => {
                 AdminReply::Failed(AdminError::UnknownEpoch { epoch: *epoch, latest: *latest })

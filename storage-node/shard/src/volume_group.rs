@@ -15,6 +15,7 @@ mod attachments;
 mod invariants;
 mod io;
 mod proposals;
+mod recent_io;
 mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +38,7 @@ use crate::state_machines::VolumeStateMachine;
 use crate::volume_group::attachments::Doubted;
 use crate::volume_group::io::{ClientRead, Requester};
 use crate::volume_group::proposals::Proposal;
+use crate::volume_group::recent_io::RecentIo;
 use crate::waiting::{Backlog, WritePause};
 
 /// A replica more than this many entries behind its leader cannot take over immediately.
@@ -71,6 +73,8 @@ pub(crate) struct VolumeGroup {
     /// Connections that have sent requests for this volume and are open. They are notified when this node begins to
     /// serve it.
     clients: BTreeSet<ClientId>,
+    /// Which holders have sent reads and writes to this replica lately.
+    recent_io: RecentIo,
     /// Set while writes are paused for a snapshot: from the request of the control API until the snapshot, the deadline
     /// or the end of the leadership.
     write_pause: Option<WritePause>,
@@ -98,6 +102,7 @@ impl VolumeGroup {
             proposals: BTreeMap::new(),
             reads: BTreeMap::new(),
             clients: BTreeSet::new(),
+            recent_io: RecentIo::default(),
             write_pause: None,
             lapsed: None,
             turned_away: BTreeSet::new(),
@@ -153,8 +158,9 @@ impl VolumeGroup {
     pub(crate) fn on_client(&mut self, core: &mut Core, client: ClientId, role: &ClientRole, request: Request) {
         assert_eq!(request.volume(), self.volume(), "the shard passes a request to its volume");
         if let Request::Local { epoch, node, .. } = request {
-            let is_attached = self.state().attachment().is_some() && self.state().epoch() == epoch;
-            let is_allowed = is_attached && access::judge(role, self.state(), &request).is_ok();
+            let is_alone = self.state().attachments().len() == 1 || self.recent_io.is_alone(core.now, epoch);
+            let is_attached = self.state().attachment(epoch).is_some();
+            let is_allowed = is_attached && is_alone && access::judge(role, self.state(), &request).is_ok();
             if let Some(shard) = self.shard_of(node).filter(|_| is_allowed && self.serving.is_some()) {
                 self.replica.hand_over_if_current(&mut core.context(), shard);
             }

@@ -115,6 +115,8 @@ pub enum FaultKind {
     LateLeader,
     /// An agent detaches the volume; another one attaches.
     Detach,
+    /// Several hosts attach a volume at the same time, or one of them restarts, leaves or is fenced.
+    Sharing,
     Resize,
     /// A snapshot of a volume is taken, or one is deleted.
     Snapshot,
@@ -144,7 +146,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    pub const ALL: [FaultKind; 41] = [
+    pub const ALL: [FaultKind; 42] = [
         FaultKind::Kill,
         FaultKind::PowerLoss,
         FaultKind::PowerLossOfAll,
@@ -175,6 +177,7 @@ impl FaultKind {
         FaultKind::TakeOver,
         FaultKind::LateLeader,
         FaultKind::Detach,
+        FaultKind::Sharing,
         FaultKind::Resize,
         FaultKind::Snapshot,
         FaultKind::DiskWiped,
@@ -251,6 +254,7 @@ impl FaultKind {
             self,
             FaultKind::TakeOver
                 | FaultKind::Detach
+                | FaultKind::Sharing
                 | FaultKind::Resize
                 | FaultKind::Snapshot
                 | FaultKind::ReplicaCount

@@ -27,7 +27,7 @@ pub const OPERATIONS_MIN: u64 = 2_000;
 pub const FAULTS_MIN: u64 = 3;
 
 /// Events that must occur in some of many seeds; otherwise the success of these seeds proves little.
-pub const MARKS: [&str; 32] = [
+pub const MARKS: [&str; 34] = [
     "a second leader",
     "a restart",
     "a checkpoint",
@@ -36,6 +36,8 @@ pub const MARKS: [&str; 32] = [
     "a straggler of a closed session",
     "a request refused for lack of space",
     "a detach",
+    "several holders at work",
+    "one of several holders fenced",
     "a resize under load",
     "a replica behind the log",
     "a rebuild by delta",

@@ -77,6 +77,8 @@ pub struct Target {
     sectors: Checker,
     /// The agent that may be attached.
     pub agent: Option<u32>,
+    /// The agents that may share the volume.
+    pub sharers: Vec<u32>,
     pub completed: u64,
 }
 
@@ -89,6 +91,7 @@ impl Target {
             blocks: Checker::new(volume, salt),
             sectors: Checker::of_sectors(volume, !salt),
             agent: None,
+            sharers: Vec::new(),
             completed: 0,
         }
     }
@@ -98,7 +101,7 @@ impl Target {
         let (blocks, sectors) = (size_bytes / Unit::Blocks.bytes(), size_bytes / Unit::Sectors.bytes());
         let blocks = self.blocks.of_clone(volume, blocks, Moment::BEGINNING..late.block);
         let sectors = self.sectors.of_clone(volume, sectors, Moment::BEGINNING..late.sector);
-        Target { volume, replicas, size_bytes, blocks, sectors, agent: None, completed: 0 }
+        Target { volume, replicas, size_bytes, blocks, sectors, agent: None, sharers: Vec::new(), completed: 0 }
     }
 
     pub fn late(&self) -> Late {
@@ -121,6 +124,12 @@ impl Target {
     pub fn on_attached(&mut self, session: Session) {
         self.blocks.on_opened(SessionNumber(session.0));
         self.sectors.on_opened(SessionNumber(session.0));
+    }
+
+    /// One session of a shared volume is closed.
+    pub fn on_closed(&mut self, session: Session) {
+        self.blocks.on_closed(SessionNumber(session.0));
+        self.sectors.on_closed(SessionNumber(session.0));
     }
 
     /// Reads that together cover every block that a write was submitted for.
@@ -169,6 +178,12 @@ pub struct Agent {
     pub session: Option<Session>,
     pub epoch: Option<Epoch>,
     pub alive: bool,
+    /// Its epoch is one of several.
+    pub is_shared: bool,
+    /// The session of the agent before it, which its own closes.
+    pub former_session: Option<Session>,
+    /// Its epoch had ended before it submitted the request with this number.
+    fenced_from: u64,
     attaches: bool,
     pending: BTreeMap<RequestId, Pending>,
     next: u64,
@@ -188,7 +203,8 @@ impl Agent {
         let mut options =
             ClientOptions::new(volume, note.nodes.clone(), self.holder.clone(), instance(prng), requested);
         Inheritance { epoch: note.epoch, is_device: true }.resume(&mut options);
-        Some(Agent::start(now, self.target, options, Some(note)))
+        let (is_shared, former_session) = (self.is_shared, self.session.or(self.former_session));
+        Some(Agent { is_shared, former_session, ..Agent::start(now, self.target, options, Some(note)) })
     }
 
     fn start(now: Timestamp, target: usize, mut options: ClientOptions, note: Option<Note>) -> Agent {
@@ -205,6 +221,9 @@ impl Agent {
             session: None,
             epoch: None,
             alive: true,
+            is_shared: false,
+            former_session: None,
+            fenced_from: u64::MAX,
             attaches: matches!(mode, Mode::Attach { .. }),
             pending: BTreeMap::new(),
             next: 0,
@@ -229,6 +248,11 @@ impl Agent {
     pub fn on_attached(&mut self, epoch: Epoch, session: Session) {
         (self.session, self.epoch) = (Some(session), Some(epoch));
         self.note.get_or_insert_with(|| Note { epoch, nodes: self.nodes.noted().to_vec(), has_moved: false });
+    }
+
+    /// The control API has confirmed the end of its epoch.
+    pub fn on_epoch_ended(&mut self) {
+        self.fenced_from = self.fenced_from.min(self.next + 1);
     }
 
     /// A leader has reported other nodes than the client knew.
@@ -304,6 +328,9 @@ impl Agent {
             Ok(data) => data,
             Err(error) => return Ok(Some(error)),
         };
+        if id.0 >= self.fenced_from {
+            return Err(format!("{id:?} of {} succeeds, although its epoch had ended before", self.holder));
+        }
         target.completed += 1;
         match pending {
             Pending::Mutation(unit, write) => target.checker(unit).end_mutation(write),

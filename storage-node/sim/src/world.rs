@@ -32,6 +32,7 @@ use crate::host::Host;
 use crate::workload::{Agent, Late, Mix, Target};
 use crate::world::routing::Socket;
 use crate::world::strikes::agents::LateAttachment;
+use crate::world::strikes::sharing::SharingRequest;
 use holdfast_testkit_random::Prng;
 
 /// Replicas of a volume that begins with a snapshot.
@@ -85,6 +86,8 @@ pub enum Timer {
     Restored(usize),
     /// An attachment that a former leader does not know of advances.
     LateAttachment,
+    /// A request for a host that shares a volume advances.
+    Sharing,
 }
 
 /// How the workload behaves.
@@ -139,6 +142,8 @@ pub struct World {
     pub kill_next_leader: bool,
     /// An attachment under way that a former leader does not know of.
     pub late_attachment: Option<LateAttachment>,
+    /// The request under way for a host that shares a volume.
+    pub sharing_request: Option<SharingRequest>,
     /// Print what happens.
     pub verbose: bool,
     /// Events processed so far.
@@ -184,6 +189,7 @@ impl World {
             contradiction: None,
             kill_next_leader: false,
             late_attachment: None,
+            sharing_request: None,
             verbose,
             events: 0,
             elected: BTreeMap::new(),
@@ -352,6 +358,7 @@ impl World {
             }
             Timer::Restored(number) => self.hosts[number].restore(),
             Timer::LateAttachment => self.advance_late_attachment(),
+            Timer::Sharing => self.advance_sharing_request(),
             Timer::SetBack(attempts_left) => self.set_disk_back(attempts_left),
             Timer::Replace => self.replace_disk(),
             Timer::CheckSuccessors => return self.check_successors(),

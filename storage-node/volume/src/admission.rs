@@ -24,13 +24,14 @@ use holdfast_testkit_planted::Bug;
 use holdfast_types::block::{Error, Operation};
 use holdfast_wire_protocol::session::{Epoch, SESSION_WINDOW, Session, Stamp};
 
+use crate::attachments::Access;
 use crate::change::{Change, Edge};
 use crate::range::{BLOCK, BlockRange};
 use crate::volume::{Outcome, Volume};
 use crate::window::{Known, well_formed};
 
-/// The most requests admitted and not applied: one session window, and a second one for late requests of a session that
-/// was just closed.
+/// The most requests admitted and not applied while a volume has one holder: a session window, and a second one for late
+/// requests of a session that was just closed. Each further holder adds a window.
 pub const REQUESTS_MAX: usize = 2 * SESSION_WINDOW as usize;
 /// The most data, in bytes, of requests that wait for others or for their edge blocks; the data is dropped when they
 /// are proposed.
@@ -68,7 +69,7 @@ type Order = u64;
 /// request. It comes back when the request is completed.
 #[derive(Debug)]
 pub struct Admission<T> {
-    /// All requests admitted and not completed; at most [`REQUESTS_MAX`]. Every other table here refers to them.
+    /// All requests admitted and not completed; see [`REQUESTS_MAX`]. Every other table here refers to them.
     requests: BTreeMap<Order, Request<T>>,
     /// The request of each stamp; as many as `requests`.
     by_stamp: BTreeMap<(Epoch, Session, u64), Order>,
@@ -169,7 +170,8 @@ impl<T> Admission<T> {
         }
         let change = Change::from_operation(operation);
         let data_bytes = change.data_bytes();
-        if self.requests.len() == REQUESTS_MAX || self.waiting_bytes + data_bytes > WAITING_BYTES_MAX {
+        let requests_max = REQUESTS_MAX + volume.attachments().len().saturating_sub(1) * SESSION_WINDOW as usize;
+        if self.requests.len() >= requests_max || self.waiting_bytes + data_bytes > WAITING_BYTES_MAX {
             return Err(AdmitError::Busy);
         }
 
@@ -398,18 +400,22 @@ fn key(stamp: &Stamp) -> (Epoch, Session, u64) {
 /// The answer to a request that needs no entry, because no later entry can change the answer: closed epochs and
 /// sessions stay closed, and effects of writes are permanent.
 fn early_answer(volume: &Volume, stamp: &Stamp) -> Option<Result<(), Error>> {
-    let (epoch, session) = (volume.epoch(), volume.session());
-    if stamp.epoch < epoch || stamp.session < session {
+    let is_hidden = stamp.epoch < volume.epoch() && holdfast_testkit_planted::is(Bug::EarlierHolderFenced);
+    // If an epoch or a session is not known here yet, the order of the log decides.
+    let Some(attachment) = volume.attachment(stamp.epoch).filter(|_| !is_hidden) else {
+        let has_ended = stamp.epoch <= volume.epoch() || stamp.session < volume.session();
+        return has_ended.then_some(Err(Error::Fenced));
+    };
+    if stamp.session < attachment.session || attachment.access == Access::Reader {
         return Some(Err(Error::Fenced));
     }
-    if stamp.epoch > epoch || stamp.session > session {
-        return None; // The session is not known here yet: the order of the log decides.
+    if stamp.session > attachment.session {
+        return None;
     }
-    match volume.attachment().map(|attachment| attachment.window.known(stamp)) {
-        None => Some(Err(Error::Fenced)),
-        Some(Known::Applied) => Some(Ok(())),
-        Some(Known::Forgotten) => Some(result_of(&Outcome::Forgotten)),
-        Some(Known::New) => None,
+    match attachment.window.known(stamp) {
+        Known::Applied => Some(Ok(())),
+        Known::Forgotten => Some(result_of(&Outcome::Forgotten)),
+        Known::New => None,
     }
 }
 
@@ -423,6 +429,7 @@ fn result_of(outcome: &Outcome) -> Result<(), Error> {
         Outcome::Malformed
         | Outcome::Attached { .. }
         | Outcome::AttachedElsewhere { .. }
+        | Outcome::TooManyHolders
         | Outcome::Stale { .. }
         | Outcome::Detached
         | Outcome::Resized

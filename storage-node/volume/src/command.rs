@@ -16,6 +16,8 @@ use crate::range::{BLOCK, BLOCK_U64};
 
 /// The version of every kind below; a later version of a kind gets a separate constant.
 const VERSION: u8 = 1;
+/// The first version of log entries with [`Command::AttachShared`].
+const SHARED_VERSION: u16 = 7;
 
 /// The most blocks of one write: a request of 1 MiB that starts within a block touches one block more than 256.
 pub const WRITE_BLOCKS_MAX: u32 = REQUEST_BYTES_MAX / BLOCK as u32 + 1;
@@ -59,6 +61,12 @@ pub enum Command {
         holder: Name,
         instance: Instance,
         take_over: bool,
+    },
+    /// Grants an epoch beside those of other holders that share the volume.
+    AttachShared {
+        holder: Name,
+        instance: Instance,
+        read_only: bool,
     },
     OpenSession {
         epoch: Epoch,
@@ -128,6 +136,7 @@ mod kind {
     pub const TAKE_SNAPSHOT: u8 = 8;
     pub const DELETE_SNAPSHOT: u8 = 9;
     pub const DESCRIBE: u8 = 10;
+    pub const ATTACH_SHARED: u8 = 11;
 }
 
 const FLAG_DISCARD: u8 = 1;
@@ -154,6 +163,7 @@ impl Command {
     /// The first entry version that has this kind of command, from 1; 1 where the header is not a known command.
     pub fn version(header: &[u8]) -> u16 {
         match header.first() {
+            Some(&kind::ATTACH_SHARED) => SHARED_VERSION,
             Some(&kind::DESCRIBE) if header.len() > SHORT_DESCRIBE_BYTES_MAX => 5,
             Some(&(kind::TAKE_SNAPSHOT | kind::DELETE_SNAPSHOT | kind::DESCRIBE)) => 2,
             _ => 1,
@@ -206,6 +216,12 @@ impl Command {
                 begin(&mut out, kind::ATTACH);
                 out.put_u128_le(instance.0);
                 out.put_u8(u8::from(*take_over));
+                put_text(&mut out, holder.as_str());
+            }
+            Command::AttachShared { holder, instance, read_only } => {
+                begin(&mut out, kind::ATTACH_SHARED);
+                out.put_u128_le(instance.0);
+                out.put_u8(u8::from(*read_only));
                 put_text(&mut out, holder.as_str());
             }
             Command::OpenSession { epoch, instance } => {
@@ -268,6 +284,11 @@ impl Command {
                 let instance = Instance(reader.u128("instance")?);
                 let take_over = reader.flag("take-over")?;
                 Command::Attach { holder: read_name(&mut reader)?, instance, take_over }
+            }
+            kind::ATTACH_SHARED => {
+                let instance = Instance(reader.u128("instance")?);
+                let read_only = reader.flag("read-only")?;
+                Command::AttachShared { holder: read_name(&mut reader)?, instance, read_only }
             }
             kind::OPEN_SESSION => Command::OpenSession {
                 epoch: Epoch(reader.u64("epoch")?),

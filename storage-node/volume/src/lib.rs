@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admission;
+pub mod attachments;
 mod change;
 pub mod command;
 pub mod name;
@@ -18,6 +19,7 @@ pub mod volume;
 pub mod window;
 
 pub use admission::{Admission, AdmitError, Step};
+pub use attachments::{Access, Attachment};
 pub use command::{Command, DecodeError};
 pub use name::Name;
 pub use range::ReadRange;

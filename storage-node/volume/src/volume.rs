@@ -7,17 +7,16 @@
 //!
 //! Invariants:
 //! 1. State and outcomes depend only on the applied entries and their indices.
-//! 2. The log position decides: an entry whose epoch or session is not the current one *at its position* changes
-//!    nothing ([`Outcome::Fenced`]), whatever its proposer believed.
+//! 2. The log position decides: an entry whose epoch or session is not open *at its position* changes nothing
+//!    ([`Outcome::Fenced`]), whatever its proposer believed.
 //! 3. A sequence of a session takes effect at most once; a later entry with the same sequence is a
 //!    [`Outcome::Duplicate`].
-//! 4. `epoch` and `session` only rise. A session is open exactly while a holder is attached.
+//! 4. Those of the [attachments](crate::attachments).
 //! 5. A snapshot is identified by its entry's index, and is listed exactly while the store has to keep its blocks.
 //! 6. The encoded state is bounded by [`crate::volume::STATE_BYTES_MAX`].
 
 mod state;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,16 +26,12 @@ use holdfast_types::change::Mutation;
 use holdfast_types::id::{SnapshotId, VolumeId};
 use holdfast_wire_protocol::session::{Epoch, Formatted, Instance, Session, Stamp};
 
+use crate::attachments::{Access, Attachment, Attachments};
 use crate::command::{Command, DecodeError};
 use crate::name::Name;
 use crate::range::{BLOCK, BLOCK_U64};
 pub use crate::volume::state::STATE_BYTES_MAX;
-use crate::window::{Known, Window, well_formed};
-
-/// The number of instances remembered after their session closed, so that a late duplicate of their `Attach` or
-/// `OpenSession` is not taken for a new request. A duplicate that arrives after this many later sessions would be. That
-/// is practically impossible: a client repeats a request within seconds, while a session lasts as long as a process.
-pub const FORMER_INSTANCES_MAX: usize = 16;
+use crate::window::{Known, well_formed};
 
 /// The most snapshots of one volume: each has a map that is read when the disk is opened, and a name in every encoded
 /// state.
@@ -61,14 +56,7 @@ pub struct Volume {
     pub(crate) applied: u64,
     /// How far the volume's file system has been created; only advances.
     pub(crate) formatted: Formatted,
-    /// The latest epoch granted, also after it ended; 0 before the first. Raised by every attachment.
-    pub(crate) epoch: Epoch,
-    /// The latest session opened, also after it was closed; 0 before the first. Raised by every new session.
-    pub(crate) session: Session,
-    /// The present holder and its open session; `None` while the volume is not attached.
-    pub(crate) attachment: Option<Attachment>,
-    /// Instances of closed sessions, the latest last, without duplicates; at most [`FORMER_INSTANCES_MAX`].
-    pub(crate) former: VecDeque<Instance>,
+    pub(crate) attachments: Attachments,
     /// The snapshots, the oldest first; names and identifiers are unique.
     pub(crate) snapshots: Vec<Snapshot>,
     /// The desired settings of the volume, as last stored; empty before the first time. Kept in every replica so that
@@ -96,15 +84,6 @@ pub enum Keeping {
     Drop { index: u64 },
 }
 
-/// The holder that has the volume attached in the current epoch, and its open session.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attachment {
-    pub holder: Name,
-    /// The instance that opened the session.
-    pub instance: Instance,
-    pub window: Window,
-}
-
 /// The outcome of an entry, the same on every replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -115,7 +94,7 @@ pub enum Outcome {
     /// A write or zero below the session's low-water mark: the client has received its answer or given up on it.
     /// Nothing changes now. Whether it ever took effect is not known any more, so it must not be reported as a success.
     Forgotten,
-    /// The entry's epoch or session is not the current one at this index.
+    /// The entry's epoch or session is not open at this index, or may only read.
     Fenced,
     /// The range lies beyond the end of the volume at this index. The sequence is not recorded: the same stamp may
     /// succeed after a resize.
@@ -123,7 +102,7 @@ pub enum Outcome {
     /// The stamp violates `1 <= oldest <= sequence < oldest + SESSION_WINDOW`. Admission refuses such stamps; one that
     /// is applied anyway changes nothing, and does not stop the replicas as undecodable bytes would.
     Malformed,
-    /// `Attach` or `OpenSession` succeeded, now or before.
+    /// `Attach`, `AttachShared` or `OpenSession` succeeded, now or before.
     Attached {
         epoch: Epoch,
         session: Session,
@@ -133,7 +112,9 @@ pub enum Outcome {
         holder: Name,
         epoch: Epoch,
     },
-    /// The given epoch is not that of the current attachment, or a later session has closed the instance's session.
+    /// The volume is shared by as many other holders as it can have.
+    TooManyHolders,
+    /// The given epoch is not that of an attachment, or a later session has closed the instance's session.
     /// `epoch` is the latest granted.
     Stale {
         epoch: Epoch,
@@ -183,10 +164,7 @@ impl Volume {
             geometry: spec.geometry,
             applied: 0,
             formatted: Formatted::None,
-            epoch: Epoch(0),
-            session: Session(0),
-            attachment: None,
-            former: VecDeque::new(),
+            attachments: Attachments::default(),
             snapshots: Vec::new(),
             description: Bytes::new(),
         }
@@ -222,17 +200,22 @@ impl Volume {
 
     /// The latest epoch granted, also after it ended; 0 before the first.
     pub fn epoch(&self) -> Epoch {
-        self.epoch
+        self.attachments.epoch
     }
 
     /// The latest session opened, also after it was closed; 0 before the first.
     pub fn session(&self) -> Session {
-        self.session
+        self.attachments.session
     }
 
-    /// The present holder and its session; `None` while the volume is not attached.
-    pub fn attachment(&self) -> Option<&Attachment> {
-        self.attachment.as_ref()
+    /// The present holders and their sessions, in the order of their epochs.
+    pub fn attachments(&self) -> &[Attachment] {
+        &self.attachments.open
+    }
+
+    /// The attachment with this epoch; `None` if it has ended or was not granted.
+    pub fn attachment(&self, epoch: Epoch) -> Option<&Attachment> {
+        self.attachments.get(epoch)
     }
 
     /// The snapshots, the oldest first.
@@ -245,9 +228,9 @@ impl Volume {
         &self.description
     }
 
-    /// Whether requests of this epoch and session may read and write as of the last entry applied.
+    /// Whether requests of this epoch and session are served as of the last entry applied.
     pub fn serves(&self, epoch: Epoch, session: Session) -> bool {
-        self.attachment.is_some() && self.epoch == epoch && self.session == session
+        self.attachment(epoch).is_some_and(|attachment| attachment.session == session)
     }
 
     /// Applies the command at `index`. On an error nothing has changed, and the replica must stop.
@@ -287,9 +270,12 @@ impl Volume {
                 }
                 outcome
             }
-            Command::Attach { holder, instance, take_over } => self.apply_attach(holder, instance, take_over),
-            Command::OpenSession { epoch, instance } => self.apply_open_session(epoch, instance),
-            Command::Detach { epoch } => self.apply_detach(epoch),
+            Command::Attach { holder, instance, take_over } => self.attachments.attach(holder, instance, take_over),
+            Command::AttachShared { holder, instance, read_only } => {
+                self.apply_attach_shared(holder, instance, read_only)
+            }
+            Command::OpenSession { epoch, instance } => self.attachments.open_session(epoch, instance),
+            Command::Detach { epoch } => self.attachments.detach(epoch),
             Command::Resize { size_bytes } => self.apply_resize(size_bytes),
             Command::SetFormatted { epoch, formatted } => self.apply_set_formatted(epoch, formatted),
             Command::TakeSnapshot { snapshot, name } => {
@@ -307,7 +293,9 @@ impl Volume {
                 Outcome::Described
             }
         };
-        self.check_invariants();
+        if mutations.is_empty() {
+            assert!(self.attachments.is_valid() && self.snapshots.len() <= SNAPSHOTS_MAX);
+        }
         Ok(Applied { outcome, mutations, keeping })
     }
 
@@ -317,11 +305,14 @@ impl Volume {
         if !well_formed(stamp) {
             return Outcome::Malformed;
         }
-        let current = self.epoch == stamp.epoch && self.session == stamp.session;
-        if !current && !holdfast_testkit_planted::is(Bug::FenceOnlyAtAdmission) {
-            return Outcome::Fenced;
-        }
-        let Some(attachment) = &mut self.attachment else { return Outcome::Fenced };
+        let may_write =
+            |attachment: &&mut Attachment| attachment.session == stamp.session && attachment.access != Access::Reader;
+        let attachment = match holdfast_testkit_planted::is(Bug::FenceOnlyAtAdmission) && !self.attachments.is_shared()
+        {
+            true => self.attachments.open.last_mut(),
+            false => self.attachments.get_mut(stamp.epoch).filter(may_write),
+        };
+        let Some(attachment) = attachment else { return Outcome::Fenced };
         attachment.window.advance(stamp);
         match attachment.window.known(stamp) {
             Known::Forgotten => return Outcome::Forgotten,
@@ -335,42 +326,13 @@ impl Volume {
         Outcome::Done
     }
 
-    /// A holder that lost its own state, because its Kubernetes node restarted, attaches its volume again without
-    /// `take_over`. The former epoch is fenced in any case. Only *another* holder needs `take_over`.
-    fn apply_attach(&mut self, holder: Name, instance: Instance, take_over: bool) -> Outcome {
-        if let Some(answer) = self.known_instance(instance) {
-            return answer;
+    /// Holders that share a volume use it as a raw device, so no file system may ever be created over what they write.
+    fn apply_attach_shared(&mut self, holder: Name, instance: Instance, read_only: bool) -> Outcome {
+        let outcome = self.attachments.attach_shared(holder, instance, read_only);
+        if self.attachments().iter().any(|attachment| attachment.access == Access::Writer) {
+            self.formatted = Formatted::Formatted;
         }
-        if let Some(attachment) = &self.attachment
-            && attachment.holder != holder
-            && !take_over
-        {
-            return Outcome::AttachedElsewhere { holder: attachment.holder.clone(), epoch: self.epoch };
-        }
-        self.close_session();
-        self.epoch.0 += 1;
-        self.open_session(holder, instance)
-    }
-
-    fn apply_open_session(&mut self, epoch: Epoch, instance: Instance) -> Outcome {
-        if epoch != self.epoch {
-            return Outcome::Stale { epoch: self.epoch };
-        }
-        if let Some(answer) = self.known_instance(instance) {
-            return answer;
-        }
-        match self.close_session() {
-            Some(closed) => self.open_session(closed.holder, instance),
-            None => Outcome::Stale { epoch: self.epoch },
-        }
-    }
-
-    fn apply_detach(&mut self, epoch: Epoch) -> Outcome {
-        if epoch != self.epoch || epoch == Epoch(0) {
-            return Outcome::Stale { epoch: self.epoch };
-        }
-        self.close_session();
-        Outcome::Detached
+        outcome
     }
 
     fn apply_resize(&mut self, size_bytes: u64) -> Outcome {
@@ -385,11 +347,11 @@ impl Volume {
     }
 
     fn apply_set_formatted(&mut self, epoch: Epoch, formatted: Formatted) -> Outcome {
-        if epoch != self.epoch || self.attachment.is_none() {
-            return Outcome::Stale { epoch: self.epoch };
-        }
+        let Some(attachment) = self.attachment(epoch) else { return Outcome::Stale { epoch: self.epoch() } };
         match (self.formatted, formatted) {
-            (Formatted::None, Formatted::Formatting) | (Formatted::Formatting, Formatted::Formatted) => {
+            (Formatted::None, Formatted::Formatting) | (Formatted::Formatting, Formatted::Formatted)
+                if attachment.access != Access::Reader =>
+            {
                 self.formatted = formatted;
                 Outcome::FormattedSet
             }
@@ -411,39 +373,5 @@ impl Volume {
         let (index, size_bytes) = (self.applied, self.geometry.size_bytes);
         self.snapshots.push(Snapshot { id, name, index, size_bytes });
         Outcome::SnapshotTaken { index }
-    }
-
-    /// Repeats the answer to an instance that was answered before; `None` for a new instance.
-    fn known_instance(&self, instance: Instance) -> Option<Outcome> {
-        match &self.attachment {
-            Some(attachment) if attachment.instance == instance => {
-                Some(Outcome::Attached { epoch: self.epoch, session: self.session })
-            }
-            _ if self.former.contains(&instance) => Some(Outcome::Stale { epoch: self.epoch }),
-            _ => None,
-        }
-    }
-
-    fn open_session(&mut self, holder: Name, instance: Instance) -> Outcome {
-        self.session.0 += 1;
-        self.attachment = Some(Attachment { holder, instance, window: Window::new() });
-        Outcome::Attached { epoch: self.epoch, session: self.session }
-    }
-
-    /// Closes the session and returns its attachment; `None` if the volume was not attached.
-    fn close_session(&mut self) -> Option<Attachment> {
-        let closed = self.attachment.take()?;
-        if self.former.len() == FORMER_INSTANCES_MAX {
-            self.former.pop_front();
-        }
-        self.former.push_back(closed.instance);
-        Some(closed)
-    }
-
-    fn check_invariants(&self) {
-        assert!(self.former.len() <= FORMER_INSTANCES_MAX);
-        assert!(self.snapshots.len() <= SNAPSHOTS_MAX);
-        assert!(self.session.0 >= self.epoch.0, "every epoch opens a session");
-        assert!(self.attachment.is_none() || self.epoch.0 > 0, "an attachment has an epoch");
     }
 }

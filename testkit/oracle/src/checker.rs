@@ -240,9 +240,18 @@ impl Checker {
 
     /// This session was opened. Each mutation of an earlier one has taken effect by now, or never will.
     pub fn on_opened(&mut self, session: SessionNumber) {
+        self.close_sessions(SessionNumber(0)..session);
+    }
+
+    /// This session of a shared volume was closed, and the others go on.
+    pub fn on_closed(&mut self, session: SessionNumber) {
+        self.close_sessions(session..SessionNumber(session.0 + 1));
+    }
+
+    fn close_sessions(&mut self, sessions: Range<SessionNumber>) {
         let now = self.tick();
         for (write, mutation) in &self.mutations {
-            if mutation.session < session && mutation.completed == Moment::NEVER {
+            if sessions.contains(&mutation.session) && mutation.completed == Moment::NEVER {
                 for block in mutation.first_block..mutation.first_block + mutation.count {
                     let history = self.histories.get_mut(&block).expect("a mutation has a history in its blocks");
                     history.seen.entry(*write).or_insert(now);

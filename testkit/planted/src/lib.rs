@@ -120,6 +120,14 @@ bugs! {
     /// The session is checked at admission and not when an entry is applied, as if a leader could trust its early
     /// check.
     FenceOnlyAtAdmission,
+    /// The leader refuses the writes of every epoch but the latest, also while holders share the volume.
+    EarlierHolderFenced,
+    /// The server of a share sends the answers of a batch before it is durable.
+    ShareAnswersBeforeCommit,
+    /// It does not note that a change is begun.
+    ShareChangeNotNoted,
+    /// It does not cut off an append that its predecessor has not finished.
+    ShareAppendNotCutBack,
     /// Applying an entry does not check whether its sequence was applied before.
     DuplicateApplied,
     /// A follower ignores discards, as if they were hints, and keeps the blocks.

@@ -806,6 +806,9 @@ reasons! {
             "a volume was deleted completely after the placement was planned"
             => "try again; the leader does so itself";
     }
+    TooManyHolders "TooManyHolders" {
+        [Refusal] "the volume is shared by 16 hosts, which is the maximum" => "detach it from one of them";
+    }
     TooManySnapshots "TooManySnapshots" {
         [Refusal] "the volume has 64 snapshots, which is the maximum" => "delete some";
     }

@@ -303,6 +303,7 @@ fn judge(certificates: Certificates<'_>) -> io::Result<PeerIdentity> {
         PeerRole::Agent | PeerRole::NodeAgent => {
             Err(io::Error::new(io::ErrorKind::PermissionDenied, "agents do not use the control API"))
         }
+        PeerRole::Service => Err(io::Error::new(io::ErrorKind::PermissionDenied, "servers do not use the control API")),
     }
 }
 

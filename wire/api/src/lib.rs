@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+mod attachments;
 pub mod channel;
 pub mod cluster_client;
 pub mod http;

@@ -21,10 +21,13 @@ pub enum PeerRole {
     /// The process that copies backups. It may read snapshots through the control API, and has no part in this
     /// transport.
     Mover,
+    /// The server of shares: accepts the connections of agents. It has no rights at storage nodes.
+    Service,
 }
 
 impl PeerRole {
-    const ALL: [PeerRole; 5] = [PeerRole::Node, PeerRole::Agent, PeerRole::Admin, PeerRole::NodeAgent, PeerRole::Mover];
+    const ALL: [PeerRole; 6] =
+        [PeerRole::Node, PeerRole::Agent, PeerRole::Admin, PeerRole::NodeAgent, PeerRole::Mover, PeerRole::Service];
 
     pub(crate) fn code(self) -> u8 {
         match self {
@@ -33,10 +36,11 @@ impl PeerRole {
             PeerRole::Admin => 2,
             PeerRole::NodeAgent => 3,
             PeerRole::Mover => 4,
+            PeerRole::Service => 5,
         }
     }
 
-    /// The role in a hello. A mover is refused, because storage nodes let every client without a holder attach volumes.
+    /// The role in a hello. A mover has no part in this transport.
     pub(crate) fn from_code(code: u8) -> Option<PeerRole> {
         Self::ALL.into_iter().find(|role| role.code() == code && *role != PeerRole::Mover)
     }
@@ -48,6 +52,7 @@ impl PeerRole {
             PeerRole::Admin => "admin",
             PeerRole::NodeAgent => "node-agent",
             PeerRole::Mover => "mover",
+            PeerRole::Service => "service",
         }
     }
 }
@@ -104,7 +109,7 @@ impl fmt::Debug for PeerIdentity {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{text:?} is not an identity: holdfast://<node|agent|admin|node-agent|mover>/<32 hexadecimal digits> is expected"
+    "{text:?} is not an identity: holdfast://<node|agent|admin|node-agent|mover|service>/<32 hexadecimal digits> is expected"
 )]
 pub struct ParseIdentityError {
     pub text: String,

@@ -130,6 +130,12 @@ fn check_same(attached: &VolumeSpec, requested: &VolumeSpec) -> Result<(), Failu
     if attached.key != requested.key {
         return Err(Failure { code: Code::Exists, message: "it is attached with another key: detach it first".into() });
     }
+    if attached.read_only != requested.read_only {
+        return Err(Failure {
+            code: Code::Exists,
+            message: "it is attached with other access: detach it first".into(),
+        });
+    }
     let same_device = attached.nbd_socket == requested.nbd_socket && attached.device == requested.device;
     let limit = requested.unavailable_after_ms;
     if same_device && (limit.is_none() || limit == attached.unavailable_after_ms) {

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::Agent;
 use super::controls::{Goal, Waiter};
 use crate::control::wait_until;
+use crate::share::Share;
 use crate::volume::Volume;
 
 impl Agent {
@@ -29,6 +30,14 @@ impl Agent {
             }
             _ if self.shutdown_deadline.is_some() => {
                 Err(Failure { code: Code::ShuttingDown, message: "the agent is shutting down".into() })
+            }
+            Command::MountShare { share } => {
+                let mounted = self.mount_share(share);
+                return self.controls.answer(slot, mounted.map(|()| Value::Null));
+            }
+            Command::StopShare { volume } => {
+                let stopped = self.stop_share(volume);
+                return self.controls.answer(slot, stopped.map(|()| Value::Null));
             }
             Command::Attach { volume, wait_ms } => {
                 let id = volume.volume;
@@ -54,6 +63,9 @@ impl Agent {
         let volumes: Vec<VolumeStatus> = self.volumes.values().map(|volume| volume.status(now, &self.peers)).collect();
         let has_keeper = self.devices.as_ref().is_none_or(|devices| devices.keeper.state.has_keeper());
         let mut status = json!({ "holder": self.holder, "has_keeper": has_keeper, "volumes": volumes });
+        if !self.shares.is_empty() {
+            status["shares"] = json!(self.shares.values().map(Share::status).collect::<Vec<_>>());
+        }
         if let Some(unprotected) = self.devices.as_ref().and_then(|devices| devices.unprotected) {
             status["device_warning"] = unprotected.to_string().into();
         }

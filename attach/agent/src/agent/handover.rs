@@ -10,6 +10,7 @@ use holdfast_types::time::Timestamp;
 use super::{Agent, AgentError};
 use crate::device::Device;
 use crate::keeper_link::{KeeperLinkError, LeftDevice};
+use crate::share::{Share, ShareNote};
 use crate::volume::device_slot::DeviceNote;
 
 impl Agent {
@@ -30,7 +31,10 @@ impl Agent {
             }
         }
         for left in left {
-            self.adopt_device(left)?;
+            match serde_json::from_value(left.note.clone()) {
+                Ok(ShareNote { share }) => self.adopt_share(share, left),
+                Err(_) => self.adopt_device(left)?,
+            }
         }
         self.adopt_nbd_devices()
     }
@@ -109,7 +113,7 @@ impl Agent {
         let Some(devices) = &mut self.devices else { return };
         let devices_served: Vec<_> =
             self.volumes.values().filter_map(|volume| Some((volume, volume.device()?.descriptors()?))).collect();
-        if !devices.keeper.state.take_restore_due(now, !devices_served.is_empty()) {
+        if !devices.keeper.state.take_restore_due(now, !devices_served.is_empty() || !self.shares.is_empty()) {
             return;
         }
         let mut restore = || -> Result<(), KeeperLinkError> {
@@ -117,10 +121,13 @@ impl Agent {
             for (volume, descriptors) in &devices_served {
                 devices.keeper.put(volume.attachment.spec.volume, volume.note().to_json(), descriptors)?;
             }
+            for (volume, share) in &self.shares {
+                devices.keeper.put(Share::keeper_id(*volume), Share::note(&share.spec), &share.descriptors())?;
+            }
             Ok(())
         };
         if let Err(error) = restore() {
-            match devices_served.len() {
+            match devices_served.len() + self.shares.len() {
                 0 => tracing::debug!(%error, "cannot reach the keeper yet"),
                 _ => tracing::error!(%error, "cannot reach the keeper: devices would fail if the agent stopped now"),
             }

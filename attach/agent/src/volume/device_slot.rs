@@ -109,14 +109,7 @@ impl DeviceSlot {
             return;
         };
         let watch = (context.registry, self.token);
-        match Device::start(
-            self.volume,
-            note.epoch,
-            geometry,
-            (note.to_json(), note.spec.key.is_some()),
-            devices,
-            watch,
-        ) {
+        match Device::start(&note.spec, note.epoch, geometry, note.to_json(), devices, watch) {
             Ok(device) => self.device = Some(device),
             // Kubernetes restarts the keeper's pod.
             Err(error @ OpenError::Keeper(_)) if devices.keeper.state.is_external() => {

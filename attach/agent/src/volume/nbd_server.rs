@@ -20,6 +20,8 @@ use crate::throttle::Origin;
 pub(super) struct NbdServer {
     /// The name of the export. Never changes.
     volume: VolumeId,
+    /// Never changes.
+    is_read_only: bool,
     /// First of the volume's `mio` tokens: this one is for the socket, and `token_base + slot` for the connection in
     /// that slot. Never changes.
     token_base: usize,
@@ -39,9 +41,10 @@ pub(super) struct NbdServer {
 
 impl NbdServer {
     /// Without a socket until [`NbdServer::listen`].
-    pub fn new(volume: VolumeId, token_base: usize) -> NbdServer {
+    pub fn new(volume: VolumeId, is_read_only: bool, token_base: usize) -> NbdServer {
         NbdServer {
             volume,
+            is_read_only,
             token_base,
             socket: None,
             may_accept: true,
@@ -124,8 +127,9 @@ impl NbdServer {
                 );
                 continue;
             };
-            let export =
-                Export::new(self.volume.to_string(), geometry).expect("a volume identifier fits an export name");
+            let export = Export::new(self.volume.to_string(), geometry)
+                .expect("a volume identifier fits an export name")
+                .with_read_only(self.is_read_only);
             self.serial_last += 1;
             let mut connection = NbdConnection::new(stream, self.serial_last, Session::new(export), context.now);
             if let Err(error) = connection.register(context.registry, Token(self.token_base + slot)) {

@@ -236,13 +236,13 @@ spec:
             nullable: true
             properties:
               attachment:
-                description: "The node that has the volume attached. Absent: no node has."
+                description: "The node that has the volume attached, the latest if there are several. Absent: no node has."
                 nullable: true
                 properties:
                   epoch:
                     description: >-
-                      Number of the attachment, which increases with each one. Writes of earlier
-                      attachments are rejected.
+                      Number of the attachment, which increases with each one. Writes of attachments
+                      that have ended are rejected.
                     format: int64
                     type: integer
                   node:
@@ -436,6 +436,27 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              sharedAttachments:
+                description: >-
+                  All nodes that have the volume attached, if its claim is `ReadWriteMany` or
+                  `ReadOnlyMany`.
+                items:
+                  description: The attachment of a volume to a node.
+                  properties:
+                    epoch:
+                      description: >-
+                        Number of the attachment, which increases with each one. Writes of attachments
+                        that have ended are rejected.
+                      format: int64
+                      type: integer
+                    node:
+                      description: Name of the Kubernetes node; outside Kubernetes the name that the client gave.
+                      type: string
+                  required:
+                  - epoch
+                  - node
+                  type: object
+                type: array
               size:
                 description: The current size in the storage cluster.
                 nullable: true

@@ -54,7 +54,7 @@ impl Checks {
         let key = VolumeKey::from_field(&grant.volume_key).map_err(|_| invalid())?;
         let _lock = self.volumes.locks.lock(&volume.to_string()).map_err(NodeError::from)?;
         self.notes.add(&volume.to_string())?;
-        let attached = self.volumes.agent.attach(volume, grant.epoch, nodes, key).map_err(NodeError::from);
+        let attached = self.volumes.agent.attach(volume, grant.epoch, nodes, key, false).map_err(NodeError::from);
         let device = attached.and_then(|status| status.device.ok_or(NodeError::DeviceChanging));
         let checked = device.map_err(Status::from).and_then(|device| check(&device));
         self.release(volume);

@@ -110,7 +110,7 @@ pub async fn renew_lease(client: Client, kube_node: String, is_dead: Option<Arc<
 }
 
 /// Creates a claim and returns the name of its PersistentVolume, to which Kubernetes' controller would bind it.
-async fn bound_claim(servers: &Servers, name: &str) -> String {
+pub async fn bound_claim(servers: &Servers, name: &str) -> String {
     claim(servers, name, "64Mi", json!({})).await;
     let disks: Api<PersistentVolume> = Api::all(servers.client.clone());
     let of = |disk: &&PersistentVolume| {
@@ -145,7 +145,7 @@ async fn foreign_claim(servers: &Servers, name: &str) {
 }
 
 /// Creates a pod that runs on the node that dies.
-async fn pod(servers: &Servers, name: &str, claims: &[&str]) {
+pub async fn pod(servers: &Servers, name: &str, claims: &[&str]) {
     let volume = |claim: &&str| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}});
     let volumes: Vec<Value> = claims.iter().map(volume).collect();
     let spec = json!({"nodeName": WORKER, "containers": [{"name": "main", "image": "none"}], "volumes": volumes});

@@ -9,6 +9,7 @@ use holdfast_storage_node_metadata::spec::{Limits, Spread, check_address};
 use holdfast_storage_node_metadata::{Outcome, Refusal};
 use holdfast_storage_node_replica::rebuild::{RebuildPhase, RebuildProgress};
 use holdfast_storage_node_shard::{AdminError, AdminReply, NodeAddress, ReplicaReport};
+use holdfast_storage_node_volume::{Access, Attachment};
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, SnapshotId, VolumeId};
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
@@ -117,6 +118,7 @@ pub(crate) fn failed(error: &AdminError) -> Status {
         AdminError::NoReplica => (Code::NotFound, Reason::NoReplica),
         AdminError::Holder { .. } => (Code::InvalidArgument, Reason::InvalidArgument),
         AdminError::AttachedElsewhere { .. } => (Code::FailedPrecondition, Reason::Held),
+        AdminError::TooManyHolders => (Code::ResourceExhausted, Reason::TooManyHolders),
         AdminError::UnknownEpoch { .. } => (Code::FailedPrecondition, Reason::UnknownEpoch),
         AdminError::AttachmentUnderWay => (Code::Unavailable, Reason::AttachmentUnderWay),
         AdminError::Outdated { .. } => (Code::FailedPrecondition, Reason::NodeOutdated),
@@ -133,6 +135,26 @@ pub(crate) fn failed(error: &AdminError) -> Status {
         AdminError::SnapshotDamaged { .. } => (Code::DataLoss, Reason::SnapshotDamaged),
     };
     refuse(code, reason, &error.to_string())
+}
+
+pub(crate) fn access(request: &v1::AttachVolumeRequest) -> Result<Access, Status> {
+    let invalid = |message| Err(refuse(Code::InvalidArgument, Reason::InvalidArgument, message));
+    match v1::Access::try_from(request.access) {
+        Ok(v1::Access::Exclusive) => Ok(Access::Exclusive),
+        Ok(_) if request.take_over => invalid("take_over: only an exclusive attachment takes a volume over"),
+        Ok(v1::Access::Writer) => Ok(Access::Writer),
+        Ok(v1::Access::Reader) => Ok(Access::Reader),
+        Err(_) => invalid("access: this version knows only exclusive, writer and reader"),
+    }
+}
+
+pub(crate) fn attachment(attachment: &Attachment) -> v1::Attachment {
+    let access = match attachment.access {
+        Access::Exclusive => v1::Access::Exclusive,
+        Access::Writer => v1::Access::Writer,
+        Access::Reader => v1::Access::Reader,
+    };
+    v1::Attachment { holder: attachment.holder.to_string(), epoch: attachment.epoch.0, access: access.into() }
 }
 
 pub(crate) fn role(replica: &ReplicaReport) -> v1::ReplicaRole {

@@ -41,7 +41,8 @@ pub(super) async fn must_be_unused(
 fn check_unused(catalogue: &Catalogue, volume: &Volume, answers: &Answers, force: bool) -> Result<(), Status> {
     let refuse = |reason, message: String| Err(refuse(Code::FailedPrecondition, reason, &message));
     let (name, latest) = (&volume.name, latest_of(volume, answers));
-    let holder = latest.map_or("", |latest| &latest.attached_to);
+    let holders = latest.into_iter().flat_map(|latest| latest.holders());
+    let holder = holders.map(|attachment| attachment.holder).collect::<Vec<_>>().join(", ");
     let count = latest.map_or(0, |latest| latest.snapshots.len());
     if !holder.is_empty() {
         return refuse(Reason::Attached, format!("volume {name} is attached to {holder}; detach it first"));

@@ -235,7 +235,7 @@ fn replica_series(page: &mut Page, volumes: &[&VolumeReport]) {
         ),
         ("holdfast_replica_size_bytes", "Size of the volume, as the replica knows it", |v| v.size_bytes as f64),
         ("holdfast_replica_attached", "Whether the volume is attached, as the replica knows it", |v| {
-            truth(v.holder.is_some())
+            truth(!v.attachments.is_empty())
         }),
     ];
     for (name, help, value) in gauges {

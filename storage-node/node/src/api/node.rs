@@ -181,7 +181,7 @@ impl Node for Services {
             None
         };
         let replicas = reports.iter().map(|(volume, stall)| {
-            let replica = &volume.replica;
+            let (replica, latest) = (&volume.replica, volume.attachments.last());
             v1::LocalReplica {
                 volume_id: volume.volume.to_string(),
                 replica_id: replica.replica.to_string(),
@@ -195,8 +195,9 @@ impl Node for Services {
                 applied_index: replica.applied.0,
                 checkpointed_index: replica.checkpointed.0,
                 size_bytes: volume.size_bytes,
-                epoch: volume.epoch.0,
-                attached_to: volume.holder.clone().unwrap_or_default(),
+                epoch: latest.map_or(volume.epoch, |attachment| attachment.epoch).0,
+                attached_to: latest.map(|attachment| attachment.holder.to_string()).unwrap_or_default(),
+                attachments: volume.attachments.iter().map(convert::attachment).collect(),
                 stopped: replica
                     .stopped
                     .as_ref()
@@ -246,7 +247,9 @@ impl Node for Services {
         request: Request<v1::AttachVolumeRequest>,
     ) -> Result<Response<v1::AttachVolumeResponse>, Status> {
         let request = request.into_inner();
+        let (access, granted) = (convert::access(&request)?, request.access);
         let attach = AttachVolume {
+            access,
             volume: convert::parse("volume_id", &request.volume_id)?,
             holder: request.holder,
             instance: Instance(u128::from_be_bytes(random_id()?)),
@@ -258,7 +261,7 @@ impl Node for Services {
         };
         match self.admin(AdminRequest::Attach(attach)).await? {
             AdminReply::Attached { epoch, already } => {
-                Ok(Response::new(v1::AttachVolumeResponse { epoch: epoch.0, already }))
+                Ok(Response::new(v1::AttachVolumeResponse { epoch: epoch.0, already, access: granted }))
             }
             reply => Err(Status::internal(format!("unexpected answer: {reply:?}"))),
         }

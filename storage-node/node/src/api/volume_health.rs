@@ -64,6 +64,7 @@ pub(super) fn judge_volume(catalogue: &Catalogue, volume: &Volume, view: &mut v1
     if let Some(latest) = latest {
         view.epoch = latest.epoch;
         view.attached_to.clone_from(&latest.attached_to);
+        view.attachments.clone_from(&latest.attachments);
         view.snapshots.clone_from(&latest.snapshots);
     }
 }

@@ -160,7 +160,7 @@ impl Shard {
                 replica: replica(&group.replica, group.serving(), group.stopped()),
                 size_bytes: volume.geometry().size_bytes,
                 epoch: volume.epoch(),
-                holder: volume.attachment().map(|attachment| attachment.holder.to_string()),
+                attachments: volume.attachments().to_vec(),
                 lagging: lagging(&group.replica),
                 repair: self.repairs.report(group.replica.group(), self.core.now),
                 rebuilds: group.replica.rebuilds(),

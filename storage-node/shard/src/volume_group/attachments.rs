@@ -7,7 +7,7 @@ use bytes::Bytes;
 use holdfast_storage_node_replica::LogCommand;
 use holdfast_storage_node_volume::{Command, Name, Outcome};
 use holdfast_types::block::Error;
-use holdfast_wire_protocol::session::{self, Claim, Epoch, Reply, Request};
+use holdfast_wire_protocol::session::{self, Claim, Epoch, Reply, Request, Session};
 
 use crate::access::{self, ClientRole, Denial};
 use crate::admin::{AdminError, AttachVolume};
@@ -76,8 +76,8 @@ impl VolumeGroup {
             },
             Request::OpenSession { epoch, instance, .. } => Command::OpenSession { epoch: *epoch, instance: *instance },
             // The log entry has no session, so it is checked here, against all entries before it.
-            Request::Detach { session: Some(_), .. } if self.is_opening_session() => return,
-            Request::Detach { epoch, session: Some(session), .. } if *session < self.state().session() => {
+            Request::Detach { epoch, session: Some(_), .. } if self.is_opening_session(*epoch) => return,
+            Request::Detach { epoch, session: Some(session), .. } if *session < self.latest_session(*epoch) => {
                 let reason = session::Refusal::Stale { epoch: *epoch };
                 let reply = Reply::Refused { volume: self.volume(), instance: None, reason };
                 return core.effects.clients.push((client, reply));
@@ -100,16 +100,16 @@ impl VolumeGroup {
     /// A client that does not reach the leader asks this replica to lead. The state here may be out of date, which at
     /// worst moves the leadership in vain; but an epoch that has ended in it has ended for good.
     pub(super) fn on_lead(&mut self, core: &mut Core, client: ClientId, claim: Claim) {
-        let (present_epoch, attachment) = (self.state().epoch(), self.state().attachment());
+        let volume = self.state();
         let is_entitled = match claim {
-            Claim::Holds(epoch) if epoch < present_epoch || epoch == present_epoch && attachment.is_none() => {
+            Claim::Holds(epoch) if epoch <= volume.epoch() && volume.attachment(epoch).is_none() => {
                 let reason = session::Refusal::Stale { epoch };
                 let reply = Reply::Refused { volume: self.volume(), instance: None, reason };
                 return core.effects.clients.push((client, reply));
             }
-            Claim::Holds(epoch) => epoch == present_epoch,
+            Claim::Holds(epoch) => epoch <= volume.epoch(),
             Claim::Attaches { instance, take_over } => {
-                take_over || attachment.is_none_or(|attachment| attachment.instance == instance)
+                take_over || volume.attachments().iter().all(|attachment| attachment.instance == instance)
             }
         };
         if is_entitled && !core.disk_stalled() {
@@ -129,8 +129,8 @@ impl VolumeGroup {
             return fail(core, token, self.led_elsewhere());
         }
         let read = core.next_token();
-        let AttachVolume { instance, take_over, lead, .. } = attach;
-        self.reads.insert(read, Read::Attach(Attaching { token, holder, instance, take_over, lead }));
+        let AttachVolume { instance, access, take_over, lead, .. } = attach;
+        self.reads.insert(read, Read::Attach(Attaching { token, holder, instance, access, take_over, lead }));
         if self.replica.read(&mut core.context(), read).is_err() {
             self.reads.remove(&read);
             fail(core, token, self.led_elsewhere());
@@ -171,14 +171,21 @@ impl VolumeGroup {
         })
     }
 
-    /// Whether a new process has asked for a session, and the entry is not applied yet. A request to detach is dropped
-    /// meanwhile, and its client sends it again.
-    fn is_opening_session(&self) -> bool {
-        let present = self.state().attachment().map(|attachment| attachment.instance);
+    /// Whether a new process has asked for a session of this epoch, and the entry is not applied yet. A request to detach
+    /// is dropped meanwhile, and its client sends it again.
+    fn is_opening_session(&self, epoch: Epoch) -> bool {
+        let present = self.state().attachment(epoch).map(|attachment| attachment.instance);
         self.unapplied_proposals().any(|proposal| match proposal {
-            Proposal::Attachment { request: Request::OpenSession { instance, .. }, .. } => Some(*instance) != present,
+            Proposal::Attachment { request: Request::OpenSession { epoch: opened, instance, .. }, .. } => {
+                *opened == epoch && Some(*instance) != present
+            }
             _ => false,
         })
+    }
+
+    /// The open session of this epoch, or the latest of the volume if the epoch has ended.
+    fn latest_session(&self, epoch: Epoch) -> Session {
+        self.state().attachment(epoch).map_or(self.state().session(), |attachment| attachment.session)
     }
 
     fn unapplied_proposals(&self) -> impl Iterator<Item = &Proposal> {

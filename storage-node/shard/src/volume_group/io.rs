@@ -63,6 +63,7 @@ impl VolumeGroup {
             // The client has met a later leader, or a later state of this one before its host was restored with its memory.
             return self.send_not_leader(core, client);
         }
+        self.recent_io.on_request(core.now, stamp.epoch);
         let requester = Requester::new(client, &stamp);
         let geometry = self.state().geometry();
         let read_for = match (geometry.check(&operation), operation) {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holdfast_storage_node_shard::{AdminError, AdminReply, AdminRequest, AttachVolume, ClientId, ClientRole};
+use holdfast_storage_node_volume::Access;
 use holdfast_types::block::Operation;
 use holdfast_types::log::Position;
 use holdfast_wire_protocol::session::{Epoch, Instance, Refusal, Reply, Request, Session, Stamp};
@@ -14,6 +15,7 @@ fn attach(cluster: &Cluster, holder: &str, instance: u128, take_over: bool) -> A
         volume: cluster.volume,
         holder: holder.into(),
         instance: Instance(instance),
+        access: Access::Exclusive,
         take_over,
         lead: None,
     })
@@ -242,4 +244,40 @@ fn a_process_cannot_detach_the_volume_of_its_successor() {
     assert_eq!(attached(&mut cluster, "a", 2, false), (1, true));
 
     assert_eq!(heard(&mut cluster, "a", detach(Session(first.0 + 1))), Reply::Detached { volume, epoch });
+}
+
+#[test]
+fn holders_that_share_a_volume_keep_their_epochs_and_exclude_every_other_access() {
+    let mut cluster = Cluster::new();
+    let mut instance = 0;
+    let mut share = |cluster: &mut Cluster, holder: &str, access| {
+        instance += 1;
+        let AdminRequest::Attach(attach) = attach(cluster, holder, instance, false) else {
+            unreachable!("it attaches")
+        };
+        // The leader stays where it is once there is a holder.
+        let lead =
+            cluster.leader().filter(|_| instance > 1).map(|leader| cluster.shards[(leader + 1) % 3].superblock().node);
+        match ask(cluster, AdminRequest::Attach(AttachVolume { access, lead, ..attach })) {
+            AdminReply::Attached { epoch, already } => Ok((epoch.0, already)),
+            AdminReply::Failed(error) => Err(error),
+            reply => panic!("{reply:?}"),
+        }
+    };
+    assert_eq!(share(&mut cluster, "a", Access::Writer), Ok((1, false)));
+    let leader = cluster.leader();
+    assert_eq!(share(&mut cluster, "b", Access::Reader), Ok((2, false)));
+    assert_eq!(share(&mut cluster, "a", Access::Writer), Ok((1, true)));
+    assert_eq!(cluster.leader(), leader);
+    let held = |holder: &str, epoch| Err(AdminError::AttachedElsewhere { holder: holder.into(), epoch: Epoch(epoch) });
+    assert_eq!(share(&mut cluster, "a", Access::Reader), held("a", 1));
+    assert_eq!(share(&mut cluster, "c", Access::Exclusive), held("b", 2));
+    for number in 3..=16 {
+        assert_eq!(share(&mut cluster, &format!("host-{number}"), Access::Writer), Ok((number, false)));
+    }
+    assert_eq!(share(&mut cluster, "host-17", Access::Writer), Err(AdminError::TooManyHolders));
+    cluster.restart();
+    assert_eq!(share(&mut cluster, "b", Access::Reader), Ok((2, true)));
+    assert_eq!(attached(&mut cluster, "c", 100, true), (17, false));
+    assert_eq!(share(&mut cluster, "a", Access::Writer), held("c", 17));
 }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, AttachVolume, ClientId, ClientRole};
+use holdfast_storage_node_volume::Access;
 use holdfast_types::block::{Error, Operation};
 use holdfast_types::id::GroupId;
 use holdfast_types::log::Position;
@@ -16,7 +17,14 @@ const CLIENT: ClientId = ClientId(5);
 
 fn attach(cluster: &mut Cluster, leader: usize, holder: &str, instance: u128) -> Epoch {
     let (volume, instance) = (cluster.volume, Instance(instance));
-    let attach = AttachVolume { volume, holder: holder.into(), instance, take_over: true, lead: None };
+    let attach = AttachVolume {
+        volume,
+        holder: holder.into(),
+        instance,
+        access: Access::Exclusive,
+        take_over: true,
+        lead: None,
+    };
     match cluster.ask(leader, AdminRequest::Attach(attach)) {
         AdminReply::Attached { epoch, .. } => epoch,
         reply => panic!("{reply:?}"),

@@ -10,6 +10,7 @@ use holdfast_storage_node_metadata::{Catalogue, Outcome, Refusal, executor, plan
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, AttachVolume, ClientId, ClientRole, Event, Shard};
 use holdfast_storage_node_store::device::Device;
 use holdfast_storage_node_store::store::Store;
+use holdfast_storage_node_volume::Access;
 use holdfast_types::block::Operation;
 use holdfast_types::id::{GroupId, NodeId, ReplicaId, VolumeId};
 use holdfast_types::log::Position;
@@ -330,7 +331,14 @@ fn the_leadership_moves_to_a_node_whose_former_replica_was_removed() {
     let mut lead_at = |cluster: &mut Cluster, number: usize| {
         instance += 1;
         let (volume, holder, lead) = (group.volume, format!("host-{instance}"), Some(node(number)));
-        let attach = AttachVolume { volume, holder, instance: Instance(instance), take_over: true, lead };
+        let attach = AttachVolume {
+            volume,
+            holder,
+            instance: Instance(instance),
+            access: Access::Exclusive,
+            take_over: true,
+            lead,
+        };
         cluster.pass(Duration::from_secs(1));
         cluster.ask_leader(AdminRequest::Attach(attach));
         cluster.run_until("the requested node leads", |cluster| cluster.leader() == Some(number));

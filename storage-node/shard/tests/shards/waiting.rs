@@ -6,6 +6,7 @@ use bytes::Bytes;
 use holdfast_storage_node_shard::{
     AdminError, AdminReply, AdminRequest, AttachVolume, ClientId, ClientRole, Event, WAITING_BYTES_MAX,
 };
+use holdfast_storage_node_volume::Access;
 use holdfast_types::block::{Operation, REQUEST_BYTES_MAX};
 use holdfast_types::id::{GroupId, VolumeId};
 use holdfast_types::log::Position;
@@ -39,7 +40,7 @@ fn paused_writes_have_a_limit() {
     let second = cluster.volume;
     let (holder, instance) = ("a".into(), Instance(1));
     let lead = Some(node(leader));
-    let attach = AttachVolume { volume: second, holder, instance, take_over: true, lead };
+    let attach = AttachVolume { volume: second, holder, instance, access: Access::Exclusive, take_over: true, lead };
     cluster.ask(cluster.leader().unwrap(), AdminRequest::Attach(attach));
     cluster.run_until("both led by one node", |cluster| cluster.shards[leader].leads(GroupId::first(second)));
 

@@ -10,6 +10,7 @@ use holdfast_attach_client::Mode;
 use holdfast_storage_node_metadata::catalogue::Volume;
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, AttachVolume, ShardReport};
 use holdfast_storage_node_store::chunk::Counters;
+use holdfast_storage_node_volume::Access;
 use holdfast_types::id::{GroupId, VolumeId};
 use holdfast_wire_protocol::session::Instance;
 
@@ -129,7 +130,14 @@ impl Scenario {
             let holder = format!("reader-{attempt}");
             let instance = Instance(u128::from(self.world.prng.next_u64()));
             let lead = Some(self.world.hosts[next].node);
-            let attach = AttachVolume { volume, holder: holder.clone(), instance, take_over: true, lead };
+            let attach = AttachVolume {
+                volume,
+                holder: holder.clone(),
+                instance,
+                access: Access::Exclusive,
+                take_over: true,
+                lead,
+            };
             let epoch = match self.ask_volume(volume, &AdminRequest::Attach(attach))? {
                 AdminReply::Attached { epoch, .. } => epoch,
                 other => return Err(Failure::Incorrect(format!("attaching failed: {other:?}"))),

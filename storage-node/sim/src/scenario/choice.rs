@@ -205,6 +205,10 @@ fn choose_faults(root: &Prng, prng: &mut Prng, hosts: &mut [Host], also: Option<
             kinds.extend([kind; 2]);
         }
     }
+    // With this generator, the seeds that tests name for other reasons have no shared volume.
+    if root.split("sharing", 5).percent(20) {
+        kinds.extend([FaultKind::Sharing; 6]);
+    }
     kinds.extend(also.into_iter().flat_map(|kind| [kind; ALSO_SHARE]));
     if others.chance(MILLION / 4) {
         let number = others.below(hosts.len() as u64) as usize;

@@ -67,7 +67,11 @@ impl World {
                 let agent = self.agents.get_mut(&number).expect("the agent exists");
                 agent.on_attached(epoch, session);
                 let target = &mut self.targets[agent.target];
-                target.on_attached(session);
+                match (agent.is_shared, agent.former_session) {
+                    (false, _) => target.on_attached(session),
+                    (true, Some(former)) => target.on_closed(former),
+                    (true, None) => {}
+                }
                 target.size_bytes = target.size_bytes.max(geometry.size_bytes);
             }
             ClientEffect::Limited(_) => {}
@@ -137,6 +141,7 @@ impl World {
         if let Some(agent) = self.agents.get_mut(&number) {
             agent.alive = false;
             let target = &mut self.targets[agent.target];
+            target.sharers.retain(|sharer| *sharer != number);
             if target.agent == Some(number) {
                 target.agent = None;
             }
@@ -150,11 +155,15 @@ impl World {
 
     /// A new process attaches to the target; the former one is not notified.
     pub fn attach(&mut self, target: usize, holder: String, mode: Mode) -> u32 {
+        let agent = self.new_agent(target, holder, mode);
+        self.start_agent(agent)
+    }
+
+    pub(super) fn new_agent(&mut self, target: usize, holder: String, mode: Mode) -> Agent {
         if let Some(nodes) = self.recorded_nodes(target) {
             self.targets[target].replicas = nodes;
         }
-        let agent = Agent::new(self.now, target, &self.targets[target], holder, mode, &mut self.prng);
-        self.start_agent(agent)
+        Agent::new(self.now, target, &self.targets[target], holder, mode, &mut self.prng)
     }
 
     /// The nodes that the catalogue names for an attach command; `None` while it has no leader.
@@ -167,7 +176,12 @@ impl World {
     pub(super) fn start_agent(&mut self, agent: Agent) -> u32 {
         self.next_agent += 1;
         let number = self.next_agent;
-        self.targets[agent.target].agent = Some(number);
+        let target = &mut self.targets[agent.target];
+        if agent.is_shared {
+            target.sharers.push(number);
+        } else {
+            target.agent = Some(number);
+        }
         self.agents.insert(number, agent);
         self.connections.start(self.now, End::Client(number));
         self.after(Duration::ZERO, Timer::Dial(End::Client(number)));
@@ -193,12 +207,16 @@ impl World {
         if !self.working {
             return Ok(());
         }
-        if let Some(number) = self.targets[target].agent {
+        let sharers = self.targets[target].sharers.clone();
+        if sharers.iter().filter(|sharer| self.agents[sharer].outstanding() > 0).count() > 1 {
+            self.marks.insert("several holders at work");
+        }
+        for number in self.targets[target].agent.into_iter().chain(sharers) {
             let burst = self.prng.between(1, self.pace.depth as u64);
             for _ in 0..burst {
                 let agent = &self.agents[&number];
                 let ready = agent.alive && agent.session.is_some() && agent.client.can_submit();
-                if !ready || agent.outstanding() >= self.pace.depth || self.targets[target].agent != Some(number) {
+                if !ready || agent.outstanding() >= self.pace.depth {
                     break;
                 }
                 let mix = self.pace.mix;

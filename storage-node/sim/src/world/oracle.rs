@@ -22,15 +22,19 @@ pub(super) const SPACE_KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
 impl World {
     /// A node may fence an attachment only if it knows a later one; a former leader that does not even know this one
-    /// may not.
+    /// may not. And it never fences a session that it knows to be open.
     pub(super) fn check_fence(&self, number: usize, client: ClientId, reply: &Reply) -> Result<(), Failure> {
-        let Reply::Io { volume, result: Err(Error::Fenced), .. } = reply else { return Ok(()) };
+        let Reply::Io { volume, session, result: Err(Error::Fenced), .. } = reply else { return Ok(()) };
         let host = &self.hosts[number];
         let socket = self.routers[&host.end].clients().find(|(id, ..)| *id == client).map(|(_, socket, _)| socket);
         let Some((End::Client(agent), _)) = socket else { return Ok(()) };
         let Some(epoch) = self.agents[&agent].epoch else { return Ok(()) };
-        let known = self.replicas_of(*volume).find(|(copy, _)| *copy == number).map(|(_, copy)| copy.epoch);
-        if known.is_some_and(|known| known < epoch) {
+        let known = self.replicas_of(*volume).find(|(copy, _)| *copy == number).map(|(_, copy)| copy);
+        let mut attachments = known.iter().flat_map(|copy| &copy.attachments);
+        if attachments.any(|open| (open.epoch, open.session) == (epoch, *session)) {
+            return Err(Failure::Incorrect(format!("{:?} fences the open epoch {} of {volume}", host.end, epoch.0)));
+        }
+        if known.is_some_and(|known| known.epoch < epoch) {
             let text = format!("{:?} fences epoch {} of {volume}, which it does not know", host.end, epoch.0);
             return Err(Failure::Incorrect(text));
         }

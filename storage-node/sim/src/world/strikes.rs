@@ -7,6 +7,7 @@ mod disks;
 mod hosts;
 mod links;
 mod set_backs;
+pub(super) mod sharing;
 mod snapshots;
 mod successions;
 
@@ -90,6 +91,7 @@ impl World {
             }
             FaultKind::LateLeader => self.depose_leader(target, lasts),
             FaultKind::Detach => self.detach_agent(target),
+            FaultKind::Sharing => self.change_sharers(target),
             FaultKind::Resize => self.resize(target),
             FaultKind::Snapshot => self.change_snapshots(target),
             FaultKind::MembershipChange => self.move_replicas(number, lasts),
@@ -99,7 +101,10 @@ impl World {
     /// Undoes everything that can be undone, except the failure of a disk that is to stay.
     pub(crate) fn heal(&mut self) {
         self.cancel(|timer| {
-            matches!(timer, Timer::Fault | Timer::CheckSuccessors | Timer::LateAttachment | Timer::SetBack(_))
+            matches!(
+                timer,
+                Timer::Fault | Timer::CheckSuccessors | Timer::LateAttachment | Timer::Sharing | Timer::SetBack(_)
+            )
         });
         self.kill_next_leader = false;
         if self.plan.doomed.is_none() || self.timers.values().any(|timer| *timer == Timer::Replace) {

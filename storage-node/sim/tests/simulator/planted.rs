@@ -40,6 +40,7 @@ planted! {
     planted_committed_alone: CommittedAlone, Some(FaultKind::Kill), 4;
     planted_state_left_out_of_delta: StateLeftOutOfDelta, None, 1;
     planted_fence_only_at_admission: FenceOnlyAtAdmission, None, 1;
+    planted_earlier_holder_fenced: EarlierHolderFenced, Some(FaultKind::Sharing), 1;
     planted_discard_on_leader_alone: DiscardOnLeaderAlone, None, 1;
     planted_read_before_applied: ReadBeforeApplied, None, 2;
     planted_overtakes_read_modify_write: OvertakesReadModifyWrite, None, 4;

@@ -6,13 +6,14 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use holdfast_storage_node_volume::attachments::FORMER_INSTANCES_MAX;
 use holdfast_storage_node_volume::command::{
     DESCRIPTION_BYTES_MAX, HEADER_BYTES_MAX, WRITE_BLOCKS_MAX, ZERO_BLOCKS_MAX,
 };
 use holdfast_storage_node_volume::name::NAME_BYTES_MAX;
-use holdfast_storage_node_volume::volume::{FORMER_INSTANCES_MAX, SNAPSHOTS_MAX, STATE_BYTES_MAX};
+use holdfast_storage_node_volume::volume::{SNAPSHOTS_MAX, STATE_BYTES_MAX};
 use holdfast_storage_node_volume::{Command, Name, Outcome, Volume, VolumeSpec};
-use holdfast_types::block::Geometry;
+use holdfast_types::block::{Geometry, HOLDERS_MAX};
 use holdfast_types::id::{SnapshotId, VolumeId};
 use holdfast_wire_protocol::session::{Epoch, Formatted, Instance, Session, Stamp};
 use proptest::prelude::*;
@@ -53,6 +54,9 @@ fn commands_match_their_golden_files() {
     check_command("zero-1-discard-edges", &zero(true, Some(0xdead_beef), Some(0)));
     let holder = Name::new("node-a").unwrap();
     check_command("attach-1", &Command::Attach { holder: holder.clone(), instance: INSTANCE, take_over: false });
+    let shared = Command::AttachShared { holder: holder.clone(), instance: INSTANCE, read_only: true };
+    check_command("attach-shared-1", &shared);
+    assert_eq!(Command::version(&shared.encode()), 7, "older nodes stop at it");
     check_command("attach-1-take-over", &Command::Attach { holder, instance: INSTANCE, take_over: true });
     check_command("open-session-1", &Command::OpenSession { epoch: Epoch(3), instance: INSTANCE });
     check_command("detach-1", &Command::Detach { epoch: Epoch(3) });
@@ -113,6 +117,36 @@ fn full_volume(name: &str, holder: &str) -> Volume {
     volume
 }
 
+fn attach_shared(volume: &mut Volume, holder: String, instance: u128) -> Outcome {
+    let (holder, read_only) = (Name::new(holder).unwrap(), instance.is_multiple_of(2));
+    apply(volume, &Command::AttachShared { holder, instance: Instance(instance), read_only }, 0)
+}
+
+/// A volume that `count` holders with names of `name_bytes` bytes share, each of which has restarted often.
+fn shared_volume(name: &str, count: usize, name_bytes: usize) -> Volume {
+    let mut volume = full_volume(name, "node-a");
+    let epoch = volume.epoch();
+    apply(&mut volume, &Command::Detach { epoch }, 0);
+    for number in 1..=count as u128 {
+        attach_shared(&mut volume, format!("{number:0name_bytes$}"), 1000 + number);
+        for restart in 0..=FORMER_INSTANCES_MAX as u128 {
+            let open = Command::OpenSession { epoch: volume.epoch(), instance: Instance(number << 32 | restart) };
+            assert!(matches!(apply(&mut volume, &open, 0), Outcome::Attached { .. }));
+        }
+    }
+    volume
+}
+
+#[test]
+fn a_volume_with_the_most_holders_admits_only_those_again() {
+    let mut volume = shared_volume("pvc-1", HOLDERS_MAX, 2);
+    assert_eq!(attach_shared(&mut volume, "17".into(), 2000), Outcome::TooManyHolders);
+    assert!(matches!(attach_shared(&mut volume, "03".into(), 2001), Outcome::Attached { .. }));
+    assert_eq!(volume.attachments().len(), HOLDERS_MAX);
+    let late = Command::OpenSession { epoch: volume.attachments()[0].epoch, instance: Instance(1 << 32) };
+    assert!(matches!(apply(&mut volume, &late, 0), Outcome::Stale { .. }), "the restarts of others displace nothing");
+}
+
 #[test]
 fn states_match_their_golden_files() {
     let mut with_snapshots = full_volume("pvc-1", "node-a");
@@ -124,6 +158,7 @@ fn states_match_their_golden_files() {
         ("state-1-attached", full_volume("pvc-1", "node-a")),
         ("state-2-snapshots", with_snapshots),
         ("state-3-described", described),
+        ("state-4-shared", shared_volume("pvc-1", 2, 4)),
     ];
     for (name, volume) in volumes {
         let encoded = volume.encode_state();
@@ -136,7 +171,7 @@ fn states_match_their_golden_files() {
 #[test]
 fn the_longest_state_and_header_are_as_long_as_stated() {
     let longest = "n".repeat(NAME_BYTES_MAX);
-    let mut volume = full_volume(&longest, &longest);
+    let mut volume = shared_volume(&longest, HOLDERS_MAX, NAME_BYTES_MAX);
     take_snapshots(&mut volume, SNAPSHOTS_MAX, NAME_BYTES_MAX);
     describe(&mut volume, &"d".repeat(DESCRIPTION_BYTES_MAX));
     assert_eq!(volume.encode_state().len(), STATE_BYTES_MAX);
@@ -198,6 +233,11 @@ fn command() -> impl Strategy<Value = Command> {
             instance: Instance(instance),
             take_over
         }),
+        ("[a-z]", any::<u128>(), any::<bool>()).prop_map(|(holder, instance, read_only)| Command::AttachShared {
+            holder: Name::new(holder).unwrap(),
+            instance: Instance(instance),
+            read_only
+        }),
         any::<(u64, u128)>()
             .prop_map(|(epoch, instance)| Command::OpenSession { epoch: Epoch(epoch), instance: Instance(instance) }),
         any::<u64>().prop_map(|epoch| Command::Detach { epoch: Epoch(epoch) }),
@@ -241,8 +281,9 @@ proptest! {
     }
 
     #[test]
-    fn a_mutated_state_is_refused_or_canonical(at in any::<prop::sample::Index>(), value: u8) {
-        let mut state = full_volume("pvc-1", "node-a").encode_state().to_vec();
+    fn a_mutated_state_is_refused_or_canonical(at in any::<prop::sample::Index>(), value: u8, is_shared: bool) {
+        let volume = if is_shared { shared_volume("pvc-1", 2, 4) } else { full_volume("pvc-1", "node-a") };
+        let mut state = volume.encode_state().to_vec();
         let at = at.index(state.len());
         state[at] = value;
         if let Ok(volume) = Volume::decode_state(&state) {

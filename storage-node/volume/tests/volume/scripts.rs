@@ -85,8 +85,12 @@ fn show_state(volume: &Volume) -> String {
         volume.epoch().0,
         volume.session().0
     );
-    if let Some(attachment) = volume.attachment() {
+    for attachment in volume.attachments() {
         let window = &attachment.window;
+        if attachment.access.is_shared() {
+            write!(out, "\n  {:?} epoch {} session {}", attachment.access, attachment.epoch.0, attachment.session.0)
+                .unwrap();
+        }
         write!(out, " held by {} instance {:x}", attachment.holder, attachment.instance.0).unwrap();
         write!(out, " oldest {}", window.oldest()).unwrap();
     }
@@ -102,6 +106,11 @@ fn session_command(directive: &str, args: &Args<'_>) -> Option<Command> {
             holder: Name::new(args.text("holder")).unwrap(),
             instance: instance(),
             take_over: args.has("take-over"),
+        },
+        "attach-shared" => Command::AttachShared {
+            holder: Name::new(args.text("holder")).unwrap(),
+            instance: instance(),
+            read_only: args.has("read-only"),
         },
         "open-session" => Command::OpenSession { epoch: epoch(), instance: instance() },
         "detach" => Command::Detach { epoch: epoch() },

@@ -211,6 +211,19 @@ pub struct VolumeGrant {
     #[prost(bytes = "vec", tag = "4")]
     pub volume_key: ::prost::alloc::vec::Vec<u8>,
 }
+/// A holder that has a volume attached.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Attachment {
+    /// Name of the holder.
+    #[prost(string, tag = "1")]
+    pub holder: ::prost::alloc::string::String,
+    /// Epoch of this attachment; never zero.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// What the holder may do.
+    #[prost(enumeration = "Access", tag = "3")]
+    pub access: i32,
+}
 /// Whether a disk can be used, and why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -326,6 +339,39 @@ impl RebuildPhase {
             "REBUILD_PHASE_WAITING" => Some(Self::Waiting),
             "REBUILD_PHASE_COPYING" => Some(Self::Copying),
             "REBUILD_PHASE_DONE" => Some(Self::Done),
+            _ => None,
+        }
+    }
+}
+/// What the holder of a volume may do, and whether others may have it attached at the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Access {
+    /// It reads and writes, and is the only holder.
+    Exclusive = 0,
+    /// It reads and writes beside up to 15 other writers and readers.
+    Writer = 1,
+    /// It only reads, beside up to 15 other writers and readers.
+    Reader = 2,
+}
+impl Access {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Exclusive => "ACCESS_EXCLUSIVE",
+            Self::Writer => "ACCESS_WRITER",
+            Self::Reader => "ACCESS_READER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ACCESS_EXCLUSIVE" => Some(Self::Exclusive),
+            "ACCESS_WRITER" => Some(Self::Writer),
+            "ACCESS_READER" => Some(Self::Reader),
             _ => None,
         }
     }
@@ -677,10 +723,11 @@ pub struct LocalReplica {
     /// Size of the volume in bytes, as of `applied_index`.
     #[prost(uint64, tag = "12")]
     pub size_bytes: u64,
-    /// Attachment epoch, as of `applied_index`; zero: never attached.
+    /// Epoch of `attached_to`, or the latest one if the volume is not attached, as of `applied_index`; zero: never
+    /// attached.
     #[prost(uint64, tag = "13")]
     pub epoch: u64,
-    /// Name of the holder that has the volume attached; empty: not attached.
+    /// Name of the holder that has the volume attached, the latest if there are several; empty: not attached.
     #[prost(string, tag = "14")]
     pub attached_to: ::prost::alloc::string::String,
     /// Why the replica has stopped; absent while it works.
@@ -710,6 +757,9 @@ pub struct LocalReplica {
     /// Hashes of its last checkpoint and its snapshots; empty if snapshots were not requested.
     #[prost(message, repeated, tag = "26")]
     pub contents: ::prost::alloc::vec::Vec<Contents>,
+    /// All holders, in the order of their epochs. Nodes of versions that cannot share volumes leave it empty.
+    #[prost(message, repeated, tag = "27")]
+    pub attachments: ::prost::alloc::vec::Vec<Attachment>,
 }
 /// The volume to attach, and its holder.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -720,13 +770,16 @@ pub struct AttachVolumeRequest {
     /// Name of the host to attach the volume to, 1 to 253 bytes. A `node-agent` must present a certificate with this name.
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
-    /// End the attachment of another holder, whose later requests then fail.
+    /// End the attachments of other holders, whose later requests then fail. Only for exclusive access.
     #[prost(bool, tag = "3")]
     pub take_over: bool,
     /// Node that is to lead the volume after a new attachment, if it has a replica that is close enough to the leader;
     /// empty: any node.
     #[prost(string, tag = "4")]
     pub lead_node_id: ::prost::alloc::string::String,
+    /// What the holder may do.
+    #[prost(enumeration = "Access", tag = "5")]
+    pub access: i32,
 }
 /// The volume is attached to the holder.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -737,6 +790,9 @@ pub struct AttachVolumeResponse {
     /// The holder already had the volume attached, with this epoch.
     #[prost(bool, tag = "2")]
     pub already: bool,
+    /// What was granted. A node of a version that cannot share volumes grants exclusive access, whatever was requested.
+    #[prost(enumeration = "Access", tag = "3")]
+    pub access: i32,
 }
 /// The attachment to end.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1110,8 +1166,8 @@ pub mod node_client {
         /// Attaches a volume to a host, which then opens its sessions under the returned epoch. Only for role admin. The node
         /// that leads the volume answers, once the attachment is in the volume's log. Other nodes refuse with UNAVAILABLE, and
         /// name the leader in the metadata `holdfast-leader` if they know it, or with NOT_FOUND and `NoReplica`. Safe to
-        /// repeat: a holder that has the volume attached keeps its epoch. If another holder has it, the request is refused
-        /// with FAILED_PRECONDITION and `Held`.
+        /// repeat: a holder that has the volume attached keeps its epoch. If another holder has it and one of the two is
+        /// exclusive, or the holder has it with other access, the request is refused with FAILED_PRECONDITION and `Held`.
         pub async fn attach_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::AttachVolumeRequest>,
@@ -1400,8 +1456,8 @@ pub mod node_server {
         /// Attaches a volume to a host, which then opens its sessions under the returned epoch. Only for role admin. The node
         /// that leads the volume answers, once the attachment is in the volume's log. Other nodes refuse with UNAVAILABLE, and
         /// name the leader in the metadata `holdfast-leader` if they know it, or with NOT_FOUND and `NoReplica`. Safe to
-        /// repeat: a holder that has the volume attached keeps its epoch. If another holder has it, the request is refused
-        /// with FAILED_PRECONDITION and `Held`.
+        /// repeat: a holder that has the volume attached keeps its epoch. If another holder has it and one of the two is
+        /// exclusive, or the holder has it with other access, the request is refused with FAILED_PRECONDITION and `Held`.
         async fn attach_volume(
             &self,
             request: tonic::Request<super::AttachVolumeRequest>,
@@ -2356,10 +2412,10 @@ pub struct Volume {
     /// Node id of the leader; empty if it is not known.
     #[prost(string, tag = "10")]
     pub leader_node_id: ::prost::alloc::string::String,
-    /// Attachment epoch; zero: never attached.
+    /// Epoch of `attached_to`, or the latest one if the volume is not attached; zero: never attached.
     #[prost(uint64, tag = "11")]
     pub epoch: u64,
-    /// Name of the holder that has the volume attached; empty: not attached.
+    /// Name of the holder that has the volume attached, the latest if there are several; empty: not attached.
     #[prost(string, tag = "12")]
     pub attached_to: ::prost::alloc::string::String,
     /// In the order of their identifiers, except that a replica that replaces another one comes last. Empty while the
@@ -2389,6 +2445,9 @@ pub struct Volume {
     /// catalogue.
     #[prost(bool, tag = "19")]
     pub recorded: bool,
+    /// All holders, in the order of their epochs. Nodes of versions that cannot share volumes leave it empty.
+    #[prost(message, repeated, tag = "20")]
+    pub attachments: ::prost::alloc::vec::Vec<Attachment>,
 }
 /// Rate limits of a volume, enforced on the host that has it attached. Each limit applies independently of the others;
 /// zero means no limit.

@@ -97,7 +97,7 @@ serve! { Node {
         type WatchStream = tonic::codegen::tokio_stream::Empty<Result<v1::WatchResponse, Status>>;
         async fn attach_volume(&self, _: Request<v1::AttachVolumeRequest>) -> Result<Response<v1::AttachVolumeResponse>, Status> {
             self.lead().await?;
-            Ok(Response::new(v1::AttachVolumeResponse { epoch: 7, already: false }))
+            Ok(Response::new(v1::AttachVolumeResponse { epoch: 7, ..v1::AttachVolumeResponse::default() }))
         }
         async fn watch(&self, _: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
             Err(Status::unimplemented("watch"))

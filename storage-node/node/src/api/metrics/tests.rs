@@ -33,7 +33,7 @@ fn report() -> ShardReport {
             replica: leader(group, peer),
             size_bytes: 1 << 20,
             epoch: Epoch(1),
-            holder: None,
+            attachments: Vec::new(),
             lagging: Vec::new(),
             rebuilds: vec![(peer, RebuildProgress::default())],
             repair: RepairReport {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use holdfast_attach_client::Mode;
 use holdfast_storage_node_metadata::command::{Command, ResizeVolume};
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, AttachVolume};
+use holdfast_storage_node_volume::Access;
 use holdfast_types::id::GroupId;
 use holdfast_wire_protocol::session::{Epoch, Instance};
 
@@ -141,8 +142,14 @@ impl World {
         let volume = self.targets[late_attachment.target].volume;
         let next = self.leader_of(GroupId::first(volume)).filter(|next| *next != late_attachment.former)?;
         let instance = Instance(u128::from(self.prng.next_u64()));
-        let attach =
-            AttachVolume { volume, holder: late_attachment.holder.clone(), instance, take_over: true, lead: None };
+        let attach = AttachVolume {
+            volume,
+            holder: late_attachment.holder.clone(),
+            instance,
+            access: Access::Exclusive,
+            take_over: true,
+            lead: None,
+        };
         Some(self.send_awaited(next, AdminRequest::Attach(attach)))
     }
 }

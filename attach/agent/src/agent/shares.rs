@@ -1,0 +1,83 @@
+//! Mounts shares, continues those of the previous agent, and forgets those that have ended.
+
+use std::error::Error;
+use std::os::fd::AsFd;
+
+use holdfast_attach_control::{Code, Failure, ShareSpec};
+use holdfast_attach_kernel::{loop_device, share_mount};
+use holdfast_types::id::VolumeId;
+use holdfast_wire_share::file::DATA_BYTES_MAX;
+use holdfast_wire_share::message::SessionId;
+
+use super::{Agent, random};
+use crate::keeper_link::LeftDevice;
+use crate::share::Share;
+
+impl Agent {
+    /// Idempotent. The share is mounted at once, and its calls wait until a server answers.
+    pub(super) fn mount_share(&mut self, spec: ShareSpec) -> Result<(), Failure> {
+        match self.shares.get(&spec.volume) {
+            Some(share) if share.spec == spec => return Ok(()),
+            Some(share) => {
+                let message = format!("it is mounted at {} already: detach it first", share.spec.directory.display());
+                return Err(Failure { code: Code::Exists, message });
+            }
+            None => {}
+        }
+        // This thread would wait for another one of this process, which a kill may end first.
+        if let Some(outer) = self.shares.values().find(|share| spec.directory.starts_with(&share.spec.directory)) {
+            let message =
+                format!("the directory is inside the share at {}: choose another", outer.spec.directory.display());
+            return Err(Failure { code: Code::Refused, message });
+        }
+        let volume = spec.volume;
+        self.start_share(spec).map_err(|error| {
+            let _ = self.devices.as_mut().map(|devices| devices.keeper.drop_entry(Share::keeper_id(volume)));
+            let causes = std::iter::successors(Some(&*error), |error| (*error).source());
+            Failure { code: Code::Failed, message: causes.map(ToString::to_string).collect::<Vec<_>>().join(": ") }
+        })
+    }
+
+    pub(super) fn stop_share(&mut self, volume: VolumeId) -> Result<(), Failure> {
+        let message = format!("share {volume} is not mounted on this host");
+        let share = self.shares.get(&volume).ok_or(Failure { code: Code::NotFound, message })?;
+        share.stop().map_err(|error| Failure { code: Code::Failed, message: error.to_string() })
+    }
+
+    pub(super) fn adopt_share(&mut self, spec: ShareSpec, left: LeftDevice) {
+        let (volume, memory) = (spec.volume, left.requests.ok_or(std::io::ErrorKind::NotFound.into()));
+        match memory.and_then(|memory| Share::start(spec, left.fuse, memory, self.share_host.clone())) {
+            Ok(share) => {
+                tracing::info!(%volume, directory = %share.spec.directory.display(), "adopted the previous agent's share");
+                self.shares.insert(volume, share);
+            }
+            // The memory file may have writes that have returned, so it stays with the keeper for the next attempt.
+            Err(error) => tracing::error!(%volume, %error, "cannot adopt a share; its calls wait for the next agent"),
+        }
+    }
+
+    pub(super) fn forget_ended_shares(&mut self) {
+        for (volume, _) in self.shares.extract_if(.., |_, share| share.has_ended()) {
+            if let Some(Err(error)) =
+                self.devices.as_mut().map(|devices| devices.keeper.drop_entry(Share::keeper_id(volume)))
+            {
+                tracing::warn!(%volume, %error, "the keeper still has a share that has ended");
+            }
+        }
+    }
+
+    fn start_share(&mut self, spec: ShareSpec) -> Result<(), Box<dyn Error>> {
+        let devices = self.devices.as_mut().ok_or("this agent runs without a keeper and cannot mount shares")?;
+        let (fuse, memory) =
+            (loop_device::open_fuse()?, Share::create_memory(SessionId(u128::from_le_bytes(random()?)))?);
+        // First of all, since the file system must outlive this process from its first request on.
+        devices.ensure_keeper(self.poll.registry())?;
+        devices.keeper.put(Share::keeper_id(spec.volume), Share::note(&spec), &[fuse.as_fd(), memory.as_fd()])?;
+        let mount = share_mount::create(&fuse, DATA_BYTES_MAX as u32)?;
+        let share = Share::start(spec.clone(), fuse, memory, self.share_host.clone())?;
+        // If this fails, the file system ends with `mount`, and so does the thread.
+        share_mount::attach(&mount, &spec.directory)?;
+        self.shares.insert(spec.volume, share);
+        Ok(())
+    }
+}

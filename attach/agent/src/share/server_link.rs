@@ -1,0 +1,162 @@
+//! [`ServerLink`]: the connection to the server of a share. It asks the server's directory for the port, and connects again
+//! whenever the server is gone or silent.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::time::Duration;
+
+use holdfast_attach_peers::IdentityPaths;
+use holdfast_attach_share::Client;
+use holdfast_wire_share::message::{Reply, Request};
+use holdfast_wire_share::{FRAME_KIND, VERSION, decode, encode};
+use holdfast_wire_transport::pki::{Identity, Roots};
+use holdfast_wire_transport::{
+    Class, ConnectionId, Frame, Options, PeerRole, SendError, Transport, TransportEvent, Versions,
+};
+use mio::Registry;
+
+const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// The server answers pings also while it waits for its volume.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// The pause before the next attempt doubles from the first to the second.
+const PAUSES: Range<Duration> = Duration::from_millis(10)..Duration::from_millis(500);
+
+pub(super) struct ServerLink {
+    transport: Transport,
+    identity: IdentityPaths,
+    directory: SocketAddr,
+    /// The connection, or the attempt under way.
+    connection: Option<ConnectionId>,
+    /// When to ping, or without a connection to try again.
+    due_at: Duration,
+    pause: Duration,
+    /// Frames for which the transport had no space.
+    waiting: VecDeque<Frame>,
+    /// Why the last connection has ended.
+    pub reason: String,
+}
+
+impl ServerLink {
+    pub fn new(
+        directory: SocketAddr,
+        paths: IdentityPaths,
+        registry: &Registry,
+        tokens: Range<usize>,
+    ) -> io::Result<ServerLink> {
+        let (identity, roots) = load(&paths)?;
+        let options = Options::new(identity, roots, 0, Versions { min: VERSION, max: VERSION });
+        Ok(ServerLink {
+            transport: Transport::new(options, registry, tokens).map_err(io::Error::other)?,
+            identity: paths,
+            directory,
+            connection: None,
+            due_at: Duration::ZERO,
+            pause: PAUSES.start,
+            waiting: VecDeque::new(),
+            reason: format!("the agent connects to the server at {directory}"),
+        })
+    }
+
+    pub fn deadline(&self) -> Duration {
+        self.transport.deadline().map_or(self.due_at, |deadline| deadline.min(self.due_at))
+    }
+
+    pub fn on_ready(&mut self, event: &mio::event::Event, now: Duration) {
+        self.transport.on_ready(event, now);
+    }
+
+    /// Passes to the client what has happened.
+    pub fn turn(&mut self, now: Duration, client: &mut Client) {
+        self.transport.on_deadline(now);
+        while let Some(event) = self.transport.poll() {
+            if self.connection == Some(event.connection())
+                && let Err(reason) = self.on_event(now, event, client)
+            {
+                self.close(now, reason, client);
+            }
+        }
+        if now < self.due_at {
+            return;
+        }
+        self.due_at = now + PING_INTERVAL;
+        match self.connection.map(|connection| (connection, self.transport.heard_at(connection))) {
+            None => self.connect(self.directory, now),
+            Some((_, Some(heard_at))) if heard_at + SILENCE_MAX < now => {
+                self.close(now, "it has become silent".into(), client)
+            }
+            Some((connection, _)) => _ = self.transport.send(connection, Class::Control, frame(&Request::Ping)),
+        }
+    }
+
+    pub fn send(&mut self, request: &Request) {
+        self.waiting.push_back(frame(request));
+    }
+
+    pub fn flush(&mut self) {
+        while let Some((connection, frame)) = self.connection.zip(self.waiting.front())
+            && self.transport.send(connection, Class::Data, frame.clone()) != Err(SendError::Full)
+        {
+            self.waiting.pop_front();
+        }
+        self.transport.flush();
+    }
+
+    fn on_event(&mut self, now: Duration, event: TransportEvent, client: &mut Client) -> Result<(), String> {
+        match event {
+            TransportEvent::Connected { identity, .. } if identity.role == PeerRole::Service => client.on_connected(),
+            TransportEvent::Connected { identity, .. } => {
+                return Err(format!("its certificate has the role {}", identity.role));
+            }
+            TransportEvent::Frame { frame, .. } => match decode(&frame.payload).map_err(|error| error.to_string())? {
+                Reply::Elsewhere { port } => {
+                    self.close(now, "it starts".into(), client);
+                    self.connect(SocketAddr::new(self.directory.ip(), port), now);
+                }
+                Reply::Refused { reason } => return Err(reason),
+                reply => {
+                    match reply {
+                        Reply::Welcome => self.pause = PAUSES.start,
+                        Reply::Ended => tracing::error!(
+                            "the server has ended the session of this host: open files with locks or unanswered writes fail"
+                        ),
+                        _ => {}
+                    }
+                    client.on_reply(reply);
+                }
+            },
+            TransportEvent::Closed { reason, .. } => return Err(reason.to_string()),
+            TransportEvent::Writable { .. } => {}
+        }
+        Ok(())
+    }
+
+    fn connect(&mut self, address: SocketAddr, now: Duration) {
+        // The certificate may have been renewed. While its files cannot be used, the former one stays.
+        if let Ok((identity, roots)) = load(&self.identity) {
+            let _ = self.transport.set_identity(identity, roots);
+        }
+        self.connection = Some(self.transport.connect(address, None, now));
+    }
+
+    fn close(&mut self, now: Duration, reason: String, client: &mut Client) {
+        self.reason = format!("the server at {} does not serve the share: {reason}", self.directory);
+        if client.is_served() {
+            tracing::warn!(reason = self.reason, "the connection to the server of a share has ended; calls wait");
+        }
+        self.connection.take().into_iter().for_each(|connection| self.transport.close(connection));
+        self.waiting.clear();
+        (self.due_at, self.pause) = (now + self.pause, PAUSES.end.min(2 * self.pause));
+        client.on_disconnected();
+    }
+}
+
+fn load(paths: &IdentityPaths) -> io::Result<(Identity, Roots)> {
+    let identity = Identity::load(&paths.certificate, &paths.key).map_err(io::Error::other)?;
+    Ok((identity, Roots::load(&paths.roots).map_err(io::Error::other)?))
+}
+
+fn frame(request: &Request) -> Frame {
+    Frame { kind: FRAME_KIND, meta: bytes::Bytes::new(), payload: encode(request).into() }
+}

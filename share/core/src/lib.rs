@@ -1,0 +1,21 @@
+//! The server of a share as a state machine: sessions, batches of changes, locks and recovery, over a [`Tree`] of files.
+//!
+//! One thread drives it. It passes the requests that have arrived, lets a batch run, and sends the replies. So a query is
+//! answered between two batches, when everything that it can see is durable.
+//!
+//! Invariants:
+//! 1. A change is answered only when it is durable, and so is everything that its answer shows.
+//! 2. A change takes effect once: the record of its session says before that it is begun and afterwards that it is done,
+//!    and the tree keeps records and changes in one order. The next server completes what is begun before anything else.
+//! 3. A lock is granted only if every session that may hold one has told its locks, or has durably ended.
+//! 4. A file that a session may have open keeps a hidden link when it loses its last name.
+
+#![forbid(unsafe_code)]
+
+mod record;
+mod server;
+mod tree;
+
+pub use record::{RECORD_BYTES, SESSIONS_MAX};
+pub use server::{Connection, Effect, Failed, SILENT_SECONDS_MAX, Server};
+pub use tree::Tree;

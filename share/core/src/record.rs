@@ -1,0 +1,92 @@
+//! [`Record`]: what the tree stores about one session.
+//!
+//! Its bytes are a version, the encoding of the protocol, and zeroes up to [`RECORD_BYTES`]. The length never changes, so
+//! that a full file system can still write it.
+
+use holdfast_wire_share::file::{Change, Node};
+use holdfast_wire_share::message::{SLOTS, SessionId, Ticket};
+use holdfast_wire_share::{Name, decode, encode};
+use serde::{Deserialize, Serialize};
+
+/// The most hosts that have a share mounted.
+pub const SESSIONS_MAX: usize = 256;
+/// Enough for the longest record, and within one block of ext4's extended attributes.
+pub const RECORD_BYTES: usize = 3840;
+const VERSION: u8 = 1;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// Makes each record unlike the others: ext4 lets equal ones share a block, and would need a new one to part them.
+    pub index: usize,
+    /// A clone or a restore has another volume, and the sessions of its origin do not belong to it.
+    pub volume: u128,
+    /// The session and its host; `None` if the record is free.
+    pub session: Option<(SessionId, String)>,
+    /// The session has been granted a lock at some time.
+    pub uses_locks: bool,
+    pub slots: [Slot; SLOTS],
+    pub begun: Option<(Ticket, Intent)>,
+}
+
+/// The last change with this slot that has taken effect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Slot {
+    pub sequence: u64,
+    /// The file that it has created, or that it appends to.
+    pub node: Node,
+    /// It is an append whose data may not be durable, and the file had this size before.
+    pub appends_at: Option<u64>,
+}
+
+/// What the next server needs to know about a change that is begun and not noted as done.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Intent {
+    /// It is done exactly if the name has another file now.
+    Name { parent: Node, name: Name, before: Option<Node> },
+    /// It is made again.
+    Repeat(Change),
+}
+
+impl Record {
+    pub fn free(index: usize) -> Record {
+        Record { index, ..Record::default() }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = encode(&(VERSION, self));
+        assert!(bytes.len() <= RECORD_BYTES, "the server limits what a record contains");
+        bytes.resize(RECORD_BYTES, 0);
+        bytes
+    }
+
+    /// `None` if it is damaged or of a later version.
+    pub fn decode(bytes: &[u8]) -> Option<Record> {
+        let record: Record = decode(bytes.strip_prefix(&[VERSION])?).ok()?;
+        record.begun.as_ref().is_none_or(|(ticket, _)| usize::from(ticket.slot) < SLOTS).then_some(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_wire_share::Data;
+    use holdfast_wire_share::file::XATTR_BYTES_MAX;
+    use holdfast_wire_share::message::HOST_BYTES_MAX;
+
+    use super::*;
+
+    #[test]
+    fn the_longest_record_fits() {
+        let (node, data) = (Node(u64::MAX), |length| Data(vec![1; length].into()));
+        let change =
+            Change::SetXattr { node, name: data(255), value: Some(data(XATTR_BYTES_MAX)), must_exist: Some(true) };
+        let record = Record {
+            index: SESSIONS_MAX,
+            volume: u128::MAX,
+            session: Some((SessionId(u128::MAX), "h".repeat(HOST_BYTES_MAX))),
+            uses_locks: true,
+            slots: [Slot { sequence: u64::MAX, node, appends_at: Some(u64::MAX) }; SLOTS],
+            begun: Some((Ticket { slot: 31, sequence: u64::MAX }, Intent::Repeat(change))),
+        };
+        assert_eq!(Record::decode(&record.encode()), Some(record));
+    }
+}

@@ -1,0 +1,79 @@
+//! The start of a server: it completes or takes back what its predecessor has begun. It may crash at any step of that.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use holdfast_testkit_planted::Bug;
+use holdfast_wire_share::file::Node;
+
+use super::sessions::Session;
+use super::{Batch, Failed, Locks, Server, checked};
+use crate::record::{Intent, Record, SESSIONS_MAX, Slot};
+use crate::tree::Tree;
+
+impl<T: Tree> Server<T> {
+    /// Everything in `tree` is durable, as after a mount.
+    ///
+    /// # Errors
+    /// The tree has failed, or has a record that this version cannot read.
+    pub fn start(mut tree: T, volume: u128) -> Result<Server<T>, Failed> {
+        let mut server = Server {
+            kept: tree.kept()?.into_iter().collect(),
+            tree,
+            volume,
+            sessions: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            queue: VecDeque::new(),
+            batch: Batch::default(),
+            locks: Locks::default(),
+            may_release: true,
+            has_silent_session: false,
+            effects: Vec::new(),
+        };
+        for index in 0..SESSIONS_MAX {
+            match server
+                .tree
+                .record(index)?
+                .map(|bytes| Record::decode(&bytes).ok_or(Failed::Record(index)))
+                .transpose()?
+            {
+                Some(record) if record.session.is_some() => drop(server.sessions.insert(index, Session::new(record))),
+                Some(_) => {}
+                None => server.write_record(index)?,
+            }
+        }
+        let indexes: Vec<usize> = server.sessions.keys().copied().collect();
+        for index in &indexes {
+            server.complete(*index)?;
+        }
+        // Only now: a record that is written forgets its appends, and another one may need the same file cut further.
+        for index in indexes {
+            server.sessions.retain(|other, session| *other != index || session.record.volume == volume);
+            server.write_record(index)?;
+        }
+        server.commit()?;
+        Ok(server)
+    }
+
+    fn complete(&mut self, index: usize) -> Result<(), Failed> {
+        for (number, slot) in self.record_mut(index).slots.into_iter().enumerate() {
+            let Some(size_bytes) = slot.appends_at else { continue };
+            if !holdfast_testkit_planted::is(Bug::ShareAppendNotCutBack) {
+                self.cut_back(slot.node, size_bytes)?;
+            }
+            self.record_mut(index).slots[number] = Slot::default();
+        }
+        let Some((ticket, intent)) = self.record_mut(index).begun.take() else { return Ok(()) };
+        let done = match intent {
+            Intent::Name { parent, name, before } => {
+                let now = checked(self.named(parent, &name))?.ok().flatten().map(|attributes| attributes.node);
+                (now != before).then(|| now.unwrap_or_default())
+            }
+            Intent::Repeat(change) => checked(self.tree.change(&change))?.ok().map(|()| Node::default()),
+        };
+        if let Some(node) = done {
+            self.record_mut(index).slots[usize::from(ticket.slot)] =
+                Slot { sequence: ticket.sequence, node, appends_at: None };
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,150 @@
+//! Sessions begin, return on another connection, fall silent and end.
+
+use std::collections::BTreeSet;
+
+use holdfast_wire_share::Errno;
+use holdfast_wire_share::file::Node;
+use holdfast_wire_share::message::{HOST_BYTES_MAX, Hello, Reply};
+
+use super::{Connection, Effect, Failed, SILENT_SECONDS_MAX, Server, checked};
+use crate::record::{Record, SESSIONS_MAX};
+use crate::tree::Tree;
+
+/// The most files that one host has open.
+const OPEN_FILES_MAX: usize = 1 << 20;
+const ENFILE: Errno = Errno(23);
+
+pub(super) struct Session {
+    pub record: Record,
+    /// It has told this server its open files and locks since its last `Hello`.
+    pub is_resumed: bool,
+    pub open_files: BTreeSet<Node>,
+    /// Something has arrived in this second.
+    is_heard: bool,
+    silent_seconds: u32,
+}
+
+impl Session {
+    pub fn new(record: Record) -> Session {
+        Session { record, is_resumed: false, open_files: BTreeSet::new(), is_heard: false, silent_seconds: 0 }
+    }
+
+    pub fn is_silent(&self) -> bool {
+        self.silent_seconds >= SILENT_SECONDS_MAX
+    }
+
+    pub fn may_have_open(&self, node: Node) -> bool {
+        !self.is_resumed || self.open_files.contains(&node)
+    }
+
+    pub fn on_heard(&mut self) {
+        (self.is_heard, self.silent_seconds) = (true, 0);
+    }
+
+    pub fn open(&mut self, node: Node) -> Result<(), Errno> {
+        if self.open_files.len() >= OPEN_FILES_MAX {
+            return Err(ENFILE);
+        }
+        self.open_files.insert(node);
+        Ok(())
+    }
+}
+
+impl<T: Tree> Server<T> {
+    /// To be called once a second, and not more often after a stall. Silence counts only while some session is heard: a
+    /// server that was cut off itself must not blame the sessions that return a moment later than the first.
+    pub fn on_second(&mut self) {
+        if !self.sessions.values().any(|session| session.is_heard) {
+            return;
+        }
+        for session in self.sessions.values_mut() {
+            if !std::mem::take(&mut session.is_heard) {
+                session.silent_seconds = session.silent_seconds.saturating_add(1);
+                self.has_silent_session |= session.silent_seconds == SILENT_SECONDS_MAX;
+            }
+        }
+        self.may_release |= self.has_silent_session;
+    }
+
+    pub(super) fn on_hello(&mut self, connection: Connection, hello: Hello) -> Result<(), Failed> {
+        let own = Some((hello.session, hello.host.clone()));
+        let known = self.sessions.iter().find(|(_, session)| session.record.session == own).map(|(index, _)| *index);
+        let index = match known {
+            _ if hello.volume != self.volume => Err(refused("this port serves another share".into())),
+            _ if hello.host.len() > HOST_BYTES_MAX => Err(refused("the name of the host is too long".into())),
+            Some(index) => Ok(index),
+            None if hello.is_new => self.begin_session(hello)?,
+            None => Err(Reply::Ended),
+        };
+        if let Ok(index) = index {
+            self.disconnect(index);
+            self.locks.remove_session(index);
+            let session = self.sessions.get_mut(&index).expect("it was found or has begun");
+            *session = Session::new(std::mem::take(&mut session.record));
+            self.connections.insert(connection, index);
+        }
+        self.batch.effects.push(Effect::Reply(connection, index.err().unwrap_or(Reply::Welcome)));
+        Ok(())
+    }
+
+    pub(super) fn on_resumed(&mut self, index: usize) -> Result<(), Failed> {
+        self.sessions.get_mut(&index).expect("the caller has a session").is_resumed = true;
+        self.may_release = true;
+        self.settle_all_locks()
+    }
+
+    /// The caller lets those go on that have waited for its locks.
+    pub(super) fn end_session(&mut self, index: usize) -> Result<(), Failed> {
+        // Its appends are noted in its record.
+        if !self.batch.appends.is_empty() {
+            self.commit()?;
+        }
+        self.disconnect(index);
+        self.locks.remove_session(index);
+        self.sessions.remove(&index);
+        self.may_release = true;
+        self.write_record(index)
+    }
+
+    /// Whether a session that is waited for may have the file open.
+    pub(super) fn is_needed(&self, node: Node) -> bool {
+        self.sessions.values().any(|session| !session.is_silent() && session.may_have_open(node))
+    }
+
+    pub(super) fn release_unneeded_links(&mut self) -> Result<(), Failed> {
+        for node in self.kept.iter().copied().filter(|node| !self.is_needed(*node)).collect::<Vec<_>>() {
+            if checked(self.tree.release(node))?.is_ok() {
+                self.kept.remove(&node);
+            }
+        }
+        Ok(())
+    }
+
+    /// The new session takes the place of its host's former one, a free place, or that of a silent one.
+    fn begin_session(&mut self, hello: Hello) -> Result<Result<usize, Reply>, Failed> {
+        let find = |is_it: &dyn Fn(&Session) -> bool| {
+            self.sessions.iter().find(|(_, session)| is_it(session)).map(|(index, _)| *index)
+        };
+        let former = find(&|session| session.record.session.as_ref().is_some_and(|(_, host)| *host == hello.host));
+        let free = || (0..SESSIONS_MAX).find(|index| !self.sessions.contains_key(index));
+        let Some(index) = former.or_else(free).or_else(|| find(&Session::is_silent)) else {
+            return Ok(Err(refused(format!("{SESSIONS_MAX} hosts have the share mounted: unmount it on one of them"))));
+        };
+        self.end_session(index)?;
+        let record = Record { volume: self.volume, session: Some((hello.session, hello.host)), ..Record::free(index) };
+        self.sessions.insert(index, Session::new(record));
+        self.write_record(index)?;
+        Ok(Ok(index))
+    }
+
+    fn disconnect(&mut self, index: usize) {
+        if let Some((&connection, _)) = self.connections.iter().find(|(_, session)| **session == index) {
+            self.on_closed(connection);
+            self.batch.effects.push(Effect::Close(connection));
+        }
+    }
+}
+
+fn refused(reason: String) -> Reply {
+    Reply::Refused { reason }
+}

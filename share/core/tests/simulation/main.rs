@@ -1,0 +1,56 @@
+//! Hosts with the real client, and the real server over a model of ext4, while connections break, agents are killed, and the
+//! server is killed or loses power at any step. `HOLDFAST_SEEDS` selects other seeds.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod host;
+mod model;
+mod programs;
+mod sessions;
+mod world;
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use crate::programs::ROUNDS;
+use crate::world::World;
+
+const HOSTS: usize = 3;
+
+/// Each program checks its own results; what they have done together is checked at the end.
+fn simulate(seed: u64) {
+    let mut world = World::new(seed, HOSTS);
+    let holds_name = Rc::new(Cell::new(false));
+    for host in 0..HOSTS {
+        world.spawn(host, programs::append_lines);
+        world.spawn(host, programs::append_lines);
+        world.spawn(host, programs::replace_files);
+        world.spawn(host, programs::use_deleted_files);
+        world.spawn(host, programs::count_under_lock);
+        world.spawn(host, programs::count_under_lock);
+        let holds_name = Rc::clone(&holds_name);
+        world.spawn(host, move |process| programs::lock_by_name(process, holds_name));
+    }
+    world.has_faults = true;
+    world.finish();
+    world.has_faults = false;
+    world.cut_power();
+    world.spawn(0, |process| programs::check_totals(process, 2 * HOSTS * ROUNDS));
+    world.finish();
+    world.settle();
+    assert_eq!(world.model.0.borrow().hidden_links(), 0);
+}
+
+#[test]
+fn every_change_takes_effect_once_and_no_closed_file_is_lost() {
+    holdfast_testkit_seeds::for_each_seed(1..=100, simulate);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn planted_bugs_are_found() {
+    use holdfast_testkit_planted::{Bug, must_find};
+    for bug in [Bug::ShareAnswersBeforeCommit, Bug::ShareChangeNotNoted, Bug::ShareAppendNotCutBack] {
+        must_find(bug, || (1..=50).for_each(simulate));
+    }
+}

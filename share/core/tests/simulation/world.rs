@@ -1,0 +1,219 @@
+//! [`World`]: the hosts, their connections and the server, which take steps in a random order.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+use holdfast_share_core::{Connection, Effect, Server};
+use holdfast_testkit_random::Prng;
+use holdfast_wire_share::file::Node;
+use holdfast_wire_share::message::{Reply, Request};
+
+use crate::host::{Host, Process, VOLUME};
+use crate::model::Model;
+
+const STEPS_MAX: u32 = 500_000;
+
+/// One end may use it for a while after the other has given it up.
+#[derive(Default)]
+struct Link {
+    requests: VecDeque<Request>,
+    replies: VecDeque<Reply>,
+    is_closed_by_server: bool,
+}
+
+pub struct World {
+    pub has_faults: bool,
+    /// Hosts that cannot connect.
+    pub cut_off: BTreeSet<usize>,
+    pub model: Model,
+    hosts: Vec<Host>,
+    prng: Prng,
+    server: Server<Model>,
+    links: BTreeMap<Connection, Link>,
+    /// The connection that each host uses.
+    connections: Vec<Option<Connection>>,
+    last_number: u64,
+    reads: Vec<(Connection, u64, Node, u64, u32)>,
+    processes: Vec<Pin<Box<dyn Future<Output = ()>>>>,
+}
+
+impl World {
+    pub fn new(seed: u64, hosts: usize) -> World {
+        let model = Model::default();
+        World {
+            has_faults: false,
+            hosts: (0..hosts).map(Host::new).collect(),
+            cut_off: BTreeSet::new(),
+            server: Server::start(model.clone(), VOLUME).unwrap(),
+            model,
+            prng: Prng::new(seed),
+            links: BTreeMap::new(),
+            connections: vec![None; hosts],
+            last_number: 0,
+            reads: Vec::new(),
+            processes: Vec::new(),
+        }
+    }
+
+    pub fn process(&mut self, host: usize) -> Process {
+        self.last_number += 1;
+        Process { id: self.last_number, kernel: Rc::clone(&self.hosts[host].kernel) }
+    }
+
+    pub fn spawn<F: Future<Output = ()> + 'static>(&mut self, host: usize, program: impl FnOnce(Process) -> F) {
+        let process = self.process(host);
+        self.processes.push(Box::pin(program(process)));
+    }
+
+    /// Runs until all processes have ended.
+    pub fn finish(&mut self) {
+        let mut processes = std::mem::take(&mut self.processes);
+        self.run(std::future::poll_fn(|context| {
+            processes.retain_mut(|process| process.as_mut().poll(context).is_pending());
+            if processes.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        }));
+    }
+
+    /// Runs until these calls have returned.
+    pub fn run<T>(&mut self, calls: impl Future<Output = T>) -> T {
+        let mut calls = std::pin::pin!(calls);
+        for _ in 0..STEPS_MAX {
+            if let Poll::Ready(result) = calls.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                return result;
+            }
+            self.step();
+        }
+        panic!("a call waits for ever");
+    }
+
+    /// Takes enough steps for everything to happen that can.
+    pub fn settle(&mut self) {
+        (0..2000).for_each(|_| self.step());
+    }
+
+    pub fn pass_seconds(&mut self, seconds: u32) {
+        for _ in 0..seconds {
+            self.connections.iter().flatten().for_each(|connection| self.server.on_request(*connection, Request::Ping));
+            self.server.on_second();
+            self.hosts.iter_mut().for_each(|host| host.client.on_second());
+            self.settle();
+        }
+    }
+
+    pub fn disconnect(&mut self, host: usize) {
+        self.connections[host] = None;
+        self.hosts[host].client.on_disconnected();
+    }
+
+    pub fn cut_power(&mut self) {
+        self.restart(true);
+    }
+
+    /// The next server may crash while it recovers.
+    fn restart(&mut self, mut is_power_loss: bool) {
+        self.links.values_mut().for_each(|link| link.is_closed_by_server = true);
+        self.reads.clear();
+        self.server = loop {
+            self.model.0.borrow_mut().mount(is_power_loss.then_some(&mut self.prng));
+            self.model.0.borrow_mut().steps_left = (self.has_faults && self.prng.one_in(3)).then(|| self.prng.below(8));
+            match Server::start(self.model.clone(), VOLUME) {
+                Ok(server) => break server,
+                Err(_) => is_power_loss = self.prng.one_in(2),
+            }
+        };
+    }
+
+    fn step(&mut self) {
+        let host = self.prng.below(self.hosts.len() as u64) as usize;
+        match self.prng.below(16) {
+            0..=3 => self.hosts[host].read_request(),
+            4..=8 => self.receive_reply(host),
+            9..=13 => self.receive_request(),
+            14 => self.run_batch(),
+            _ if self.reads.is_empty() => {}
+            _ => {
+                let (connection, id, node, offset, length) =
+                    self.reads.swap_remove(self.prng.below(self.reads.len() as u64) as usize);
+                let result = self.model.0.borrow().read(node, offset, length);
+                self.links.entry(connection).and_modify(|link| link.replies.push_back(Reply::Answer { id, result }));
+            }
+        }
+        let fault = self.has_faults.then(|| self.prng.below(1500));
+        let (is_killed, all_records) = (matches!(fault, Some(0..3)), self.prng.one_in(100));
+        let requests = self.hosts[host].carry_out(is_killed.then_some(&mut self.prng), all_records);
+        if is_killed {
+            self.connections[host] = None;
+        }
+        if let Some(connection) = self.connections[host] {
+            self.links.get_mut(&connection).unwrap().requests.extend(requests);
+        }
+        match fault {
+            Some(3..5) => self.disconnect(host),
+            Some(5..8) => self.model.0.borrow_mut().steps_left = Some(self.prng.below(12)),
+            _ => {}
+        }
+    }
+
+    fn receive_reply(&mut self, host: usize) {
+        let Some(connection) = self.connections[host] else {
+            if !self.cut_off.contains(&host) {
+                self.last_number += 1;
+                self.connections[host] = Some(Connection(self.last_number));
+                self.links.insert(Connection(self.last_number), Link::default());
+                self.hosts[host].client.on_connected();
+            }
+            return;
+        };
+        let link = self.links.get_mut(&connection).unwrap();
+        match link.replies.pop_front().filter(|_| !link.is_closed_by_server || !self.prng.one_in(3)) {
+            Some(reply) => self.hosts[host].client.on_reply(reply),
+            None if link.is_closed_by_server => self.disconnect(host),
+            None => {}
+        }
+    }
+
+    fn receive_request(&mut self) {
+        let connections: Vec<Connection> = self.links.keys().copied().collect();
+        let Some(&connection) = connections.get(self.prng.below(connections.len().max(1) as u64) as usize) else {
+            return;
+        };
+        let (link, is_used) = (self.links.get_mut(&connection).unwrap(), self.connections.contains(&Some(connection)));
+        match link.requests.pop_front().filter(|_| !link.is_closed_by_server) {
+            Some(request) => self.server.on_request(connection, request),
+            None if !is_used && self.prng.one_in(4) => {
+                self.links.remove(&connection);
+                self.server.on_closed(connection);
+            }
+            None => {}
+        }
+        self.take_effects();
+    }
+
+    /// Whatever the server has emitted before it fails has left.
+    fn run_batch(&mut self) {
+        let result = self.server.run_batch();
+        self.take_effects();
+        if result.is_err() {
+            let is_power_loss = self.prng.one_in(2);
+            self.restart(is_power_loss);
+        }
+    }
+
+    fn take_effects(&mut self) {
+        for effect in self.server.take_effects() {
+            match effect {
+                Effect::Reply(connection, reply) => {
+                    _ = self.links.entry(connection).and_modify(|link| link.replies.push_back(reply))
+                }
+                Effect::Read { connection, id, node, offset, length } => {
+                    self.reads.push((connection, id, node, offset, length))
+                }
+                Effect::Close(connection) => {
+                    _ = self.links.entry(connection).and_modify(|link| link.is_closed_by_server = true)
+                }
+            }
+        }
+    }
+}

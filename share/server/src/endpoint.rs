@@ -1,0 +1,182 @@
+//! [`Endpoint`]: a port at which agents speak the protocol of shares, and the thread's wait for them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use holdfast_share_core::Connection;
+use holdfast_wire_share::message::{CALL_BYTES, Reply, Request, SLOTS, WAITERS_MAX, WINDOW_BYTES};
+use holdfast_wire_share::{FRAME_KIND, VERSION, decode, encode, file};
+use holdfast_wire_transport::pki::{Identity, Roots};
+use holdfast_wire_transport::{
+    Class, CloseReason, ConnectionId, Frame, Options, PeerRole, SendError, Transport, TransportError, TransportEvent,
+    Versions,
+};
+use mio::{Events, Poll, Token, Waker};
+
+/// Every host may have a second connection while its former one ends.
+const TOKENS: std::ops::Range<usize> = 1..1024;
+/// What an agent can have under way: its window and one call beyond, its changes, and its calls that wait for locks.
+const OWED_BYTES_MAX: usize =
+    WINDOW_BYTES + (1 + SLOTS) * (file::DATA_BYTES_MAX + CALL_BYTES) + 2 * WAITERS_MAX * CALL_BYTES;
+/// An agent sends something every second.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The certificate of a server, and the authorities that it trusts.
+#[derive(Clone)]
+pub struct Credentials {
+    pub identity: Identity,
+    pub roots: Roots,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum EndpointError {
+    #[error("cannot wait for agents")]
+    Poll(#[from] io::Error),
+    #[error(transparent)]
+    Transport(#[from] TransportError),
+}
+
+pub(crate) enum Input {
+    Request(Connection, Request),
+    Closed(Connection),
+}
+
+pub(crate) struct Endpoint {
+    poll: Poll,
+    events: Events,
+    transport: Transport,
+    started: Instant,
+    agents: BTreeMap<Connection, Agent>,
+    connections: BTreeMap<ConnectionId, Connection>,
+    last_connection: u64,
+    inputs: Vec<Input>,
+}
+
+struct Agent {
+    connection: ConnectionId,
+    /// The weight of each call whose answer the transport does not have yet, and their sum.
+    owed: BTreeMap<u64, usize>,
+    owed_bytes: usize,
+    /// Frames for which the transport had no space, each with the call that it answers.
+    waiting: VecDeque<(Option<u64>, Frame)>,
+}
+
+impl Endpoint {
+    /// The waker ends a [`Endpoint::receive`].
+    pub fn new(listener: TcpListener, credentials: Credentials) -> Result<(Endpoint, Arc<Waker>), EndpointError> {
+        let poll = Poll::new()?;
+        let waker = Arc::new(Waker::new(poll.registry(), Token(0))?);
+        let options = Options::new(credentials.identity, credentials.roots, 0, Versions { min: VERSION, max: VERSION });
+        let mut transport = Transport::new(options, poll.registry(), TOKENS)?;
+        transport.listen(listener)?;
+        let (events, started, agents, connections) =
+            (Events::with_capacity(256), Instant::now(), BTreeMap::new(), BTreeMap::new());
+        Ok((
+            Endpoint { poll, events, transport, started, agents, connections, last_connection: 0, inputs: Vec::new() },
+            waker,
+        ))
+    }
+
+    /// Sends what is queued, and waits for input, for a second at most.
+    pub fn receive(&mut self) -> Result<Vec<Input>, EndpointError> {
+        self.transport.flush();
+        let deadline = self.transport.deadline().map_or(WAIT_MAX, |at| at.saturating_sub(self.started.elapsed()));
+        match self.poll.poll(&mut self.events, Some(deadline.min(WAIT_MAX))) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => self.events.clear(),
+            result => result?,
+        }
+        let now = self.started.elapsed();
+        self.events.iter().for_each(|event| self.transport.on_ready(event, now));
+        self.transport.on_deadline(now);
+        while let Some(event) = self.transport.poll() {
+            self.on_event(event);
+        }
+        let is_silent = |id: &ConnectionId| self.transport.heard_at(*id).is_some_and(|at| at + SILENCE_MAX < now);
+        let silent = self.connections.iter().filter(|(id, _)| is_silent(id)).map(|(_, connection)| *connection);
+        silent.collect::<Vec<_>>().into_iter().for_each(|connection| self.close(connection));
+        Ok(std::mem::take(&mut self.inputs))
+    }
+
+    pub fn send(&mut self, connection: Connection, reply: &Reply) {
+        let Some(agent) = self.agents.get_mut(&connection) else { return };
+        let call = if let Reply::Answer { id, .. } = reply { Some(*id) } else { None };
+        agent.waiting.push_back((call, frame(reply)));
+        agent.send_waiting(&mut self.transport);
+    }
+
+    pub fn close(&mut self, connection: Connection) {
+        let Some(agent) = self.agents.remove(&connection) else { return };
+        self.connections.remove(&agent.connection);
+        self.transport.close(agent.connection);
+        self.inputs.push(Input::Closed(connection));
+    }
+
+    fn on_event(&mut self, event: TransportEvent) {
+        match (self.connections.get(&event.connection()).copied(), event) {
+            // These roles may attach any volume. The agent of a Kubernetes node may not, and so may not use any share.
+            (_, TransportEvent::Connected { connection, identity, .. })
+                if matches!(identity.role, PeerRole::Agent | PeerRole::Admin) =>
+            {
+                self.last_connection += 1;
+                let agent = Agent { connection, owed: BTreeMap::new(), owed_bytes: 0, waiting: VecDeque::new() };
+                self.agents.insert(Connection(self.last_connection), agent);
+                self.connections.insert(connection, Connection(self.last_connection));
+            }
+            (_, TransportEvent::Connected { connection, identity, .. }) => {
+                self.transport.refuse(connection, &CloseReason::RoleNotAllowed { role: identity.role });
+            }
+            (None, _) => {}
+            (Some(connection), TransportEvent::Frame { frame, .. }) => {
+                if let Err(why) = self.on_frame(connection, &frame) {
+                    tracing::warn!(why, "closing the connection of an agent that breaks the protocol");
+                    self.close(connection);
+                }
+            }
+            (Some(connection), TransportEvent::Writable { .. }) => {
+                self.agents.get_mut(&connection).expect("it is connected").send_waiting(&mut self.transport);
+            }
+            (Some(connection), TransportEvent::Closed { .. }) => self.close(connection),
+        }
+    }
+
+    fn on_frame(&mut self, connection: Connection, received: &Frame) -> Result<(), String> {
+        let agent = self.agents.get_mut(&connection).expect("it is connected");
+        if received.kind != FRAME_KIND {
+            return Err(format!("frames of kind {} do not exist", received.kind));
+        }
+        let request = decode(&received.payload).map_err(|error| error.to_string())?;
+        match &request {
+            // Answered here, so that a server that waits for its volume does not seem dead.
+            Request::Ping => _ = self.transport.send(agent.connection, Class::Control, frame(&Reply::Pong)),
+            Request::Call { id, call } => {
+                agent.owed_bytes += call.weight();
+                if agent.owed.insert(*id, call.weight()).is_some() || agent.owed_bytes > OWED_BYTES_MAX {
+                    return Err("it has too many calls under way, or two with one number".into());
+                }
+            }
+            _ => {}
+        }
+        self.inputs.push(Input::Request(connection, request));
+        Ok(())
+    }
+}
+
+impl Agent {
+    fn send_waiting(&mut self, transport: &mut Transport) {
+        while let Some((call, frame)) = self.waiting.front() {
+            if transport.send(self.connection, Class::Data, frame.clone()) == Err(SendError::Full) {
+                return;
+            }
+            self.owed_bytes -= call.and_then(|call| self.owed.remove(&call)).unwrap_or(0);
+            self.waiting.pop_front();
+        }
+    }
+}
+
+fn frame(reply: &Reply) -> Frame {
+    Frame { kind: FRAME_KIND, meta: bytes::Bytes::new(), payload: encode(reply).into() }
+}

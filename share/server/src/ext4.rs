@@ -1,0 +1,185 @@
+//! [`Ext4`]: the tree of a share on a mounted ext4 file system.
+//!
+//! The server's own files are in a directory that no session can reach: `sessions/N` has a record as an extended
+//! attribute, and `open/NODE` is a hidden link. ext4 journals extended attributes in order with all other metadata, unless
+//! it has the feature `fast_commit`.
+
+mod changes;
+mod files;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use holdfast_share_core::{RECORD_BYTES, SESSIONS_MAX, Tree};
+use holdfast_wire_share::file::{Attributes, Change, Node, Query};
+use holdfast_wire_share::message::Answer;
+use holdfast_wire_share::{Errno, Name};
+use rustix::fs::{self, AtFlags, Mode, OFlags, XattrFlags};
+
+pub(crate) use self::files::Files;
+use crate::sys;
+
+const HIDDEN_DIRECTORY: &str = ".holdfast-share";
+const RECORD: &str = "trusted.holdfast";
+
+#[derive(Debug, thiserror::Error)]
+pub enum Ext4Error {
+    #[error("cannot {step}")]
+    Step { step: &'static str, source: io::Error },
+    #[error("a share needs ext4 with {0}: copy the files into a new share")]
+    Needs(&'static str),
+}
+
+pub struct Ext4 {
+    files: Arc<Files>,
+    sessions: OwnedFd,
+    hidden_links: OwnedFd,
+    /// The files with writes that are not synced. Only a descriptor that was open meanwhile is sure to report a failure.
+    written: BTreeMap<Node, File>,
+}
+
+impl Ext4 {
+    /// The calling thread has to be the one that uses the tree. The mount may be detached afterwards.
+    ///
+    /// # Errors
+    /// The process lacks a capability, or the file system has no space for the server's own files.
+    pub fn open(mount: &Path) -> Result<Ext4, Ext4Error> {
+        let step = |step| move |source: rustix::io::Errno| Ext4Error::Step { step, source: source.into() };
+        sys::keep_capabilities().map_err(step("keep the capabilities of root, for which CAP_SETPCAP is needed"))?;
+        rustix::process::umask(Mode::empty());
+        let root =
+            fs::open(mount, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).map_err(step("open the mount"))?;
+        let own_files = || {
+            let hidden = directory(&root, HIDDEN_DIRECTORY)?;
+            let (sessions, hidden_links) = (directory(&hidden, "sessions")?, directory(&hidden, "open")?);
+            let mut inodes = BTreeSet::new();
+            for directory in [&hidden, &sessions, &hidden_links] {
+                inodes.insert(fs::fstat(directory)?.st_ino as u32);
+            }
+            for index in 0..SESSIONS_MAX {
+                inodes.insert(fs::fstat(record_file(&sessions, index, OFlags::CREATE)?)?.st_ino as u32);
+            }
+            Ok((sessions, hidden_links, inodes))
+        };
+        let (sessions, hidden_links, inodes) = own_files().map_err(step("create the records of the sessions"))?;
+        let files = Files::new(root, inodes);
+        files.check_access().map_err(step("open a file by its inode, for which CAP_DAC_READ_SEARCH is needed"))?;
+        Ok(Ext4 { files: Arc::new(files), sessions, hidden_links, written: BTreeMap::new() })
+    }
+
+    pub(crate) fn files(&self) -> Arc<Files> {
+        Arc::clone(&self.files)
+    }
+}
+
+impl Tree for Ext4 {
+    fn lookup(&mut self, parent: Node, name: &Name) -> Result<Attributes, Errno> {
+        self.files.lookup(parent, name).map_err(errno)
+    }
+
+    fn attributes(&mut self, node: Node) -> Result<Attributes, Errno> {
+        self.files.find(node).map(|(_, attributes)| attributes).map_err(errno)
+    }
+
+    fn query(&mut self, query: &Query) -> Result<Answer, Errno> {
+        self.files.query(query).map_err(errno)
+    }
+
+    fn change(&mut self, change: &Change) -> Result<(), Errno> {
+        changes::make(&self.files, change).map_err(errno)
+    }
+
+    fn write(&mut self, node: Node, offset: u64, data: &[u8]) -> Result<(), Errno> {
+        if !self.written.contains_key(&node) {
+            self.written.insert(node, self.files.open_regular(node, OFlags::WRONLY).map_err(errno)?);
+        }
+        changes::write(&self.written[&node], offset, data).map_err(errno)
+    }
+
+    fn sync_files(&mut self, needs_time: &dyn Fn(Node) -> bool) -> Result<(), Errno> {
+        let written = std::mem::take(&mut self.written);
+        // So that the files share one commit of the journal.
+        written.values().skip(1).for_each(sys::start_writeback);
+        let sync = |(node, file)| if needs_time(node) { fs::fsync(file) } else { fs::fdatasync(file) };
+        written.into_iter().try_for_each(sync).map_err(errno)
+    }
+
+    fn keep(&mut self, node: Node) -> Result<(), Errno> {
+        let (file, _) = self.files.find(node).map_err(errno)?;
+        match fs::linkat(file, "", &self.hidden_links, node.0.to_string(), AtFlags::EMPTY_PATH) {
+            Err(rustix::io::Errno::EXIST) => Ok(()),
+            result => result.map_err(errno),
+        }
+    }
+
+    fn release(&mut self, node: Node) -> Result<(), Errno> {
+        fs::unlinkat(&self.hidden_links, node.0.to_string(), AtFlags::empty()).map_err(errno)
+    }
+
+    fn kept(&mut self) -> Result<Vec<Node>, Errno> {
+        let entries =
+            fs::Dir::read_from(&self.hidden_links).and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(errno)?;
+        Ok(entries.iter().filter_map(|entry| entry.file_name().to_str().ok()?.parse().ok().map(Node)).collect())
+    }
+
+    fn record(&mut self, index: usize) -> Result<Option<Vec<u8>>, Errno> {
+        let mut bytes = vec![0; RECORD_BYTES];
+        let file = record_file(&self.sessions, index, OFlags::empty()).map_err(errno)?;
+        match fs::fgetxattr(file, RECORD, &mut bytes[..]) {
+            Err(rustix::io::Errno::NODATA) => Ok(None),
+            result => result.map(|_| Some(bytes)).map_err(errno),
+        }
+    }
+
+    fn write_record(&mut self, index: usize, bytes: &[u8]) -> Result<(), Errno> {
+        let file = record_file(&self.sessions, index, OFlags::empty());
+        file.and_then(|file| fs::fsetxattr(file, RECORD, bytes, XattrFlags::empty())).map_err(errno)
+    }
+
+    /// ext4 skips an attribute that gets the value that it has, and the record would then wait for an earlier commit only.
+    /// Setting its time always joins the running one.
+    fn commit(&mut self, index: usize) -> Result<(), Errno> {
+        let file = record_file(&self.sessions, index, OFlags::empty()).map_err(errno)?;
+        fs::futimens(&file, &changes::NOW).and_then(|()| fs::fsync(file)).map_err(errno)
+    }
+}
+
+/// Checks the superblock (`struct ext4_super_block`) for what the order of changes depends on.
+///
+/// # Errors
+/// The device cannot be read, or its file system is not suitable.
+pub fn check_features(device: &Path) -> Result<(), Ext4Error> {
+    const HAS_JOURNAL: u32 = 0x4;
+    const FAST_COMMIT: u32 = 0x400;
+    let mut superblock = [0; 0x60];
+    let read = File::open(device).and_then(|device| device.read_exact_at(&mut superblock, 1024));
+    read.map_err(|source| Ext4Error::Step { step: "read the superblock", source })?;
+    let field = |offset: usize| u32::from_le_bytes([0, 1, 2, 3].map(|byte| superblock[offset + byte]));
+    match (field(0x18), field(0x5c)) {
+        (0 | 1, _) => Err(Ext4Error::Needs("blocks of 4096 bytes")),
+        (_, features) if features & HAS_JOURNAL == 0 => Err(Ext4Error::Needs("a journal")),
+        (_, features) if features & FAST_COMMIT != 0 => Err(Ext4Error::Needs("a journal that has no fast_commit")),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn errno(error: rustix::io::Errno) -> Errno {
+    u8::try_from(error.raw_os_error()).map_or(Errno::IO, Errno)
+}
+
+fn directory(parent: &OwnedFd, name: &str) -> rustix::io::Result<OwnedFd> {
+    match fs::mkdirat(parent, name, Mode::RWXU) {
+        Ok(()) | Err(rustix::io::Errno::EXIST) => {}
+        Err(error) => return Err(error),
+    }
+    fs::openat(parent, name, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
+}
+
+fn record_file(sessions: &OwnedFd, index: usize, flags: OFlags) -> rustix::io::Result<OwnedFd> {
+    fs::openat(sessions, index.to_string(), flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::RUSR)
+}

@@ -1,0 +1,18 @@
+//! The server of a share as a process: the state machine of `holdfast-share-core` over a mounted ext4 file system and the
+//! transport. And the [`Directory`] of a pool, which tells agents the port of each share.
+//!
+//! One thread has the connections, one the state machine, and a few read the data of files. It decides nothing about a
+//! file or a session, and knows nothing of volumes: it gets a directory that is mounted.
+
+#![deny(unsafe_code)]
+
+mod directory;
+mod endpoint;
+mod ext4;
+mod serving;
+mod sys;
+
+pub use directory::Directory;
+pub use endpoint::{Credentials, EndpointError};
+pub use ext4::{Ext4, Ext4Error, check_features};
+pub use serving::{ServeError, serve};

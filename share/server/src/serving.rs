@@ -1,0 +1,134 @@
+//! The threads of a server, and what they pass to each other.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::TcpListener;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use holdfast_share_core::{Connection, Effect, Failed, Server};
+use holdfast_wire_share::Errno;
+use holdfast_wire_share::message::{Answer, Reply};
+use mio::Waker;
+
+use crate::endpoint::{Credentials, Endpoint, EndpointError, Input};
+use crate::ext4::{Ext4, Files, errno};
+
+/// Reads that wait for the volume at the same time.
+const READERS: usize = 8;
+const SECOND: Duration = Duration::from_secs(1);
+/// Requests that are passed to the server before its next batch runs.
+const REQUESTS_PER_TURN: usize = 1024;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    #[error(transparent)]
+    Failed(#[from] Failed),
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
+    #[error("cannot start a thread")]
+    Thread(#[from] io::Error),
+}
+
+/// What the thread of the state machine gets.
+enum Event {
+    Input(Input),
+    ReadFailed(Connection, u64, Errno),
+    EndpointFailed(EndpointError),
+}
+
+/// The way to the thread of the connections. The limits of its [`Endpoint`] bound every queue here.
+#[derive(Clone)]
+struct Outbox {
+    effects: Sender<Effect>,
+    waker: Arc<Waker>,
+}
+
+/// Serves the share until its file system fails. The process has to end then.
+///
+/// # Errors
+/// Why it has stopped.
+pub fn serve(
+    tree: Ext4,
+    volume: u128,
+    listener: TcpListener,
+    credentials: Credentials,
+) -> Result<Infallible, ServeError> {
+    let files = tree.files();
+    let mut server = Server::start(tree, volume)?;
+    let ((event_sender, events), (effect_sender, effects), (read_sender, reads)) = (channel(), channel(), channel());
+    let (endpoint, waker) = Endpoint::new(listener, credentials)?;
+    let (outbox, reads) = (Outbox { effects: effect_sender, waker }, Arc::new(Mutex::new(reads)));
+    for _ in 0..READERS {
+        let (files, reads, outbox, events) =
+            (Arc::clone(&files), Arc::clone(&reads), outbox.clone(), event_sender.clone());
+        thread::Builder::new().name("read".into()).spawn(move || read_files(&files, &reads, &outbox, &events))?;
+    }
+    thread::Builder::new().name("connections".into()).spawn(move || run_endpoint(endpoint, &effects, &event_sender))?;
+    let pass_on = |effects: Vec<Effect>| {
+        let (reads, others): (Vec<_>, Vec<_>) =
+            effects.into_iter().partition(|effect| matches!(effect, Effect::Read { .. }));
+        reads.into_iter().for_each(|read| drop(read_sender.send(read)));
+        outbox.send(others);
+    };
+    let mut next_second = Instant::now() + SECOND;
+    loop {
+        let wait =
+            if server.has_work() { Duration::ZERO } else { next_second.saturating_duration_since(Instant::now()) };
+        for event in events.recv_timeout(wait).into_iter().chain(events.try_iter()).take(REQUESTS_PER_TURN) {
+            match event {
+                Event::Input(Input::Request(connection, request)) => server.on_request(connection, request),
+                Event::Input(Input::Closed(connection)) => server.on_closed(connection),
+                Event::ReadFailed(connection, id, errno) => server.on_read_failed(connection, id, errno),
+                Event::EndpointFailed(error) => return Err(error.into()),
+            }
+        }
+        if Instant::now() >= next_second {
+            server.on_second();
+            next_second = Instant::now() + SECOND;
+        }
+        pass_on(server.take_effects());
+        if server.has_work() {
+            server.run_batch()?;
+            pass_on(server.take_effects());
+        }
+    }
+}
+
+impl Outbox {
+    /// Sending fails only while the process ends.
+    fn send(&self, effects: Vec<Effect>) {
+        if !effects.is_empty() {
+            effects.into_iter().for_each(|effect| drop(self.effects.send(effect)));
+            let _ = self.waker.wake();
+        }
+    }
+}
+
+fn run_endpoint(mut endpoint: Endpoint, effects: &Receiver<Effect>, events: &Sender<Event>) {
+    loop {
+        match endpoint.receive() {
+            Ok(inputs) => inputs.into_iter().for_each(|input| drop(events.send(Event::Input(input)))),
+            Err(error) => return drop(events.send(Event::EndpointFailed(error))),
+        }
+        for effect in effects.try_iter() {
+            match effect {
+                Effect::Reply(connection, reply) => endpoint.send(connection, &reply),
+                Effect::Close(connection) => endpoint.close(connection),
+                Effect::Read { .. } => unreachable!("reads go to other threads"),
+            }
+        }
+    }
+}
+
+fn read_files(files: &Files, reads: &Mutex<Receiver<Effect>>, outbox: &Outbox, events: &Sender<Event>) {
+    let next = || reads.lock().unwrap_or_else(PoisonError::into_inner).recv();
+    while let Ok(Effect::Read { connection, id, node, offset, length }) = next() {
+        match files.read(node, offset, length).map(Answer::Data).map_err(errno) {
+            Err(errno @ (Errno::IO | Errno::STALE)) => drop(events.send(Event::ReadFailed(connection, id, errno))),
+            result => outbox.send(vec![Effect::Reply(connection, Reply::Answer { id, result })]),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The messages of a connection.
+//!
+//! The agent sends `Hello` and waits for `Welcome`. It then tells its open files and locks, sends its unanswered calls
+//! again, and ends that with `Resumed`.
+
+use serde::{Deserialize, Serialize};
+
+use crate::file::{Attributes, Change, Entry, Node, Query, Usage};
+use crate::lock::Lock;
+use crate::{Data, Errno};
+
+/// How many changes of one session can be under way.
+pub const SLOTS: usize = 32;
+/// The longest name of a host.
+pub const HOST_BYTES_MAX: usize = 253;
+/// An agent has queries and writes of at most this [weight](Call::weight) under way.
+pub const WINDOW_BYTES: usize = 24 << 20;
+/// The most calls of one session that wait for a lock.
+pub const WAITERS_MAX: usize = 16_384;
+/// What any call weighs besides its data.
+pub const CALL_BYTES: usize = 4096;
+
+/// Identifies one mount of a share on one host; random.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionId(pub u128);
+
+/// Makes a change take effect once: the server remembers the last sequence of each slot, with its result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ticket {
+    /// Below [`SLOTS`]. It is used again only after its change was answered.
+    pub slot: u8,
+    /// Rises with every change of the session, from 1.
+    pub sequence: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hello {
+    pub volume: u128,
+    /// A host has one session: a new one ends the former.
+    pub host: String,
+    pub session: SessionId,
+    /// No server has welcomed this session yet.
+    pub is_new: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    Hello(Hello),
+    /// The session has this file open.
+    Reopen {
+        node: Node,
+    },
+    /// The session holds this lock.
+    Reclaim {
+        node: Node,
+        lock: Lock,
+    },
+    Resumed,
+    /// `id` identifies the answer.
+    Call {
+        id: u64,
+        call: Call,
+    },
+    /// The call is answered with `EINTR` if it still waits for a lock.
+    Cancel {
+        id: u64,
+    },
+    /// The session has this file open no more.
+    Close {
+        node: Node,
+    },
+    Ping,
+    /// Ends the session. The server closes the connection when that is durable.
+    Goodbye,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Call {
+    Query(Query),
+    /// Returns the attributes. The file stays until [`Request::Close`], also without a name.
+    Open {
+        node: Node,
+    },
+    Write {
+        node: Node,
+        offset: u64,
+        data: Data,
+    },
+    Change {
+        ticket: Ticket,
+        change: Change,
+    },
+    /// A granted lock returns the attributes.
+    Lock {
+        node: Node,
+        lock: Lock,
+        waits: bool,
+    },
+    TestLock {
+        node: Node,
+        lock: Lock,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// The share is served at this port of the same host.
+    Elsewhere {
+        port: u16,
+    },
+    Refused {
+        reason: String,
+    },
+    Welcome,
+    /// The session has ended. Its locks are lost, and nobody knows any more what became of its unanswered calls.
+    Ended,
+    Answer {
+        id: u64,
+        result: Result<Answer, Errno>,
+    },
+    Pong,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    Done,
+    Attributes(Attributes),
+    Data(Data),
+    Entries(Vec<Entry>),
+    Usage(Usage),
+    /// The lock that is in the way, if there is one.
+    Conflict(Option<Lock>),
+}
+
+impl Call {
+    /// About the memory that the call and its answer need at the server.
+    pub fn weight(&self) -> usize {
+        CALL_BYTES
+            + match self {
+                Call::Query(Query::Read { length: bytes, .. } | Query::ReadDirectory { bytes_max: bytes, .. }) => {
+                    *bytes as usize
+                }
+                Call::Write { data, .. } | Call::Change { change: Change::Append { data, .. }, .. } => data.len(),
+                Call::Query(_)
+                | Call::Open { .. }
+                | Call::Change { .. }
+                | Call::Lock { .. }
+                | Call::TestLock { .. } => 0,
+            }
+    }
+}

@@ -14,6 +14,7 @@ use serde_json::json;
 use super::{POLL_INTERVAL, is_share, pool};
 use crate::dev::layout::ClusterFile;
 use crate::device;
+use crate::volume::attaching::mount_directory;
 use crate::volume::local_agent::{call_agent, ensure_agent};
 
 /// Time for the server to notice a new share, and to create its file system.
@@ -34,7 +35,11 @@ pub fn mount(dir: &Path, volume: &v1::Volume, directory: &Path, cache_ms: u32, a
         "no server of shares runs: start the cluster with `holdfast dev up --serve share`, as root"
     );
     ensure_agent(dir, agent)?;
-    let is_new = status(dir, &volume.volume_id, agent)?.is_none();
+    let mounted_at = status(dir, &volume.volume_id, agent)?.map(|share| share.spec.directory);
+    let is_new = mounted_at.is_none();
+    // A look at a mounted share waits for its agent and its server.
+    let mounted_at = mounted_at.filter(|at| std::path::absolute(directory).is_ok_and(|given| given == *at));
+    let directory = &mounted_at.map_or_else(|| mount_directory(directory), Ok)?;
     if is_new {
         device::check_unused(directory, None)?;
     }

@@ -44,14 +44,14 @@ pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
 
 fn attach_share(dir: &Path, directory: &Path, options: &Attach) -> Result<()> {
     let volume = block_on(volume::get_unless_deleting(&Cluster::open(dir)?, &options.volume))?;
-    let (directory, cache_ms) = (mount_directory(directory)?, if options.no_cache { 0 } else { SHARE_CACHE_MS });
-    let status = mounting::mount(dir, &volume, &directory, cache_ms, &options.agent)?;
+    let cache_ms = if options.no_cache { 0 } else { SHARE_CACHE_MS };
+    let status = mounting::mount(dir, &volume, directory, cache_ms, &options.agent)?;
     std::fs::write(name_note(dir, &options.agent, &volume.volume_id), &volume.name)
         .context("record the share's name")?;
-    output::print_result(options.format, &directory.display().to_string(), &json!(status))
+    output::print_result(options.format, &status.spec.directory.display().to_string(), &json!(status))
 }
 
-fn mount_directory(directory: &Path) -> Result<PathBuf> {
+pub fn mount_directory(directory: &Path) -> Result<PathBuf> {
     let created = std::fs::create_dir_all(directory).and_then(|()| directory.canonicalize());
     created.with_context(|| format!("cannot use {} as the directory of the mount", directory.display()))
 }

@@ -133,6 +133,14 @@ fn a_host_sees_what_another_has_closed_or_unlocked_needs_root_needs_fuse() {
     assert!(refusal(&["share", "delete", "s"]).contains("mounted by the agents"));
     assert!(refusal(&["detach", "s", "--agent", "a"]).contains("end the programs"));
     drop(files);
+    // The command brings back an agent whose supervisor has given up, without a look at the mount.
+    share.kill("supervise", "--holder", "a");
+    let mut agents = share.cluster.processes("agent");
+    agents.retain(|process| process.has_option("--holder", "a"));
+    end_processes(&agents, libc::SIGKILL);
+    share.run(&["attach", "s", "--share", share.mounts[0].to_str().unwrap(), "--agent", "a"]);
+    assert_eq!(fs::metadata(&here).unwrap().len(), 40 << 20);
+
     share.run(&["snapshot", "create", "s", "one"]);
     share.run(&["share", "create", "copy", "--from-snapshot", "s@one", "--replicas", "1"]);
     let copy = share.cluster.dir().join("copy");

@@ -7,7 +7,7 @@ use crate::Error;
 
 const RESERVE: &str = "reserve";
 /// It is released in pieces, because a running backup takes whatever is free.
-const PIECES: usize = 8;
+const PIECES: usize = 6;
 const PIECE_BYTES: usize = 128 << 10;
 
 impl BackupStore {

@@ -290,6 +290,12 @@ impl State {
         Ok(v1::DeleteSnapshotResponse::default())
     }
 
+    /// The operator asks by the real clock, so only a run on a busy host gets here.
+    fn get_usage(&mut self, request: v1::GetVolumeUsageRequest) -> Result<v1::GetVolumeUsageResponse, Status> {
+        self.find(&request.volume_id)?;
+        Ok(v1::GetVolumeUsageResponse { volume: Some(v1::SpaceUsage::default()), snapshots: Vec::new() })
+    }
+
     /// A holder that attaches the volume again keeps its epoch, as in the volume's own state machine.
     fn attach_volume(&mut self, request: v1::AttachVolumeRequest) -> Result<v1::AttachVolumeResponse, Status> {
         self.find(&request.volume_id)?;
@@ -354,6 +360,7 @@ impl<const NODE: bool> tower::Service<Request<Body>> for Service<NODE> {
                 "CreateSnapshot" => storage.answer(request, State::create_snapshot).await,
                 "CreateGroupSnapshot" => storage.answer(request, State::create_group).await,
                 "DeleteSnapshot" => storage.answer(request, State::delete_snapshot).await,
+                "GetVolumeUsage" => storage.answer(request, State::get_usage).await,
                 method => panic!("the simulated storage cluster does not support {method}"),
             })
         })

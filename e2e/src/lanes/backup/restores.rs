@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::objects::{apply, new_key, secret, store};
 use super::world::{World, run_plugin};
+use crate::command::kubectl;
 use crate::environment::STEP_TIMEOUT;
 use crate::lanes::snapshots;
 use crate::objects::Mode;
@@ -49,6 +50,9 @@ pub async fn cut(world: &World<'_>) -> Result<()> {
     // With this limit, the restore takes minutes.
     world.set_store_limits(&json!({"downloadBps": "64Ki"})).await?;
     world.create_claim("restored", "holdfast", "300Mi", Some("second")).await?;
+    world.wait_for_event("restored", "the StorageClass does not encrypt").await?;
+    kubectl(&["--namespace", world.environment.namespace, "annotate", "pvc/restored", "holdfast.dev/decrypt=true"])
+        .await?;
     let volume = format!("volumes.holdfast.dev/pvc-{}", world.field("pvc/restored", ".metadata.uid").await?);
     world.wait_for_field(&volume, ".status.state", "Restoring").await?;
     world.kill_mover().await?;

@@ -121,6 +121,11 @@ impl Host {
         self.passing.len() > struck
     }
 
+    /// Whether the payload of the last batch may be spoiled. After a crash, that would resemble a torn one.
+    pub fn has_spoiled_last_batch(&self) -> bool {
+        self.log_writes_until_evident > 0
+    }
+
     pub fn has_passing_errors(&self) -> bool {
         !self.passing.is_empty()
     }
@@ -135,6 +140,7 @@ impl Host {
     /// From now on the disk works correctly, and no power cut is pending.
     pub fn spare(&mut self) {
         self.spoiling = None;
+        self.log_writes_until_evident = 0;
         self.headers_left = None;
         self.start_writes_left = None;
         self.restore();
@@ -173,6 +179,9 @@ impl Host {
     pub(super) fn spoil(&mut self, mut offset: u64, data: WriteBytes) -> (u64, WriteBytes) {
         if !data.chunks(BLOCK_BYTES).all(|block| self.is_spoiled(block)) {
             return (offset, data);
+        }
+        if self.spoiling.is_some_and(|how| !matches!(how, Spoiling::Misdirected) || data.len() == BLOCK_BYTES) {
+            self.log_writes_until_evident = LOG_WRITES_SPARED;
         }
         let data = match self.spoiling.take() {
             None => data,

@@ -19,6 +19,11 @@ pub struct MountOptions<'a> {
     pub overwrite: bool,
 }
 
+pub fn mount_directory(directory: &Path) -> Result<PathBuf> {
+    let created = std::fs::create_dir_all(directory).and_then(|()| directory.canonicalize());
+    created.with_context(|| format!("cannot use {} as the directory of the mount", directory.display()))
+}
+
 /// Returns whether the device is already mounted at `directory`.
 ///
 /// # Errors

@@ -15,10 +15,8 @@ use serde_json::json;
 use crate::args::{ClusterOptions, Share};
 use crate::client::{self, Cluster, block_on};
 use crate::output::print_result;
-use crate::volume;
+use crate::volume::{self, SHARE_POOL, is_share};
 
-/// The pool whose server has the shares.
-const POOL: &str = "shares";
 /// The journal and the records of the sessions take a fourth of this.
 const SIZE_BYTES_MIN: u64 = 32 << 20;
 /// Time for the server to give up a share.
@@ -32,7 +30,7 @@ pub fn run(cluster: ClusterOptions, verb: Share) -> Result<()> {
             let is_large_enough = size.is_none_or(|size| size >= SIZE_BYTES_MIN);
             ensure!(is_large_enough, "a share needs at least {}: give a larger --size", format_size(SIZE_BYTES_MIN));
             let request = v1::CreateVolumeRequest {
-                labels: [(SERVICE_LABEL.to_owned(), format!("{POOL}/{name}/0"))].into(),
+                labels: [(SERVICE_LABEL.to_owned(), format!("{SHARE_POOL}/{name}/0"))].into(),
                 name,
                 size_bytes: size.unwrap_or(0),
                 replicas,
@@ -47,10 +45,6 @@ pub fn run(cluster: ClusterOptions, verb: Share) -> Result<()> {
             print_result(format, message, &json!({ "gone": gone }))
         }
     }
-}
-
-pub fn is_share(volume: &v1::Volume) -> bool {
-    volume.labels.get(SERVICE_LABEL).is_some_and(|service| service.split('/').next() == Some(POOL))
 }
 
 /// The label goes first, or the server would attach the volume again.

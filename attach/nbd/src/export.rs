@@ -18,7 +18,7 @@ impl Export {
         (name.len() <= STRING_BYTES_MAX).then_some(Export { name, geometry, is_read_only: false })
     }
 
-    /// Clients of a read-only export are told so, and their writes are refused.
+    /// Clients of a read-only export are notified of that, and their writes are refused.
     pub fn with_read_only(self, is_read_only: bool) -> Export {
         Export { is_read_only, ..self }
     }

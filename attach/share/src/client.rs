@@ -170,7 +170,7 @@ impl Client {
         self.effects.requests.clear();
         // A crash of the server may have taken back the time of a write.
         self.pages.forget_versions();
-        // If the lock was granted meanwhile, the server forgets that when the session tells its locks again.
+        // If the lock was granted meanwhile, the server forgets that when the session reports its locks again.
         self.fail_calls(Errno::INTR, |call| call.is_interrupted && matches!(call.work, Work::Lock { .. }));
     }
 

@@ -27,7 +27,7 @@ use crate::client::{self, Cluster};
 use crate::dev::bootstrap;
 use crate::dev::layout::ClusterFile;
 use crate::output::print_result;
-use crate::volume::attaching::nodes_of;
+use crate::volume::local_agent::nodes_of;
 use crate::{keys, progress, show, volume};
 
 /// The label of a temporary volume. Its value is the name that was requested.

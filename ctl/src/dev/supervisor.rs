@@ -325,6 +325,12 @@ fn spawn_share_server(dir: &Path) -> Result<Child> {
     command.spawn().context("start the server of the shares")
 }
 
+pub fn check_user_for_shares() -> Result<()> {
+    // SAFETY: the call touches no memory.
+    anyhow::ensure!(unsafe { libc::geteuid() } == 0, "the server of the shares mounts file systems: run it as root");
+    Ok(())
+}
+
 /// The kernel sends the process this signal when the calling thread ends for any reason, so that none is left running.
 pub fn end_with_this_process(command: &mut Command, signal: libc::c_int) {
     // SAFETY: prctl is async-signal-safe and touches only the child.

@@ -11,10 +11,10 @@ use holdfast_host::mounts;
 use holdfast_wire_api::v1;
 use serde_json::json;
 
-use super::{POLL_INTERVAL, is_share, pool};
+use super::{POLL_INTERVAL, pool};
 use crate::dev::layout::ClusterFile;
 use crate::device;
-use crate::volume::attaching::mount_directory;
+use crate::volume::is_share;
 use crate::volume::local_agent::{call_agent, ensure_agent};
 
 /// Time for the server to notice a new share, and to create its file system.
@@ -37,9 +37,9 @@ pub fn mount(dir: &Path, volume: &v1::Volume, directory: &Path, cache_ms: u32, a
     ensure_agent(dir, agent)?;
     let mounted_at = status(dir, &volume.volume_id, agent)?.map(|share| share.spec.directory);
     let is_new = mounted_at.is_none();
-    // A look at a mounted share waits for its agent and its server.
+    // Inspecting a mounted share waits for its agent and its server.
     let mounted_at = mounted_at.filter(|at| std::path::absolute(directory).is_ok_and(|given| given == *at));
-    let directory = &mounted_at.map_or_else(|| mount_directory(directory), Ok)?;
+    let directory = &mounted_at.map_or_else(|| device::mount_directory(directory), Ok)?;
     if is_new {
         device::check_unused(directory, None)?;
     }
@@ -104,7 +104,7 @@ pub fn agents_with(dir: &Path, volume: &str) -> Vec<String> {
 }
 
 fn read_further_ahead(directory: &Path) -> Result<()> {
-    let device = std::fs::metadata(directory).context("look at the mounted share")?.dev();
+    let device = std::fs::metadata(directory).context("inspect the mounted share")?.dev();
     let setting = format!("/sys/class/bdi/{}:{}/read_ahead_kb", libc::major(device), libc::minor(device));
     if let Err(error) = std::fs::write(&setting, READ_AHEAD_KIB) {
         tracing::debug!(%error, setting, "the share keeps the kernel's read-ahead");

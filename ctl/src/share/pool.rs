@@ -22,13 +22,12 @@ use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 
-use super::is_share;
 use crate::client::Cluster;
 use crate::dev::layout::ClusterFile;
 use crate::dev::{bootstrap, supervisor};
 use crate::show;
-use crate::volume::attaching::nodes_of;
-use crate::volume::local_agent::{call_agent, ensure_agent, shut_down_agent, status_of};
+use crate::volume::is_share;
+use crate::volume::local_agent::{call_agent, ensure_agent, nodes_of, shut_down_agent, status_of};
 
 /// The agent, and so the holder, of the server's volumes.
 pub const AGENT: &str = "share-server";
@@ -48,15 +47,9 @@ struct Served {
     volume: watch::Receiver<v1::Volume>,
 }
 
-pub fn check_user() -> Result<()> {
-    // SAFETY: the call touches no memory.
-    ensure!(unsafe { libc::geteuid() } == 0, "the server of the shares mounts file systems: run it as root");
-    Ok(())
-}
-
 /// Runs until SIGINT or SIGTERM, and detaches all volumes then.
 pub async fn run(dir: &Path) -> Result<()> {
-    check_user()?;
+    supervisor::check_user_for_shares()?;
     let stop = holdfast_daemon_process::signals::termination()?;
     let (address, directory) = (ClusterFile::load(dir)?.share_server(), Directory::default());
     let listener = holdfast_wire_transport::listen(address).with_context(|| format!("listen on {address}"))?;

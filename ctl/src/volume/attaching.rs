@@ -5,18 +5,18 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_attach_control::VolumeSpec;
-use holdfast_attach_peers::{AttachMode, NodeAddress};
+use holdfast_attach_peers::AttachMode;
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
-use super::local_agent::{agent_dir, call_agent, ensure_agent, status_of};
+use super::local_agent::{agent_dir, call_agent, ensure_agent, nodes_of, status_of};
 use crate::args::{Attach, ClusterOptions, Detach};
 use crate::client::{Cluster, block_on};
 use crate::output::print_line;
 use crate::share::mounting;
-use crate::{dev, device, keys, output, share, volume};
+use crate::{dev, device, keys, output, volume};
 
 /// How long the kernel keeps the names and attributes of a share.
 const SHARE_CACHE_MS: u32 = 1000;
@@ -51,11 +51,6 @@ fn attach_share(dir: &Path, directory: &Path, options: &Attach) -> Result<()> {
     output::print_result(options.format, &status.spec.directory.display().to_string(), &json!(status))
 }
 
-pub fn mount_directory(directory: &Path) -> Result<PathBuf> {
-    let created = std::fs::create_dir_all(directory).and_then(|()| directory.canonicalize());
-    created.with_context(|| format!("cannot use {} as the directory of the mount", directory.display()))
-}
-
 /// Attaches a volume through an agent of this host, and starts the agent if it is not running. Returns the agent's
 /// status of the volume.
 pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
@@ -67,7 +62,7 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
         volume.name
     );
     ensure!(
-        !share::is_share(&volume),
+        !volume::is_share(&volume),
         "volume {0} is a share: mount it with: holdfast attach {0} --share DIR, or attach a clone of it",
         volume.name
     );
@@ -81,7 +76,7 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
         options.agent
     );
     let key = block_on(keys::unwrap(&options.keys, &volume))?;
-    let directory = options.how.mount.as_deref().map(mount_directory).transpose()?;
+    let directory = options.how.mount.as_deref().map(device::mount_directory).transpose()?;
     let call = |command| call_agent(dir, &options.agent, command);
     let attach = || {
         ensure_agent(dir, &options.agent)?;
@@ -150,15 +145,6 @@ fn spec(volume: &v1::Volume, key: Option<VolumeKey>, options: &Attach) -> Result
         unavailable_after_ms: options.unavailable_after.map(|seconds| u64::from(seconds) * 1000),
         key,
     })
-}
-
-/// The nodes with the replicas of a volume.
-pub fn nodes_of(volume: &v1::Volume) -> Result<Vec<NodeAddress>> {
-    let mut nodes = Vec::new();
-    for replica in &volume.replicas {
-        nodes.push(NodeAddress { node: replica.node_id.parse()?, address: replica.peer_address.parse()? });
-    }
-    Ok(nodes)
 }
 
 /// File with the directory at which `attach --mount` has mounted a volume.

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, anyhow, bail, ensure};
 use holdfast_attach_control::CallError;
+use holdfast_attach_peers::NodeAddress;
+use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
 use crate::dev::{bootstrap, layout::ClusterFile};
@@ -21,6 +23,15 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// File in the agent's directory with the pid of the process that restarts the agent if it dies.
 const SUPERVISOR: &str = "supervisor.pid";
+
+/// The nodes with the replicas of a volume.
+pub fn nodes_of(volume: &v1::Volume) -> Result<Vec<NodeAddress>> {
+    let mut nodes = Vec::new();
+    for replica in &volume.replicas {
+        nodes.push(NodeAddress { node: replica.node_id.parse()?, address: replica.peer_address.parse()? });
+    }
+    Ok(nodes)
+}
 
 /// Directory of the records, the log and the sockets of an agent.
 pub fn agent_dir(cluster_dir: &Path, agent: &str) -> PathBuf {

@@ -133,7 +133,7 @@ fn a_host_sees_what_another_has_closed_or_unlocked_needs_root_needs_fuse() {
     assert!(refusal(&["share", "delete", "s"]).contains("mounted by the agents"));
     assert!(refusal(&["detach", "s", "--agent", "a"]).contains("end the programs"));
     drop(files);
-    // The command brings back an agent whose supervisor has given up, without a look at the mount.
+    // The command brings back an agent whose supervisor has given up, without touching the mount.
     share.kill("supervise", "--holder", "a");
     let mut agents = share.cluster.processes("agent");
     agents.retain(|process| process.has_option("--holder", "a"));
@@ -154,7 +154,7 @@ fn a_host_sees_what_another_has_closed_or_unlocked_needs_root_needs_fuse() {
 fn no_line_is_torn_or_doubled_while_the_server_and_agents_are_killed_needs_root_needs_fuse() {
     let share = Share::new("256Mi");
     let (has_to_stop, rounds) = (AtomicBool::new(false), AtomicUsize::new(0));
-    let ([locked, wanted], [deleted, there]) = (share.paths("lock"), share.paths("deleted"));
+    let ([locked, requested], [deleted, there]) = (share.paths("lock"), share.paths("deleted"));
     let lock = File::create(locked).unwrap();
     lock.lock().unwrap();
     fs::write(&deleted, "still here").unwrap();
@@ -177,7 +177,7 @@ fn no_line_is_torn_or_doubled_while_the_server_and_agents_are_killed_needs_root_
     };
     let counts: Vec<usize> = thread::scope(|scope| {
         let waiters: Vec<_> =
-            (0..50).map(|_| scope.spawn(|| File::open(&wanted).unwrap().lock_shared().unwrap())).collect();
+            (0..50).map(|_| scope.spawn(|| File::open(&requested).unwrap().lock_shared().unwrap())).collect();
         let workers: Vec<_> = (0..16).map(|number| scope.spawn(move || work(number))).collect();
         let killer = scope.spawn(|| {
             for round in 0..8 {

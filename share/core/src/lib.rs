@@ -7,7 +7,7 @@
 //! 1. A change is answered only when it is durable, and so is everything that its answer shows.
 //! 2. A change takes effect once: the record of its session says before that it is begun and afterwards that it is done,
 //!    and the tree keeps records and changes in one order. The next server completes what is begun before anything else.
-//! 3. A lock is granted only if every session that may hold one has told its locks, or has durably ended.
+//! 3. A lock is granted only if every session that may hold one has reported its locks, or has durably ended.
 //! 4. A file that a session may have open keeps a hidden link when it loses its last name.
 
 #![forbid(unsafe_code)]

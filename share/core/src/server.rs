@@ -174,7 +174,7 @@ impl<T: Tree> Server<T> {
             self.run(connection, work)?;
         }
         if std::mem::take(&mut self.has_silent_session) {
-            self.settle_all_locks()?;
+            self.answer_all_waiters()?;
         }
         if std::mem::take(&mut self.may_release) {
             self.release_unneeded_links()?;
@@ -194,7 +194,7 @@ impl<T: Tree> Server<T> {
             (Work::Resumed, Some(index)) => self.on_resumed(index)?,
             (Work::Goodbye, Some(index)) => {
                 self.end_session(index)?;
-                self.settle_all_locks()?;
+                self.answer_all_waiters()?;
             }
             (Work::Cancel { id }, Some(index)) => self.on_cancel(connection, index, id),
             (Work::Doubt { id, errno }, Some(index)) => {

@@ -24,9 +24,9 @@ use holdfast_testkit_planted::Bug;
 use holdfast_types::block::{Error, Operation};
 use holdfast_wire_protocol::session::{Epoch, SESSION_WINDOW, Session, Stamp};
 
-use crate::attachments::Access;
 use crate::change::{Change, Edge};
 use crate::range::{BLOCK, BlockRange};
+use crate::volume::attachments::Access;
 use crate::volume::{Outcome, Volume};
 use crate::window::{Known, well_formed};
 

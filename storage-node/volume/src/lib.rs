@@ -10,7 +10,6 @@
 #![forbid(unsafe_code)]
 
 pub mod admission;
-pub mod attachments;
 mod change;
 pub mod command;
 pub mod name;
@@ -19,9 +18,9 @@ pub mod volume;
 pub mod window;
 
 pub use admission::{Admission, AdmitError, Step};
-pub use attachments::{Access, Attachment};
 pub use command::{Command, DecodeError};
 pub use name::Name;
 pub use range::ReadRange;
+pub use volume::attachments::{self, Access, Attachment};
 pub use volume::{Applied, Keeping, Outcome, Snapshot, Volume, VolumeSpec};
 pub use window::Window;

@@ -15,6 +15,7 @@
 //! 5. A snapshot is identified by its entry's index, and is listed exactly while the store has to keep its blocks.
 //! 6. The encoded state is bounded by [`crate::volume::STATE_BYTES_MAX`].
 
+pub mod attachments;
 mod state;
 
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use holdfast_types::change::Mutation;
 use holdfast_types::id::{SnapshotId, VolumeId};
 use holdfast_wire_protocol::session::{Epoch, Formatted, Instance, Session, Stamp};
 
-use crate::attachments::{Access, Attachment, Attachments};
+use self::attachments::{Access, Attachment, Attachments};
 use crate::command::{Command, DecodeError};
 use crate::name::Name;
 use crate::range::{BLOCK, BLOCK_U64};

@@ -1,4 +1,4 @@
-//! Locks of `fcntl` and `flock`. The server keeps those of all sessions, and each agent its own, to tell them again.
+//! Locks of `fcntl` and `flock`. The server keeps those of all sessions, and each agent its own, to report them again.
 
 use serde::{Deserialize, Serialize};
 

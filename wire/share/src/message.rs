@@ -1,6 +1,6 @@
 //! The messages of a connection.
 //!
-//! The agent sends `Hello` and waits for `Welcome`. It then tells its open files and locks, sends its unanswered calls
+//! The agent sends `Hello` and waits for `Welcome`. It then reports its open files and locks, sends its unanswered calls
 //! again, and ends that with `Resumed`.
 
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! [`Answer`]: what the kernel is told about a tree of files, and its bytes.
+//! [`Answer`]: a reply to the kernel about a tree of files, and its bytes.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::wire::{KERNEL_MINOR_VERSION, Reply, init_flags, open_flags};
 
 /// Without `WRITEBACK_CACHE`, with which the kernel would ignore the sizes that the server reports.
-const WANTED: u64 = init_flags::ASYNC_READ
+const REQUESTED: u64 = init_flags::ASYNC_READ
     | init_flags::POSIX_LOCKS
     | init_flags::BIG_WRITES
     | init_flags::FLOCK_LOCKS
@@ -85,7 +85,7 @@ impl Answer {
             }
             Answer::Done => {}
             Answer::Init { minor, max_readahead, offered } => {
-                let (minor, flags) = (KERNEL_MINOR_VERSION.min(*minor), u64::from(*offered) & WANTED);
+                let (minor, flags) = (KERNEL_MINOR_VERSION.min(*minor), u64::from(*offered) & REQUESTED);
                 return Reply::init(unique, minor, *max_readahead, flags, DATA_BYTES_MAX as u32);
             }
             Answer::Entry(shown) => put_entry(&mut out, shown, cached_for),
@@ -107,7 +107,7 @@ impl Answer {
             Answer::Entries { entries, with_attributes, uncached } => {
                 for entry in entries {
                     if *with_attributes {
-                        // With node 0, the kernel looks the name up by itself.
+                        // With node 0, the kernel resolves the name by itself.
                         let attributes = entry.attributes.unwrap_or_default();
                         let shown = Shown { attributes, is_cached: !uncached.contains(&attributes.node) };
                         put_entry(&mut out, &shown, cached_for);

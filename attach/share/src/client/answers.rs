@@ -72,7 +72,7 @@ impl Client {
         let handle = call.unique.expect("only writes return early");
         Ok(match (call.work.clone(), result) {
             // Opening the file that another host has just created would skip the check of its permissions. The kernel
-            // looks the name up again instead.
+            // resolves the name again instead.
             (Work::Change { opens: Some(flags), .. }, Err(Errno::EXIST)) if !flags.is_exclusive => {
                 return Err(Errno::STALE);
             }

@@ -1,7 +1,7 @@
 //! Whether the kernel's pages of a file are still right, and how they are dropped if not.
 //!
 //! An open drops them by a flag of its reply. A lock has no such flag, so its reply waits until the driver has dropped
-//! them. The kernel is told once about each version: every notification voids the attributes that are on their way to it.
+//! them. The kernel is notified once about each version: every notification voids the attributes that are on their way to it.
 
 use std::collections::BTreeMap;
 

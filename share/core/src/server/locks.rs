@@ -1,4 +1,4 @@
-//! The locks of all sessions, and the calls that wait for them. They are in memory only: each session tells its own again.
+//! The locks of all sessions, and the calls that wait for them. They are in memory only: each session reports its own again.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -42,7 +42,7 @@ enum OnConflict {
 }
 
 impl Locks {
-    /// It checks no conflict. Two sessions may both tell a lock if the unlock of one has no answer. That one sends it again.
+    /// It checks no conflict. Two sessions may both report a lock if the unlock of one has no answer. That one sends it again.
     pub fn set(&mut self, index: usize, node: Node, lock: Lock) {
         let locks = self.held.entry(node).or_default();
         self.held_count -= locks.all().len();
@@ -98,7 +98,7 @@ impl<T: Tree> Server<T> {
             *waiter_count += 1;
             self.locks.waiters.entry(node).or_default().push_back(Waiter { connection, index, id, lock, on_conflict });
         }
-        if self.settle(node)? { self.settle_all_locks() } else { Ok(()) }
+        if self.answer_waiters(node)? { self.answer_all_waiters() } else { Ok(()) }
     }
 
     pub(super) fn on_cancel(&mut self, connection: Connection, index: usize, id: u64) {
@@ -112,19 +112,19 @@ impl<T: Tree> Server<T> {
         }
     }
 
-    pub(super) fn settle_all_locks(&mut self) -> Result<(), Failed> {
+    pub(super) fn answer_all_waiters(&mut self) -> Result<(), Failed> {
         let mut has_ended_session = true;
         while std::mem::take(&mut has_ended_session) {
             for node in self.locks.waiters.keys().copied().collect::<Vec<_>>() {
-                has_ended_session |= self.settle(node)?;
+                has_ended_session |= self.answer_waiters(node)?;
             }
         }
         Ok(())
     }
 
     /// Answers the waiters of a file as far as possible. If one waits for a silent session, it ends that session and
-    /// returns true: the waiters of all files have to be looked at again.
-    fn settle(&mut self, node: Node) -> Result<bool, Failed> {
+    /// returns true: the waiters of all files have to be checked again.
+    fn answer_waiters(&mut self, node: Node) -> Result<bool, Failed> {
         let may_hold_unknown_locks =
             |index: &usize| self.sessions[index].record.uses_locks && !self.sessions[index].is_resumed;
         let unknown: Vec<usize> = self.sessions.keys().copied().filter(may_hold_unknown_locks).collect();

@@ -35,7 +35,7 @@ impl<T: Tree> Server<T> {
         let result = self.tree.attributes(node).and_then(|attributes| {
             let has_name = self.visible(attributes).links > 0;
             let session = self.sessions.get_mut(&index).expect("the caller has a session");
-            // The kernel has kept a name that is gone, and looks it up again after this error.
+            // The kernel has kept a name that is gone, and resolves it again after this error.
             if !has_name && !session.open_files.contains(&node) {
                 return Err(Errno::STALE);
             }

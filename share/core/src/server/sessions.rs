@@ -16,7 +16,7 @@ const ENFILE: Errno = Errno(23);
 
 pub(super) struct Session {
     pub record: Record,
-    /// It has told this server its open files and locks since its last `Hello`.
+    /// It has reported its open files and locks since its last `Hello`.
     pub is_resumed: bool,
     pub open_files: BTreeSet<Node>,
     /// Something has arrived in this second.
@@ -90,7 +90,7 @@ impl<T: Tree> Server<T> {
     pub(super) fn on_resumed(&mut self, index: usize) -> Result<(), Failed> {
         self.sessions.get_mut(&index).expect("the caller has a session").is_resumed = true;
         self.may_release = true;
-        self.settle_all_locks()
+        self.answer_all_waiters()
     }
 
     /// The caller lets those go on that have waited for its locks.

@@ -37,7 +37,7 @@ fn simulate(seed: u64) {
     world.cut_power();
     world.spawn(0, |process| programs::check_totals(process, 2 * HOSTS * ROUNDS));
     world.finish();
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.model.0.borrow().hidden_links(), 0);
 }
 

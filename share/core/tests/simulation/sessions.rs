@@ -37,7 +37,7 @@ fn a_host_that_is_cut_off_loses_its_lock_and_its_writes_never_land() {
             world.cut_power();
         }
         let unique = second.kernel.borrow_mut().submit(second.locking(handle, LockKind::Write));
-        world.settle();
+        world.run_until_idle();
         world.pass_seconds(SILENT_SECONDS_MAX - 1);
         assert_eq!(second.kernel.borrow_mut().take_answer(unique), None);
         world.pass_seconds(2);
@@ -71,17 +71,17 @@ fn an_interrupted_wait_ends_also_without_a_server_and_takes_no_lock() {
     for is_cut_off in [false, true] {
         let (mut world, [(first, held), (second, handle)]) = locked();
         let unique = second.kernel.borrow_mut().submit(second.locking(handle, LockKind::Read));
-        world.settle();
+        world.run_until_idle();
         if is_cut_off {
             world.cut_off.insert(1);
             world.disconnect(1);
         }
         second.kernel.borrow_mut().submit(Operation::Interrupt { unique });
-        world.settle();
+        world.run_until_idle();
         assert_eq!(second.kernel.borrow_mut().take_answer(unique), Some(Answer::Error(Errno::INTR)));
         world.run(first.call(first.locking(held, LockKind::Unlock))).unwrap();
         world.cut_off.clear();
-        world.settle();
+        world.run_until_idle();
         world.run(first.call(first.locking(held, LockKind::Write))).unwrap();
     }
 }

@@ -89,7 +89,7 @@ impl World {
     }
 
     /// Takes enough steps for everything to happen that can.
-    pub fn settle(&mut self) {
+    pub fn run_until_idle(&mut self) {
         (0..2000).for_each(|_| self.step());
     }
 
@@ -98,7 +98,7 @@ impl World {
             self.connections.iter().flatten().for_each(|connection| self.server.on_request(*connection, Request::Ping));
             self.server.on_second();
             self.hosts.iter_mut().for_each(|host| host.client.on_second());
-            self.settle();
+            self.run_until_idle();
         }
     }
 

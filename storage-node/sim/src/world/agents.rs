@@ -74,7 +74,7 @@ impl World {
                 }
                 target.size_bytes = target.size_bytes.max(geometry.size_bytes);
             }
-            ClientEffect::Limited(_) => {}
+            ClientEffect::Limited(_) | ClientEffect::FormattedSet(_) => {}
             ClientEffect::Resized(geometry) => {
                 let agent = self.agents.get_mut(&number).expect("the agent exists");
                 let target = &mut self.targets[agent.target];
@@ -95,7 +95,6 @@ impl World {
                 self.marks.insert("a detach");
                 self.stop_agent(number);
             }
-            ClientEffect::FormattedSet(_) => {}
             ClientEffect::MoreReplicas(replicas) => {
                 let agent = self.agents.get_mut(&number).expect("the agent exists");
                 let changes = agent.nodes.on_more_replicas(replicas);

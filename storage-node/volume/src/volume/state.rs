@@ -12,7 +12,7 @@ use holdfast_types::fields::{Reader, put_text};
 use holdfast_types::id::{ID_BYTES, SnapshotId, VolumeId};
 use holdfast_wire_protocol::session::{Epoch, Instance, Session};
 
-use crate::attachments::{Access, Attachment, Attachments, FORMER_INSTANCES_MAX};
+use super::attachments::{Access, Attachment, Attachments, FORMER_INSTANCES_MAX};
 use crate::command::{
     DESCRIPTION_BYTES_MAX, DecodeError, encode_formatted, put_description, read_description, read_formatted, read_name,
 };

@@ -25,7 +25,7 @@ const CHECKS_MAX: u32 = 100;
 pub struct SharingRequest {
     target: usize,
     goal: Goal,
-    /// The token of the answer, and how often it was looked for.
+    /// The token of the answer, and how often it was polled.
     asked: Option<(u64, u32)>,
 }
 

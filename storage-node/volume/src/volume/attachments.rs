@@ -13,8 +13,8 @@ use std::collections::VecDeque;
 use holdfast_types::block::HOLDERS_MAX;
 use holdfast_wire_protocol::session::{Epoch, Instance, Session};
 
+use super::Outcome;
 use crate::name::Name;
-use crate::volume::Outcome;
 use crate::window::Window;
 
 /// The number of instances remembered after their session closed, so that a late duplicate of their `Attach` or

@@ -11,7 +11,7 @@
 //!    ([`Outcome::Fenced`]), whatever its proposer believed.
 //! 3. A sequence of a session takes effect at most once; a later entry with the same sequence is a
 //!    [`Outcome::Duplicate`].
-//! 4. Those of the [attachments](crate::attachments).
+//! 4. Those of the [attachments].
 //! 5. A snapshot is identified by its entry's index, and is listed exactly while the store has to keep its blocks.
 //! 6. The encoded state is bounded by [`crate::volume::STATE_BYTES_MAX`].
 

@@ -1,4 +1,4 @@
-//! [`Attachments`]: which holders have a volume attached, in which epochs, and their open sessions.
+//! Which holders have a volume attached, in which epochs, and their open sessions.
 //!
 //! Every holder has an epoch of its own, also while several share the volume. So a holder that leaves and returns has a
 //! new number, and nothing that is left of its former attachment can touch the new one.

@@ -486,7 +486,13 @@ impl<O: Operator> Kubernetes<O> {
         for (name, claim) in &self.claims {
             let volume = volumes.iter().find(|volume| volume.name == claim.volume());
             // The volume may have been deleted after the backup from which Kubernetes was restored.
-            if volume.is_none() && self.is_restored && !claim.is_deleted {
+            // If the claim was not bound by then, Kubernetes never deletes the Volume, which says what to do.
+            let is_reported_lost = self.api.get("persistentvolumes", &claim.volume()).is_none()
+                && self
+                    .api
+                    .get("volumes", &claim.volume())
+                    .is_some_and(|it| it["status"].to_string().contains("VolumeLost"));
+            if volume.is_none() && self.is_restored && (!claim.is_deleted || is_reported_lost) {
                 continue;
             }
             let has_device = |pod: &String| self.kube_nodes[pod].devices.contains_key(&claim.volume());

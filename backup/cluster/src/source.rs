@@ -151,3 +151,26 @@ impl Snapshot for Source {
         Ok(data.freeze())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tonic::transport::Endpoint;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_snapshot_is_damaged_only_if_every_replica_has_lost_the_data() {
+        for (codes, is_damaged) in [([Code::DataLoss; 2], true), ([Code::DataLoss, Code::Unimplemented], false)] {
+            // No request is sent, so it never connects.
+            let client = Client::over(Endpoint::from_static("http://localhost").connect_lazy());
+            let replicas = ["a", "b"].map(|name| (name.to_owned(), name.to_owned()));
+            let source = Source::new(client, replicas, "snapshot".into(), Vec::new(), None);
+            let codes = Mutex::new(codes.into_iter());
+            let answer = source.call(|_| {
+                let status = Status::new(codes.lock().unwrap().next().unwrap(), "refused");
+                std::future::ready(Err::<Response<()>, Status>(status))
+            });
+            assert_eq!(matches!(answer.await, Err(Error::SnapshotDamaged(_))), is_damaged);
+        }
+    }
+}

@@ -351,3 +351,17 @@ fn explain_refusal(error: Error, location: &Location) -> Error {
     };
     Error::NoAtomicCreation { location: location.to_string(), lack, cause: cause.clone() }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_system_without_hard_links_is_named_with_its_remedy() {
+        // The error of the library on exFAT.
+        let cause = "Generic LocalFileSystem error: Unable to rename file: Operation not permitted (os error 1)";
+        let error = Error::Store { action: "create", object: "probe".into(), cause: cause.into() };
+        let message = explain_refusal(error, &Location::Directory("/usb".into())).to_string();
+        assert!(message.contains("without hard links") && message.contains("--single-writer"), "{message}");
+    }
+}

@@ -238,3 +238,88 @@ fn done(store: &BackupStore, manifest: &Manifest) -> v1::RunJobResponse {
     let root_hash = store.root_hash(manifest);
     v1::RunJobResponse { done: true, done_bytes, root_hash, ..v1::RunJobResponse::default() }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    use holdfast_backup_mover::{Location, Options};
+    use holdfast_encryption_cipher::UserKey;
+
+    use super::*;
+
+    fn worker(directory: &Path, key: &UserKey, former_keys: Vec<UserKey>) -> Worker {
+        Worker::new(Config {
+            listen: ([127, 0, 0, 1], 0).into(),
+            http: None,
+            pki: directory.join("pki"),
+            location: Location::Directory(directory.into()),
+            key: key.clone(),
+            former_keys,
+            options: Options::default(),
+            read_limit: None,
+        })
+    }
+
+    /// Creates the store, and returns its identifier.
+    async fn create(worker: &Worker) -> String {
+        worker.store(None).await.unwrap().id().to_string()
+    }
+
+    async fn attempt(worker: &Worker, store_id: &str, work: Work) -> Result<v1::RunJobResponse, Failure> {
+        let request = v1::RunJobRequest { store_id: store_id.into(), name: "job".into(), work: Some(work) };
+        let done_bytes = Arc::new(AtomicU64::new(0));
+        let attempt = worker.attempt(request, &done_bytes, |_| false);
+        tokio::time::timeout(Duration::from_secs(60), attempt).await.expect("the job gets its turn")
+    }
+
+    #[tokio::test]
+    async fn any_job_writes_lost_objects_of_the_key_again_and_reports_that() {
+        let (directory, key) = (tempfile::tempdir().unwrap(), UserKey::generate());
+        let running = worker(directory.path(), &key, Vec::new());
+        let id = create(&running).await;
+        for copies in ["keys", "spare-keys"] {
+            fs::remove_file(directory.path().join(copies).join(key.name())).unwrap();
+        }
+        attempt(&running, &id, Work::Restore(v1::RestoreJob::default())).await.unwrap_err();
+        assert!(running.checks.warning().unwrap().contains("was lost, and is written again"));
+        worker(directory.path(), &key, Vec::new()).store(Some(&id)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_new_key_is_added_to_a_store_that_only_a_former_key_opens() {
+        let (directory, old, new) = (tempfile::tempdir().unwrap(), UserKey::generate(), UserKey::generate());
+        let id = create(&worker(directory.path(), &old, Vec::new())).await;
+        assert!(worker(directory.path(), &new, Vec::new()).store(Some(&id)).await.is_err());
+        worker(directory.path(), &new, vec![old]).store(Some(&id)).await.unwrap();
+        worker(directory.path(), &new, Vec::new()).store(Some(&id)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn restores_and_restore_tests_do_not_wait_for_each_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let worker = worker(directory.path(), &UserKey::generate(), Vec::new());
+        let id = create(&worker).await;
+        for (busy, read_back) in [(&worker.tests, false), (&worker.restores, true)] {
+            let _turns = busy.acquire_many(busy.available_permits() as u32).await.unwrap();
+            // A job without a line fails as soon as it runs.
+            let job = v1::RestoreJob { target: Some(v1::VolumeGrant::default()), read_back, ..Default::default() };
+            assert_eq!(attempt(&worker, &id, Work::Restore(job)).await.unwrap_err().reason, Reason::InvalidArgument);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_line_that_cannot_be_listed_is_reported_and_does_not_end_the_check() {
+        let directory = tempfile::tempdir().unwrap();
+        let worker = worker(directory.path(), &UserKey::generate(), Vec::new());
+        let id = create(&worker).await;
+        let line = directory.path().join(format!("l/{}", VolumeId::from_bytes([1; 16]).unwrap()));
+        fs::create_dir_all(&line).unwrap();
+        // A file is in place of the directory of the manifests.
+        fs::write(line.join("b"), "").unwrap();
+        let job = v1::CheckJob { read_data: true, parts: 1, part: 0 };
+        let answer = attempt(&worker, &id, Work::Check(job)).await.unwrap();
+        assert!(answer.done && answer.failure.is_some(), "{answer:?}");
+    }
+}

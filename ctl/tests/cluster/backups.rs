@@ -1,6 +1,7 @@
 //! Backups of real volumes, to a directory and to an S3 server, and their restores.
 
 mod accidents;
+mod claims;
 mod encrypted;
 mod s3;
 

@@ -174,7 +174,10 @@ fn a_node_does_not_start_with_a_foreign_disk_or_address() {
     let taken = taken.local_addr().expect("an address").to_string();
     refused(&storage_node(&ours, "node-2", &disk, &pki, &taken, any), "is another node running there?");
     refused(&storage_node(&ours, "node-2", &disk, &pki, any, &taken), "is another node running there?");
-    refused(&storage_node(&ours, "node-1", &disk, &pki, any, any), "belongs to node");
+    let with_other_identity = storage_node(&ours, "node-1", &disk, &pki, any, any);
+    refused(&with_other_identity, "belongs to node");
+    let owner = ours.file()["nodes"][2]["id"].as_str().expect("an identifier").to_owned();
+    refused(&with_other_identity, &format!("which needs name: node-2, nodeId: {owner}"));
     refused(&storage_node(&ours, "node-0", &disk, &theirs.dir().join("pki"), any, any), "belongs to node");
     refused(&storage_node(&ours, "node-2", &theirs.dir().join("node-0/disk"), &pki, any, any), "belongs to node");
     refused(&storage_node(&ours, "node-9", &disk, &pki, any, any), "node-9.pem");

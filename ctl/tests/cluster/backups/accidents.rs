@@ -9,6 +9,8 @@ use super::s3::Server;
 use super::{MIB, Store, Volume, id};
 use crate::harness::{Cluster, Process, wait_for};
 use crate::refusals::refused;
+use crate::rot::dev;
+use crate::workload::read_all;
 
 #[test]
 fn a_key_in_place_of_a_name_is_not_repeated_and_a_full_output_is_no_panic() {
@@ -25,6 +27,33 @@ fn a_key_in_place_of_a_name_is_not_repeated_and_a_full_output_is_no_panic() {
         &store.command(None, &["verify"]).stdout(full).output().expect("holdfast runs"),
         "failed to write the output",
     );
+}
+
+#[test]
+fn a_command_whose_output_is_closed_ends_quietly() {
+    let store = Store::in_directory();
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    let output = store.command(None, &["key", "list"]).stdout(writer).output().expect("holdfast runs");
+    assert!(output.stderr.is_empty() && output.status.code() != Some(101), "{output:?}");
+}
+
+#[test]
+fn settings_with_line_ends_reach_the_server_without_them_needs_s3() {
+    let server = Server::start();
+    let environment = server.environment().into_iter().map(|(name, value)| (name, format!("{value}\r\n")));
+    Store::new(|_| "s3://shop".into(), environment.collect()).json(None, &["store", "create"]);
+}
+
+#[test]
+fn a_volume_is_restored_while_one_of_three_nodes_is_down() {
+    let (cluster, store) = (Cluster::start(&[]), Store::in_directory());
+    let mut volume = Volume::create(&cluster, 4 * MIB);
+    volume.write(0, MIB);
+    let backup = id(&store.json(Some(&cluster), &["create", "v"]));
+    dev(&cluster, "stop", "node-2");
+    store.json(Some(&cluster), &["restore", &backup, "--volume", "back"]);
+    assert!(read_all(&cluster.attach("back", "back", &[]), 4 * MIB / 4096) == volume.content);
 }
 
 #[test]

@@ -143,3 +143,26 @@ async fn replica_failure(context: &Context, namespace: &str, name: &str) -> Opti
         .find(|condition| condition.type_.as_deref() == Some("ReplicaFailure"))?
         .message
 }
+
+#[cfg(test)]
+mod tests {
+    use holdfast_testkit_kubernetes::api_server::ApiServer;
+
+    use super::*;
+    use crate::cluster::build::tests::settings;
+    use crate::cluster::subscription;
+    use crate::cluster::validate::tests::three;
+
+    #[tokio::test]
+    async fn a_mover_whose_pod_is_not_admitted_is_reported_with_the_refusal() {
+        let (api, layout) = (ApiServer::default(), three().layout);
+        let metadata = json!({ "name": "mover", "namespace": layout.namespace });
+        let spec = json!({ "selector": {}, "template": { "spec": { "containers": [] } } });
+        let refused = json!({ "type": "ReplicaFailure", "status": "True", "message": "the user is not allowed" });
+        api.put("deployments", json!({ "metadata": metadata, "spec": spec, "status": { "conditions": [refused] } }));
+        let context = Context::new(api.client(), settings(), subscription::channel().0);
+        let refusal = replica_failure(&context, &layout.namespace, "mover").await;
+        let message = not_running(&layout, "mover", None, refusal).message;
+        assert!(message.ends_with("does not run: the user is not allowed"), "{message}");
+    }
+}

@@ -295,3 +295,33 @@ async fn csi_waits(
     waits.extend(missing.into_iter().map(|name| format!("{name}: not created yet")));
     Ok(waits)
 }
+
+#[cfg(test)]
+mod tests {
+    use holdfast_testkit_kubernetes::api_server::ApiServer;
+    use serde_json::json;
+
+    use super::*;
+    use crate::cluster::build::tests::settings;
+    use crate::cluster::subscription;
+    use crate::cluster::validate::tests::three;
+
+    #[tokio::test]
+    async fn an_agent_on_a_kubernetes_node_that_is_down_is_not_waited_for() {
+        let context = Context::new(ApiServer::default().client(), settings(), subscription::channel().0);
+        let layout = three().layout;
+        let mut agents = DaemonSet::default();
+        agents.metadata.name = Some("main-agent".into());
+        agents.status = serde_json::from_value(json!({
+            "desiredNumberScheduled": 2, "currentNumberScheduled": 2, "numberMisscheduled": 0, "numberReady": 1,
+        }))
+        .unwrap();
+        let (daemons, mut observed) = ([agents], Observed::default());
+        let pod = Pod { kube_node: Some("w0".into()), ..Pod::default() };
+        observed.others.push(("agent".into(), "main-agent-w0".into(), pod));
+        let wait = "main-agent: 1 of 2 ready".to_owned();
+        assert!(csi_waits(&context, &layout, &daemons, &observed).await.unwrap().contains(&wait));
+        observed.unready_nodes.insert("w0".into());
+        assert!(!csi_waits(&context, &layout, &daemons, &observed).await.unwrap().contains(&wait));
+    }
+}

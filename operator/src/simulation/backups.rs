@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_crds::VolumeBackup;
-use holdfast_crds::names::condition;
+use holdfast_crds::names::{CSI_DRIVER, condition};
 use holdfast_testkit_kubernetes::dice::Dice;
 use holdfast_testkit_kubernetes::kubernetes::{NAMESPACE, WORKERS};
 use holdfast_testkit_kubernetes::mover::KEPT_BACKUPS;
@@ -146,4 +146,40 @@ pub async fn with_unbound_claim() {
         world.run().await;
     }
     assert_eq!((world.violation(), world.mover.backups().len()), (None, 3));
+}
+
+/// The claim has the mode `Filesystem`, and loses its class once the snapshot is chosen.
+#[tokio::test]
+async fn a_backup_of_a_volume_snapshot_keeps_the_mode_of_the_snapshot_and_the_class_of_its_beginning() {
+    for (source_mode, expected) in [(Some("Block"), "Block"), (None, "Block"), (Some("Filesystem"), "Filesystem")] {
+        let mut world = World::start();
+        let mut backups = Backups::start(&mut world, false).await;
+        world.create_claim("a", WORKERS[0]);
+        for _ in 0..15 {
+            world.run().await;
+        }
+        let handle = world.storage.volumes().remove(0).snapshots.remove(0).snapshot_id;
+        let content = json!({
+            "metadata": { "name": "content" },
+            "spec": { "driver": CSI_DRIVER, "volumeSnapshotRef": { "uid": "shot" }, "sourceVolumeMode": source_mode },
+            "status": { "snapshotHandle": handle },
+        });
+        world.api.put("volumesnapshotcontents", content);
+        let snapshot = json!({
+            "metadata": { "name": "shot", "namespace": NAMESPACE, "uid": "shot" },
+            "spec": { "source": { "persistentVolumeClaimName": "a" } },
+            "status": { "boundVolumeSnapshotContentName": "content" },
+        });
+        world.api.put("volumesnapshots", snapshot);
+        backups.create(&world, "volumebackups", "of-shot", &json!({ "store": "store", "volumeSnapshot": "shot" }));
+        for round in 0..10 {
+            let mut claim = world.api.get("persistentvolumeclaims", &format!("{NAMESPACE}/a")).unwrap();
+            claim["spec"]["storageClassName"] = json!((round == 0).then_some("encrypted"));
+            world.api.put("persistentvolumeclaims", claim);
+            world.run().await;
+        }
+        let mut claims = world.mover.backups().into_iter().filter_map(|backup| backup.claim);
+        let stored = claims.find(|claim| claim.schedule.is_empty()).unwrap();
+        assert_eq!((stored.volume_mode.as_str(), stored.storage_class.as_str()), (expected, "encrypted"));
+    }
 }

@@ -1,5 +1,6 @@
 //! Tests what the API server accepts, and what the operator does with it.
 
+mod encryption;
 mod failover;
 mod ownership;
 mod scale;

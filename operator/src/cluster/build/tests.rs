@@ -265,3 +265,47 @@ fn only_pods_that_select_their_devices_have_those_of_the_host() {
     let rules: Vec<&str> = arguments.filter_map(|argument| argument.as_str()?.strip_prefix("--device-rule=")).collect();
     assert_eq!(rules, [r#"{"path":"/dev/sdb"}"#, r#"{"model":"$$(ZONE)","minBytes":1024}"#, "{}"]);
 }
+
+/// The templates of all pods of a cluster with these further fields, by the name of their workload.
+fn pod_templates(fields: &str) -> BTreeMap<String, Value> {
+    let requested = cluster(&format!("  storage: {{volumeClaimTemplate: {{size: 1Gi}}}}\n{fields}"));
+    let objects = built(&validate(&requested).unwrap(), true);
+    let workloads = objects.iter().filter(|object| object.0["spec"]["template"].is_object());
+    workloads.map(|object| (object.name().to_owned(), object.0["spec"]["template"].clone())).collect()
+}
+
+#[test]
+fn every_pod_has_the_labels_and_annotations_of_the_spec() {
+    let templates = pod_templates("  pods: {labels: {team: storage}, annotations: {mesh: disabled}}\n");
+    assert_eq!(templates.len(), 5);
+    for (name, template) in templates {
+        let metadata = &template["metadata"];
+        assert!(metadata["labels"]["team"] == "storage" && metadata["annotations"]["mesh"] == "disabled", "{name}");
+    }
+}
+
+#[test]
+fn the_processes_that_attach_volumes_run_where_the_spec_says() {
+    let templates = pod_templates(
+        "  csi: {nodeSelector: {pool: work}, controllerNodeSelector: {pool: system}, controllerTolerations: [{key: \
+         system, operator: Exists}], controllerResources: {requests: {cpu: 7m}}}\n",
+    );
+    for name in ["main-agent", "main-keeper", "main-csi-node"] {
+        assert_eq!(templates[name]["spec"]["nodeSelector"], json!({"pool": "work", "kubernetes.io/os": "linux"}));
+    }
+    let controller = &templates["main-csi-controller"]["spec"];
+    assert_eq!(controller["nodeSelector"]["pool"], "system");
+    assert!(controller["tolerations"].as_array().unwrap().iter().any(|toleration| toleration["key"] == "system"));
+    for container in controller["containers"].as_array().unwrap() {
+        assert_eq!(container["resources"]["requests"]["cpu"], "7m");
+    }
+}
+
+#[test]
+fn the_node_plugin_gets_the_socket_that_wraps_before_those_of_former_plugins() {
+    let templates = pod_templates("  encryption: {kmsSocket: /run/new/a.sock, formerKmsSockets: [/run/old/b.sock]}\n");
+    let arguments = templates["main-csi-node"]["spec"]["containers"][0]["args"].as_array().unwrap().iter();
+    let sockets: Vec<&str> =
+        arguments.filter_map(|argument| argument.as_str()?.strip_prefix("--kms-socket=")).collect();
+    assert_eq!(sockets, ["/kms/a.sock", "/kms-1/b.sock"]);
+}

@@ -188,3 +188,16 @@ fn a_storage_node_without_a_working_disk_leaves_the_budget_until_it_has_one() {
     seen.reported.remove(&pod);
     assert_eq!(actions(&seen), [Action::Protect { pod, is_protected: true }]);
 }
+
+#[test]
+fn the_addresses_of_storage_nodes_are_published_for_processes_without_dns() {
+    let mut world = World::new();
+    run(&mut world, "run-until-idle");
+    let mut seen = world.seen.clone();
+    seen.pods.get_mut("main-main-1").unwrap().address = Some("10.0.0.7".into());
+    let layout = &world.cluster.layout;
+    let objects = plan(&world.cluster, &world.settings, &seen, world.now).objects;
+    let trust = objects.iter().find(|object| object.kind() == "ConfigMap" && object.name() == layout.trust()).unwrap();
+    let service = format!("main-nodes.{}.svc", layout.namespace);
+    assert_eq!(trust.0["data"]["hosts"], format!("10.0.0.7 main-main-1.{service} {service}\n"));
+}

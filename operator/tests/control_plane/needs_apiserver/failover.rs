@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use holdfast_csi_driver::csi::ProbeRequest;
+use holdfast_csi_driver::csi::identity_client::IdentityClient;
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
-use kube::api::{ListParams, Patch, PatchParams, PostParams};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
 
@@ -57,13 +60,16 @@ async fn the_pods_of_a_dead_node_are_deleted_after_their_volumes_were_fenced() {
     let _controller = Controller::start(&servers).await;
     let data = bound_claim(&servers, "data").await;
     let kept = bound_claim(&servers, "kept").await;
-    for volume in [&data, &kept] {
+    let guarded = bound_claim(&servers, "guarded").await;
+    for volume in [&data, &kept, &guarded] {
         attach(&servers, volume, WORKER).await;
     }
     foreign_claim(&servers, "foreign").await;
     pod(&servers, "db-0", &["data"]).await;
     pod(&servers, "mixed-0", &["kept", "foreign"]).await;
     pod(&servers, "web-0", &[]).await;
+    pod(&servers, "guarded-0", &["guarded"]).await;
+    forbid_deletion(&servers, "guarded-0").await;
     let name = |volume: &str| format!("kubernetes.io/csi/csi.holdfast.dev^{volume}");
     report_in_use(&servers, &[&name(&data), &name(&kept), "kubernetes.io/csi/other.example^lun"]).await;
 
@@ -79,6 +85,7 @@ async fn the_pods_of_a_dead_node_are_deleted_after_their_volumes_were_fenced() {
         volume["attachedTo"].as_str().unwrap_or_default().to_owned()
     };
     assert_eq!((attachment(&data).as_str(), attachment(&kept).as_str()), ("", WORKER));
+    assert_eq!(attachment(&guarded), WORKER, "a pod that nothing would end keeps its volume");
     let nodes = kind::<Node>(&servers.client, None);
     nodes
         .until(WORKER, "Kubernetes can detach the fenced volume only", |node| {
@@ -91,6 +98,18 @@ async fn the_pods_of_a_dead_node_are_deleted_after_their_volumes_were_fenced() {
     let web = pods.get("web-0").await.expect("a pod without a volume stays");
     assert_eq!(condition(&web, "Ready").unwrap()["status"], "False", "it has left its Services");
     assert!(volumes(&servers.client).get(&data).await.is_some(), "the volume is there for the next pod");
+}
+
+/// The sidecars attach no volume before the driver is ready, so that must not depend on what a failure takes away.
+#[tokio::test]
+async fn the_csi_controller_is_ready_while_it_reaches_no_storage_node() {
+    let servers = Servers::start().await;
+    let _operator = servers.operator(&[]);
+    clusters(&servers.client).create("main", json!({"storage": disk("1Gi")})).await;
+    kind::<Deployment>(&servers.client, Some(NAMESPACE)).until("main-csi-controller", "exists", |_| Some(())).await;
+    let controller = Controller::start(&servers).await;
+    let mut identity = IdentityClient::new(controller.channel().await);
+    assert_eq!(identity.probe(ProbeRequest::default()).await.unwrap().into_inner().ready, Some(true));
 }
 
 /// Renews the Lease of a Kubernetes node until the node dies.
@@ -154,6 +173,30 @@ pub async fn pod(servers: &Servers, name: &str, claims: &[&str]) {
     pods.create(&PostParams::default(), &pod).await.unwrap();
     let ready = Patch::Merge(json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
     pods.patch_status(name, &PatchParams::default(), &ready).await.unwrap();
+}
+
+/// Makes the API server refuse the deletion of the pod.
+async fn forbid_deletion(servers: &Servers, name: &str) {
+    let rule = json!({
+        "apiGroups": [""], "apiVersions": ["v1"], "operations": ["DELETE"], "resources": ["pods"], "resourceNames": [name],
+    });
+    let validation = json!({"expression": "false", "message": "it is guarded"});
+    let policy = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
+    let binding = json!({"policyName": name, "validationActions": ["Deny"]});
+    for (kind, spec) in [("ValidatingAdmissionPolicy", policy), ("ValidatingAdmissionPolicyBinding", binding)] {
+        let object = json!({
+            "apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": name}, "spec": spec,
+        });
+        servers.kubectl(&["create", "--filename=-"], &object.to_string());
+    }
+    let pods: Api<Pod> = Api::namespaced(servers.client.clone(), "default");
+    let dry_run = DeleteParams::default().dry_run();
+    until("the policy is in effect", async || match pods.delete(name, &dry_run).await {
+        Err(refusal) if refusal.to_string().contains("it is guarded") => Ok(()),
+        Err(error) => Err(error.to_string()),
+        Ok(_) => Err("the deletion is accepted".to_owned()),
+    })
+    .await;
 }
 
 async fn report_in_use(servers: &Servers, names: &[&str]) {

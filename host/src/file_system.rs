@@ -335,4 +335,18 @@ mod tests {
             }
         }
     }
+
+    /// `mkfs.xfs` sets later features by default since xfsprogs 6.5.
+    #[test]
+    fn a_new_xfs_has_only_features_that_linux_5_10_can_mount_needs_mkfs() {
+        // The offset of `sb_features_incompat`, and its bits up to `XFS_SB_FEAT_INCOMPAT_BIGTIME`.
+        const FEATURES_AT: u64 = 216;
+        const KNOWN_FEATURES: u32 = 0xf;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(400 << 20).unwrap();
+        make(file.path(), FileSystem::Xfs, Before::Zeroes, &[]).unwrap();
+        let mut features = [0; 4];
+        std::os::unix::fs::FileExt::read_exact_at(file.as_file(), &mut features, FEATURES_AT).unwrap();
+        assert_eq!(u32::from_be_bytes(features) & !KNOWN_FEATURES, 0);
+    }
 }

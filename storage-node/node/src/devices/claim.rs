@@ -111,4 +111,14 @@ mod tests {
         write_end(&device, 1, &block(late)).unwrap();
         assert!(!is_blank(&device, late).unwrap());
     }
+
+    #[test]
+    fn a_device_with_a_label_at_its_end_is_not_formatted() {
+        let directory = tempfile::tempdir().unwrap();
+        let device = FileDevice::create(&directory.path().join("disk"), 4 << 20).unwrap();
+        let mut label = AlignedBuffer::zeroed(BLOCK_BYTES);
+        label[..4].copy_from_slice(b"RAID");
+        write_end(&device, 16, &label).unwrap();
+        assert!(while_claimed(&device, NodeId::from_bytes([1; 16]).unwrap(), || Ok(())).is_err());
+    }
 }

@@ -297,3 +297,26 @@ async fn if_the_leader_is_busy_a_call_fails_with_its_reason() {
     let result = client.call(|mut cluster| async move { cluster.list_nodes(v1::ListNodesRequest {}).await }).await;
     assert_eq!(result.unwrap_err().reason(), Some(Reason::NoAnswer));
 }
+
+#[tokio::test]
+async fn an_open_connection_ends_when_the_authority_of_its_client_is_no_longer_trusted() {
+    let (old, new) = (authority(), authority());
+    let (listener, address) = listen().await;
+    let node = Served {
+        led_by: address.clone(),
+        address: address.clone(),
+        call_count: Arc::default(),
+        busy_for: Arc::default(),
+        nodes: v1::ListNodesResponse::default(),
+    };
+    let (trust, configs) = watch::channel(tls(&old, PeerRole::Node));
+    tokio::spawn(async move {
+        let served = Server::builder().add_service(ClusterServer::new(node));
+        served.serve_with_incoming(channel::incoming(listener, configs)).await
+    });
+    let connection = channel::connect(&address, &tls(&old, PeerRole::Admin), Duration::from_secs(60)).await.unwrap();
+    let mut cluster = v1::cluster_client::ClusterClient::new(connection);
+    cluster.list_nodes(v1::ListNodesRequest {}).await.unwrap();
+    trust.send_replace(tls(&new, PeerRole::Node));
+    cluster.list_nodes(v1::ListNodesRequest {}).await.unwrap_err();
+}

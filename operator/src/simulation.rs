@@ -99,7 +99,13 @@ async fn happen(world: &mut World, backups: &mut Backups, dice: &mut Dice) -> St
     }
 }
 
-async fn simulate(seed: u64) {
+/// Timers fire when nothing else can run, so the speed of the host does not change what a seed does.
+fn with_simulated_clock<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap().block_on(work)
+}
+
+/// Returns what happened, and the state at the end.
+async fn simulate(seed: u64) -> String {
     let mut world = Kubernetes::start();
     let mut dice = Dice(seed);
     let mut log = String::new();
@@ -124,7 +130,7 @@ async fn simulate(seed: u64) {
         let wrong = world.violation().or_else(|| backups.violation(&world));
         if wrong.is_some() || world.incomplete().or_else(|| backups.incomplete(&world, calm_since_ms)).is_none() {
             assert_eq!(wrong, None, "seed {seed}:\n{log}{}", world.describe());
-            return;
+            return log + &world.describe();
         }
     }
     let incomplete = world.incomplete().or_else(|| backups.incomplete(&world, calm_since_ms));
@@ -139,8 +145,15 @@ fn events_in_any_order_keep_every_claims_data_and_attach_it_once() {
 }
 
 fn events() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    holdfast_testkit_seeds::for_each_seed(1..=SEEDS, |seed| runtime.block_on(simulate(seed)));
+    holdfast_testkit_seeds::for_each_seed(1..=SEEDS, |seed| drop(with_simulated_clock(simulate(seed))));
+}
+
+#[test]
+fn a_seed_has_the_same_history_each_time() {
+    holdfast_testkit_seeds::for_each_seed(1..=3, |seed| {
+        let [first, second] = [(); 2].map(|()| with_simulated_clock(simulate(seed)));
+        assert_eq!(first.lines().zip(second.lines()).find(|(first, second)| first != second), None);
+    });
 }
 
 #[cfg(debug_assertions)]
@@ -151,7 +164,7 @@ fn planted_bugs_are_found() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_object_without_its_status_gets_no_empty_volume_and_a_copy_does_not_get_the_original() {
     let mut world: Kubernetes<Controllers> = Kubernetes::start();
     world.create_claim("a", WORKERS[0]);
@@ -169,10 +182,7 @@ async fn an_object_without_its_status_gets_no_empty_volume_and_a_copy_does_not_g
 
 #[test]
 fn a_claim_that_is_not_bound_yet_after_a_restore_keeps_its_old_backups() {
-    let test = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(backups::with_unbound_claim());
-    };
+    let test = || with_simulated_clock(backups::with_unbound_claim());
     test();
     #[cfg(debug_assertions)]
     holdfast_testkit_planted::must_find(Bug::UnboundClaimIsFormer, test);

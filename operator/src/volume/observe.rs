@@ -64,8 +64,13 @@ pub async fn get(client: &Client, desired: &DesiredVolume) -> Result<Option<v1::
 
 /// Disk space of the volume, if a new measurement is due. No reconcile waits for it: a failed request is repeated
 /// later.
-pub async fn usage(client: &Client, object: &Volume, seen: &Seen) -> Option<v1::GetVolumeUsageResponse> {
-    let volume = seen.volume.as_ref().filter(|volume| status::needs_usage(object, volume, Timestamp::now()))?;
+pub async fn usage(
+    client: &Client,
+    object: &Volume,
+    seen: &Seen,
+    now: Timestamp,
+) -> Option<v1::GetVolumeUsageResponse> {
+    let volume = seen.volume.as_ref().filter(|volume| status::needs_usage(object, volume, now))?;
     let request = v1::GetVolumeUsageRequest { volume_id: volume.volume_id.clone() };
     let answer = client.call_volume(&volume.volume_id, |mut node| {
         let request = request.clone();

@@ -9,7 +9,7 @@ use holdfast_crds::names::{CSI_DRIVER, VOLUME_FINALIZER, condition};
 use holdfast_crds::{Volume, VolumeStatus};
 use holdfast_types::reason::Reason;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::SignedDuration;
 use kube::Api;
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::reflector::ObjectRef;
@@ -74,9 +74,9 @@ impl Reconciler for VolumeReconciler {
         }
         if let Some(client) = &client {
             seen.pods = pods::of_volume(context, volume, &seen).await?;
-            seen.usage = observe::usage(client, volume, &seen).await;
+            seen.usage = observe::usage(client, volume, &seen, context.now()).await;
         }
-        let status = status::status(volume, &seen, Timestamp::now());
+        let status = status::status(volume, &seen, context.now());
         act::note_identifier(context, volume, &status).await?;
         let action = requeue(context, volume, &seen, &status);
         Ok(Outcome::WriteStatus(status, action))
@@ -127,7 +127,7 @@ fn requeue(context: &Context, object: &Volume, seen: &Seen, new_status: &VolumeS
     };
     let ready = new_status.conditions.iter().find(|condition| condition.type_ == condition::READY);
     let unready_since = ready.filter(|ready| ready.status != "True").map(|ready| ready.last_transition_time.0);
-    let is_changing = unready_since.is_some_and(|since| Timestamp::now().duration_since(since) < CHANGE_DURATION_MAX);
+    let is_changing = unready_since.is_some_and(|since| context.now().duration_since(since) < CHANGE_DURATION_MAX);
     let lacks_usage = || seen.volume.as_ref().is_some_and(|volume| status::lacks_usage(object, volume));
     let obstacle_reason = seen.obstacle.as_ref().map(|obstacle| obstacle.reason);
     Action::requeue(match &seen.step {

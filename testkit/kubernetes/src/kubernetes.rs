@@ -23,7 +23,8 @@ use crate::storage_cluster::StorageCluster;
 
 /// Time limit of the CSI controller for waiting until the operator has created a volume. Both run in the same thread.
 const PATIENCE: Duration = Duration::from_millis(30);
-const OPERATOR_PAUSE: Duration = Duration::from_millis(1);
+/// On a simulated clock, this leaves the operator four rounds for each call that waits.
+const OPERATOR_PAUSE: Duration = Duration::from_millis(8);
 pub const WORKERS: [&str; 3] = ["worker-1", "worker-2", "worker-3"];
 pub const NAMESPACE: &str = "shop";
 const GIB: u64 = 1 << 30;

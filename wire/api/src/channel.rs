@@ -43,6 +43,8 @@ const REFUSED_BYTES_MAX: u64 = 64 << 10;
 /// Placeholder server name. The TLS library requires one; it is neither sent nor checked.
 const NO_NAME: &str = "holdfast";
 
+/// How soon [`incoming_of_admins`] closes the connections of an authority that was replaced.
+const TRUST_CHECKED_EVERY: Duration = Duration::from_secs(5);
 /// Pause after a failed accept(2).
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
@@ -178,7 +180,7 @@ async fn dial(
         // In TLS 1.3 the server checks our certificate after our side has finished the handshake. Wait here for its
         // first data: either its first HTTP/2 frame or its alert. Later on, the alert would be an error without a type.
         stream.fill_buf().await?;
-        let expiry = expiry_of(stream.get_ref().1.peer_certificates(), None);
+        let expiry = expiry_of(stream.get_ref().1.peer_certificates(), |_| std::future::pending());
         return Ok(TokioIo::new(Certified { stream, expiry, peer: () }));
     }
     let refusal = format!("{address} has a certificate of role {role}, not {expected}");
@@ -202,20 +204,14 @@ pub struct Certified<S, P> {
 }
 
 /// Ends when the peer's certificate expires, or when `trust` loses its authority. `None` if the peer has none.
-fn expiry_of(certificates: Certificates<'_>, trust: Option<watch::Receiver<TlsConfigs>>) -> Option<Expiry> {
+fn expiry_of<D: Future<Output = ()> + Send + Sync + 'static>(
+    certificates: Certificates<'_>,
+    distrusted: impl FnOnce(CertificateDer<'static>) -> D,
+) -> Option<Expiry> {
     let certificate = certificates?.first()?.clone().into_owned();
     let left = pki::validity_in(&certificate).ok()?.not_after.duration_since(SystemTime::now()).unwrap_or_default();
     let until = tokio::time::Instant::now() + left;
-    let distrusted = async move {
-        if let Some(mut trust) = trust {
-            while trust.changed().await.is_ok() {
-                if trust.borrow().roots().is_foreign(&certificate) {
-                    return;
-                }
-            }
-        }
-        std::future::pending().await
-    };
+    let distrusted = distrusted(certificate);
     Some(Box::pin(async move { _ = tokio::time::timeout_at(until, distrusted).await }))
 }
 
@@ -265,18 +261,43 @@ pub fn incoming(
     listener: TcpListener,
     tls: watch::Receiver<TlsConfigs>,
 ) -> ReceiverStream<io::Result<Accepted<PeerIdentity>>> {
-    accept(listener, Some(tls.clone()), move || Some(tls.borrow().server()), judge)
+    let trust = tls.clone();
+    let distrusted = move |certificate: CertificateDer<'static>| {
+        let mut trust = trust.clone();
+        async move {
+            while trust.changed().await.is_ok() {
+                if trust.borrow().roots().is_foreign(&certificate) {
+                    return;
+                }
+            }
+            std::future::pending().await
+        }
+    };
+    accept(listener, distrusted, move || Some(tls.borrow().server()), judge)
 }
 
-/// Like [`incoming`], for a service that only the role admin may use. `tls` is asked for each connection, so that it
-/// can read files that were replaced; while it returns `None`, connections are closed.
+/// Like [`incoming`], for a service that only the role admin may use. `tls` is asked for each new connection, and every few
+/// seconds for each open one, so that it can read files that were replaced. While it returns `None`, new ones are closed.
 pub fn incoming_of_admins(
     listener: TcpListener,
-    tls: impl Fn() -> Option<TlsConfigs> + Send + 'static,
+    tls: impl Fn() -> Option<TlsConfigs> + Send + Sync + 'static,
 ) -> ReceiverStream<io::Result<Accepted<PeerIdentity>>> {
+    let tls = Arc::new(tls);
+    let trust = Arc::clone(&tls);
+    let distrusted = move |certificate: CertificateDer<'static>| {
+        let trust = Arc::clone(&trust);
+        async move {
+            loop {
+                tokio::time::sleep(TRUST_CHECKED_EVERY).await;
+                if trust().is_some_and(|trust| trust.roots().is_foreign(&certificate)) {
+                    return;
+                }
+            }
+        }
+    };
     accept(
         listener,
-        None,
+        distrusted,
         move || Some(tls()?.server()),
         |certificates| {
             let peer = Some(identity(certificates)?).filter(|peer| peer.role == PeerRole::Admin);
@@ -291,7 +312,7 @@ pub fn incoming_to_enroll(
     listener: TcpListener,
     tls: watch::Receiver<enrollment::Server>,
 ) -> ReceiverStream<io::Result<Accepted<()>>> {
-    accept(listener, None, move || Some(Arc::clone(&tls.borrow())), |_| Ok(()))
+    accept(listener, |_| std::future::pending(), move || Some(Arc::clone(&tls.borrow())), |_| Ok(()))
 }
 
 type Certificates<'a> = Option<&'a [CertificateDer<'a>]>;
@@ -307,9 +328,10 @@ fn judge(certificates: Certificates<'_>) -> io::Result<PeerIdentity> {
     }
 }
 
-fn accept<P: Send + 'static>(
+/// `distrusted` ends when the authority of a certificate is no longer trusted.
+fn accept<P: Send + 'static, D: Future<Output = ()> + Send + Sync + 'static>(
     listener: TcpListener,
-    trust: Option<watch::Receiver<TlsConfigs>>,
+    distrusted: impl Fn(CertificateDer<'static>) -> D + Clone + Send + 'static,
     tls: impl Fn() -> Option<Arc<ServerConfig>> + Send + 'static,
     judge: fn(Certificates<'_>) -> io::Result<P>,
 ) -> ReceiverStream<io::Result<Accepted<P>>> {
@@ -327,13 +349,13 @@ fn accept<P: Send + 'static>(
                 }
             };
             let Some(tls) = tls() else { continue };
-            let (acceptor, sender, trust) = (TlsAcceptor::from(tls), sender.clone(), trust.clone());
+            let (acceptor, sender, distrusted) = (TlsAcceptor::from(tls), sender.clone(), distrusted.clone());
             let handshake = tokio::spawn(async move {
                 let accepted_tls = tokio::time::timeout(HANDSHAKE_WITHIN, accept_tls(acceptor, stream)).await;
                 if let Ok(Ok(stream)) = accepted_tls
                     && let Ok(peer) = judge(stream.get_ref().1.peer_certificates())
                 {
-                    let expiry = expiry_of(stream.get_ref().1.peer_certificates(), trust);
+                    let expiry = expiry_of(stream.get_ref().1.peer_certificates(), distrusted);
                     // Sending fails only if the server has stopped.
                     let _ = sender.send(Ok(Certified { stream, expiry, peer })).await;
                 }

@@ -300,23 +300,32 @@ async fn if_the_leader_is_busy_a_call_fails_with_its_reason() {
 
 #[tokio::test]
 async fn an_open_connection_ends_when_the_authority_of_its_client_is_no_longer_trusted() {
-    let (old, new) = (authority(), authority());
-    let (listener, address) = listen().await;
-    let node = Served {
-        led_by: address.clone(),
-        address: address.clone(),
-        call_count: Arc::default(),
-        busy_for: Arc::default(),
-        nodes: v1::ListNodesResponse::default(),
-    };
-    let (trust, configs) = watch::channel(tls(&old, PeerRole::Node));
-    tokio::spawn(async move {
-        let served = Server::builder().add_service(ClusterServer::new(node));
-        served.serve_with_incoming(channel::incoming(listener, configs)).await
-    });
-    let connection = channel::connect(&address, &tls(&old, PeerRole::Admin), Duration::from_secs(60)).await.unwrap();
-    let mut cluster = v1::cluster_client::ClusterClient::new(connection);
-    cluster.list_nodes(v1::ListNodesRequest {}).await.unwrap();
-    trust.send_replace(tls(&new, PeerRole::Node));
-    cluster.list_nodes(v1::ListNodesRequest {}).await.unwrap_err();
+    for is_for_admins in [false, true] {
+        let (old, new) = (authority(), authority());
+        let (listener, address) = listen().await;
+        let node = Served {
+            led_by: address.clone(),
+            address: address.clone(),
+            call_count: Arc::default(),
+            busy_for: Arc::default(),
+            nodes: v1::ListNodesResponse::default(),
+        };
+        let (trust, configs) = watch::channel(tls(&old, PeerRole::Node));
+        let incoming = match is_for_admins {
+            true => channel::incoming_of_admins(listener, move || Some(configs.borrow().clone())),
+            false => channel::incoming(listener, configs),
+        };
+        tokio::spawn(Server::builder().add_service(ClusterServer::new(node)).serve_with_incoming(incoming));
+        let admin = tls(&old, PeerRole::Admin);
+        let connection = channel::connect(&address, &admin, Duration::from_secs(60)).await.unwrap();
+        let mut cluster = v1::cluster_client::ClusterClient::new(connection);
+        cluster.list_nodes(v1::ListNodesRequest {}).await.unwrap();
+        trust.send_replace(tls(&new, PeerRole::Node));
+        let refused = async {
+            while cluster.list_nodes(v1::ListNodesRequest {}).await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), refused).await.expect("the connection stayed open");
+    }
 }

@@ -23,6 +23,7 @@ mod reports;
 mod rights;
 mod scanning;
 mod services;
+mod silent_peers;
 mod snapshots;
 mod space;
 mod volume_health;

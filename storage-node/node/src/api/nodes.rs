@@ -29,7 +29,9 @@ pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, S
         view.connected = *id == services.node || peer.is_some_and(|(connected, suspected)| *connected && !suspected);
         view.metadata_leader = *id == services.node;
         if !view.connected && node.state != NodeState::Removed {
-            probes.push((nodes.len(), tokio::spawn(probe(services.tls(), node.api_address.clone()))));
+            let (silent_peers, address) = (services.silent_peers.clone(), node.api_address.clone());
+            let [call, check] = [(); 2].map(|()| probe(services.tls(), address.clone()));
+            probes.push((nodes.len(), tokio::spawn(async move { silent_peers.ask(&address, call, check).await })));
         }
         nodes.push(view);
     }

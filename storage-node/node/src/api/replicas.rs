@@ -9,9 +9,9 @@ use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::node_client::NodeClient;
 use tokio::time::Instant;
 
-use super::convert;
 use super::services::{PEER_WITHIN, POLL_INTERVAL, Services};
 use super::volume_health::{Answers, judge_volume, leader_of, places};
+use super::{convert, nodes};
 
 /// A volume as the catalogue and its replicas know it.
 pub(super) async fn inspect(services: &Services, catalogue: &Catalogue, id: VolumeId, volume: &Volume) -> v1::Volume {
@@ -57,7 +57,8 @@ pub(super) async fn ask(
             let request = v1::ListReplicasRequest { volume_ids, with_snapshots, with_holders: false };
             NodeClient::new(channel).list_replicas(request).await
         };
-        tokio::time::timeout(PEER_WITHIN, ask).await.ok()?.ok()
+        let ask = async { tokio::time::timeout(PEER_WITHIN, ask).await.ok()?.ok() };
+        services.silent_peers.ask(address, ask, nodes::probe(services.tls(), address.to_owned())).await
     });
     let answers = join_all(asked).await.into_iter().flatten().flat_map(|answer| answer.into_inner().replicas);
     answers.map(|answer| (answer.replica_id.clone(), answer)).collect()

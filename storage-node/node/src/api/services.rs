@@ -19,6 +19,7 @@ use tonic::{Code, Status};
 use super::convert;
 use super::duplicates::Duplicates;
 use super::inventory::Inventory;
+use super::silent_peers::SilentPeers;
 use super::space::Filling;
 use crate::addresses::Address;
 use crate::config::Config;
@@ -55,6 +56,7 @@ pub(super) struct Services {
     /// Disks that the catalogue counts on and that this process has not found, as of the last registration.
     pub missing: watch::Sender<Vec<String>>,
     pub duplicates: Duplicates,
+    pub silent_peers: SilentPeers,
     /// How fast each disk fills; each registration adds a sample.
     filling: Mutex<BTreeMap<DiskId, Filling>>,
 }
@@ -80,6 +82,7 @@ impl Services {
             inventory: watch::Sender::default(),
             missing: watch::Sender::default(),
             duplicates: Duplicates::default(),
+            silent_peers: SilentPeers::default(),
             filling: Mutex::default(),
         }
     }

@@ -87,8 +87,8 @@ spec:
         - --timeout=120s
         - --leader-election=true
         - --leader-election-namespace=storage
-        - --leader-election-lease-duration=6s
-        - --leader-election-renew-deadline=4s
+        - --leader-election-lease-duration=10s
+        - --leader-election-renew-deadline=8s
         - --leader-election-retry-period=1s
         - --kube-api-qps=50
         - --kube-api-burst=100
@@ -134,8 +134,8 @@ spec:
         - --timeout=120s
         - --leader-election=true
         - --leader-election-namespace=storage
-        - --leader-election-lease-duration=6s
-        - --leader-election-renew-deadline=4s
+        - --leader-election-lease-duration=10s
+        - --leader-election-renew-deadline=8s
         - --leader-election-retry-period=1s
         - --kube-api-qps=50
         - --kube-api-burst=100
@@ -178,8 +178,8 @@ spec:
         - --timeout=120s
         - --leader-election=true
         - --leader-election-namespace=storage
-        - --leader-election-lease-duration=6s
-        - --leader-election-renew-deadline=4s
+        - --leader-election-lease-duration=10s
+        - --leader-election-renew-deadline=8s
         - --leader-election-retry-period=1s
         - --kube-api-qps=50
         - --kube-api-burst=100
@@ -220,8 +220,8 @@ spec:
         - --timeout=120s
         - --leader-election=true
         - --leader-election-namespace=storage
-        - --leader-election-lease-duration=6s
-        - --leader-election-renew-deadline=4s
+        - --leader-election-lease-duration=10s
+        - --leader-election-renew-deadline=8s
         - --leader-election-retry-period=1s
         - --kube-api-qps=50
         - --kube-api-burst=100

@@ -689,8 +689,8 @@ spec:
         - --timeout=120s
         - --leader-election=true
         - --leader-election-namespace=storage
-        - --leader-election-lease-duration=6s
-        - --leader-election-renew-deadline=4s
+        - --leader-election-lease-duration=10s
+        - --leader-election-renew-deadline=8s
         - --leader-election-retry-period=1s
         - --kube-api-qps=50
         - --kube-api-burst=100
@@ -736,8 +736,8 @@ spec:
         - --timeout=120s
         - --leader-election=true
         - --leader-election-namespace=storage
-        - --leader-election-lease-duration=6s
-        - --leader-election-renew-deadline=4s
+        - --leader-election-lease-duration=10s
+        - --leader-election-renew-deadline=8s
         - --leader-election-retry-period=1s
         - --kube-api-qps=50
         - --kube-api-burst=100
@@ -780,8 +780,8 @@ spec:
         - --timeout=120s
         - --leader-election=true
         - --leader-election-namespace=storage
-        - --leader-election-lease-duration=6s
-        - --leader-election-renew-deadline=4s
+        - --leader-election-lease-duration=10s
+        - --leader-election-renew-deadline=8s
         - --leader-election-retry-period=1s
         - --kube-api-qps=50
         - --kube-api-burst=100

@@ -199,11 +199,12 @@ fn sidecar(inputs: &Inputs<'_>, name: &str, image: &str, more: &[&str]) -> Value
         "--v=2".into(),
         "--timeout=120s".into(),
         // The lease prevents conflicts with a former pod, which may continue to run on a node that Kubernetes cannot
-        // reach.
+        // reach. A sidecar ends if it cannot renew the lease before the deadline, which therefore outlasts an election in
+        // the control plane. The successor of a pod that has died waits for the whole duration.
         "--leader-election=true".into(),
         format!("--leader-election-namespace={}", inputs.layout().namespace),
-        "--leader-election-lease-duration=6s".into(),
-        "--leader-election-renew-deadline=4s".into(),
+        "--leader-election-lease-duration=10s".into(),
+        "--leader-election-renew-deadline=8s".into(),
         "--leader-election-retry-period=1s".into(),
         // Pods wait for their volumes. With the default of five requests per second, ten volumes would delay each
         // other.

@@ -27,6 +27,7 @@ pub fn storage_node(options: StorageNode) -> Result<()> {
     holdfast_storage_node::run(holdfast_storage_node::Config {
         devices: if has_devices { options.device } else { vec![options.dir.join("disk")] },
         device_rules: options.device_rule,
+        reserved_devices: options.reserved_devices,
         name: options.name,
         dir: options.dir,
         disk_bytes: options.disk_size,

@@ -26,6 +26,7 @@ pub mod projecting;
 pub mod projection;
 pub mod reconcile;
 pub mod record;
+mod reserved_devices;
 pub mod safety;
 pub mod scale;
 pub mod status;

@@ -31,6 +31,9 @@ pub struct StorageNode {
     #[arg(long, value_name = "JSON", conflicts_with = "device")]
     #[arg(value_parser = |text: &str| serde_json::from_str::<DeviceRule>(text))]
     pub device_rule: Vec<DeviceRule>,
+    /// File with the paths of devices that no rule may format, one on each line; it is read again for each search
+    #[arg(long, value_name = "FILE", requires = "device_rule")]
+    pub reserved_devices: Option<PathBuf>,
     /// Size of a disk if it is a file that has to be created
     #[arg(long, default_value = "4GiB", value_parser = size)]
     pub disk_size: u64,

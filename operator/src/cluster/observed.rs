@@ -190,6 +190,8 @@ pub enum Snapshots {
 pub struct KubeNode {
     pub name: String,
     pub labels: BTreeMap<String, String>,
+    /// Paths of devices that PersistentVolumes of others stand for. Observed only if rules select devices.
+    pub reserved_devices: BTreeSet<String>,
 }
 
 /// A storage node's pod.

@@ -15,7 +15,8 @@ use super::build::{HOST_CHECK, LOCAL_DISK, RESTARTED_ANNOTATION, TEMPLATE_LABEL,
 use super::layout::{GROUP_SNAPSHOT_API, Layout, SNAPSHOT_API};
 use super::observed::RETAIN;
 use super::observed::{Claim, Disk, Kept, KubeNode, Observed, Pod, Shown, Snapshots};
-use super::validate::ValidCluster;
+use super::reserved_devices;
+use super::validate::{self, ValidCluster};
 use crate::apply;
 use crate::context::Context;
 use crate::object::global_selector;
@@ -50,16 +51,7 @@ pub async fn observe(context: &Context, cluster: &ValidCluster) -> Result<Observ
             observed.others.push((component, name, seen));
         }
     }
-    let has_local_disks = cluster.groups.iter().any(|group| group.disk.is_local());
-    if has_local_disks || observed.others.iter().any(|(.., pod)| !pod.ready || pod.terminating) {
-        let described =
-            |node: Node| (is_ready(&node), KubeNode { name: node.name_any(), labels: node.labels().clone() });
-        let nodes = apply::list_in_pages(&Api::all(context.client.clone()), &ListParams::default(), described).await?;
-        observed.unready_nodes =
-            nodes.iter().filter(|(is_ready, _)| !is_ready).map(|(_, node)| node.name.clone()).collect();
-        observed.kube_nodes = nodes.into_iter().map(|(_, node)| node).filter(|_| has_local_disks).collect();
-        observed.kube_nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    }
+    observe_kube_nodes(context, cluster, &mut observed).await?;
     if !cluster.manage_budget {
         let budgets = Api::<PodDisruptionBudget>::namespaced(context.client.clone(), &layout.namespace);
         let budget = budgets.get_metadata_opt(&layout.nodes_service()).await?;
@@ -108,6 +100,30 @@ pub async fn observe(context: &Context, cluster: &ValidCluster) -> Result<Observ
     observed.csi_waits = csi_waits(context, layout, &daemons, &observed).await?;
     observed.snapshots = snapshots(context).await?;
     Ok(observed)
+}
+
+/// Lists the Kubernetes nodes only if the cluster has disks of theirs, or if a pod is not ready.
+async fn observe_kube_nodes(
+    context: &Context,
+    cluster: &ValidCluster,
+    observed: &mut Observed,
+) -> Result<(), kube::Error> {
+    let has_local_disks = cluster.groups.iter().any(|group| group.disk.is_local());
+    if !has_local_disks && observed.others.iter().all(|(.., pod)| pod.ready && !pod.terminating) {
+        return Ok(());
+    }
+    let described = |node: Node| {
+        (is_ready(&node), KubeNode { name: node.name_any(), labels: node.labels().clone(), ..KubeNode::default() })
+    };
+    let nodes = apply::list_in_pages(&Api::all(context.client.clone()), &ListParams::default(), described).await?;
+    observed.unready_nodes =
+        nodes.iter().filter(|(is_ready, _)| !is_ready).map(|(_, node)| node.name.clone()).collect();
+    observed.kube_nodes = nodes.into_iter().map(|(_, node)| node).filter(|_| has_local_disks).collect();
+    observed.kube_nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    if cluster.groups.iter().any(|group| matches!(group.disk, validate::Disk::Selected { .. })) {
+        reserved_devices::observe(context, &cluster.layout, &mut observed.kube_nodes).await?;
+    }
+    Ok(())
 }
 
 /// PersistentVolumes of this cluster: those with its labels, and those that are bound to its claims.

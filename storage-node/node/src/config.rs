@@ -32,6 +32,8 @@ pub struct Config {
     /// If there are any, they fill `devices` at the start: with the node's own disks, and the empty devices that they
     /// select.
     pub device_rules: Vec<DeviceRule>,
+    /// File with the paths of devices that the rules must not select, one on each line. It need not exist.
+    pub reserved_devices: Option<PathBuf>,
     pub disk_bytes: u64,
     /// Most shards for which an empty device is formatted; `None`: by cores and size.
     pub shards: Option<NonZeroU8>,
@@ -228,6 +230,7 @@ pub(crate) mod tests {
             dir: "/d".into(),
             devices: vec!["/d/disk".into()],
             device_rules: Vec::new(),
+            reserved_devices: None,
             disk_bytes: DISK_BYTES_MIN,
             shards: None,
             listen: ([127, 0, 0, 1], 1).into(),

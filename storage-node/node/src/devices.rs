@@ -132,8 +132,12 @@ fn judge(config: &Config, selection: &Selection, node: NodeId, device: &BlockDev
         Verdict::Empty if !config.devices.contains(&device.path) => {
             let rules: Vec<DeviceRule> =
                 config.device_rules.iter().filter(|rule| device.meets(rule)).cloned().collect();
-            let probed = device.clone();
-            match PROBES.run(&device.path, move || owners::objection(&probed, &rules)) {
+            let (probed, reserved) = (device.clone(), config.reserved_devices.clone());
+            let objection = move || match owners::reservation(&probed, reserved.as_deref())? {
+                None => owners::objection(&probed, &rules),
+                reservation => Ok(reservation),
+            };
+            match PROBES.run(&device.path, objection) {
                 Ok(None) => Verdict::Empty,
                 Ok(Some(objection)) => Verdict::Unusable(objection),
                 Err(error) => Verdict::Unusable(format!("may be in use: {error}")),

@@ -22,6 +22,8 @@ const COMPONENT: &str = "storage-node";
 /// Path of the node's device in the pod.
 const DEVICE: &str = "/dev/holdfast";
 /// Path of the Secret with certificates and keys, in the pod of a storage node that does not enroll.
+/// Begins the name of the file with the reserved devices of a Kubernetes node.
+const RESERVED_DEVICES: &str = "reserved";
 const TLS_DIR: &str = "/etc/holdfast/tls";
 /// Time to shut down. A storage node transfers its leaders and closes its disk within seconds.
 const GRACE_SECONDS: u32 = 60;
@@ -41,8 +43,12 @@ pub(super) fn build(inputs: &Inputs<'_>) -> Vec<Object> {
 
 fn authorities(inputs: &Inputs<'_>) -> Object {
     let layout = inputs.layout();
-    Object::namespaced(layout, None, "v1", "ConfigMap", &layout.trust(), "trust")
-        .with("data", json!({ "ca.pem": inputs.trust_pem, "hosts": inputs.hosts }))
+    let mut files = json!({ "ca.pem": inputs.trust_pem, "hosts": inputs.hosts });
+    for kube_node in inputs.kube_nodes.iter().filter(|kube_node| !kube_node.reserved_devices.is_empty()) {
+        let lines: String = kube_node.reserved_devices.iter().flat_map(|path| [path.as_str(), "\n"]).collect();
+        files[format!("{RESERVED_DEVICES}.{}", kube_node.name)] = json!(lines);
+    }
+    Object::namespaced(layout, None, "v1", "ConfigMap", &layout.trust(), "trust").with("data", files)
 }
 
 fn service(inputs: &Inputs<'_>) -> Object {
@@ -204,6 +210,9 @@ fn container(inputs: &Inputs<'_>, group: &Group) -> Value {
         }),
     );
     grant_devices(&mut container, &group.disk);
+    if inputs.has_own_version() && matches!(group.disk, validate::Disk::Selected { .. }) {
+        spare_reserved_devices(&mut container);
+    }
     if let Some(resources) = &group.resources {
         container["resources"] = serde_json::to_value(resources).expect("resources have string keys");
     }
@@ -220,6 +229,12 @@ fn device_arguments(disk: &validate::Disk) -> Vec<String> {
             texts.map(|text| format!("--device-rule={}", text.replace('$', "$$"))).collect()
         }
     }
+}
+
+fn spare_reserved_devices(container: &mut Value) {
+    let mut add = |list: &str, item: Value| container[list].as_array_mut().expect("it is a list").push(item);
+    add("env", json!({ "name": "NODE_NAME", "valueFrom": { "fieldRef": { "fieldPath": "spec.nodeName" } } }));
+    add("args", json!(format!("--reserved-devices=/etc/holdfast/{RESERVED_DEVICES}.$(NODE_NAME)")));
 }
 
 fn grant_devices(container: &mut Value, disk: &validate::Disk) {

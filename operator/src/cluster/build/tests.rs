@@ -23,6 +23,7 @@ fn kube_nodes() -> Vec<KubeNode> {
             ("kubernetes.io/hostname".to_owned(), name.to_owned()),
             ("role".to_owned(), role.to_owned()),
         ]),
+        ..KubeNode::default()
     };
     vec![kube_node("worker-1", "storage"), kube_node("worker-2", "storage"), kube_node("worker-3", "web")]
 }
@@ -264,6 +265,7 @@ fn only_pods_that_select_their_devices_have_those_of_the_host() {
     let arguments = several["args"].as_array().unwrap().iter();
     let rules: Vec<&str> = arguments.filter_map(|argument| argument.as_str()?.strip_prefix("--device-rule=")).collect();
     assert_eq!(rules, [r#"{"path":"/dev/sdb"}"#, r#"{"model":"$$(ZONE)","minBytes":1024}"#, "{}"]);
+    assert!(several["args"].to_string().contains("--reserved-devices=/etc/holdfast/reserved.$(NODE_NAME)"));
 }
 
 /// The templates of all pods of a cluster with these further fields, by the name of their workload.

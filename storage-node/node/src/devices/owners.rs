@@ -45,6 +45,22 @@ pub(super) fn objection(device: &BlockDevice, rules: &[DeviceRule]) -> io::Resul
         .then(|| format!("is a partition of the type {kind:?}, which is reserved: select it by its exact path")))
 }
 
+/// An objection if the file lists the device, or the disk of which it is a partition, by any path.
+pub(super) fn reservation(device: &BlockDevice, list: Option<&Path>) -> io::Result<Option<String>> {
+    let paths = match list.map(fs::read_to_string) {
+        None => return Ok(None),
+        Some(Err(error)) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Some(paths) => paths?,
+    };
+    let disk = device.partition_of.as_ref().and_then(|disk| BlockDevice::at(&Path::new("/dev").join(disk)));
+    let is_meant = |path: &&str| {
+        let listed = BlockDevice::at(Path::new(path));
+        listed.is_some_and(|listed| [device].into_iter().chain(&disk).any(|own| own.identity == listed.identity))
+    };
+    let path = paths.lines().map(str::trim).find(is_meant);
+    Ok(path.map(|path| format!("is reserved as {path}, for example by a local PersistentVolume")))
+}
+
 fn open_exclusively(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(libc::O_EXCL).open(path)
 }

@@ -95,7 +95,9 @@ fn only_empty_devices_and_own_disks_are_used_needs_root() {
     let scanned = |pattern: &str| -> Vec<String> {
         let rule = DeviceRule { path: Some(format!("{}/{pattern}", dir.display())), ..DeviceRule::default() };
         Selection::update(dir, |selection| _ = selection.rules.insert(rule.clone())).unwrap();
-        let config = Config { dir: dir.into(), device_rules: vec![rule], ..crate::config::tests::config() };
+        let reserved_devices = Some(dir.join("reserved"));
+        let config =
+            Config { dir: dir.into(), device_rules: vec![rule], reserved_devices, ..crate::config::tests::config() };
         let relative = |device: Scanned| Some(device.to_string().strip_prefix(dir.to_str()?)?.to_owned());
         scan(&config, node).unwrap().into_iter().filter_map(relative).collect()
     };
@@ -113,6 +115,10 @@ fn only_empty_devices_and_own_disks_are_used_needs_root() {
         all.len() == expected.len() && all.iter().zip(expected).all(|(line, start)| line.starts_with(start)),
         "{all:?}"
     );
+    fs::write(dir.join("reserved"), format!("/dev/absent\n{0}/a\r\n{0}/h\r\n", dir.display())).unwrap();
+    let reserved = scanned("*");
+    assert!(reserved[0] == expected[0] && reserved[3].starts_with("/d is reserved as"), "{reserved:?}");
+    fs::remove_file(dir.join("reserved")).unwrap();
     let narrowed = scanned("none");
     assert_eq!([&narrowed[0], &narrowed[3]], [expected[0], "/d is selected by no rule"]);
     Selection::update(dir, |selection| _ = selection.released.insert(disk)).unwrap();

@@ -21,6 +21,7 @@ pub mod attachments;
 pub mod error;
 pub mod heartbeats;
 pub mod kube_node;
+pub mod kubelets;
 pub mod observe;
 pub mod plan;
 pub mod pods;

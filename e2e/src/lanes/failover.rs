@@ -3,6 +3,7 @@
 //! asserted. If half of the nodes are cut off, no pod moves.
 
 mod crowded;
+mod placement;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -42,6 +43,7 @@ pub async fn run(cases: &Cases<'_>) {
     for round in 1..=environment.run.failovers {
         let passed = cases
             .case(&format!("failover {round}"), async || {
+                placement::keep_away_from(&environment.writer_runs(CLAIM).await?).await?;
                 outages.push(node_dies(environment).await?.1);
                 Ok(())
             })

@@ -6,7 +6,8 @@
 //! or the network failed, and all nodes are observed afresh.
 //!
 //! One silent node is a dead node. Several nodes that fell silent at the same time are a network that is parted, or a
-//! rack without power. To distinguish the two, the others must have renewed their Leases after the silent one was due.
+//! rack without power. To distinguish the two, the others must have renewed their Leases after the silent one was due,
+//! or have accepted a connection in a [`Probe`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -32,6 +33,14 @@ pub struct Heartbeats {
     /// Silence counts from this time at the earliest.
     observed_since: Instant,
     ticked_at: Instant,
+    last_probe: Option<Probe>,
+}
+
+/// An attempt to connect to all kubelets.
+pub struct Probe {
+    pub begun_at: Instant,
+    /// By Kubernetes node.
+    pub has_accepted: BTreeMap<String, bool>,
 }
 
 struct Heartbeat {
@@ -79,7 +88,7 @@ impl Heartbeat {
 
 impl Heartbeats {
     pub fn new(now: Instant) -> Heartbeats {
-        Heartbeats { kube_nodes: BTreeMap::new(), observed_since: now, ticked_at: now }
+        Heartbeats { kube_nodes: BTreeMap::new(), observed_since: now, ticked_at: now, last_probe: None }
     }
 
     /// A Lease as it was read, whether it changed or not.
@@ -110,6 +119,10 @@ impl Heartbeats {
     /// All Leases were read again: others no longer exist.
     pub fn on_listed(&mut self, all: &BTreeSet<String>) {
         self.kube_nodes.retain(|kube_node, _| all.contains(kube_node));
+    }
+
+    pub fn on_probe(&mut self, probe: Probe) {
+        self.last_probe = Some(probe);
     }
 
     /// Renewals may have been missed.
@@ -144,21 +157,35 @@ impl Heartbeats {
         heartbeat.heard_at.unwrap_or(heartbeat.known_since).max(self.observed_since)
     }
 
+    /// Whether most kubelets have accepted, and that of this node has not. The proxy of a service mesh accepts for all.
+    fn singles_out(&self, probe: &Probe, kube_node: &str) -> bool {
+        let accepted = probe.has_accepted.values().filter(|has_accepted| **has_accepted).count();
+        accepted * 2 > self.kube_nodes.len() && probe.has_accepted.get(kube_node) == Some(&false)
+    }
+
     fn company(&self, kube_node: &str, silent: &Heartbeat, now: Instant) -> Company {
         let due = self.silent_since(silent) + silent.late_after();
-        let others = || self.kube_nodes.iter().filter(|(name, _)| *name != kube_node).map(|(_, other)| other);
-        let heard = others().filter(|other| other.heard_at.is_some_and(|heard_at| heard_at >= due)).count();
-        let missing = |other: &&Heartbeat| {
-            let apart = other.renewed.zip(silent.renewed).map(|(one, two)| one.duration_since(two).abs());
-            other.heard_at.is_none_or(|heard_at| heard_at < due) && apart.is_none_or(|apart| apart <= TOGETHER)
+        let probe =
+            self.last_probe.as_ref().filter(|probe| probe.begun_at >= due && self.singles_out(probe, kube_node));
+        let is_alive = |(name, other): &(&String, &Heartbeat)| {
+            let has_accepted = probe.is_some_and(|probe| probe.has_accepted.get(*name) == Some(&true));
+            other
+                .heard_at
+                .is_some_and(|heard_at| heard_at >= due || has_accepted && now < heard_at + other.late_after())
         };
-        let together = 1 + others().filter(missing).count();
+        let others = || self.kube_nodes.iter().filter(|(name, _)| *name != kube_node);
+        let heard = others().filter(is_alive).count();
+        let is_close = |(_, other): &(&String, &Heartbeat)| {
+            other.renewed.zip(silent.renewed).is_none_or(|(one, two)| one.duration_since(two).abs() <= TOGETHER)
+        };
+        let together = 1 + others().filter(|other| !is_alive(other)).filter(is_close).count();
         let of = heard + together;
         if together <= (of / SHARE).max(1) {
             return Company::Alone;
         }
         // By then each of them was due, too.
-        let patience = others().map(Heartbeat::late_after).max().unwrap_or_default() + silent.late_after() / 10;
+        let patience =
+            others().map(|(_, other)| other.late_after()).max().unwrap_or_default() + silent.late_after() / 10;
         if now < due + patience { Company::Unknown } else { Company::Many { silent: together, of } }
     }
 }

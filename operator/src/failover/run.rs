@@ -15,13 +15,13 @@ use kube::{Api, ResourceExt as _};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 
-use super::act;
 use super::attachments::Attachments;
 use super::error::FailoverError;
 use super::heartbeats::{Company, Heartbeats, Silence};
 use super::observe::observe;
 use super::plan::{Agent, Attachment, Observed, plan};
 use super::storage::Presence;
+use super::{act, kubelets};
 use crate::context::Context;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -37,6 +37,8 @@ const ROUND_INTERVAL_LONG_SILENCE: Duration = Duration::from_secs(10);
 const SHORT_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Delay if nothing is left to do, or only a person can act.
 const ROUND_INTERVAL_IDLE: Duration = Duration::from_secs(30);
+/// Each probe of the kubelets lists all nodes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Rounds that run at the same time. Each holds the pods and volumes of one node in memory.
 const ROUNDS_MAX: usize = 8;
 
@@ -67,6 +69,8 @@ pub async fn run(context: Arc<Context>) {
     let mut attachments = Attachments::default();
     let all_attachments: Api<VolumeAttachment> = Api::all(context.client.clone());
     let mut attachment_changes = watcher(all_attachments, watcher::Config::default()).default_backoff().boxed();
+    let mut probes = JoinSet::new();
+    let mut next_probe_at = Instant::now();
     let mut listed = BTreeSet::new();
     let mut heard_at = Instant::now();
     let mut ticks = tokio::time::interval(TICK);
@@ -95,6 +99,10 @@ pub async fn run(context: Arc<Context>) {
                     nodes.values_mut().for_each(|node| node.is_busy = false);
                 }
             },
+            Some(Ok(probe)) = probes.join_next() => match probe {
+                Ok(probe) => heartbeats.on_probe(probe),
+                Err(error) => tracing::warn!(%error, "failed to probe the kubelets; waiting for their Leases instead"),
+            },
             _ = ticks.tick() => {
                 let now = Instant::now();
                 heartbeats.on_tick(now);
@@ -102,7 +110,13 @@ pub async fn run(context: Arc<Context>) {
                     changes = watch(&context);
                     heard_at = now;
                 }
-                let silent = heartbeats.silent(now).into_iter().map(|silence| (silence.kube_node.clone(), silence));
+                let silent = heartbeats.silent(now);
+                let is_undecided = silent.iter().any(|silence| silence.company == Company::Unknown);
+                if is_undecided && probes.is_empty() && now >= next_probe_at {
+                    probes.spawn(kubelets::probe(context.client.clone()));
+                    next_probe_at = now + PROBE_INTERVAL;
+                }
+                let silent = silent.into_iter().map(|silence| (silence.kube_node.clone(), silence));
                 begin(&context, &mut nodes, silent.collect(), &attachments, &mut rounds);
             }
         }

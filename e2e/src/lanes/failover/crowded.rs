@@ -6,24 +6,18 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, PostParams};
 use serde_json::json;
 
-use super::CLAIM;
+use super::{CLAIM, placement};
 use crate::command::kubectl;
 use crate::environment::{Environment, STEP_TIMEOUT};
-use crate::objects::{self, SYSTEM};
+use crate::objects;
 use crate::progress::now_ms;
 use crate::wait::{Seen, until};
 
 const WEB: &str = "web";
-const CONTROLLER: (&str, &str) = (SYSTEM, "app.kubernetes.io/component=csi-controller");
-const OPERATOR: (&str, &str) = (SYSTEM, "app.kubernetes.io/component=operator");
-const DNS: (&str, &str) = ("kube-system", "k8s-app=kube-dns");
 
 pub async fn node_dies(environment: &Environment<'_>) -> Result<()> {
     let node = environment.writer_runs(CLAIM).await?;
-    for pods in [CONTROLLER, OPERATOR, DNS] {
-        move_one(pods, &node).await?;
-    }
-    lead_on(&node).await?;
+    placement::gather_on(&node).await?;
     until("the volume is led on the node of its writer", STEP_TIMEOUT, async || {
         let (leader, hosts) = (environment.leader(CLAIM).await?, environment.replica_locations(CLAIM).await?.hosts);
         let is_there = leader.as_ref().and_then(|leader| hosts.get(leader)) == Some(&node);
@@ -41,55 +35,6 @@ pub async fn node_dies(environment: &Environment<'_>) -> Result<()> {
     ensure!(left_at < died_at + outage, "the web pod stayed in its Service while its node was dead");
     environment.work::<Pod>().delete(WEB, &DeleteParams::default()).await?;
     kubectl(&["--namespace", environment.namespace, "delete", "service", WEB]).await.map(drop)
-}
-
-/// The names of the pods that are not being deleted, with their nodes, once all are ready.
-async fn ready_pods((namespace, selector): (&str, &str)) -> Result<Vec<(String, String)>> {
-    let columns = r#"jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status.conditions[?(@.type=="Ready")].status}{.metadata.deletionTimestamp}{"\n"}{end}"#;
-    until(&format!("the pods {selector} are ready"), STEP_TIMEOUT, async || {
-        let listed =
-            kubectl(&["get", "pods", "--namespace", namespace, "--selector", selector, "--output", columns]).await?;
-        let pod =
-            |line: &str| line.strip_suffix(" True")?.split_once(' ').map(|(name, node)| (name.into(), node.into()));
-        let pods: Option<Vec<_>> = listed.lines().map(pod).collect();
-        Ok(pods.filter(|pods| !pods.is_empty()).map_or(Seen::Not(listed), Seen::Done))
-    })
-    .await
-}
-
-/// Brings exactly one of the pods to the node.
-async fn move_one(pods: (&str, &str), node: &str) -> Result<()> {
-    loop {
-        let present = ready_pods(pods).await?;
-        let there: Vec<_> = present.iter().filter(|(_, on)| on == node).collect();
-        // The pod that is deleted, and the nodes on which its successor must not start.
-        let (pod, closed) = match there[..] {
-            [_] => return Ok(()),
-            [] => (&present[0].0, format!("kubernetes.io/hostname!={node}")),
-            [(first, _), ..] => (first, format!("kubernetes.io/hostname={node}")),
-        };
-        kubectl(&["cordon", "--selector", &closed]).await?;
-        let moved =
-            async { kubectl(&["delete", "pod", "--namespace", pods.0, pod]).await.and(ready_pods(pods).await) }.await;
-        kubectl(&["uncordon", "--selector", &closed]).await?;
-        moved?;
-    }
-}
-
-/// Ends other leaders until the operator on the node has the lease.
-async fn lead_on(node: &str) -> Result<()> {
-    until("the leading operator is on the node", STEP_TIMEOUT, async || {
-        move_one(OPERATOR, node).await?;
-        let holder = "--output=jsonpath={.spec.holderIdentity}";
-        let holder = kubectl(&["get", "lease", "holdfast-operator", "--namespace", SYSTEM, holder]).await?;
-        match ready_pods(OPERATOR).await?.into_iter().find(|(name, _)| holder.starts_with(name)) {
-            Some((_, on)) if on == node => return Ok(Seen::Done(())),
-            Some((name, _)) => _ = kubectl(&["delete", "pod", "--namespace", SYSTEM, &name]).await?,
-            None => {}
-        }
-        Ok(Seen::Not(format!("{holder} has the lease")))
-    })
-    .await
 }
 
 async fn start_web(environment: &Environment<'_>, node: &str) -> Result<()> {

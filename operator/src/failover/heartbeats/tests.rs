@@ -13,13 +13,16 @@ struct World {
     cut_at: Vec<Option<u64>>,
     /// The API server answers nobody.
     is_api_away: bool,
+    /// Whether a node that is cut off seems to accept connections. `None`: kubelets are not probed.
+    cut_accepts: Option<bool>,
 }
 
 impl World {
     fn new(nodes: usize) -> World {
         let begun = Instant::now();
         let heartbeats = Heartbeats::new(begun);
-        let mut world = World { heartbeats, begun, second: 0, cut_at: vec![None; nodes], is_api_away: false };
+        let mut world =
+            World { heartbeats, begun, second: 0, cut_at: vec![None; nodes], is_api_away: false, cut_accepts: None };
         // The last renewals before the operator started.
         for node in 0..nodes {
             world.renew(node, 0);
@@ -46,6 +49,13 @@ impl World {
                 if !is_cut && !self.is_api_away && self.second % EVERY == phase {
                     self.renew(node, self.second);
                 }
+            }
+            if let Some(cut_accepts) = self.cut_accepts {
+                let accepts = |cut_at: &Option<u64>| cut_accepts || cut_at.is_none_or(|at| at > self.second);
+                let has_accepted =
+                    self.cut_at.iter().enumerate().map(|(node, at)| (format!("node-{node}"), accepts(at)));
+                let probe = Probe { begun_at: self.now(), has_accepted: has_accepted.collect() };
+                self.heartbeats.on_probe(probe);
             }
             self.heartbeats.on_tick(self.now());
         }
@@ -80,13 +90,15 @@ impl World {
 
 #[test]
 fn one_node_is_found_dead_in_time_whenever_it_dies() {
-    for nodes in [3, 4, 12] {
+    for (nodes, cut_accepts, limit) in
+        [3, 4, 12].into_iter().flat_map(|nodes| [(nodes, None, 22), (nodes, Some(false), 15)])
+    {
         for second in 100..110 {
-            let mut world = World::new(nodes);
+            let mut world = World { cut_accepts, ..World::new(nodes) };
             world.run_until(second);
             world.cut(&[1]);
             let after = world.until_dead(60).unwrap();
-            assert!((4..=22).contains(&after), "{nodes} nodes, cut off at {second}: found after {after} s");
+            assert!((4..=limit).contains(&after), "{nodes} nodes, cut off at {second}: found after {after} s");
             assert_eq!(world.dead(15), ["node-1"]);
         }
     }
@@ -97,8 +109,8 @@ fn nodes_that_are_cut_off_together_are_never_found_dead() {
     let cases: [(usize, &[usize]); 6] =
         [(4, &[1, 2]), (5, &[3, 4]), (3, &[1, 2]), (12, &[0, 3, 5, 8]), (8, &[0, 2, 4, 6]), (2, &[1])];
     for (nodes, cut) in cases {
-        for second in 100..110 {
-            let mut world = World::new(nodes);
+        for (second, cut_accepts) in (100..110).flat_map(|at| [(at, None), (at, Some(false)), (at, Some(true))]) {
+            let mut world = World { cut_accepts, ..World::new(nodes) };
             world.run_until(second);
             world.cut(cut);
             assert_eq!(world.until_dead(600), None, "{cut:?} of {nodes} nodes, cut off at {second}");

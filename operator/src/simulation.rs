@@ -149,6 +149,11 @@ fn events() {
 }
 
 #[test]
+fn a_backup_does_not_wait_for_ever_for_a_claim_whose_volume_is_gone() {
+    with_simulated_clock(simulate(1069));
+}
+
+#[test]
 fn a_seed_has_the_same_history_each_time() {
     holdfast_testkit_seeds::for_each_seed(1..=3, |seed| {
         let [first, second] = [(); 2].map(|()| with_simulated_clock(simulate(seed)));

@@ -53,7 +53,11 @@ impl Sources<'_> {
         let source = disk.spec.and_then(|spec| spec.csi).filter(|source| source.driver == CSI_DRIVER);
         let handle = source.ok_or_else(|| invalid(format!("the claim {name} is no volume of Holdfast")))?.volume_handle;
         let object = self.context.volumes.get().and_then(|volumes| volumes.get(&ObjectRef::new(&handle)));
-        let object = object.ok_or_else(|| not_ready(format!("the Volume {handle} does not exist")))?;
+        let Some(object) = object else {
+            // The object is created again only if the storage cluster has the volume.
+            self.volume(&handle).await?;
+            return Err(not_ready(format!("the Volume {handle} does not exist")));
+        };
         if object.spec.cluster_ref != self.cluster {
             return Err(invalid(format!("the claim {name} belongs to another StorageCluster than the store")));
         }

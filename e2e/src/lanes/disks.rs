@@ -5,8 +5,9 @@
 
 use anyhow::{Context, Result, ensure};
 use holdfast_crds::{StorageCluster, StorageDisk, StorageDiskStatus, quantity};
-use kube::ResourceExt as _;
+use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::api::{ListParams, PostParams};
+use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use crate::command::{kubectl, on_node};
@@ -19,6 +20,8 @@ use crate::wait::{Seen, until};
 const LINKS: &str = "/dev/holdfast-e2e-disks";
 const FILES: &str = "/var/lib/holdfast-e2e-disks";
 const CLAIMS: [&str; 3] = ["disks-a", "disks-b", "disks-c"];
+/// The name of a device, and of the local PersistentVolume that stands for it.
+const RESERVED: &str = "reserved";
 const FURTHER: u64 = 100;
 
 /// The Kubernetes node whose devices change.
@@ -68,21 +71,36 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// A rule is appended. It selects a device of twice the size, which gets twice the replicas, and one with data.
+    /// A rule is appended. It selects a device of twice the size, which gets twice the replicas, one with data, and one
+    /// that a PersistentVolume stands for.
     async fn added(&self) -> Result<()> {
         let script = format!("echo precious >{FILES}/used && {} && {}", attach("used", "2G"), attach("second", "4G"));
-        on_node(&self.node, &script).await?;
+        on_node(&self.node, &format!("{script} && {}", attach(RESERVED, "2G"))).await?;
+        self.reserve().await?;
         let devices =
             json!([{"path": format!("{LINKS}/first")}, {"pathPattern": format!("{LINKS}/*"), "minSize": "1Gi"}]);
         self.environment.patch_cluster(json!({"storage": {"devices": devices}})).await?;
         self.until("second", "is used", is_active).await?;
         self.until("used", "is refused", |disk| has_reason(disk, "ForeignDisk")).await?;
+        self.until(RESERVED, "is left alone", |disk| has_reason(disk, "DeviceUnusable")).await?;
         self.environment.cluster_ready().await?;
         for claim in &CLAIMS[1..] {
             self.write(claim).await?;
         }
         self.until("second", "has two of three replicas", |disk| disk.replicas == Some(2)).await?;
         self.print().await
+    }
+
+    async fn reserve(&self) -> Result<()> {
+        let on_node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [self.node]});
+        let spec = json!({
+            "capacity": {"storage": "2Gi"}, "accessModes": ["ReadWriteOnce"], "volumeMode": "Block",
+            "storageClassName": RESERVED, "local": {"path": format!("{LINKS}/{RESERVED}")},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}},
+        });
+        let volume = serde_json::from_value(json!({"metadata": {"name": RESERVED}, "spec": spec}))?;
+        let volumes: Api<PersistentVolume> = Api::all(self.environment.client.clone());
+        Ok(volumes.create(&PostParams::default(), &volume).await.map(drop)?)
     }
 
     async fn grown(&self) -> Result<()> {
@@ -134,6 +152,7 @@ impl Host<'_> {
         ensure!(kept == "precious\n", "the device with data was changed");
         environment.delete_claims(&CLAIMS).await?;
         environment.delete_cluster().await?;
+        kubectl(&["delete", "persistentvolume", RESERVED]).await?;
         let records = format!("/var/lib/holdfast/{SYSTEM}.{CLUSTER}/main");
         environment.on_workers(&format!("losetup --detach {LINKS}/* && rm -rf {LINKS} {FILES} {records}")).await?;
         environment.install(&environment.run.image).await

@@ -3,12 +3,14 @@
 
 use holdfast_crds::names::LABEL_CLUSTER;
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume};
+use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
 
 use super::layout::Layout;
 use super::observed::KubeNode;
 use crate::apply;
 use crate::context::Context;
+use crate::object::LABEL_CLUSTER_NAMESPACE;
 
 /// A device, and the Kubernetes nodes on which it is meant.
 struct Reservation {
@@ -21,14 +23,18 @@ struct Reservation {
 /// # Errors
 /// The API server refused a request.
 pub async fn observe(context: &Context, layout: &Layout, kube_nodes: &mut [KubeNode]) -> Result<(), kube::Error> {
-    let of_others = ListParams::default().labels(&format!("{LABEL_CLUSTER}!={}", layout.name));
-    let reservations = apply::list_in_pages(&Api::all(context.client.clone()), &of_others, reservation).await?;
+    let of_others = |volume: PersistentVolume| reservation(&volume, (&layout.namespace, &layout.name));
+    let reservations =
+        apply::list_in_pages(&Api::all(context.client.clone()), &ListParams::default(), of_others).await?;
     reservations.into_iter().flatten().for_each(|reservation| reservation.note_in(kube_nodes));
     Ok(())
 }
 
-fn reservation(volume: PersistentVolume) -> Option<Reservation> {
-    let spec = volume.spec?;
+/// `None` for the PersistentVolumes of the StorageCluster with this namespace and name.
+fn reservation(volume: &PersistentVolume, (namespace, name): (&str, &str)) -> Option<Reservation> {
+    let label = |key| volume.labels().get(key).map(String::as_str);
+    let is_own = label(LABEL_CLUSTER) == Some(name) && label(LABEL_CLUSTER_NAMESPACE) == Some(namespace);
+    let spec = volume.spec.clone().filter(|_| !is_own)?;
     let path = spec.local.map(|local| local.path).or(spec.host_path.map(|on_host| on_host.path))?;
     let terms = spec.node_affinity.and_then(|affinity| affinity.required).map(|required| required.node_selector_terms);
     // A storage node sees no other directory of its host, and reads one path from each line.
@@ -78,9 +84,17 @@ mod tests {
             json!({"hostPath": {"path": "/dev/sde"}}),
         ] {
             let volume = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
-            reservation(volume).inspect(|reservation| reservation.note_in(&mut kube_nodes));
+            reservation(&volume, ("system", "main")).inspect(|reservation| reservation.note_in(&mut kube_nodes));
         }
         let reserved = kube_nodes.map(|kube_node| Vec::from_iter(kube_node.reserved_devices).join(" "));
         assert_eq!(reserved, ["/dev/sdb /dev/sdd /dev/sde", "/dev/sdc /dev/sdd /dev/sde"]);
+    }
+
+    #[test]
+    fn a_cluster_of_the_same_name_in_another_namespace_is_somebody_else() {
+        let labels = json!({LABEL_CLUSTER: "main", LABEL_CLUSTER_NAMESPACE: "a"});
+        let volume = json!({"metadata": {"labels": labels}, "spec": {"local": {"path": "/dev/sdb"}}});
+        let volume = serde_json::from_value(volume).unwrap();
+        assert_eq!(["a", "b"].map(|namespace| reservation(&volume, (namespace, "main")).is_some()), [false, true]);
     }
 }

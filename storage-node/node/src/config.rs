@@ -32,7 +32,7 @@ pub struct Config {
     /// If there are any, they fill `devices` at the start: with the node's own disks, and the empty devices that they
     /// select.
     pub device_rules: Vec<DeviceRule>,
-    /// File with the paths of devices that the rules must not select, one on each line. It need not exist.
+    /// File with the paths of devices that the rules must not select, one on each line.
     pub reserved_devices: Option<PathBuf>,
     pub disk_bytes: u64,
     /// Most shards for which an empty device is formatted; `None`: by cores and size.

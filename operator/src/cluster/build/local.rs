@@ -26,17 +26,13 @@ pub(super) fn build(inputs: &Inputs<'_>, group: &Group) -> Vec<Object> {
     };
     let layout = inputs.layout();
     let class = layout.local_class(&group.name);
-    let fits = |kube_node: &&KubeNode| {
-        group.node_selector.iter().all(|(label, value)| kube_node.labels.get(label) == Some(value))
-            && kube_node.labels.contains_key(HOST)
-    };
     let mut objects = vec![
         Object::global(layout, "storage.k8s.io/v1", "StorageClass", &class, COMPONENT)
             .with("provisioner", json!("kubernetes.io/no-provisioner"))
             .with("reclaimPolicy", json!("Retain"))
             .with("volumeBindingMode", json!("WaitForFirstConsumer")),
     ];
-    objects.extend(inputs.kube_nodes.iter().filter(fits).map(|kube_node| {
+    objects.extend(inputs.kube_nodes.iter().filter(|kube_node| fits(group, kube_node)).map(|kube_node| {
         let mut spec = json!({
             "capacity": { "storage": holdfast_crds::quantity::exact(group.disk.claim_bytes()).0 },
             "accessModes": ["ReadWriteOnce"],
@@ -54,6 +50,12 @@ pub(super) fn build(inputs: &Inputs<'_>, group: &Group) -> Vec<Object> {
         Object::global(layout, "v1", "PersistentVolume", &name, COMPONENT).with("spec", spec)
     }));
     objects
+}
+
+/// Whether a storage node of the group may use disks of the Kubernetes node.
+pub(super) fn fits(group: &Group, kube_node: &KubeNode) -> bool {
+    group.node_selector.iter().all(|(label, value)| kube_node.labels.get(label) == Some(value))
+        && kube_node.labels.contains_key(HOST)
 }
 
 fn on(kube_node: &KubeNode) -> Value {

@@ -44,7 +44,12 @@ pub(super) fn build(inputs: &Inputs<'_>) -> Vec<Object> {
 fn authorities(inputs: &Inputs<'_>) -> Object {
     let layout = inputs.layout();
     let mut files = json!({ "ca.pem": inputs.trust_pem, "hosts": inputs.hosts });
-    for kube_node in inputs.kube_nodes.iter().filter(|kube_node| !kube_node.reserved_devices.is_empty()) {
+    let with_rules =
+        || inputs.cluster.groups.iter().filter(|group| matches!(group.disk, validate::Disk::Selected { .. }));
+    // Also if nothing is reserved: without its file, a storage node formats no device.
+    for kube_node in
+        inputs.kube_nodes.iter().filter(|kube_node| with_rules().any(|group| local::fits(group, kube_node)))
+    {
         let lines: String = kube_node.reserved_devices.iter().flat_map(|path| [path.as_str(), "\n"]).collect();
         files[format!("{RESERVED_DEVICES}.{}", kube_node.name)] = json!(lines);
     }

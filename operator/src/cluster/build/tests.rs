@@ -266,6 +266,8 @@ fn only_pods_that_select_their_devices_have_those_of_the_host() {
     let rules: Vec<&str> = arguments.filter_map(|argument| argument.as_str()?.strip_prefix("--device-rule=")).collect();
     assert_eq!(rules, [r#"{"path":"/dev/sdb"}"#, r#"{"model":"$$(ZONE)","minBytes":1024}"#, "{}"]);
     assert!(several["args"].to_string().contains("--reserved-devices=/etc/holdfast/reserved.$(NODE_NAME)"));
+    let objects = built(&validate(&cluster("  storage: {devices: [{allEmpty: true}]}\n")).unwrap(), false);
+    assert!(objects.iter().any(|object| object.0["data"]["reserved.worker-1"] == ""));
 }
 
 /// The templates of all pods of a cluster with these further fields, by the name of their workload.

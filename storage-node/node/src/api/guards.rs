@@ -32,6 +32,10 @@ pub(super) async fn must_be_unused(
     (id, volume): (VolumeId, &Volume),
     force: bool,
 ) -> Result<(), Status> {
+    // With `force`, a missing answer permits the deletion, so a node that has just come back must be heard.
+    if force {
+        services.silent_peers.forget();
+    }
     let answers = replicas::ask_leader(services, catalogue, id, volume).await;
     check_unused(catalogue, volume, &answers, force)
 }

@@ -40,6 +40,11 @@ impl SilentPeers {
         None
     }
 
+    /// The next call to each node waits for it in full.
+    pub fn forget(&self) {
+        self.addresses().clear();
+    }
+
     async fn observe<T>(&self, address: &str, call: impl Future<Output = Option<T>>) -> Option<T> {
         let begun = Instant::now();
         let answer = call.await;
@@ -79,6 +84,9 @@ mod tests {
         assert_eq!(ask("refusing", 3000, Some(())).await, (Some(()), 3000));
         assert_eq!(ask("a", 500, Some(())).await, (None, 100));
         sleep(Duration::from_secs(1)).await;
+        assert_eq!(ask("a", 500, Some(())).await, (Some(()), 500));
+        assert_eq!(ask("a", 2000, None).await, (None, 2000));
+        peers.forget();
         assert_eq!(ask("a", 500, Some(())).await, (Some(()), 500));
     }
 }

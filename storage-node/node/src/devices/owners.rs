@@ -47,11 +47,10 @@ pub(super) fn objection(device: &BlockDevice, rules: &[DeviceRule]) -> io::Resul
 
 /// An objection if the file lists the device, or the disk of which it is a partition, by any path.
 pub(super) fn reservation(device: &BlockDevice, list: Option<&Path>) -> io::Result<Option<String>> {
-    let paths = match list.map(fs::read_to_string) {
-        None => return Ok(None),
-        Some(Err(error)) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Some(paths) => paths?,
-    };
+    let Some(list) = list else { return Ok(None) };
+    let paths = fs::read_to_string(list).map_err(|error| {
+        io::Error::other(format!("failed to read the reserved devices in {}: {error}", list.display()))
+    })?;
     let disk = device.partition_of.as_ref().and_then(|disk| BlockDevice::at(&Path::new("/dev").join(disk)));
     let is_meant = |path: &&str| {
         let listed = BlockDevice::at(Path::new(path));

@@ -110,6 +110,8 @@ fn only_empty_devices_and_own_disks_are_used_needs_root() {
         "/f contains data",
         "/g is smaller than 256 MiB",
     ];
+    assert!(scanned("*")[3].starts_with("/d may be in use: failed to read the reserved devices"));
+    fs::write(dir.join("reserved"), "").unwrap();
     let all = scanned("*");
     assert!(
         all.len() == expected.len() && all.iter().zip(expected).all(|(line, start)| line.starts_with(start)),
@@ -118,7 +120,7 @@ fn only_empty_devices_and_own_disks_are_used_needs_root() {
     fs::write(dir.join("reserved"), format!("/dev/absent\n{0}/a\r\n{0}/h\r\n", dir.display())).unwrap();
     let reserved = scanned("*");
     assert!(reserved[0] == expected[0] && reserved[3].starts_with("/d is reserved as"), "{reserved:?}");
-    fs::remove_file(dir.join("reserved")).unwrap();
+    fs::write(dir.join("reserved"), "").unwrap();
     let narrowed = scanned("none");
     assert_eq!([&narrowed[0], &narrowed[3]], [expected[0], "/d is selected by no rule"]);
     Selection::update(dir, |selection| _ = selection.released.insert(disk)).unwrap();

@@ -197,9 +197,9 @@ async fn resize(cluster: &Cluster, name: String, size_bytes: u64) -> Result<v1::
 
 /// Returns whether the volume is gone already. Otherwise the deletion continues in the background.
 pub async fn delete(cluster: &Cluster, name: &str, force: bool) -> Result<bool> {
-    let volume = get(cluster, name).await?;
-    let (volume, expected_generation) = (volume.volume_id, volume.generation);
-    let request = v1::DeleteVolumeRequest { volume, expected_generation, force };
+    let volume = get(cluster, name).await?.volume_id;
+    // The generation also rises when the cluster moves a replica, which is no reason to keep the volume.
+    let request = v1::DeleteVolumeRequest { volume, expected_generation: 0, force };
     let response = cluster.call(|mut client| {
         let request = request.clone();
         async move { client.delete_volume(request).await }

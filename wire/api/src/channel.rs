@@ -203,7 +203,7 @@ pub struct Certified<S, P> {
     peer: P,
 }
 
-/// Ends when the peer's certificate expires, or when `trust` loses its authority. `None` if the peer has none.
+/// Ends when the peer's certificate expires, or when `distrusted` ends. `None` if the peer has none.
 fn expiry_of<D: Future<Output = ()> + Send + Sync + 'static>(
     certificates: Certificates<'_>,
     distrusted: impl FnOnce(CertificateDer<'static>) -> D,

@@ -21,9 +21,9 @@ use holdfast_crds::names::{LABEL_GROUP, LABEL_WITHOUT_DISK};
 const COMPONENT: &str = "storage-node";
 /// Path of the node's device in the pod.
 const DEVICE: &str = "/dev/holdfast";
-/// Path of the Secret with certificates and keys, in the pod of a storage node that does not enroll.
 /// Begins the name of the file with the reserved devices of a Kubernetes node.
 const RESERVED_DEVICES: &str = "reserved";
+/// Path of the Secret with certificates and keys, in the pod of a storage node that does not enroll.
 const TLS_DIR: &str = "/etc/holdfast/tls";
 /// Time to shut down. A storage node transfers its leaders and closes its disk within seconds.
 const GRACE_SECONDS: u32 = 60;

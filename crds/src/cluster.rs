@@ -95,6 +95,10 @@ pub struct StorageClusterSpec {
     /// Where the processes that attach volumes run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub csi: Option<CsiPlacement>,
+    /// The servers of shares: the volumes of claims that are `ReadWriteMany` or `ReadOnlyMany` and have a file system. They
+    /// run only while there is a share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shares: Option<ShareServers>,
     /// Storage nodes whose disks are still on Kubernetes nodes after Kubernetes was installed anew. Only for `devices` and
     /// `hostPath`, and only when this object is created; it can be removed once the cluster is ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -134,6 +138,26 @@ pub struct CsiPlacement {
     /// Resource requests and limits (CPU, memory) of each container of the CSI controller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controller_resources: Option<ResourceRequirements>,
+}
+
+/// The servers of shares, at most one per Kubernetes node. They are privileged, and see the files of encrypted shares.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ShareServers {
+    /// Number of servers. Each share is served by one of them. Default: one for each storage node, up to 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 32))]
+    pub servers: Option<i32>,
+    /// Labels that a Kubernetes node needs to run a server. Default: those of `csi.nodeSelector`. Nodes with a storage node
+    /// are preferred.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_selector: BTreeMap<String, String>,
+    /// Tolerations of the servers, in addition to those of the storage nodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tolerations: Vec<Toleration>,
+    /// Resource requests and limits (CPU, memory) of each server. A limit of its CPU can cause needless take-overs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<ResourceRequirements>,
 }
 
 /// A storage node of a former installation.

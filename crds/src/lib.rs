@@ -34,8 +34,8 @@ pub use backup_store::{
 };
 pub use cluster::{
     Capacity, CsiPlacement, Defaults, DeletionPolicy, Disruption, Encryption, FormerMember, HostPathDisk, MemberStatus,
-    Members, NodeGroup, PodFailover, PodMetadata, RawDevice, Security, Storage, StorageCluster, StorageClusterSpec,
-    StorageClusterStatus, Update, UpdateType, VolumeClaimDisk, VolumeCounts,
+    Members, NodeGroup, PodFailover, PodMetadata, RawDevice, Security, ShareServers, Storage, StorageCluster,
+    StorageClusterSpec, StorageClusterStatus, Update, UpdateType, VolumeClaimDisk, VolumeCounts,
 };
 pub use node::{StorageDisk, StorageDiskSpec, StorageDiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
 pub use schedule::{
@@ -43,7 +43,7 @@ pub use schedule::{
     VolumeBackupScheduleSpec, VolumeBackupScheduleStatus,
 };
 pub use volume::{
-    Attachment, BackupSource, ClusterRef, KeyProvider, KubernetesUse, LastError, Placement, Qos, Spread, Volume,
-    VolumeEncryption, VolumeReplica, VolumeSnapshot, VolumeSource, VolumeSpec, VolumeStatus, VolumeUsage,
+    Attachment, BackupSource, ClusterRef, KeyProvider, KubernetesUse, LastError, Placement, Qos, Service, Spread,
+    Volume, VolumeEncryption, VolumeReplica, VolumeSnapshot, VolumeSource, VolumeSpec, VolumeStatus, VolumeUsage,
 };
 pub use yaml::{Document, documents};

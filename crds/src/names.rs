@@ -4,6 +4,15 @@ pub const GROUP: &str = "holdfast.dev";
 /// Name of the CSI driver. A Kubernetes cluster has only one of them.
 pub const CSI_DRIVER: &str = "csi.holdfast.dev";
 
+/// Port of the API of a server of shares.
+pub const SHARES_API_PORT: u16 = 7773;
+
+/// Port at which a server of shares gives agents the address of a share.
+pub const SHARES_DIRECTORY_PORT: u16 = SHARES_API_PORT + 1;
+
+/// Component of the servers of shares. Their Deployment and their Service have the name of the StorageCluster, a hyphen and this.
+pub const SHARES: &str = "shares";
+
 /// Finalizer of a Volume: the data is deleted before the object is removed.
 pub const VOLUME_FINALIZER: &str = "holdfast.dev/volume";
 /// Annotation of a Volume object that was created for an existing volume without an object: the volume's identifier.

@@ -39,6 +39,7 @@ use serde::{Deserialize, Serialize};
     validation = Rule::new("has(self.logicalBlockSize) == has(oldSelf.logicalBlockSize)").message("the logical block size of a volume cannot be changed: create another volume and copy the data"),
     validation = Rule::new("has(self.source) == has(oldSelf.source)").message("the source of a volume cannot be changed"),
     validation = Rule::new("has(self.encryption) == has(oldSelf.encryption)").message("the encryption of a volume cannot be changed: restore a backup of it to another volume"),
+    validation = Rule::new("has(self.service) == has(oldSelf.service)").message("a volume cannot become a share, nor stop being one: clone it"),
 )]
 pub struct VolumeSpec {
     /// The StorageCluster that stores the volume; immutable.
@@ -76,6 +77,18 @@ pub struct VolumeSpec {
     /// change between `secret` and `kms`, but cannot be added or removed. A clone is encrypted exactly if its source is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<KeyProvider>,
+    /// The servers that hold the volume instead of a Kubernetes node; immutable. Set for claims that are `ReadWriteMany`
+    /// or `ReadOnlyMany` and have a file system.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<Service>,
+}
+
+/// What servers make of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Service {
+    /// A file system that several Kubernetes nodes mount.
+    Share,
 }
 
 /// What wraps the key of a volume.

@@ -40,10 +40,12 @@ pub enum CapabilityError {
     #[error("access mode MULTI_NODE_SINGLE_WRITER is not supported: use MULTI_NODE_MULTI_WRITER")]
     SingleWriterOfSeveral,
     #[error(
-        "several nodes can share a volume only as a raw device: set volumeMode: Block, or use the access mode \
+        "a file system for several nodes is ext4, not xfs: use a StorageClass without that fstype, or the access mode \
          ReadWriteOnce"
     )]
-    SharedFileSystem,
+    SharedXfs,
+    #[error("Kubernetes cannot attach a volume that is both ReadWriteOnce and ReadOnlyMany: use ReadWriteMany")]
+    OneWriterAndReaders,
     #[error(transparent)]
     FileSystem(#[from] FileSystemError),
     #[error("volume_mount_group is not supported: kubelet sets the group (fsGroupPolicy File)")]
@@ -75,8 +77,8 @@ impl Access {
             Mode::MultiNodeSingleWriter => return Err(CapabilityError::SingleWriterOfSeveral),
         };
         let is_shared = matches!(mode, Mode::MultiNodeMultiWriter | Mode::MultiNodeReaderOnly);
-        if is_shared && kind != Kind::Block {
-            return Err(CapabilityError::SharedFileSystem);
+        if is_shared && matches!(kind, Kind::Mount { file_system: Some(FileSystem::Xfs), .. }) {
+            return Err(CapabilityError::SharedXfs);
         }
         Ok(Access { kind, read_only, single_writer, is_shared })
     }
@@ -86,11 +88,21 @@ impl Access {
         if capabilities.is_empty() {
             return Err(CapabilityError::Missing);
         }
-        capabilities.iter().map(|capability| Access::of(Some(capability))).collect()
+        let all = capabilities.iter().map(|capability| Access::of(Some(capability))).collect::<Result<Vec<_>, _>>()?;
+        let has = |access| all.iter().any(|it| it.of_attachment() == access);
+        if has(v1::Access::Exclusive) && has(v1::Access::Reader) && !has(v1::Access::Writer) {
+            return Err(CapabilityError::OneWriterAndReaders);
+        }
+        Ok(all)
     }
 
     pub fn is_block(&self) -> bool {
         self.kind == Kind::Block
+    }
+
+    /// Whether only a share can be used in this way.
+    pub fn needs_share(&self) -> bool {
+        self.is_shared && !self.is_block()
     }
 
     /// How the volume has to be attached.
@@ -138,8 +150,13 @@ mod tests {
         assert_eq!(of("").unwrap(), Kind::Mount { file_system: None, options: vec![] });
         assert_eq!(of("xfs").unwrap(), Kind::Mount { file_system: Some(FileSystem::Xfs), options: vec![] });
         assert!(matches!(of("btrfs"), Err(CapabilityError::FileSystem(_))));
-        let shared = capability(Mode::MultiNodeMultiWriter, AccessType::Mount(MountVolume::default()));
-        assert!(matches!(Access::of(Some(&shared)), Err(CapabilityError::SharedFileSystem)));
+        let xfs = MountVolume { fs_type: "xfs".into(), ..MountVolume::default() };
+        let shared = capability(Mode::MultiNodeMultiWriter, AccessType::Mount(xfs));
+        assert!(matches!(Access::of(Some(&shared)), Err(CapabilityError::SharedXfs)));
+        let [one, readers, writers] = [Mode::SingleNodeWriter, Mode::MultiNodeReaderOnly, Mode::MultiNodeMultiWriter]
+            .map(|mode| capability(mode, AccessType::Mount(MountVolume::default())));
+        assert!(matches!(Access::of_all(&[one.clone(), readers.clone()]), Err(CapabilityError::OneWriterAndReaders)));
+        assert!(Access::of_all(&[one, readers, writers]).is_ok());
         assert!(matches!(Access::of_all(&[]), Err(CapabilityError::Missing)));
     }
 }

@@ -59,6 +59,12 @@ pub mod context {
     /// Replaces [`VOLUME_ID`] for an encrypted volume, so that a node plugin of a former version refuses it instead of
     /// writing plaintext.
     pub const ENCRYPTED_VOLUME_ID: &str = "encryptedVolumeId";
+    /// Replaces [`VOLUME_ID`] for a share, whose key only its servers get.
+    pub const SHARE_ID: &str = "shareId";
+    /// Where to ask for a share: `host:port`, with commas between several.
+    pub const SERVERS: &str = "servers";
+    /// Set if the kernel is to keep no names and attributes of a share.
+    pub const NO_SHARE_CACHE: &str = "noShareCache";
     /// The wrapped key of an encrypted volume.
     pub const WRAPPED_KEY: &str = "wrappedKey";
     /// The attachment's epoch, decimal.

@@ -25,7 +25,7 @@ pub use self::dev::{Demo, Dev, DevNode, DevUp, Service};
 pub use self::format::Format;
 pub use self::keys::WrappingKeys;
 pub use self::node::{Disk, Node};
-pub use self::share::{Serve, Share, ShareFiles};
+pub use self::share::{Serve, Share};
 pub use self::volume::{Attach, AttachHow, Changes, Detach, Snapshot, Volume};
 
 #[derive(Parser)]

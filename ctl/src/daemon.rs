@@ -1,4 +1,4 @@
-//! `holdfast storage-node`, `agent`, `keeper` and `mover`: from their arguments to their configurations.
+//! `holdfast storage-node`, `agent`, `keeper`, `mover` and `serve`: from their arguments to their configurations.
 
 use std::num::NonZeroU64;
 use std::path::Path;
@@ -11,7 +11,7 @@ use holdfast_backup_cluster::mover;
 use holdfast_daemon_enrollment::{Bearer, Enrolment};
 use holdfast_wire_api::channel;
 
-use crate::args::{Agent, Enrollment, Keeper, Mover, StorageNode};
+use crate::args::{Agent, Enrollment, Keeper, Mover, Serve, StorageNode};
 
 pub fn storage_node(options: StorageNode) -> Result<()> {
     // Pods get an empty string if their Kubernetes node has no zone, or if Kubernetes does not give the zone to pods.
@@ -90,6 +90,27 @@ pub fn mover(arguments: Mover) -> Result<()> {
         options,
         read_limit: arguments.max_read_bps.and_then(NonZeroU64::new),
     })
+}
+
+pub fn serve(verb: Serve) -> Result<()> {
+    match verb {
+        Serve::Share(options) => holdfast_share_pool::run(holdfast_share_pool::Config {
+            listen: (options.address, options.port).into(),
+            http: options.http,
+            api: options.api,
+            pki: options.pki,
+            dir: options.dir,
+            sockets: options.sockets,
+            wrapping_keys: options.keys.wrapping_key,
+            kms_sockets: options.keys.kms_socket,
+        }),
+        Serve::ShareFiles(options) => holdfast_share_pool::serve_files(&holdfast_share_pool::Files {
+            volume: options.volume,
+            dir: options.dir,
+            pki: options.pki,
+        }),
+        Serve::DropPages => Ok(holdfast_attach_agent::drop_pages()?),
+    }
 }
 
 /// The files in `--pki` that `holdfast agent` uses.

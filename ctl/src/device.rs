@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use holdfast_host::content::Note;
 use holdfast_host::file_system::{FileSystem, FileSystemError};
-use holdfast_host::mounting::Mounting;
+use holdfast_host::mounting::{Mounting, forget_share};
 use holdfast_host::mounts;
 use serde_json::{Value, json};
 
@@ -58,11 +58,12 @@ pub fn mount(status: &Value, desired: &MountOptions<'_>, agent: impl Fn(Value) -
     run_mounting(&mounting, status, agent).map_err(|error| match error.downcast_ref::<FileSystemError>() {
         Some(refusal) if refusal.is_about_content() => with_next_steps(refusal, desired, &device),
         _ => error,
-    })
+    })?;
+    Ok(forget_share(desired.directory)?)
 }
 
 /// Mounts, and has the agent record each step of a new file system in the volume.
-pub fn run_mounting(mounting: &Mounting<'_>, status: &Value, agent: impl Fn(Value) -> Result<Value>) -> Result<()> {
+fn run_mounting(mounting: &Mounting<'_>, status: &Value, agent: impl Fn(Value) -> Result<Value>) -> Result<()> {
     let noted = match status["formatted"].as_str() {
         Some("none") => Note::Nothing,
         Some("formatting") => Note::Begun,

@@ -30,7 +30,7 @@ use std::process::ExitCode;
 
 use holdfast_daemon_process::logging::{self, Format};
 
-use crate::args::{Arguments, Serve, Verb};
+use crate::args::{Arguments, Verb};
 
 /// The data path allocates buffers at page boundaries and frees them in another order, which glibc's allocator is slow at.
 #[global_allocator]
@@ -68,11 +68,7 @@ fn main() -> ExitCode {
         Verb::Agent(options) => daemon::agent(options),
         Verb::Keeper(options) => daemon::keeper(options),
         Verb::Mover(options) => daemon::mover(*options),
-        Verb::Serve(Serve::Share) => {
-            dev::directory(arguments.cluster).and_then(|dir| client::block_on(share::pool::run(&dir)))
-        }
-        Verb::Serve(Serve::DropPages) => holdfast_attach_agent::drop_pages().map_err(Into::into),
-        Verb::Serve(Serve::ShareFiles(options)) => share::server::run(&options),
+        Verb::Serve(verb) => daemon::serve(verb),
         Verb::Supervise(options) => holdfast_daemon_process::supervisor::run(&options.words),
         Verb::Attach(options) => volume::attaching::attach(arguments.cluster, options),
         Verb::Detach(options) => volume::attaching::detach(arguments.cluster, options),

@@ -1,36 +1,30 @@
 //! `holdfast share …`.
 
 pub mod mounting;
-pub mod pool;
-pub mod server;
 
-use std::time::{Duration, Instant};
-
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
+use holdfast_encryption_cipher::VolumeKey;
+use holdfast_types::reason::Reason;
+use holdfast_types::service::{SHARE_BYTES_MIN, share_label};
 use holdfast_types::units::format_size;
-use holdfast_wire_api::labels::SERVICE_LABEL;
 use holdfast_wire_api::v1;
 use serde_json::json;
 
 use crate::args::{ClusterOptions, Share};
 use crate::client::{self, Cluster, block_on};
 use crate::output::print_result;
-use crate::volume::{self, SHARE_POOL, is_share};
-
-/// The journal and the records of the sessions take a fourth of this.
-const SIZE_BYTES_MIN: u64 = 32 << 20;
-/// Time for the server to give up a share.
-const RELEASED_WITHIN: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+use crate::{keys, volume};
 
 pub fn run(cluster: ClusterOptions, verb: Share) -> Result<()> {
     let cluster = client::open(cluster)?;
     match verb {
-        Share::Create { name, size, from_snapshot, replicas, format } => {
-            let is_large_enough = size.is_none_or(|size| size >= SIZE_BYTES_MIN);
-            ensure!(is_large_enough, "a share needs at least {}: give a larger --size", format_size(SIZE_BYTES_MIN));
+        Share::Create { name, size, from_snapshot, replicas, encrypt, keys, format } => {
+            let is_large_enough = size.is_none_or(|size| size >= SHARE_BYTES_MIN);
+            ensure!(is_large_enough, "a share needs at least {}: give a larger --size", format_size(SHARE_BYTES_MIN));
+            let wrapped = encrypt.then(|| block_on(keys::wrap(&keys, &VolumeKey::generate()))).transpose()?;
             let request = v1::CreateVolumeRequest {
-                labels: [(SERVICE_LABEL.to_owned(), format!("{SHARE_POOL}/{name}/0"))].into(),
+                labels: [share_label(&name)].into(),
+                wrapped_key: wrapped.map(|key| key.to_string()).unwrap_or_default(),
                 name,
                 size_bytes: size.unwrap_or(0),
                 replicas,
@@ -47,26 +41,26 @@ pub fn run(cluster: ClusterOptions, verb: Share) -> Result<()> {
     }
 }
 
-/// The label goes first, or the server would attach the volume again.
 async fn delete(cluster: &Cluster, name: &str) -> Result<bool> {
     let share = volume::get(cluster, name).await?;
-    ensure!(is_share(&share), "volume {name} is not a share: delete it with: holdfast volume delete {name}");
+    ensure!(share.is_share(), "volume {name} is not a share: delete it with: holdfast volume delete {name}");
     ensure!(share.snapshots.is_empty(), "share {name} has snapshots; delete them first with: holdfast snapshot delete");
     if let Ok((_, dir)) = cluster.home() {
         let agents = mounting::agents_with(dir, &share.volume_id).join(", ");
         ensure!(agents.is_empty(), "share {name} is mounted by the agents {agents}: detach it there first");
     }
-    let request = &v1::UpdateVolumeRequest {
-        volume: share.volume_id.clone(),
-        remove_label: SERVICE_LABEL.into(),
-        ..Default::default()
-    };
-    cluster.call(|mut client| async move { client.update_volume(request.clone()).await }).await?;
-    let until = Instant::now() + RELEASED_WITHIN;
-    while Instant::now() < until && !volume::get(cluster, &share.volume_id).await?.attached_to.is_empty() {
-        tokio::time::sleep(POLL_INTERVAL).await;
+    // No host can have a share that was never served.
+    let is_unsuitable = share.unserved.as_ref().is_some_and(|why| why.code == Reason::UnsuitableFileSystem.code());
+    if share.epoch > 0 && !is_unsuitable && cluster.home().is_err() {
+        let share = cluster.client().with_hosts(share.clone()).await;
+        if let Some(why) = &share.unserved {
+            bail!(
+                "cannot check who uses share {name}: {}; `holdfast volume delete --force` does not check",
+                why.message
+            );
+        }
+        let hosts = share.holder_names();
+        ensure!(hosts.is_empty(), "share {name} is in use on the Kubernetes nodes {hosts}: delete its claim instead");
     }
-    // The server may not run.
-    volume::fence(cluster, &share.volume_id, Some(pool::AGENT)).await?;
     volume::delete(cluster, &share.volume_id, false).await
 }

@@ -73,7 +73,7 @@ pub fn volume_json(volume: &v1::Volume) -> Value {
         }),
         "origin": (!volume.origin_snapshot_id.is_empty()).then_some(&volume.origin_snapshot_id),
         "snapshots": volume.snapshots.iter().map(snapshots::json_of).collect::<Vec<_>>(),
-        "reason": volume.reason.as_ref().map(reason_json),
+        "reason": volume.reason.as_ref().or(volume.unserved.as_ref()).map(reason_json),
     })
 }
 
@@ -144,7 +144,11 @@ pub fn print_volumes(volumes: &[v1::Volume]) {
                 _ => format!("{}({})", replica.node_name, condition(replica)),
             };
             let nodes: Vec<String> = volume.replicas.iter().map(node).collect();
-            let why = volume.reason.as_ref().map_or(String::new(), |reason| reason.message.clone());
+            let why = volume
+                .reason
+                .as_ref()
+                .or(volume.unserved.as_ref())
+                .map_or(String::new(), |reason| reason.message.clone());
             vec![
                 volume.name.clone(),
                 format_size(volume.size_bytes),

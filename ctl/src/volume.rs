@@ -14,16 +14,6 @@ use crate::client::{self, Cluster, block_on};
 use crate::output::{print_json, print_result, print_table};
 use crate::{keys, show};
 
-/// The pool whose server has the shares.
-pub const SHARE_POOL: &str = "shares";
-
-pub fn is_share(volume: &v1::Volume) -> bool {
-    volume
-        .labels
-        .get(holdfast_wire_api::labels::SERVICE_LABEL)
-        .is_some_and(|service| service.split('/').next() == Some(SHARE_POOL))
-}
-
 pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
     let cluster = client::open(cluster)?;
     match verb {
@@ -80,7 +70,7 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
             print_result(format, &message, &json!({ "fenced": holder }))
         }
         Volume::Delete { name, force, format } => {
-            let is_share = block_on(get(&cluster, &name)).is_ok_and(|volume| is_share(&volume));
+            let is_share = block_on(get(&cluster, &name)).is_ok_and(|volume| volume.is_share());
             ensure!(force || !is_share, "volume {name} is a share: delete it with: holdfast share delete {name}");
             let gone = block_on(delete(&cluster, &name, force))?;
             let message = if gone { "deleted" } else { "deletion recorded; it continues in the background" };

@@ -69,3 +69,19 @@ impl Mounting<'_> {
         Ok(())
     }
 }
+
+/// The directory in which the server of a share keeps its own files.
+pub const SHARE_RECORDS: &str = ".holdfast-share";
+
+/// Removes those files from the clone of a share that is mounted for one host. They would be out of date if that became a
+/// share again, whose server would then take back what was written meanwhile.
+///
+/// # Errors
+/// They exist, and cannot be removed.
+pub fn forget_share(target: &Path) -> Result<(), FileSystemError> {
+    let path = target.join(SHARE_RECORDS);
+    if path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) && path.join("sessions").exists() {
+        std::fs::remove_dir_all(&path).map_err(|source| FileSystemError::Io { path, source })?;
+    }
+    Ok(())
+}

@@ -23,6 +23,8 @@ pub enum MountsError {
 /// A mount in the mount namespace of this process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
+    /// `major:minor`, which only the mounts of one file system have in common.
+    pub number: String,
     /// The part of the file system that is mounted: `/`, a directory or a file.
     pub root: PathBuf,
     pub target: PathBuf,
@@ -104,12 +106,13 @@ pub fn unmount_topmost(target: &Path, lazily: bool) -> Result<(), MountsError> {
 /// Parses a line of the form `id parent major:minor ROOT TARGET OPTIONS [fields] - TYPE SOURCE SUPEROPTIONS`.
 fn parse(line: &str) -> Option<Mount> {
     let (left, right) = line.split_once(" - ")?;
-    let mut left = left.split(' ').skip(3);
-    let (root, target, options) = (left.next()?, left.next()?, left.next()?);
+    let mut left = left.split(' ').skip(2);
+    let (number, root, target, options) = (left.next()?, left.next()?, left.next()?, left.next()?);
     let mut right = right.split(' ');
     let (file_system, source, super_options) = (right.next()?, right.next()?, right.next().unwrap_or_default());
     let is_read_only = |options: &str| options.split(',').any(|option| option == "ro");
     Some(Mount {
+        number: number.to_owned(),
         root: unescape(root),
         target: unescape(target),
         file_system: file_system.to_owned(),

@@ -11,6 +11,7 @@ pub mod id;
 pub mod log;
 pub mod paths;
 pub mod reason;
+pub mod service;
 pub mod support;
 pub mod time;
 pub mod units;

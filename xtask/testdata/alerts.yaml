@@ -42,6 +42,39 @@ tests:
                 More than half of its replicas are unreachable. Restart the storage nodes that have them; holdfast explain
                 volume lists them.
 
+  - name: a share has no server for a moment, and then for long
+    interval: 30s
+    input_series:
+      - {series: 'holdfast_volume_unserved{volume="7a", instance="a"}', values: "1 0x2 1x20"}
+    alert_rule_test:
+      - {eval_time: 3m30s, alertname: HoldfastShareUnserved, exp_alerts: []}
+      - eval_time: 4m
+        alertname: HoldfastShareUnserved
+        exp_alerts:
+          - exp_labels: {severity: critical, volume: 7a}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfastshareunserved
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastshareunserved
+              summary: No server serves the share 7a
+              description: Its pods wait. Run holdfast explain volume to see the cause.
+
+  - name: a share fills up
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_share_available_bytes{volume="7a", instance="a"}', values: "50x19 5x20"}
+      - {series: 'holdfast_share_capacity_bytes{volume="7a", instance="a"}', values: "100x40"}
+    alert_rule_test:
+      - {eval_time: 34m, alertname: HoldfastShareFull, exp_alerts: []}
+      - eval_time: 35m
+        alertname: HoldfastShareFull
+        exp_alerts:
+          - exp_labels: {severity: warning, volume: 7a}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfastsharefull
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastsharefull
+              summary: The share 7a is 95% full
+              description: Raise the size of its claim, or delete files.
+
   - name: another replica becomes the leader
     interval: 30s
     input_series:

@@ -1,12 +1,16 @@
 //! [`ControlConnection`]: one client of the control socket, whose protocol is in [`holdfast_attach_control`].
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::time::Duration;
 
 use holdfast_attach_control::{CONTROL_VERSION, Code, Failure};
 use holdfast_types::time::Timestamp;
 use mio::net::UnixStream;
+use rustix::net::SendFlags;
 use serde::Serialize;
+
+use crate::packet;
 
 /// Longest command; an `attach` with sixteen nodes takes three thousand bytes.
 const LINE_BYTES_MAX: usize = 64 << 10;
@@ -29,6 +33,8 @@ pub(crate) struct ControlConnection {
     pub serial: u64,
     /// A command is not answered yet; the next one is read after the answer.
     pub waiting: bool,
+    /// Sent with the first byte of the next answer.
+    pub descriptor: Option<OwnedFd>,
     stream: UnixStream,
     input: Vec<u8>,
     output: Vec<u8>,
@@ -44,6 +50,7 @@ impl ControlConnection {
         ControlConnection {
             serial,
             waiting: false,
+            descriptor: None,
             stream,
             input: Vec::new(),
             output: Vec::new(),
@@ -116,8 +123,12 @@ impl ControlConnection {
     /// Writes pending answers, as far as the socket accepts them.
     pub fn write(&mut self) {
         while self.writable && !self.output.is_empty() {
-            match self.stream.write(&self.output) {
-                Ok(sent) => drop(self.output.drain(..sent)),
+            let descriptor = self.descriptor.as_ref().map(|descriptor| descriptor.as_fd());
+            match packet::send_bytes(&self.stream, &self.output, descriptor.as_slice(), SendFlags::empty()) {
+                Ok(sent) => {
+                    self.descriptor = None;
+                    self.output.drain(..sent);
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.writable = false,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => self.ended = true,

@@ -76,14 +76,23 @@ pub(crate) fn send<T: Serialize>(
     if bytes.len() > PACKET_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the message to the keeper's socket is too long"));
     }
+    send_bytes(socket, &bytes, descriptors, flags).map(drop)
+}
+
+/// Returns how many of the bytes the socket has taken.
+pub(crate) fn send_bytes(
+    socket: impl AsFd,
+    bytes: &[u8],
+    descriptors: &[BorrowedFd<'_>],
+    flags: SendFlags,
+) -> io::Result<usize> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !descriptors.is_empty() {
         let pushed = control.push(SendAncillaryMessage::ScmRights(descriptors));
         assert!(pushed, "a device has at most {DESCRIPTORS_MAX} descriptors");
     }
-    rustix::net::sendmsg(socket, &[IoSlice::new(&bytes)], &mut control, flags | SendFlags::NOSIGNAL)?;
-    Ok(())
+    Ok(rustix::net::sendmsg(socket, &[IoSlice::new(bytes)], &mut control, flags | SendFlags::NOSIGNAL)?)
 }
 
 /// `None` at the end of the connection.

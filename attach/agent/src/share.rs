@@ -1,5 +1,6 @@
 //! [`Share`]: a share that this host has mounted. It has a thread of its own, so that it never delays a device.
 
+mod directories;
 mod event_loop;
 mod journal;
 mod page_dropper;
@@ -55,7 +56,8 @@ struct Shared {
 impl Share {
     /// The memory file of a new mount.
     pub fn create_memory(session: SessionId) -> io::Result<OwnedFd> {
-        let records = Client::new(Options { volume: 0, host: String::new() }, session).take_effects(true).records;
+        let records =
+            Client::new(Options { volume: 0, host: String::new(), epoch: None }, session).take_effects(true).records;
         Journal::create(&records)
     }
 
@@ -63,7 +65,7 @@ impl Share {
     pub fn start(spec: ShareSpec, fuse: OwnedFd, memory: OwnedFd, host: Host) -> io::Result<Share> {
         let descriptors = [fuse.try_clone()?, memory.try_clone()?];
         let (journal, records) = Journal::open(memory)?;
-        let options = Options { volume: spec.volume.as_u128(), host: host.name };
+        let options = Options { volume: spec.volume.as_u128(), host: host.name, epoch: spec.epoch };
         let client = Client::restore(options, records).map_err(io::Error::other)?;
         let reason = Some("the agent connects to the server".to_owned());
         let status = Mutex::new(ShareStatus { spec: spec.clone(), reason, waiting_calls: 0, unanswered_writes: 0 });

@@ -1,10 +1,13 @@
 //! A blocking client of the control socket: one connection for each command.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, IoSliceMut, Read, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -34,13 +37,36 @@ struct Answer {
 }
 
 /// Adds the version to the command, sends it and returns its result. `timeout` should be longer than its `wait_ms`.
-pub fn call<T: DeserializeOwned>(socket: &Path, mut command: Value, timeout: Duration) -> Result<T, CallError> {
+pub fn call<T: DeserializeOwned>(socket: &Path, command: Value, timeout: Duration) -> Result<T, CallError> {
+    read_answer(send(socket, command, timeout)?)
+}
+
+/// Like [`call`], for a command whose answer has a descriptor instead of a result.
+pub fn call_for_descriptor(socket: &Path, command: Value, timeout: Duration) -> Result<OwnedFd, CallError> {
+    let (stream, mut first) = (send(socket, command, timeout)?, [0]);
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+    let received = recvmsg(&stream, &mut [IoSliceMut::new(&mut first)], &mut ancillary, RecvFlags::CMSG_CLOEXEC);
+    let received = received.map_err(|error| CallError::Silent(error.into()))?;
+    let descriptor = ancillary.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+        _ => None,
+    });
+    read_answer::<()>(first[..received.bytes].chain(&stream))?;
+    descriptor.ok_or_else(|| CallError::Silent(io::Error::other("its answer lacks a descriptor")))
+}
+
+fn send(socket: &Path, mut command: Value, timeout: Duration) -> Result<UnixStream, CallError> {
     let mut stream =
         UnixStream::connect(socket).map_err(|source| CallError::Unreachable { path: socket.to_owned(), source })?;
     stream.set_read_timeout(Some(timeout)).map_err(CallError::Silent)?;
     stream.set_write_timeout(Some(timeout)).map_err(CallError::Silent)?;
     command["version"] = CONTROL_VERSION.into();
     writeln!(stream, "{command}").map_err(CallError::Silent)?;
+    Ok(stream)
+}
+
+fn read_answer<T: DeserializeOwned>(stream: impl Read) -> Result<T, CallError> {
     let mut line = String::new();
     BufReader::new(stream.take(ANSWER_BYTES_MAX)).read_line(&mut line).map_err(CallError::Silent)?;
     if line.is_empty() {

@@ -24,8 +24,8 @@ mod spec;
 mod status;
 
 pub use answer::{Abandoned, Code, Failure};
-pub use client::{ANSWER_BYTES_MAX, CallError, call, parse_answer};
+pub use client::{ANSWER_BYTES_MAX, CallError, call, call_for_descriptor, parse_answer};
 pub use command::{CONTROL_VERSION, Command};
-pub use share::{ShareSpec, ShareStatus};
+pub use share::{SHARE_CACHE_MS, ShareSpec, ShareStatus};
 pub use spec::{VOLUMES_MAX, VolumeSpec};
 pub use status::{AgentStatus, FormattedState, VolumeState, VolumeStatus};

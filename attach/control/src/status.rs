@@ -4,9 +4,12 @@ use std::path::PathBuf;
 
 use holdfast_attach_kernel::Recovery;
 use holdfast_attach_peers::NodeStatus;
+use holdfast_host::content::Note;
 use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_wire_protocol::session::Formatted;
 use serde::{Deserialize, Serialize};
+
+use crate::share::ShareStatus;
 
 /// The result of the command `status`.
 #[derive(Clone, Debug, Deserialize)]
@@ -15,6 +18,8 @@ pub struct AgentStatus {
     #[serde(default)]
     pub has_keeper: bool,
     pub volumes: Vec<VolumeStatus>,
+    #[serde(default)]
+    pub shares: Vec<ShareStatus>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +54,26 @@ impl From<FormattedState> for Formatted {
             FormattedState::None => Formatted::None,
             FormattedState::Formatting => Formatted::Formatting,
             FormattedState::Formatted => Formatted::Formatted,
+        }
+    }
+}
+
+impl From<FormattedState> for Note {
+    fn from(state: FormattedState) -> Note {
+        match state {
+            FormattedState::None => Note::Nothing,
+            FormattedState::Formatting => Note::Begun,
+            FormattedState::Formatted => Note::Carries,
+        }
+    }
+}
+
+impl From<Note> for FormattedState {
+    fn from(note: Note) -> FormattedState {
+        match note {
+            Note::Nothing => FormattedState::None,
+            Note::Begun => FormattedState::Formatting,
+            Note::Carries => FormattedState::Formatted,
         }
     }
 }

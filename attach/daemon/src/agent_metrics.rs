@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_attach_control::{ANSWER_BYTES_MAX, AgentStatus, CONTROL_VERSION, VolumeState, VolumeStatus};
+use holdfast_attach_control::{ANSWER_BYTES_MAX, AgentStatus, CONTROL_VERSION, ShareStatus, VolumeState, VolumeStatus};
 use holdfast_types::block::Latencies;
 use holdfast_wire_api::http::{Distribution, Labels, Page, Source};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -89,7 +89,7 @@ impl Source for AgentSource {
     }
 }
 
-fn page(AgentStatus { has_keeper, volumes }: &AgentStatus) -> Page {
+fn page(AgentStatus { has_keeper, volumes, shares }: &AgentStatus) -> Page {
     let of = |volume: &VolumeStatus| -> Labels { vec![("volume", volume.volume.to_string())] };
     let mut page = Page::new();
     let build = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
@@ -144,6 +144,11 @@ fn page(AgentStatus { has_keeper, volumes }: &AgentStatus) -> Page {
     for (name, help, value) in counters {
         page.counter(name, help, volumes.iter().map(|volume| (of(volume), value(volume))));
     }
+    let of_share = |share: &ShareStatus| -> Labels { vec![("volume", share.spec.volume.to_string())] };
+    let connected = shares.iter().map(|share| (of_share(share), f64::from(u8::from(share.reason.is_none()))));
+    page.gauge("holdfast_agent_share_connected", "Whether a server answers for a mounted share", connected);
+    let waiting = shares.iter().map(|share| (of_share(share), share.waiting_calls as f64));
+    page.gauge("holdfast_agent_share_waiting_calls", "Calls on a mounted share that wait for an answer", waiting);
     page
 }
 
@@ -167,8 +172,11 @@ mod tests {
             "waiting_ms": 0, "longest_gap_ms": 0, "latency_counts": vec![0; 20], "connections": 0, "requests": 0,
             "read_bytes": 0, "written_bytes": 0, "nodes": [],
         });
-        let volumes = vec![serde_json::from_value(volume).unwrap()];
-        let text = page(&AgentStatus { has_keeper: true, volumes }).text();
+        let spec = serde_json::json!({ "volume": volume["volume"], "servers": [], "cache_ms": 0 });
+        let share = serde_json::json!({ "spec": spec, "waiting_calls": 0, "unanswered_writes": 0 });
+        let (volumes, shares) =
+            (vec![serde_json::from_value(volume).unwrap()], vec![serde_json::from_value(share).unwrap()]);
+        let text = page(&AgentStatus { has_keeper: true, volumes, shares }).text();
         let metrics = holdfast_testkit_released::reference::metrics(&text, include_str!("agent_metrics.rs"));
         holdfast_testkit_released::reference::check("metrics.md", "agent", &metrics);
     }

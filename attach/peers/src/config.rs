@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use holdfast_types::id::ClusterId;
+use holdfast_wire_transport::pki::{Identity, PkiError, Roots};
 
 #[derive(Clone, Debug)]
 pub struct PeersConfig {
@@ -22,4 +23,12 @@ pub struct IdentityPaths {
     pub certificate: PathBuf,
     pub key: PathBuf,
     pub roots: PathBuf,
+}
+
+impl IdentityPaths {
+    /// # Errors
+    /// A file cannot be read, or its content is not valid.
+    pub fn load(&self) -> Result<(Identity, Roots), PkiError> {
+        Ok((Identity::load(&self.certificate, &self.key)?, Roots::load(&self.roots)?))
+    }
 }

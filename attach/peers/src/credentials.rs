@@ -40,8 +40,7 @@ pub enum CredentialsError {
 /// # Errors
 /// A file that cannot be read, or a certificate that is expired or belongs to another role, host or authority.
 pub(crate) fn load(paths: &IdentityPaths, holder: &str) -> Result<(Identity, Roots), CredentialsError> {
-    let identity = Identity::load(&paths.certificate, &paths.key)?;
-    let roots = Roots::load(&paths.roots)?;
+    let (identity, roots) = paths.load()?;
     check(&identity, &roots, holder, SystemTime::now())?;
     Ok((identity, roots))
 }
@@ -51,7 +50,7 @@ fn check(identity: &Identity, roots: &Roots, holder: &str, now: SystemTime) -> R
         Some(certified) if **certified != *holder => {
             Err(CredentialsError::OtherHost { certified: certified.to_string(), holder: holder.to_owned() })
         }
-        Some(_) => Ok(identity.check(PeerRole::NodeAgent, roots, now)?),
+        Some(_) => Ok(identity.check(identity.peer().role, roots, now)?),
         None => Ok(identity.check(PeerRole::Agent, roots, now)?),
     }
 }

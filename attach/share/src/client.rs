@@ -33,6 +33,8 @@ const INTERRUPTED_SECONDS_MAX: u32 = 30;
 pub struct Options {
     pub volume: u128,
     pub host: String,
+    /// See [`Hello::epoch`].
+    pub epoch: Option<u64>,
 }
 
 /// What the driver has to do, in the order of the fields, before it passes the next request of the kernel.
@@ -155,12 +157,13 @@ impl Client {
 
     pub fn on_connected(&mut self) {
         assert!(!self.is_served, "the former connection has ended");
-        let (Options { volume, host }, head) = (self.options.clone(), &self.state.head);
+        let (Options { volume, host, epoch }, head) = (self.options.clone(), &self.state.head);
         self.effects.requests.push(Request::Hello(Hello {
             volume,
             host,
             session: head.session,
             is_new: !head.is_established,
+            epoch,
         }));
     }
 
@@ -179,7 +182,13 @@ impl Client {
             Reply::Welcome if !self.is_served => self.on_welcome(),
             Reply::Ended if !self.is_served => self.on_ended(),
             Reply::Answer { id, result } => self.on_answer(id, result),
-            Reply::Welcome | Reply::Ended | Reply::Elsewhere { .. } | Reply::Refused { .. } | Reply::Pong => {}
+            Reply::Welcome | Reply::Ended | Reply::Pong => {}
+            // These concern the driver.
+            Reply::Elsewhere { .. }
+            | Reply::Refused { .. }
+            | Reply::Servers { .. }
+            | Reply::Moved { .. }
+            | Reply::Revoked => {}
         }
     }
 

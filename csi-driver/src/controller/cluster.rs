@@ -6,12 +6,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use futures::{StreamExt as _, stream};
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client, CredentialsError};
 use holdfast_wire_api::v1;
 
 /// A certificate, its key and the trusted authorities have a few thousand bytes; a Secret has at most one mebibyte.
 const PEM_BYTES_MAX: u64 = 1 << 20;
+
+const SHARES_AT_ONCE: usize = 32;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
@@ -57,8 +60,13 @@ impl Cluster {
         Ok(list.await?.nodes)
     }
 
-    /// `None`: the volume does not exist.
+    /// `None`: the volume does not exist. The holders of a share are its hosts: see [`Client::with_hosts`].
     pub async fn volume(&self, volume_id: &str) -> Result<Option<v1::Volume>, ClusterError> {
+        let Some(volume) = self.as_stored(volume_id).await? else { return Ok(None) };
+        Ok(Some(self.client()?.with_hosts(volume).await))
+    }
+
+    async fn as_stored(&self, volume_id: &str) -> Result<Option<v1::Volume>, ClusterError> {
         let request = v1::GetVolumeRequest { volume: volume_id.to_owned() };
         let client = self.client()?;
         let get = client.call(|mut client| {
@@ -158,8 +166,9 @@ impl Cluster {
 
     /// Volumes that are attached, by identifier.
     pub async fn attached(&self) -> Result<BTreeMap<String, v1::Volume>, ClusterError> {
-        let volumes = self.volumes(true).await?.into_iter();
-        let attached = volumes.filter(|volume| !volume.attached_to.is_empty());
+        let (client, volumes) = (self.client()?, self.volumes(true).await?);
+        let volumes = stream::iter(volumes).map(|volume| client.with_hosts(volume)).buffer_unordered(SHARES_AT_ONCE);
+        let attached = volumes.collect::<Vec<_>>().await.into_iter().filter(|volume| !volume.attached_to.is_empty());
         Ok(attached.map(|volume| (volume.volume_id.clone(), volume)).collect())
     }
 
@@ -197,9 +206,25 @@ impl Cluster {
         Ok(self.client()?.attach_volume(&request).await?.epoch)
     }
 
-    /// Ends an attachment: requests of its epoch have no effect any more.
-    pub async fn detach(&self, volume_id: &str, epoch: u64) -> Result<(), ClusterError> {
-        Ok(self.client()?.detach_volume(volume_id, epoch).await?)
+    /// Admits the host to a share. Returns the epoch, and the address of the share's server.
+    pub async fn admit(&self, volume_id: &str, host: &str, read_only: bool) -> Result<(u64, String), ClusterError> {
+        let server = self.server_of(volume_id).await?;
+        let request = v1::AdmitRequest { volume_id: volume_id.to_owned(), host: host.to_owned(), read_only };
+        let mut admissions = self.client()?.admit(&server, request).await?.admissions.into_iter();
+        Ok((admissions.find(|admission| admission.holder == host).unwrap_or_default().epoch, server))
+    }
+
+    /// Ends an epoch of one of [`v1::Volume::holders`]: its requests have no effect any more.
+    pub async fn detach(&self, volume: &v1::Volume, epoch: u64) -> Result<(), ClusterError> {
+        let (client, id) = (self.client()?, &volume.volume_id);
+        if volume.is_share() {
+            return Ok(client.revoke(&self.server_of(id).await?, id, epoch).await?);
+        }
+        Ok(client.detach_volume(id, epoch).await?)
+    }
+
+    async fn server_of(&self, volume_id: &str) -> Result<String, ClusterError> {
+        Ok(self.as_stored(volume_id).await?.unwrap_or_default().share_server()?)
     }
 
     fn client(&self) -> Result<Client, ClusterError> {

@@ -59,6 +59,17 @@ pub enum ControllerError {
         "volume {0} is shared, and a storage node of a former version does not report its holders: finish the update"
     )]
     HoldersUnknown(String),
+    #[error("share {name} has no server, which alone knows its nodes: {why}")]
+    Unserved { name: String, why: String },
+    #[error(
+        "volume {0} was not created as a file system for several nodes: clone it to a claim that is ReadWriteMany, or use \
+         it as ReadWriteOnce"
+    )]
+    NoShare(String),
+    #[error(
+        "volume {0} is a file system for several nodes, and no raw device: clone it to a claim with volumeMode: Block"
+    )]
+    NoDevice(String),
     #[error("volume {0} is not created yet")]
     NotCreated(String),
     #[error("volume {0} lost its Volume object; it is deleted once the operator has created that object again")]
@@ -88,6 +99,8 @@ impl ControllerError {
         match self {
             ControllerError::Missing(_)
             | ControllerError::Capability(_)
+            | ControllerError::NoShare(_)
+            | ControllerError::NoDevice(_)
             | ControllerError::SnapshotParameter(_)
             | ControllerError::OtherGroup { .. } => Code::InvalidArgument,
             ControllerError::Spec(error) => match error {
@@ -117,6 +130,7 @@ impl ControllerError {
             | ControllerError::Deleting(_) => Code::FailedPrecondition,
             ControllerError::NotLed(_)
             | ControllerError::HoldersUnknown(_)
+            | ControllerError::Unserved { .. }
             | ControllerError::NotCreated(_)
             | ControllerError::NoObject(_) => Code::Unavailable,
             // The resizer treats this code as final, and reports it in the claim.

@@ -119,7 +119,7 @@ impl Controller {
         let locks = self.locks.clone();
         let (work, name) = (work(self.inner.clone()), volume.clone());
         let run = async move {
-            let _lock = locks.lock(&name).map_err(ControllerError::from)?;
+            let _lock = locks.lock_soon(&name).await.map_err(ControllerError::from)?;
             work.await.map_err(Status::from)
         };
         rpc::run(&self.metrics, method, volume, run).await
@@ -217,9 +217,10 @@ impl Inner {
         if request.volume_capabilities.is_empty() {
             return Err(CapabilityError::Missing.into());
         }
-        self.must_volume(&request.volume_id).await?;
+        let volume = self.must_volume(&request.volume_id).await?;
         let refused = |message: String| csi::ValidateVolumeCapabilitiesResponse { confirmed: None, message };
-        if let Err(error) = Access::of_all(&request.volume_capabilities) {
+        let accesses = Access::of_all(&request.volume_capabilities).map_err(ControllerError::from);
+        if let Err(error) = accesses.and_then(|all| all.iter().try_for_each(|it| publishing::check_kind(&volume, it))) {
             return Ok(refused(error.to_string()));
         }
         if let Err(error) = Class::of(&request.parameters, &self.ours) {
@@ -318,8 +319,8 @@ impl Inner {
         let bytes = self.objects.done(&name, outcome::of).await?;
         Ok(csi::ControllerExpandVolumeResponse {
             capacity_bytes: signed(bytes),
-            // A raw device grows automatically.
-            node_expansion_required: !block,
+            // A raw device grows automatically, and the server of a share grows its file system.
+            node_expansion_required: !block && volume.spec.service.is_none(),
         })
     }
 

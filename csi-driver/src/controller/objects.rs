@@ -139,16 +139,29 @@ impl Objects {
 
     /// Namespace and name of the claim that the volume is bound to.
     pub async fn claim_of(&self, volume: &str) -> Result<Option<(String, String)>, ControllerError> {
+        let claim = self.persistent_volume(volume).await?.and_then(|disk| disk.spec?.claim_ref);
+        Ok(claim.and_then(|claim| claim.namespace.zip(claim.name)))
+    }
+
+    /// Whether the claim of the volume is deleted, and the volume is to be deleted too.
+    pub async fn is_to_be_deleted(&self, volume: &str) -> Result<bool, ControllerError> {
+        let PersistentVolume { spec, status, .. } = self.persistent_volume(volume).await?.unwrap_or_default();
+        let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy);
+        let phase = status.and_then(|status| status.phase);
+        Ok((policy.as_deref(), phase.as_deref()) == (Some("Delete"), Some("Released")))
+    }
+
+    async fn persistent_volume(&self, volume: &str) -> Result<Option<PersistentVolume>, ControllerError> {
         let disks: Api<PersistentVolume> = Api::all(self.client.clone());
         // A PersistentVolume of the provisioner has the volume's name, one that was created manually has any.
         let found = match within(disks.get_opt(volume)).await? {
             Some(disk) => vec![disk],
             None => within(disks.list(&ListParams::default())).await?.items,
         };
-        let mut specs = found.into_iter().filter_map(|disk| disk.spec);
-        let ours = specs
-            .find(|spec| spec.csi.as_ref().is_some_and(|csi| csi.driver == CSI_DRIVER && csi.volume_handle == volume));
-        Ok(ours.and_then(|spec| spec.claim_ref).and_then(|claim| claim.namespace.zip(claim.name)))
+        Ok(found.into_iter().find(|disk| {
+            let source = disk.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+            source.is_some_and(|csi| csi.driver == CSI_DRIVER && csi.volume_handle == volume)
+        }))
     }
 
     pub async fn annotate(&self, name: &str, key: &str, value: &str) -> Result<(), ControllerError> {

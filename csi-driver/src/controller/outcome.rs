@@ -84,7 +84,9 @@ fn code_of(reason: &str) -> Option<Code> {
     match reason.parse::<Reason>().ok()? {
         // With this code, the provisioner requests another node from the scheduler, or waits for capacity.
         Reason::NoPlacement | Reason::NoSpace | Reason::LimitReached => Some(Code::ResourceExhausted),
-        Reason::InvalidSpec | Reason::InvalidArgument | Reason::CannotShrink => Some(Code::InvalidArgument),
+        Reason::InvalidSpec | Reason::InvalidArgument | Reason::CannotShrink | Reason::UnsuitableFileSystem => {
+            Some(Code::InvalidArgument)
+        }
         Reason::VolumeDiffers | Reason::NameTaken | Reason::AlreadyExists | Reason::AnotherVolume => {
             Some(Code::AlreadyExists)
         }
@@ -144,6 +146,7 @@ mod tests {
             qos: None,
             source: None,
             encryption: None,
+            service: None,
         };
         let mut volume = Volume::new("v", spec);
         volume.metadata.generation = Some(2);

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use holdfast_crds::names::ADOPTED;
-use holdfast_crds::{ClusterRef, KeyProvider, Placement, Qos, Spread, Volume, VolumeSource, VolumeSpec, quantity};
+use holdfast_crds::{
+    ClusterRef, KeyProvider, Placement, Qos, Service, Spread, Volume, VolumeSource, VolumeSpec, quantity,
+};
 use holdfast_host::file_system::FileSystem;
+use holdfast_types::service::SHARE_BYTES_MIN;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::{foreign, handle};
@@ -24,6 +27,7 @@ const MAX_READ_IOPS: &str = "holdfast.dev/maxReadIops";
 const MAX_WRITE_IOPS: &str = "holdfast.dev/maxWriteIops";
 const MAX_READ_BPS: &str = "holdfast.dev/maxReadBps";
 const MAX_WRITE_BPS: &str = "holdfast.dev/maxWriteBps";
+const SHARE_CACHE: &str = "holdfast.dev/shareCache";
 const MKFS_OPTIONS: &str = "holdfast.dev/mkfsOptions";
 /// The provisioner moves this parameter into the capability; other COs leave it in the class.
 pub(super) const FILE_SYSTEM: &str = "csi.storage.k8s.io/fstype";
@@ -55,7 +59,7 @@ pub enum SpecError {
     Parameter { key: String, value: String, expected: &'static str },
     #[error(
         "the StorageClass parameter {0} is not known; known ones: replicas, logicalBlockSize, spread, cluster, \
-         encryption, mkfsOptions, maxReadIops, maxWriteIops, maxReadBps and maxWriteBps"
+         encryption, mkfsOptions, shareCache, maxReadIops, maxWriteIops, maxReadBps and maxWriteBps"
     )]
     UnknownParameter(String),
     #[error("the StorageClass parameter {key} belongs to {whose} and is not supported; use instead: {ours}")]
@@ -144,6 +148,11 @@ impl DesiredVolume {
         if source.is_some() {
             class.volume_context.insert(context::HAS_SOURCE.into(), "true".into());
         }
+        let is_share = accesses.iter().any(Access::needs_share);
+        if is_share && class.volume_context.get(context::FILE_SYSTEM).is_some_and(|name| name == FileSystem::Xfs.name())
+        {
+            return Err(CapabilityError::SharedXfs.into());
+        }
         let least = accesses.iter().map(|access| class.least_bytes(access)).fold(SIZE_BYTES_MIN, u64::max);
         let size = Sizes::of(request.capacity_range.as_ref(), least)?;
         let limits = [class.limits, mutable.limits].into_iter().filter(|limits| *limits != Limits::default());
@@ -164,6 +173,7 @@ impl DesiredVolume {
                 qos: limits.fold(None, |qos, limits| Some(limits.change(qos.unwrap_or_default()))),
                 source,
                 encryption: class.encryption,
+                service: is_share.then_some(Service::Share),
             },
             labels: BTreeMap::new(),
             source_bytes: None,
@@ -191,6 +201,9 @@ impl DesiredVolume {
         let (ours, theirs) = (&self.spec, &present.spec);
         if ours.cluster_ref != theirs.cluster_ref {
             return Some("it belongs to another cluster".into());
+        }
+        if ours.service != theirs.service {
+            return Some("only one of the two is a file system for several nodes".into());
         }
         match quantity::bytes(&theirs.size) {
             Ok(bytes) if (self.size.required..=self.size.limit).contains(&bytes) => {}
@@ -253,6 +266,11 @@ impl Class {
                     }
                 }
                 MKFS_OPTIONS => drop(class.volume_context.insert(context::MKFS_OPTIONS.into(), value.clone())),
+                SHARE_CACHE => match value.trim().to_ascii_lowercase().as_str() {
+                    "1s" => {}
+                    "0s" | "0" => drop(class.volume_context.insert(context::NO_SHARE_CACHE.into(), "true".into())),
+                    _ => return Err(refuse("1s and 0s are allowed")),
+                },
                 FILE_SYSTEM if value.is_empty() => {}
                 FILE_SYSTEM => {
                     let kind: FileSystem = value.parse().map_err(|_| refuse("ext4 and xfs are allowed"))?;
@@ -274,6 +292,9 @@ impl Class {
     /// The smallest volume for this use: each file system has a minimum size.
     fn least_bytes(&self, access: &Access) -> u64 {
         let Kind::Mount { file_system, .. } = &access.kind else { return SIZE_BYTES_MIN };
+        if access.needs_share() {
+            return SHARE_BYTES_MIN;
+        }
         let class = || self.volume_context.get(context::FILE_SYSTEM)?.parse().ok();
         file_system.or_else(class).unwrap_or(FileSystem::Ext4).least_bytes()
     }
@@ -615,5 +636,18 @@ mod tests {
         assert_eq!(desired.differs(&present(desired.spec.clone())), None);
         request.volume_content_source = from("a@c");
         assert!(DesiredVolume::of(&request, &ours()).unwrap().differs(&present(desired.spec)).is_some());
+    }
+
+    #[test]
+    fn a_file_system_for_several_nodes_is_a_share_with_ext4() {
+        let mut request = request();
+        let single = DesiredVolume::of(&request, &ours()).unwrap();
+        request.volume_capabilities[0].access_mode = Some(AccessMode { mode: Mode::MultiNodeMultiWriter.into() });
+        request.capacity_range = Some(CapacityRange { required_bytes: 1, limit_bytes: 0 });
+        let shared = DesiredVolume::of(&request, &ours()).unwrap();
+        assert_eq!((shared.spec.service, &shared.spec.size), (Some(Service::Share), &quantity::exact(SHARE_BYTES_MIN)));
+        assert!(shared.differs(&present(single.spec)).is_some());
+        request.parameters = map(&[(FILE_SYSTEM, "xfs")]);
+        assert!(DesiredVolume::of(&request, &ours()).unwrap_err().to_string().contains("not xfs"));
     }
 }

@@ -1,10 +1,13 @@
 //! Client of the attach agent on this node, by its control socket.
 
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use holdfast_attach_control::{AgentStatus, CallError, Code, FormattedState, VolumeSpec, VolumeStatus};
+use holdfast_attach_control::{
+    AgentStatus, CallError, Code, FormattedState, ShareSpec, ShareStatus, VolumeSpec, VolumeStatus,
+};
 use holdfast_attach_peers::{AttachMode, NodeAddress};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_types::id::VolumeId;
@@ -78,6 +81,25 @@ impl Agent {
         let command =
             json!({ "command": "detach", "volume": volume, "force": force, "keep": true, "wait_ms": wait_ms });
         match self.call::<()>(command) {
+            Err(AgentError::Call(CallError::Refused { code: Code::NotFound, .. })) => Ok(()),
+            result => result,
+        }
+    }
+
+    pub fn share(&self, volume: VolumeId) -> Result<Option<ShareStatus>, AgentError> {
+        let shares = self.call::<AgentStatus>(json!({ "command": "status" }))?.shares;
+        Ok(shares.into_iter().find(|share| share.spec.volume == volume))
+    }
+
+    /// Returns the mount, which is at no path yet.
+    pub fn mount_share(&self, spec: &ShareSpec) -> Result<OwnedFd, AgentError> {
+        let (_slot, command) = (self.slot()?, json!({ "command": "mount-share", "share": spec }));
+        Ok(holdfast_attach_control::call_for_descriptor(&self.socket, command, ANSWER_WITHIN)?)
+    }
+
+    /// Succeeds if the agent does not have the share.
+    pub fn stop_share(&self, volume: VolumeId) -> Result<(), AgentError> {
+        match self.call::<()>(json!({ "command": "stop-share", "volume": volume })) {
             Err(AgentError::Call(CallError::Refused { code: Code::NotFound, .. })) => Ok(()),
             result => result,
         }

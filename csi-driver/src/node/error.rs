@@ -51,6 +51,12 @@ pub enum NodeError {
     Refused(#[from] Refusal),
     #[error("cannot attach the volume: its device kept changing during the request")]
     DeviceChanging,
+    #[error("the mount of the share has ended: this node was fenced, or its agent and its keeper have both died")]
+    NotAdmitted,
+    #[error("the share waits: {0}")]
+    ShareWaits(String),
+    #[error(transparent)]
+    ShareMount(#[from] holdfast_attach_kernel::loop_device::DeviceError),
     #[error(transparent)]
     Agent(#[from] AgentError),
     #[error("cannot get the key of the volume; check spec.encryption of the StorageCluster")]
@@ -88,10 +94,11 @@ impl NodeError {
             NodeError::InvalidName(_) | NodeError::NotAtPath { .. } => Code::NotFound,
             NodeError::StagedDifferently { .. } | NodeError::PublishedReadOnly { .. } => Code::AlreadyExists,
             NodeError::NotStaged(_)
+            | NodeError::NotAdmitted
             | NodeError::PublishedElsewhere { .. }
             | NodeError::Refused(Refusal::Fenced { .. } | Refusal::Stale { .. }) => Code::FailedPrecondition,
-            NodeError::Path { .. } | NodeError::Record(_) => Code::Internal,
-            NodeError::NotGrown { .. } | NodeError::Key(_) => Code::Unavailable,
+            NodeError::Path { .. } | NodeError::Record(_) | NodeError::ShareMount(_) => Code::Internal,
+            NodeError::NotGrown { .. } | NodeError::Key(_) | NodeError::ShareWaits(_) => Code::Unavailable,
             NodeError::TooLarge { .. } => Code::OutOfRange,
             NodeError::Agent(error) => agent_code(error),
             NodeError::Mounts(MountsError::Read(_)) => Code::Internal,

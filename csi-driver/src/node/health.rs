@@ -1,9 +1,10 @@
 //! Health of the volumes and of the storage behind them, as seen from this node. Pure.
 
-use holdfast_attach_control::{VolumeState, VolumeStatus};
+use holdfast_attach_control::{ShareStatus, VolumeState, VolumeStatus};
 use holdfast_types::reason::Reason;
 
 use super::agent::AgentError;
+use super::error::NodeError;
 use super::record::Record;
 use crate::csi::node_get_storage_health_response::StorageBackendHealth;
 use crate::csi::volume_health::VolumeHealthEntry;
@@ -52,6 +53,16 @@ pub fn of_volume(record: &Record, status: Option<&VolumeStatus>, read_only: bool
         add(VolumeHealthErrorType::Degraded, Reason::ReplicaUnreachable, message);
     }
     entries
+}
+
+/// The same for a share.
+pub fn of_share(status: Option<&ShareStatus>) -> Vec<VolumeHealthEntry> {
+    let (reason, message) = match status.map(|share| share.reason.clone()) {
+        None => (Reason::NotAttached, NodeError::NotAdmitted.to_string()),
+        Some(Some(why)) => (Reason::NoServer, why),
+        Some(None) => return Vec::new(),
+    };
+    vec![VolumeHealthEntry { status: VolumeHealthErrorType::Inaccessible.into(), reason: reason.to_string(), message }]
 }
 
 /// Health of the agent and of the storage nodes that its volumes need; without volumes there is nothing to report.

@@ -8,6 +8,7 @@ pub mod keys;
 mod plan;
 pub mod record;
 mod request;
+mod shares;
 pub mod volumes;
 
 use std::collections::BTreeMap;
@@ -68,7 +69,7 @@ impl Node {
         let name = volume.to_owned();
         let run = async move {
             let _turn = workers.acquire_owned().await.expect("the semaphore is never closed");
-            let lock = locks.lock(&name).map_err(NodeError::from)?;
+            let lock = locks.lock_soon(&name).await.map_err(NodeError::from)?;
             let work = move || {
                 let result = work(&volumes);
                 drop(lock);
@@ -223,9 +224,13 @@ impl node_server::Node for Node {
         self.inspect("NodeGetVolumeHealth", &name, move |volumes| {
             let name = request::name(&request.volume_id)?;
             let (record, status) = volumes.known(&name, &PathBuf::new())?;
-            let device = status.as_ref().and_then(|status| status.device.as_deref());
-            let read_only = device.map_or(Ok(false), |device| volumes::is_read_only_by_error(&record, device))?;
-            let health_statuses = health::of_volume(&record, status.as_ref(), read_only);
+            let health_statuses = if record.share {
+                health::of_share(volumes.agent.share(record.volume)?.as_ref())
+            } else {
+                let device = status.as_ref().and_then(|status| status.device.as_deref());
+                let read_only = device.map_or(Ok(false), |device| volumes::is_read_only_by_error(&record, device))?;
+                health::of_volume(&record, status.as_ref(), read_only)
+            };
             let volume_health = Some(csi::VolumeHealth { volume_id: name, health_statuses });
             Ok(csi::NodeGetVolumeHealthResponse { volume_health })
         })

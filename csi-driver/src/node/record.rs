@@ -30,6 +30,9 @@ pub struct Record {
     pub staging: PathBuf,
     /// The volume is used as a raw device, without a file system of ours.
     pub block: bool,
+    /// It is a share, and has no device.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub share: bool,
     /// Where the volume is published, or is about to be. Added before the mount, removed after the unmount.
     pub targets: BTreeSet<PathBuf>,
 }
@@ -46,7 +49,7 @@ pub enum RecordError {
 
 impl Record {
     pub fn new(volume: VolumeId, epoch: u64, staging: PathBuf, block: bool) -> Record {
-        Record { version: VERSION, volume, epoch, staging, block, targets: BTreeSet::new() }
+        Record { version: VERSION, volume, epoch, staging, block, share: false, targets: BTreeSet::new() }
     }
 
     /// Whether the volume is staged or published at this path.

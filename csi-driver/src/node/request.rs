@@ -23,6 +23,8 @@ pub struct Grant {
     pub is_read_only: bool,
     pub nodes: Vec<NodeAddress>,
     pub key: Option<WrappedKey>,
+    /// Set for a share, which has no `nodes`: where to ask for it.
+    pub servers: Option<Vec<String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +36,7 @@ pub struct Stage {
     /// The volume was created from another one, and has the file system of that one, whatever the class says.
     pub has_source: bool,
     pub mkfs_options: Vec<String>,
+    pub share_cache_ms: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,9 +56,20 @@ impl Stage {
         let mut access = Access::of(request.volume_capability.as_ref())?;
         default_file_system(&mut access, &request.volume_context)?;
         let grant = Grant::of(&request.publish_context)?;
+        // Two nodes must never mount one device.
+        if access.needs_share() && grant.servers.is_none() || access.is_block() && grant.servers.is_some() {
+            let detail = "it does not match the volume capability".into();
+            return Err(NodeError::Malformed { what: "publish_context", detail });
+        }
+        if grant.servers.is_some() {
+            // Kubelet passes only the first access mode of the claim, and the controller gets the widest.
+            access.read_only = grant.is_read_only;
+        }
         let mkfs_options = split_arguments(request.volume_context.get(context::MKFS_OPTIONS));
         let has_source = request.volume_context.contains_key(context::HAS_SOURCE);
-        Ok(Stage { name, grant, staging, access, has_source, mkfs_options })
+        let is_cached = !request.volume_context.contains_key(context::NO_SHARE_CACHE);
+        let share_cache_ms = if is_cached { holdfast_attach_control::SHARE_CACHE_MS } else { 0 };
+        Ok(Stage { name, grant, staging, access, has_source, mkfs_options, share_cache_ms })
     }
 }
 
@@ -77,13 +91,19 @@ impl Publish {
 impl Grant {
     fn of(publish_context: &BTreeMap<String, String>) -> Result<Grant, NodeError> {
         let get = |key| publish_context.get(key).ok_or(NodeError::Missing("publish_context"));
+        let epoch = parse("publish_context.epoch", get(context::EPOCH)?)?;
+        let is_read_only = publish_context.contains_key(context::READ_ONLY);
+        if let Some(share) = publish_context.get(context::SHARE_ID) {
+            let servers = Some(get(context::SERVERS)?.split(',').map(str::to_owned).collect());
+            let volume = parse("publish_context.shareId", share)?;
+            return Ok(Grant { volume, epoch, is_read_only, nodes: Vec::new(), key: None, servers });
+        }
         let encrypted = publish_context.get(context::ENCRYPTED_VOLUME_ID);
         let volume = parse("publish_context.volumeId", encrypted.map_or_else(|| get(context::VOLUME_ID), Ok)?)?;
         let key = encrypted.map(|_| parse("publish_context.wrappedKey", get(context::WRAPPED_KEY)?)).transpose()?;
-        let epoch = parse("publish_context.epoch", get(context::EPOCH)?)?;
         let nodes = serde_json::from_str(get(context::NODES)?)
             .map_err(|error| NodeError::Malformed { what: "publish_context.nodes", detail: error.to_string() })?;
-        Ok(Grant { volume, epoch, is_read_only: publish_context.contains_key(context::READ_ONLY), nodes, key })
+        Ok(Grant { volume, epoch, is_read_only, nodes, key, servers: None })
     }
 }
 
@@ -185,5 +205,18 @@ mod tests {
         assert!(refused(&|r| drop(r.publish_context.insert("epoch".into(), "-1".into()))).contains("epoch"));
         assert!(refused(&|r| drop(r.publish_context.insert("nodes".into(), "[".into()))).contains("nodes"));
         assert!(refused(&|r| drop(r.volume_context.insert("fsType".into(), "ntfs".into()))).contains("ntfs"));
+    }
+
+    #[test]
+    fn a_file_system_for_several_nodes_needs_a_share_whose_admission_says_who_may_write() {
+        let mut request = csi::NodeStageVolumeRequest { volume_context: BTreeMap::new(), ..request() };
+        request.volume_capability.as_mut().unwrap().access_mode =
+            Some(AccessMode { mode: Mode::MultiNodeReaderOnly.into() });
+        assert!(Stage::of(&request).is_err());
+        let id = request.publish_context[context::VOLUME_ID].clone();
+        request.publish_context.extend([(context::SHARE_ID.into(), id), (context::SERVERS.into(), "a:1".into())]);
+        assert!(!Stage::of(&request).unwrap().access.read_only);
+        request.publish_context.insert(context::READ_ONLY.into(), "true".into());
+        assert!(Stage::of(&request).unwrap().access.read_only);
     }
 }

@@ -10,11 +10,12 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use holdfast_attach_control::{CallError, Code as AgentCode, FormattedState, VolumeStatus};
+use holdfast_attach_control::{CallError, Code as AgentCode, FormattedState, ShareSpec, VolumeStatus};
+use holdfast_attach_kernel::share_mount;
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_host::content::{Content, Note};
 use holdfast_host::file_system::{self, FileSystem, Usage};
-use holdfast_host::mounting::Mounting;
+use holdfast_host::mounting::{Mounting, forget_share};
 use holdfast_host::mounts::{self, Mount};
 use tokio::runtime::Handle;
 
@@ -24,6 +25,7 @@ use super::keys::WrappingKeys;
 use super::plan::{self, Served, Step};
 use super::record::{Record, Records};
 use super::request::{Grant, Publish, Stage};
+use super::shares;
 use crate::capability::Kind;
 use crate::locks::Locks;
 
@@ -75,12 +77,20 @@ impl Volumes {
             Some(record) => record,
             None => {
                 let staging = stage.staging.clone();
-                Record::new(stage.grant.volume, 0, staging, stage.access.is_block())
+                let mut record = Record::new(stage.grant.volume, 0, staging, stage.access.is_block());
+                record.share = stage.grant.servers.is_some();
+                record
             }
         };
         if record.epoch != stage.grant.epoch {
             record.epoch = stage.grant.epoch;
             self.records.save(&stage.name, &record)?;
+        }
+        if let (Some(servers), Kind::Mount { options, .. }) = (stage.grant.servers.clone(), &stage.access.kind) {
+            let Grant { volume, epoch, .. } = stage.grant;
+            let spec =
+                ShareSpec { volume, servers, epoch: Some(epoch), directory: None, cache_ms: stage.share_cache_ms };
+            return shares::stage(&self.agent, &spec, &stage.staging, options);
         }
         let served = self.device(stage)?;
         match &stage.access.kind {
@@ -102,13 +112,18 @@ impl Volumes {
 
     /// Unmounts the volume from `staging` and releases it from this node; the controller ends the attachment itself.
     pub fn unstage(&self, name: &str, staging: &Path) -> Result<(), NodeError> {
+        shares::unmount(staging)?;
         mounts::unmount(staging)?;
         let Some(record) = self.records.load(name)? else { return Ok(()) };
         if record.staging != staging {
             // The volume is staged at another path, which this request does not concern.
             return Ok(());
         }
-        self.agent.release(record.volume, false)?;
+        if record.share {
+            shares::end(&self.agent, record.volume)?;
+        } else {
+            self.agent.release(record.volume, false)?;
+        }
         self.records.remove(name)?;
         Ok(())
     }
@@ -133,6 +148,14 @@ impl Volumes {
         if record.targets.insert(target.clone()) {
             self.records.save(name, &record)?;
         }
+        if record.share {
+            // The target may be of a mount that staging has replaced.
+            let number = |path| mounts::at(path).map(|mount| mount.map(|mount| mount.number));
+            if number(target)? != number(&stage.staging)? {
+                shares::unmount(target)?;
+            }
+            return publish_directory(name, &stage.staging, Path::new(share_mount::SOURCE), target, *read_only);
+        }
         let served = self.device(stage)?;
         if stage.access.is_shared {
             // udev has read the device when it appeared, and other nodes may have written since.
@@ -146,6 +169,7 @@ impl Volumes {
     }
 
     pub fn unpublish(&self, name: &str, target: &Path) -> Result<(), NodeError> {
+        shares::unmount(target)?;
         mounts::unmount(target)?;
         let removed = match fs::symlink_metadata(target) {
             // Removes only an empty directory: other files there do not belong to the driver.
@@ -170,6 +194,9 @@ impl Volumes {
     /// Grows the file system to the size of the volume; returns the device's size.
     pub fn expand(&self, name: &str, path: &Path, desired: u64, limit: u64) -> Result<u64, NodeError> {
         let (record, status) = self.known(name, path)?;
+        if record.share {
+            return Ok(desired);
+        }
         let device = status.and_then(|status| status.device).ok_or_else(|| NodeError::NotStaged(name.to_owned()))?;
         let until = Instant::now() + GROWN_WITHIN;
         let size = loop {
@@ -203,6 +230,9 @@ impl Volumes {
         }
         if mounts::at(path)?.is_none() {
             return Err(NodeError::NotAtPath { name: name.to_owned(), path: path.to_owned() });
+        }
+        if record.share {
+            shares::check_served(&self.agent, record.volume)?;
         }
         Ok(file_system::usage(path)?)
     }
@@ -276,7 +306,8 @@ impl Volumes {
                 return Err(NodeError::StagedDifferently { name: stage.name.clone(), path });
             }
             if mount.source == *device && (stage.access.read_only || !mount.file_system_read_only) {
-                return Ok(());
+                // The former call may have ended just after the mount.
+                return if stage.has_source { forget_records(&stage.staging) } else { Ok(()) };
             }
             unmount_unusable(&stage.staging, &mount, device)?;
         }
@@ -291,30 +322,23 @@ impl Volumes {
             read_only: stage.access.read_only,
         };
         let note =
-            |note| -> Result<(), NodeError> { Ok(self.agent.set_formatted(stage.grant.volume, formatted_as(note))?) };
-        mounting.run(noted(*formatted), note).map_err(|error| match error {
+            |note: Note| -> Result<(), NodeError> { Ok(self.agent.set_formatted(stage.grant.volume, note.into())?) };
+        mounting.run((*formatted).into(), note).map_err(|error| match error {
             NodeError::FileSystem(source) if source.is_about_content() => {
                 NodeError::Content { name: stage.name.clone(), source }
             }
             error => error,
-        })
+        })?;
+        forget_records(&stage.staging)
     }
 }
 
-fn noted(formatted: FormattedState) -> Note {
-    match formatted {
-        FormattedState::None => Note::Nothing,
-        FormattedState::Formatting => Note::Begun,
-        FormattedState::Formatted => Note::Carries,
+/// Removes the records of a share from a volume that was made from it.
+fn forget_records(staging: &Path) -> Result<(), NodeError> {
+    if !mounts::at(staging)?.is_some_and(|mount| mount.read_only) {
+        forget_share(staging)?;
     }
-}
-
-fn formatted_as(note: Note) -> FormattedState {
-    match note {
-        Note::Nothing => FormattedState::None,
-        Note::Begun => FormattedState::Formatting,
-        Note::Carries => FormattedState::Formatted,
-    }
+    Ok(())
 }
 
 /// Unmounts an unusable mount: one of another device, or one that became read-only after an error.

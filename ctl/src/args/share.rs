@@ -1,11 +1,13 @@
 //! Arguments of the commands on shares, and of their server.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use holdfast_types::id::VolumeId;
 
 use super::format::Format;
+use super::keys::WrappingKeys;
 use super::quantity::size;
 
 #[derive(Subcommand)]
@@ -25,6 +27,11 @@ pub enum Share {
         /// Number of replicas, 1 to 5, each on its own node
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
         replicas: u32,
+        /// Encrypt the share; its servers need the wrapping key too, and see its files
+        #[arg(long, conflicts_with = "from_snapshot")]
+        encrypt: bool,
+        #[command(flatten)]
+        keys: WrappingKeys,
         #[command(flatten)]
         format: Format,
     },
@@ -39,8 +46,10 @@ pub enum Share {
 
 #[derive(Subcommand)]
 pub enum Serve {
-    /// Serve the shares of a cluster of `dev up`; needs root
-    Share,
+    /// Stand by for the shares of a cluster, and serve those that this process gets; needs root
+    ///
+    /// The operator and `dev up --serve share` start it.
+    Share(ShareServer),
     /// Serve one share from its device, on the socket that is the standard input
     #[command(hide = true)]
     ShareFiles(ShareFiles),
@@ -50,11 +59,41 @@ pub enum Serve {
 }
 
 #[derive(Args)]
+pub struct ShareServer {
+    /// Address of this host at which others reach the server; it also uses the next port, and 7800 to 8823
+    #[arg(long, value_name = "IP")]
+    pub address: std::net::IpAddr,
+    /// Port of its API
+    #[arg(long, default_value_t = 7773)]
+    pub port: u16,
+    /// Control APIs of storage nodes, HOST:PORT; one that answers names the others
+    #[arg(long, value_name = "ADDRESS", required = true, value_delimiter = ',')]
+    pub api: Vec<String>,
+    /// Directory with ca.pem, and with agent-shares.pem and agent-shares.key of the role service
+    #[arg(long, value_name = "DIR")]
+    pub pki: PathBuf,
+    /// Directory for its agent and its mounts
+    #[arg(long)]
+    pub dir: PathBuf,
+    /// Directory with the Unix sockets of the storage nodes on this host
+    #[arg(long, value_name = "DIR")]
+    pub sockets: Option<PathBuf>,
+    /// Serve /healthz, /readyz and /metrics here
+    #[arg(long, value_name = "ADDRESS")]
+    pub http: Option<SocketAddr>,
+    #[command(flatten)]
+    pub keys: WrappingKeys,
+}
+
+#[derive(Args)]
 pub struct ShareFiles {
     /// Identifier of the volume
     #[arg(long)]
     pub volume: VolumeId,
-    /// The directory of the cluster
+    /// The certificates of the server
+    #[arg(long)]
+    pub pki: PathBuf,
+    /// The directory of the server
     #[arg(long)]
     pub dir: PathBuf,
 }

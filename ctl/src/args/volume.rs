@@ -208,7 +208,7 @@ pub struct Attach {
     #[arg(long, conflicts_with_all = ["mount", "take_over", "share"])]
     pub shared: bool,
     /// Share the volume for reading only
-    #[arg(long, requires = "shared")]
+    #[arg(long, requires = "shared", conflicts_with_all = ["mount", "take_over", "share"])]
     pub read_only: bool,
     /// With --share: see other hosts' changes of names and attributes at once, not after up to a second; slower
     #[arg(long, conflicts_with_all = ["device", "nbd_socket", "mount"])]

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use holdfast_attach_peers::IdentityPaths;
-use holdfast_share_server::Credentials;
 use holdfast_types::id::ReplicaId;
+use holdfast_types::service::SHARE_POOL;
 use holdfast_wire_api::v1;
-use holdfast_wire_transport::pki::{Authority, Identity, Roots, Validity};
+use holdfast_wire_transport::pki::{Authority, Identity, Validity};
 use holdfast_wire_transport::{PeerIdentity, PeerRole};
 
 use super::layout::{ClusterFile, NodeEntry, random_id};
@@ -71,15 +71,16 @@ pub fn agent_identity(dir: &Path, holder: &str) -> Result<IdentityPaths> {
     Ok(paths)
 }
 
-/// The certificate of the cluster's servers, which is created when it is first needed.
-pub fn service_credentials(dir: &Path) -> Result<Credentials> {
+/// Creates the certificate of the servers of the shares if they have none.
+pub fn share_identity(dir: &Path) -> Result<()> {
     let pki = ClusterFile::pki(dir);
-    let [certificate, key, roots] = ["service.pem", "service.key", "ca.pem"].map(|name| pki.join(name));
-    if Identity::load(&certificate, &key).is_err() {
-        let peer = PeerIdentity { role: PeerRole::Service, id: u128::from_be_bytes(random_id()?) };
-        Authority::load(&roots, &pki.join("ca.key"))?.issue_server(peer, validity())?.save(&certificate, &key)?;
+    let paths = holdfast_share_pool::identity(&pki);
+    if !paths.load().is_ok_and(|(identity, _)| identity.peer().role == PeerRole::Service) {
+        let authority = Authority::load(&paths.roots, &pki.join("ca.key"))?;
+        let identity = authority.issue_service(u128::from_be_bytes(random_id()?), SHARE_POOL, validity())?;
+        identity.save(&paths.certificate, &paths.key)?;
     }
-    Ok(Credentials { identity: Identity::load(&certificate, &key)?, roots: Roots::load(&roots)? })
+    Ok(())
 }
 
 /// A node uses a file that exists as it is.

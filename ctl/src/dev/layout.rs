@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 const LAYOUT_VERSION: u32 = 1;
 const SERVER_PORT: u16 = 7773;
+const SERVERS_MAX: usize = 3;
 /// Time for all nodes to start and to form a cluster.
 const MADE_WITHIN: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -85,9 +86,10 @@ impl ClusterFile {
         dir.join("sockets")
     }
 
-    /// Where the server of the shares listens, if one runs.
-    pub fn share_server(&self) -> SocketAddr {
-        (address(self.cluster), SERVER_PORT).into()
+    /// The APIs of the servers of the shares, if those run: one for each of the first nodes.
+    pub fn share_servers(&self) -> impl Iterator<Item = SocketAddr> + use<> {
+        let address = address(self.cluster);
+        (0..).take(self.nodes.len().min(SERVERS_MAX)).map(move |number| (address, SERVER_PORT + 2 * number).into())
     }
 
     pub fn load(dir: &Path) -> Result<ClusterFile> {

@@ -35,7 +35,7 @@ pub fn directory(cluster: ClusterOptions) -> Result<PathBuf> {
 async fn up(options: DevUp) -> Result<()> {
     let serves_shares = options.serve.contains(&Service::Share);
     if serves_shares {
-        supervisor::check_user_for_shares()?;
+        holdfast_share_pool::check_user()?;
     }
     std::fs::create_dir_all(&options.dir).with_context(|| format!("create {}", options.dir.display()))?;
     let dir = options.dir.canonicalize()?;

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use holdfast_daemon_process::supervisor::end_with_this_thread;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::process::{Child, Command};
@@ -56,8 +57,8 @@ pub struct Supervisor {
     options: Options,
     file: ClusterFile,
     nodes: BTreeMap<String, Running>,
-    /// It restarts the server of the shares.
-    share_supervisor: Option<Child>,
+    /// They restart the servers of the shares.
+    share_supervisors: Vec<Child>,
     listener: UnixListener,
     /// Set by the code that bootstraps the cluster, once that is done. The supervisor then records it in
     /// `cluster.json`.
@@ -83,12 +84,19 @@ impl Supervisor {
         let now = Instant::now();
         let nodes = file.nodes.iter().map(|node| (node.name.clone(), Running::Due(now))).collect();
         let is_bootstrapped = Arc::new(AtomicBool::new(file.is_bootstrapped));
-        let mut supervisor =
-            Supervisor { options, file, nodes, share_supervisor: None, listener, is_bootstrapped, is_unsaved: false };
+        let mut supervisor = Supervisor {
+            options,
+            file,
+            nodes,
+            share_supervisors: Vec::new(),
+            listener,
+            is_bootstrapped,
+            is_unsaved: false,
+        };
         supervisor.file.store(&supervisor.options.dir)?;
         supervisor.check_nodes().await?;
         if supervisor.options.serves_shares {
-            supervisor.share_supervisor = Some(spawn_share_server(&supervisor.options.dir)?);
+            supervisor.share_supervisors = spawn_share_servers(&supervisor.options.dir, &supervisor.file)?;
         }
         Ok(supervisor)
     }
@@ -131,11 +139,11 @@ impl Supervisor {
 
     /// Stops all nodes. A node that still runs after [`STOP_WITHIN`] is killed.
     pub async fn stop_all(&mut self) -> Result<()> {
-        // First, because it needs the nodes to unmount its file systems.
-        if let Some(mut server) = self.share_supervisor.take() {
-            terminate(&server);
+        // First, because they need the nodes to unmount their file systems.
+        self.share_supervisors.iter().for_each(terminate);
+        for mut server in self.share_supervisors.drain(..) {
             if tokio::time::timeout(STOP_WITHIN, server.wait()).await.is_err() {
-                tracing::warn!("the server of the shares has not stopped in time");
+                tracing::warn!("a server of the shares has not stopped in time");
             }
         }
         let names: Vec<String> = self.nodes.keys().cloned().collect();
@@ -308,7 +316,7 @@ fn spawn(options: &Options, file: &ClusterFile, name: &str) -> Result<Child> {
     if let Some(fault) = &options.device_fault {
         command.args(["--device-fault", fault]);
     }
-    end_with_this_process(&mut command, libc::SIGKILL);
+    end_with_this_thread(&mut command, libc::SIGKILL);
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
     // With its own process group the node does not receive Ctrl-C from the terminal. Only the supervisor does, and it
     // stops the nodes in order.
@@ -316,28 +324,21 @@ fn spawn(options: &Options, file: &ClusterFile, name: &str) -> Result<Child> {
     command.spawn().with_context(|| format!("start {name}"))
 }
 
-fn spawn_share_server(dir: &Path) -> Result<Child> {
-    let log = fs::OpenOptions::new().create(true).append(true).open(log_of(dir, "share-server"))?;
-    let mut command = Command::new(std::env::current_exe().context("find the path of this program")?);
-    command.args(["supervise", "serve", "share"]).env("HOLDFAST_CLUSTER", dir);
-    end_with_this_process(&mut command, libc::SIGTERM);
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
-    command.spawn().context("start the server of the shares")
-}
-
-pub fn check_user_for_shares() -> Result<()> {
-    // SAFETY: the call touches no memory.
-    anyhow::ensure!(unsafe { libc::geteuid() } == 0, "the server of the shares mounts file systems: run it as root");
-    Ok(())
-}
-
-/// The kernel sends the process this signal when the calling thread ends for any reason, so that none is left running.
-pub fn end_with_this_process(command: &mut Command, signal: libc::c_int) {
-    // SAFETY: prctl is async-signal-safe and touches only the child.
-    unsafe {
-        command.pre_exec(move || match libc::prctl(libc::PR_SET_PDEATHSIG, signal) {
-            0 => Ok(()),
-            _ => Err(std::io::Error::last_os_error()),
-        });
-    }
+/// Each server has a supervisor of its own. It takes the wrapping keys from the environment.
+fn spawn_share_servers(dir: &Path, file: &ClusterFile) -> Result<Vec<Child>> {
+    super::bootstrap::share_identity(dir)?;
+    let api = file.nodes.iter().map(|node| node.api.as_str()).collect::<Vec<_>>().join(",");
+    let spawn = |(number, address): (usize, std::net::SocketAddr)| {
+        let name = format!("shares-{number}");
+        let log = fs::OpenOptions::new().create(true).append(true).open(log_of(dir, &name))?;
+        let mut command = Command::new(std::env::current_exe().context("find the path of this program")?);
+        command.args(["supervise", "serve", "share", "--api", &api]);
+        command.args(["--address", &address.ip().to_string(), "--port", &address.port().to_string()]);
+        command.arg("--dir").arg(dir.join(&name)).arg("--pki").arg(ClusterFile::pki(dir));
+        command.arg("--sockets").arg(ClusterFile::sockets(dir));
+        end_with_this_thread(&mut command, libc::SIGTERM);
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
+        command.spawn().with_context(|| format!("start {name}"))
+    };
+    file.share_servers().enumerate().map(spawn).collect()
 }

@@ -1,6 +1,5 @@
 //! `holdfast attach --share`, and `holdfast detach` for a share.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -8,34 +7,34 @@ use anyhow::{Context, Result, bail, ensure};
 use holdfast_attach_control::{ShareSpec, ShareStatus};
 use holdfast_attach_kernel::share_mount::{self, SOURCE};
 use holdfast_host::mounts;
+use holdfast_types::reason::Reason;
+use holdfast_types::service::SHARE_POOL;
 use holdfast_wire_api::v1;
+use holdfast_wire_share::message;
 use serde_json::json;
 
-use super::{POLL_INTERVAL, pool};
 use crate::dev::layout::ClusterFile;
 use crate::device;
-use crate::volume::is_share;
 use crate::volume::local_agent::{call_agent, ensure_agent};
 
 /// Time for the server to notice a new share, and to create its file system.
 const SERVED_WITHIN: Duration = Duration::from_secs(60);
 /// Time for the last writes after an unmount.
 const ENDED_WITHIN: Duration = Duration::from_secs(20);
-/// Each read of the kernel is a round trip, and by default it reads only 128 KiB ahead.
-const READ_AHEAD_KIB: &str = "2048";
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Mounts the share, and waits until its server answers.
 pub fn mount(dir: &Path, volume: &v1::Volume, directory: &Path, cache_ms: u32, agent: &str) -> Result<ShareStatus> {
     let name = &volume.name;
-    ensure!(is_share(volume), "volume {name} is not a share: use --mount, or create one with: holdfast share create");
-    ensure!(agent != pool::AGENT, "the agent {agent} belongs to the server of the shares: choose another name");
-    let server = ClusterFile::load(dir)?.share_server();
+    ensure!(volume.is_share(), "volume {name} is not a share: use --mount, or create one with: holdfast share create");
+    ensure!(agent != SHARE_POOL, "the agent {agent} belongs to the server of the shares: choose another name");
+    let servers: Vec<_> = ClusterFile::load(dir)?.share_servers().map(message::directory_of).collect();
     ensure!(
-        std::net::TcpStream::connect(server).is_ok(),
+        servers.iter().any(|server| std::net::TcpStream::connect(server).is_ok()),
         "no server of shares runs: start the cluster with `holdfast dev up --serve share`, as root"
     );
     ensure_agent(dir, agent)?;
-    let mounted_at = status(dir, &volume.volume_id, agent)?.map(|share| share.spec.directory);
+    let mounted_at = status(dir, &volume.volume_id, agent)?.and_then(|share| share.spec.directory);
     let is_new = mounted_at.is_none();
     // Inspecting a mounted share waits for its agent and its server.
     let mounted_at = mounted_at.filter(|at| std::path::absolute(directory).is_ok_and(|given| given == *at));
@@ -43,13 +42,25 @@ pub fn mount(dir: &Path, volume: &v1::Volume, directory: &Path, cache_ms: u32, a
     if is_new {
         device::check_unused(directory, None)?;
     }
-    let spec = ShareSpec { volume: volume.volume_id.parse()?, server, directory: directory.to_owned(), cache_ms };
+    let servers = servers.iter().map(ToString::to_string).collect();
+    let spec = ShareSpec {
+        volume: volume.volume_id.parse()?,
+        servers,
+        epoch: None,
+        directory: Some(directory.to_owned()),
+        cache_ms,
+    };
     call_agent(dir, agent, json!({ "command": "mount-share", "share": spec }))?;
     let until = Instant::now() + SERVED_WITHIN;
     loop {
         let share = status(dir, &volume.volume_id, agent)?.context("the share was unmounted in the meantime")?;
-        let Some(reason) = &share.reason else { return read_further_ahead(directory).map(|()| share) };
-        if Instant::now() >= until || reason.contains(pool::FAILED) {
+        let Some(reason) = &share.reason else {
+            share_mount::read_further_ahead(directory);
+            return Ok(share);
+        };
+        let has_failed =
+            [Reason::ServerFailed, Reason::UnsuitableFileSystem].iter().any(|it| reason.contains(it.code()));
+        if Instant::now() >= until || has_failed {
             if is_new {
                 unmount(dir, &share, agent, true)?;
             }
@@ -61,7 +72,7 @@ pub fn mount(dir: &Path, volume: &v1::Volume, directory: &Path, cache_ms: u32, a
 
 /// Returns the number of writes that were given up.
 pub fn unmount(dir: &Path, share: &ShareStatus, agent: &str, force: bool) -> Result<usize> {
-    let (volume, directory) = (share.spec.volume.to_string(), &share.spec.directory);
+    let (volume, directory) = (share.spec.volume.to_string(), directory_of(share)?);
     let is_mounted = mounts::at(directory)?.is_some_and(|mount| mount.source == Path::new(SOURCE));
     if let Some(reason) = share.reason.as_ref().filter(|_| !force) {
         bail!("{reason}; to detach it anyway, add --force");
@@ -103,11 +114,6 @@ pub fn agents_with(dir: &Path, volume: &str) -> Vec<String> {
     names.filter(|agent| matches!(status(dir, volume, agent), Ok(Some(_)))).collect()
 }
 
-fn read_further_ahead(directory: &Path) -> Result<()> {
-    let device = std::fs::metadata(directory).context("inspect the mounted share")?.dev();
-    let setting = format!("/sys/class/bdi/{}:{}/read_ahead_kb", libc::major(device), libc::minor(device));
-    if let Err(error) = std::fs::write(&setting, READ_AHEAD_KIB) {
-        tracing::debug!(%error, setting, "the share keeps the kernel's read-ahead");
-    }
-    Ok(())
+pub fn directory_of(share: &ShareStatus) -> Result<&Path> {
+    share.spec.directory.as_deref().context("another program has mounted the share through this agent")
 }

@@ -18,9 +18,6 @@ use crate::output::print_line;
 use crate::share::mounting;
 use crate::{dev, device, keys, output, volume};
 
-/// How long the kernel keeps the names and attributes of a share.
-const SHARE_CACHE_MS: u32 = 1000;
-
 pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
     let dir = dev::directory(cluster)?;
     if let Some(directory) = &options.how.share {
@@ -44,11 +41,11 @@ pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
 
 fn attach_share(dir: &Path, directory: &Path, options: &Attach) -> Result<()> {
     let volume = block_on(volume::get_unless_deleting(&Cluster::open(dir)?, &options.volume))?;
-    let cache_ms = if options.no_cache { 0 } else { SHARE_CACHE_MS };
+    let cache_ms = if options.no_cache { 0 } else { holdfast_attach_control::SHARE_CACHE_MS };
     let status = mounting::mount(dir, &volume, directory, cache_ms, &options.agent)?;
     std::fs::write(name_note(dir, &options.agent, &volume.volume_id), &volume.name)
         .context("record the share's name")?;
-    output::print_result(options.format, &status.spec.directory.display().to_string(), &json!(status))
+    output::print_result(options.format, &mounting::directory_of(&status)?.display().to_string(), &json!(status))
 }
 
 /// Attaches a volume through an agent of this host, and starts the agent if it is not running. Returns the agent's
@@ -62,7 +59,7 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
         volume.name
     );
     ensure!(
-        !volume::is_share(&volume),
+        !volume.is_share(),
         "volume {0} is a share: mount it with: holdfast attach {0} --share DIR, or attach a clone of it",
         volume.name
     );

@@ -20,9 +20,10 @@ use tonic_prost::ProstCodec;
 
 use crate::harness::Cluster;
 
-const PROTOS: [(&str, &str); 2] = [
+const PROTOS: [(&str, &str); 3] = [
     ("Cluster", include_str!("../../../wire/api/proto/holdfast/v1/cluster.proto")),
     ("Node", include_str!("../../../wire/api/proto/holdfast/v1/node.proto")),
+    ("Pools", include_str!("../../../wire/api/proto/holdfast/v1/pool.proto")),
 ];
 /// Number of idle connections: more than the server accepts for the TLS handshake at a time.
 const SILENT: usize = 200;
@@ -34,6 +35,7 @@ fn issue(pki: &Path, role: PeerRole) -> PathBuf {
     let validity = Validity { not_before: now - Duration::from_secs(60), not_after: now + Duration::from_secs(3600) };
     let issued = match role {
         PeerRole::NodeAgent => authority.issue_node_agent(77, "host-1", validity),
+        PeerRole::Service => authority.issue_service(77, "shares", validity),
         _ => authority.issue(PeerIdentity { role, id: 77 }, validity),
     };
     let path = pki.join(format!("as-{role}"));
@@ -60,16 +62,22 @@ async fn the_reference_lists_the_permissions_of_every_role() {
     let silent: Vec<TcpStream> = (0..SILENT).map(|_| TcpStream::connect(&address).expect("it listens")).collect();
     cluster.must(&["node", "list"]);
     let mut roles = Vec::new();
-    for role in [PeerRole::Admin, PeerRole::Node, PeerRole::Mover, PeerRole::NodeAgent, PeerRole::Agent] {
+    for role in
+        [PeerRole::Admin, PeerRole::Node, PeerRole::Mover, PeerRole::Service, PeerRole::NodeAgent, PeerRole::Agent]
+    {
         let files = issue(&pki, role);
         let tls = tls_from_files(&files.with_extension("pem"), &files.with_extension("key"), &pki.join("ca.pem"));
         // Connections of agents are rejected before they can call a method.
         let connected = channel::connect(&address, &tls.expect("credentials"), WAIT_TIMEOUT).await;
-        assert_eq!(connected.is_ok(), matches!(role, PeerRole::Admin | PeerRole::Node | PeerRole::Mover), "{role}");
+        assert_eq!(connected.is_ok(), !matches!(role, PeerRole::NodeAgent | PeerRole::Agent), "{role}");
         roles.push((role, connected.ok()));
     }
-    let mut table = String::from("| Method | admin | node | mover | node-agent | agent |\n|---|---|---|---|---|---|\n");
+    let mut table = String::from(
+        "| Method | admin | node | mover | service | node-agent | agent |\n|---|---|---|---|---|---|---|\n",
+    );
     for (service, text) in PROTOS {
+        // Servers have that service, not storage nodes.
+        let text = text.split("service Shares").next().expect("there is a first part");
         for method in text.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next()) {
             write!(table, "| `{service}.{method}` |").expect("writing to a string cannot fail");
             for (_, channel) in &roles {

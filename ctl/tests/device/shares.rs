@@ -1,5 +1,8 @@
 //! Shares, mounted by two agents as if they were two hosts.
 
+mod needs_suites;
+mod take_over;
+
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -13,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
 use anyhow::ensure;
-use holdfast_testkit_cluster::{Cluster, wait_for};
+use holdfast_testkit_cluster::{Cluster, Process, processes_naming, wait_for};
 
 use crate::world::{HOLDFAST, end_processes, free_bytes, host};
 
@@ -26,9 +29,13 @@ struct Share {
 
 impl Share {
     fn new(size: &str) -> Share {
-        let cluster = Cluster::start(HOLDFAST, &["--nodes", "1", "--disk-size", "2GiB", "--serve", "share"]).unwrap();
+        Share::on(start_cluster("1", &[]), &["--size", size, "--replicas", "1"])
+    }
+
+    /// `options`: those of `share create`.
+    fn on(cluster: Cluster, options: &[&str]) -> Share {
         let share = Share { mounts: AGENTS.map(|agent| cluster.dir().join(agent)), cluster };
-        share.run(&["share", "create", "s", "--size", size, "--replicas", "1"]);
+        share.run(&[&["share", "create", "s"], options].concat());
         for (agent, mount) in AGENTS.iter().zip(&share.mounts) {
             share.run(&["attach", "s", "--share", mount.to_str().unwrap(), "--agent", agent]);
         }
@@ -57,7 +64,24 @@ impl Share {
     }
 
     fn kill_server(&self) {
-        self.kill("serve", "--dir", self.cluster.dir().to_str().unwrap());
+        end_processes(&[self.server()], libc::SIGKILL);
+    }
+
+    /// The process that has the files of the only share.
+    fn server(&self) -> Process {
+        wait_for("one process serves the share", || {
+            let mut processes = self.cluster.processes("serve");
+            processes.retain(|process| process.arguments[1] == "share-files");
+            ensure!(processes.len() == 1, "{processes:?}");
+            Ok(processes.remove(0))
+        })
+        .unwrap()
+    }
+
+    /// All processes of the server that holds the share, as if it had a host of its own.
+    fn host_of_server(&self) -> Vec<Process> {
+        let mut arguments = self.server().arguments.into_iter().skip_while(|argument| argument != "--dir");
+        processes_naming(Path::new(&arguments.nth(1).unwrap()))
     }
 
     /// Checks a snapshot of the file system, which is what a loss of power would leave.
@@ -75,6 +99,13 @@ impl Drop for Share {
             let _ = self.cluster.output(&["detach", volume, "--force", "--agent", agent]);
         }
     }
+}
+
+/// There are as many servers of shares as storage nodes.
+fn start_cluster(nodes: &str, environment: &[(&'static str, &'static str)]) -> Cluster {
+    let directory = tempfile::Builder::new().prefix("holdfast-").tempdir().unwrap();
+    let options = ["--nodes", nodes, "--disk-size", "2GiB", "--serve", "share"];
+    Cluster::start_in(directory, HOLDFAST, &options, environment).unwrap()
 }
 
 fn append_to(path: &Path) -> File {
@@ -130,6 +161,7 @@ fn a_host_sees_what_another_has_closed_or_unlocked_needs_root_needs_fuse() {
 
     let refusal = |arguments: &[&str]| format!("{:#}", share.cluster.run(arguments).unwrap_err());
     assert!(refusal(&["attach", "s", "--device"]).contains("is a share"));
+    assert!(refusal(&["attach", "s", "--share", "/nowhere", "--read-only"]).contains("cannot be used with"));
     assert!(refusal(&["share", "delete", "s"]).contains("mounted by the agents"));
     assert!(refusal(&["detach", "s", "--agent", "a"]).contains("end the programs"));
     drop(files);
@@ -151,8 +183,8 @@ fn a_host_sees_what_another_has_closed_or_unlocked_needs_root_needs_fuse() {
 }
 
 #[test]
-fn no_line_is_torn_or_doubled_while_the_server_and_agents_are_killed_needs_root_needs_fuse() {
-    let share = Share::new("256Mi");
+fn no_line_is_torn_or_doubled_while_servers_and_agents_are_killed_needs_root_needs_fuse() {
+    let share = Share::on(start_cluster("3", &[]), &["--size", "256Mi"]);
     let (has_to_stop, rounds) = (AtomicBool::new(false), AtomicUsize::new(0));
     let ([locked, requested], [deleted, there]) = (share.paths("lock"), share.paths("deleted"));
     let lock = File::create(locked).unwrap();
@@ -188,8 +220,10 @@ fn no_line_is_torn_or_doubled_while_the_server_and_agents_are_killed_needs_root_
                 if round % 3 != 0 {
                     share.kill("agent", "--holder", AGENTS[round % 2]);
                 }
-                if round % 3 != 1 {
-                    share.kill_server();
+                match round {
+                    1 | 4 => {}
+                    2 | 6 => end_processes(&share.host_of_server(), libc::SIGKILL),
+                    _ => share.kill_server(),
                 }
             }
         });

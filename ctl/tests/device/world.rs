@@ -121,7 +121,7 @@ impl Drop for World {
 /// Sends the signal to all these processes, and then waits for their end. A supervisor may have started others by then.
 #[track_caller]
 pub fn end_processes(processes: &[Process], with_signal: libc::c_int) {
-    processes.iter().for_each(|process| signal(process.pid, with_signal).unwrap());
+    processes.iter().for_each(|process| _ = signal(process.pid, with_signal));
     wait_for("the processes end", || {
         ensure!(processes.iter().all(|process| Process::with_pid(process.pid).is_none()), "{processes:?}");
         Ok(())
@@ -136,8 +136,14 @@ pub fn is_emulated() -> bool {
 }
 
 pub fn host(program: &str, arguments: &[&str]) {
+    output_of(program, arguments);
+}
+
+pub fn output_of(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output().unwrap();
-    assert!(output.status.success(), "{program} {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{program} {arguments:?}: {printed}{}", String::from_utf8_lossy(&output.stderr));
+    printed
 }
 
 pub fn free_bytes(mount: &Path) -> u64 {

@@ -56,3 +56,14 @@ async fn run_once(command: &mut Command, terminate: &mut Signal) -> Result<(Exit
         }
     }
 }
+
+/// The kernel sends the process this signal when the calling thread ends for any reason, so that none is left running.
+pub fn end_with_this_thread(command: &mut Command, signal: libc::c_int) {
+    // SAFETY: prctl is async-signal-safe and touches only the child.
+    unsafe {
+        command.pre_exec(move || match libc::prctl(libc::PR_SET_PDEATHSIG, signal) {
+            0 => Ok(()),
+            _ => Err(std::io::Error::last_os_error()),
+        });
+    }
+}

@@ -98,8 +98,11 @@ pub async fn take(
     let may_write =
         |attachment: &v1::Attachment| attachment.access() != v1::Access::Reader && desired != Consistency::None;
     let writers_of = |volume: &v1::Volume| volume.holders().into_iter().filter(may_write);
-    let in_use: Vec<_> =
-        volumes.iter().flat_map(|volume| writers_of(volume).map(move |writer| (volume, writer.holder))).collect();
+    let in_use: Vec<_> = volumes
+        .iter()
+        .filter(|volume| !volume.is_share())
+        .flat_map(|volume| writers_of(volume).map(move |writer| (volume, writer.holder)))
+        .collect();
     let flush_all = |freeze| join_all(in_use.iter().map(move |(volume, node)| flush(sources, volume, node, freeze)));
     // No file system is frozen while another one is still flushed for the first time.
     let mut flushed = flush_all(false).await;
@@ -115,8 +118,10 @@ pub async fn take(
         let message = format!("the backup lacks the consistency {desired:?}: {why}");
         sources.context.warn(&backup.object_ref(&()), Reason::NotFlushed, "Snapshot", &message).await;
     }
+    // Nothing flushes the open files of a share. Its closed ones are on the volume anyway.
+    let possible = if volumes.iter().any(v1::Volume::is_share) { Consistency::None } else { desired };
     // If the snapshot existed already, this attempt has achieved nothing.
-    let achieved = achieved.unwrap_or(failure.map_or(desired, |(achieved, _)| achieved));
+    let achieved = achieved.unwrap_or(failure.map_or(desired, |(achieved, _)| achieved).min(possible));
     if backup.spec.group.is_some() {
         let mut taking = locks.taking();
         taking.achieved.push_front((name.clone(), achieved));

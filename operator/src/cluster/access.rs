@@ -9,7 +9,7 @@ use super::certificates::authority;
 use super::certificates::{self, Files, Issued, Stored};
 use super::error::ClusterError;
 use super::layout::Layout;
-use super::observed::Observed;
+use super::observed::{Observed, Shares};
 use super::validate::ValidCluster;
 use super::{files, identities, keys, storage};
 use crate::apply;
@@ -104,6 +104,14 @@ impl Access {
         // Released versions gave this Secret an owner, which the first write of this process removes.
         if issued.csi_controller != stored.csi_controller || context.running(&layout.cluster_ref()).is_none() {
             files::apply_secret(context, layout, &layout.csi_controller_tls(), &issued.csi_controller).await?;
+        }
+        if observed.shares() == Shares::Some {
+            let former = read(layout.shares_tls()).await?.unwrap_or_default();
+            let (days, now) = (valid.certificate_days, SystemTime::now());
+            let present = certificates::of_shares(&stored.authority, &former, &issued.ca_pem, days, now)?;
+            if present != former {
+                files::apply_secret(context, layout, &layout.shares_tls(), &present).await?;
+            }
         }
         if !issued.renewed.is_empty() {
             tracing::info!(cluster = layout.name, certificates = issued.renewed.join(", "), "issued certificates");

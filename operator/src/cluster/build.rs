@@ -10,6 +10,7 @@ mod csi;
 mod hosts;
 mod local;
 mod nodes;
+mod shares;
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::keys;
 use super::layout::Layout;
-use super::observed::{KubeNode, Snapshots};
+use super::observed::{KubeNode, Shares, Snapshots};
 use super::validate::ValidCluster;
 pub use csi::HOST_CHECK;
 pub use hosts::TOKEN_AUDIENCE;
@@ -48,6 +49,7 @@ pub struct Inputs<'a> {
     pub with_csi: bool,
     /// The snapshot sidecar is omitted if its CRDs are missing, because it ends without them.
     pub snapshots: Snapshots,
+    pub shares: Shares,
     /// Certificates of the trusted authorities. Processes that read them only at their start are restarted when this
     /// changes.
     pub trust_pem: &'a str,
@@ -120,6 +122,7 @@ pub fn build(inputs: &Inputs<'_>) -> Vec<Object> {
         objects.extend(hosts::build(inputs));
         objects.extend(csi::build(inputs));
     }
+    objects.extend(shares::build(inputs));
     objects
 }
 

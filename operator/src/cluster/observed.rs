@@ -64,7 +64,27 @@ pub struct Observed {
     pub csi_waits: Vec<String>,
 }
 
+/// Whether the cluster needs servers of shares.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shares {
+    None,
+    /// Servers still run.
+    NoneAnyMore,
+    Some,
+}
+
 impl Observed {
+    /// While the catalogue is unknown, servers neither start nor stop.
+    pub fn shares(&self) -> Shares {
+        let has_servers = self.others.iter().any(|(component, ..)| component == holdfast_crds::names::SHARES);
+        match self.known().map(|known| known.volumes.iter().any(v1::Volume::is_share)) {
+            Some(true) => Shares::Some,
+            Some(false) if has_servers => Shares::NoneAnyMore,
+            None if has_servers => Shares::Some,
+            Some(false) | None => Shares::None,
+        }
+    }
+
     /// The catalogue, if the metadata plane answered.
     pub fn known(&self) -> Option<&Catalogue> {
         self.catalogue.as_ref().and_then(|catalogue| catalogue.as_ref().ok())

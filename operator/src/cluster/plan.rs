@@ -222,6 +222,7 @@ pub fn plan(cluster: &ValidCluster, settings: &Settings, observed: &Observed, no
         local_paths: &observed.local_paths,
         with_csi: observed.csi == Csi::Here,
         snapshots: observed.snapshots,
+        shares: observed.shares(),
         trust_pem: &observed.trust_pem,
         hosts: &observed.hosts(&cluster.layout),
         may_drain: drain.is_ok(),

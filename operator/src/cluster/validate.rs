@@ -46,6 +46,7 @@ pub struct ValidCluster {
     pub deletion_policy: DeletionPolicy,
     pub pods: holdfast_crds::PodMetadata,
     pub csi: holdfast_crds::CsiPlacement,
+    pub shares: holdfast_crds::ShareServers,
     /// By name: the identifier, and the PersistentVolume with the disk.
     pub former_members: BTreeMap<String, (NodeId, String)>,
 }
@@ -170,6 +171,7 @@ pub fn validate(cluster: &StorageCluster) -> Result<ValidCluster, Vec<Problem>> 
         deletion_policy: spec.deletion_policy,
         pods: spec.pods.clone().unwrap_or_default(),
         csi: spec.csi.clone().unwrap_or_default(),
+        shares: spec.shares.clone().unwrap_or_default(),
         former_members,
     })
 }

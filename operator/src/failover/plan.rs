@@ -25,7 +25,7 @@ pub struct Observed {
 /// The Holdfast agent of the node, as the storage nodes see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Agent {
-    /// The name of a storage node that is connected to it.
+    /// The storage node or the server of a share that is connected to it.
     Connected(String),
     Silent {
         lasts: Duration,
@@ -48,8 +48,15 @@ pub enum Attachment {
 pub struct Epoch {
     pub volume_id: String,
     pub number: u64,
-    /// Address of the control API of the storage node that leads the volume.
-    pub leader: String,
+    pub granter: Granter,
+}
+
+/// Who has granted an epoch, by the address of its API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Granter {
+    /// The storage node that leads the volume.
+    Leader(String),
+    ShareServer(String),
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -79,7 +86,7 @@ pub fn plan(observed: &Observed) -> Plan {
         return Plan::default();
     }
     match &observed.agent {
-        Agent::Connected(to) => return Plan::waiting(format!("its agent is connected to the storage node {to}")),
+        Agent::Connected(to) => return Plan::waiting(format!("its agent is connected to {to}")),
         Agent::Unknown(why) => return Plan::waiting(why),
         Agent::Silent { lasts } if *lasts < AGENT_SILENT => return Plan::waiting("its agent may be restarting"),
         Agent::Silent { .. } => {}

@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
 use holdfast_crds::StorageCluster;
+use holdfast_types::service::{SHARE_POOL, server_address};
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_api::v1;
 use holdfast_wire_transport::TlsConfigs;
@@ -19,7 +20,7 @@ use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
 
 use super::error::FailoverError;
-use super::plan::{Attachment, Epoch};
+use super::plan::{Attachment, Epoch, Granter};
 use crate::cluster::certificates;
 use crate::cluster::context::layout_of;
 use crate::cluster::files;
@@ -50,7 +51,7 @@ pub struct Answer {
 /// Whether storage nodes are connected to the agent of the Kubernetes node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// The name of one that is.
+    /// One that is, or the server of a share.
     Connected(String),
     Absent,
     Unknown(String),
@@ -100,7 +101,40 @@ impl Storage {
             }
         });
         let answers: Answers = join_all(answers).await.into_iter().flatten().collect();
-        judge(kube_node, volume_ids, &self.nodes, &answers)
+        let mut answer = judge(kube_node, volume_ids, &self.nodes, &answers);
+        let shares = volume_ids.iter().filter_map(|id| Some((id, share_server(leader_of(&answers, id)?.1)?)));
+        let shares =
+            join_all(shares.map(async |(id, server)| (id, self.ask_server(id, server, kube_node).await))).await;
+        for (id, outcome) in shares {
+            let (attachment, is_connected) = outcome.unwrap_or_else(|why| (Attachment::Unknown(why), false));
+            if is_connected {
+                answer.agent = Presence::Connected(format!("the server of the share {id}"));
+            }
+            answer.volumes.insert(id.clone(), attachment);
+        }
+        answer
+    }
+
+    /// The admission of the node to a share, and whether its agent is connected.
+    async fn ask_server(
+        &self,
+        id: &str,
+        server: Result<String, String>,
+        kube_node: &str,
+    ) -> Result<(Attachment, bool), String> {
+        let server = server?;
+        let status = async { self.client.share(&server, id).await.map_err(|error| error.to_string()) };
+        let status = within(ANSWER_WITHIN, status).await?;
+        let admission = status.admissions.iter().find(|admission| admission.holder == kube_node);
+        let epoch = admission.map(|it| Epoch {
+            volume_id: id.to_owned(),
+            number: it.epoch,
+            granter: Granter::ShareServer(server),
+        });
+        Ok((
+            epoch.map_or(Attachment::Over, Attachment::Here),
+            status.connected_hosts.iter().any(|host| host == kube_node),
+        ))
     }
 
     /// Ends the epoch. Afterwards no write of it takes effect, whichever queue it is in.
@@ -110,10 +144,17 @@ impl Storage {
     pub async fn fence(&self, epoch: &Epoch) -> Result<(), String> {
         let request = v1::DetachVolumeRequest { volume_id: epoch.volume_id.clone(), epoch: epoch.number };
         let ended = async {
-            let mut leader = self.client.node(&epoch.leader).await.map_err(|error| error.to_string())?;
-            leader.detach_volume(request).await.map_err(|status| status.message().to_owned())
+            match &epoch.granter {
+                Granter::Leader(address) => {
+                    let mut leader = self.client.node(address).await.map_err(|error| error.to_string())?;
+                    leader.detach_volume(request).await.map(drop).map_err(|status| status.message().to_owned())
+                }
+                Granter::ShareServer(address) => {
+                    self.client.revoke(address, &epoch.volume_id, epoch.number).await.map_err(|error| error.to_string())
+                }
+            }
         };
-        within(FENCED_WITHIN, ended).await.map(|_| ())
+        within(FENCED_WITHIN, ended).await
     }
 }
 
@@ -135,13 +176,25 @@ fn address(layout: &Layout, pod: &Pod) -> String {
     ip.map_or_else(|| layout.api_address(&pod.name_any()), |ip| SocketAddr::new(ip, API_PORT).to_string())
 }
 
+/// The storage node that leads the volume, and its replica.
+fn leader_of<'a>(answers: &'a Answers, id: &str) -> Option<(&'a String, &'a v1::LocalReplica)> {
+    let replicas = answers.iter().flat_map(|(name, answer)| answer.replicas.iter().map(move |replica| (name, replica)));
+    replicas.filter(|(_, replica)| replica.serving && replica.volume_id == id).max_by_key(|(_, replica)| replica.term)
+}
+
+/// The server of a share, or why it has none. `None`: the volume is no share.
+fn share_server(leader: &v1::LocalReplica) -> Option<Result<String, String>> {
+    let unserved = leader.unserved.as_ref().map(|reason| Err(reason.message.clone()));
+    unserved.or_else(|| Some(Ok(server_address(SHARE_POOL, &leader.attached_to)?.to_string())))
+}
+
 /// Combines the answers. Only the leader of a volume knows for certain where it is attached.
 fn judge(kube_node: &str, volume_ids: &[String], nodes: &[(String, String)], answers: &Answers) -> Answer {
     let knows = |answer: &v1::ListReplicasResponse| {
         answer.holders.as_ref().map(|holders| holders.names.iter().any(|name| name == kube_node))
     };
     let agent = if let Some((name, _)) = answers.iter().find(|(_, answer)| knows(answer) == Some(true)) {
-        Presence::Connected(name.clone())
+        Presence::Connected(format!("the storage node {name}"))
     } else if let Some((name, _)) = answers.iter().find(|(_, answer)| knows(answer).is_none()) {
         Presence::Unknown(format!(
             "the storage node {name} does not report the agents that it is connected to: update it"
@@ -152,18 +205,18 @@ fn judge(kube_node: &str, volume_ids: &[String], nodes: &[(String, String)], ans
         Presence::Absent
     };
     let attachment = |id: &String| {
-        let replicas = answers
-            .iter()
-            .flat_map(|(name, answer)| answer.replicas.iter().map(move |replica| (name, replica)))
-            .filter(|(_, replica)| replica.serving && replica.volume_id == *id);
-        let Some((name, replica)) = replicas.max_by_key(|(_, replica)| replica.term) else {
+        let Some((name, replica)) = leader_of(answers, id) else {
             return Attachment::Unknown("it has no leader, and only a leader can fence it".to_owned());
         };
         let Some(held) = replica.holders().into_iter().find(|attachment| attachment.holder == kube_node) else {
             return Attachment::Over;
         };
         let leader = nodes.iter().find(|(node, _)| node == name).map(|(_, address)| address.clone());
-        Attachment::Here(Epoch { volume_id: id.clone(), number: held.epoch, leader: leader.unwrap_or_default() })
+        Attachment::Here(Epoch {
+            volume_id: id.clone(),
+            number: held.epoch,
+            granter: Granter::Leader(leader.unwrap_or_default()),
+        })
     };
     Answer { agent, volumes: volume_ids.iter().map(|id| (id.clone(), attachment(id))).collect() }
 }
@@ -195,7 +248,7 @@ mod tests {
     fn the_leader_of_the_last_term_knows_the_attachment() {
         let old = answer(replica(true, 2, "worker-1", 4), Some(&[]));
         let leader = answer(replica(true, 3, "worker-1", 5), Some(&["worker-2"]));
-        let epoch = Epoch { volume_id: "v".into(), number: 5, leader: "10.0.0.1:7701".into() };
+        let epoch = Epoch { volume_id: "v".into(), number: 5, granter: Granter::Leader("10.0.0.1:7701".into()) };
         assert_eq!(judged(vec![old.clone(), leader]), (Presence::Absent, Attachment::Here(epoch)));
         let elsewhere = answer(replica(true, 3, "worker-2", 6), Some(&[]));
         assert_eq!(judged(vec![old.clone(), elsewhere]).1, Attachment::Over);
@@ -210,7 +263,7 @@ mod tests {
         let with = |holders| answer(replica(true, 3, "", 0), holders);
         assert_eq!(judged(vec![with(Some(&["worker-2"])), with(Some(&[]))]).0, Presence::Absent);
         let connected = judged(vec![with(Some(&[])), with(None), with(Some(&["worker-1"]))]).0;
-        assert_eq!(connected, Presence::Connected("main-2".into()));
+        assert_eq!(connected, Presence::Connected("the storage node main-2".into()));
         assert!(
             matches!(judged(vec![with(Some(&[])), with(None)]).0, Presence::Unknown(why) if why.contains("main-1"))
         );
@@ -223,7 +276,7 @@ mod tests {
             |holder: &str, epoch| v1::Attachment { holder: holder.into(), epoch, access: v1::Access::Writer.into() };
         let attachments = vec![writer("worker-1", 4), writer("worker-2", 5)];
         let shared = answer(v1::LocalReplica { attachments, ..replica(true, 3, "worker-2", 5) }, Some(&[]));
-        let epoch = Epoch { volume_id: "v".into(), number: 4, leader: "10.0.0.0:7701".into() };
+        let epoch = Epoch { volume_id: "v".into(), number: 4, granter: Granter::Leader("10.0.0.0:7701".into()) };
         assert_eq!(judged(vec![shared]).1, Attachment::Here(epoch));
     }
 }

@@ -178,6 +178,7 @@ impl Test {
             qos: None,
             source: Some(VolumeSource { backup: Some(self.source.clone()), ..VolumeSource::default() }),
             encryption: backup.encrypted.then_some(provider),
+            service: None,
         };
         let mut volume = Volume::new(&self.volume, spec);
         volume.labels_mut().insert(LABEL.into(), "true".into());

@@ -1,9 +1,9 @@
 //! Executes the step that a plan chose, and reads the volume again afterwards. I/O.
 
-use holdfast_crds::Volume;
-use holdfast_crds::VolumeStatus;
 use holdfast_crds::names::{VOLUME_FINALIZER, VOLUME_ID};
+use holdfast_crds::{Service, Volume, VolumeStatus};
 use holdfast_types::reason::Reason;
+use holdfast_types::service::share_label;
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};
 use holdfast_wire_api::v1;
 use kube::api::{Api, PostParams};
@@ -123,6 +123,7 @@ fn create_request(desired: &DesiredVolume, running: &Running, object: &Volume) -
     let labels = annotations
         .filter(|(key, value)| key.starts_with("holdfast.dev/pv") && !value.is_empty() && value.len() <= 256)
         .map(|(key, value)| (key.clone(), value.clone()));
+    let labels = labels.chain(object.spec.service.map(|Service::Share| share_label(&desired.name)));
     let source = desired.source.clone().unwrap_or_default();
     v1::CreateVolumeRequest {
         name: desired.name.clone(),

@@ -51,12 +51,12 @@ async fn needed_by(context: &Context, volume: &Volume) -> Result<Option<String>,
 }
 
 /// Finds the volume by its identifier if that is known, since its name may belong to another volume by now; then by
-/// name.
+/// name. The holders of a share are its hosts.
 pub async fn get(client: &Client, desired: &DesiredVolume) -> Result<Option<v1::Volume>, CallError> {
     for id_or_name in desired.known_id.iter().chain([&desired.name]) {
         // A copy of an object has the identifier of the original, whose volume it must neither change nor delete.
         if let Some(volume) = calls::volume(client, id_or_name).await?.filter(|volume| volume.name == desired.name) {
-            return Ok(Some(volume));
+            return Ok(Some(client.with_hosts(volume).await));
         }
     }
     Ok(None)

@@ -89,6 +89,9 @@ pub struct DesiredVolume {
     pub spread: &'static str,
     pub source: Option<VolumeSource>,
     pub is_encrypted: bool,
+    pub is_share: bool,
+    /// The status names a Kubernetes node that has the volume.
+    pub was_attached: bool,
     /// `None`: the volume keeps its current limits.
     pub limits: Option<v1::VolumeLimits>,
     /// Identifier of the volume that belongs to the object, once it is known. A volume with another identifier is not
@@ -244,8 +247,10 @@ pub fn desired(volume: &Volume, default_replicas: i32) -> Result<DesiredVolume, 
         },
         source: spec.source.clone(),
         is_encrypted: spec.encryption.is_some(),
+        is_share: spec.service.is_some(),
         limits: spec.qos.as_ref().map(limits).transpose()?,
         adopted: annotation.is_some(),
+        was_attached: volume.status.as_ref().is_some_and(|status| status.attachment.is_some()),
         known_id: reported.or(annotation).or(noted),
     })
 }
@@ -285,7 +290,7 @@ fn next(
             (Some(volume), _) if volume.attached_to.starts_with(HOLDER_PREFIX) => {
                 Step::Detach { volume_id: volume.volume_id.clone(), epoch: volume.epoch }
             }
-            (Some(volume), _) => match kept(volume).filter(|_| volume.state() != v1::VolumeState::Deleting) {
+            (Some(volume), _) => match kept(desired, volume).filter(|_| volume.state() != v1::VolumeState::Deleting) {
                 Some((reason, message)) => Step::Blocked { reason, message },
                 None => Step::Delete { volume: volume.volume_id.clone() },
             },
@@ -358,7 +363,12 @@ pub fn is_anothers(step: &Step) -> bool {
 }
 
 /// Why the volume cannot be deleted yet: reason and message.
-fn kept(volume: &v1::Volume) -> Option<(Reason, String)> {
+fn kept(desired: &DesiredVolume, volume: &v1::Volume) -> Option<(Reason, String)> {
+    if desired.was_attached && volume.unserved.is_some() {
+        let message = "it was attached when a server last had it: start its servers, or delete it without this check \
+                       with `holdfast volume delete --force`";
+        return Some((Reason::Attached, message.to_owned()));
+    }
     if !volume.attached_to.is_empty() {
         let message = format!(
             "it is attached to {} (epoch {}): delete the pods that use it, and its data is deleted after it is \
@@ -407,6 +417,9 @@ fn exists(desired: &DesiredVolume, volume: &v1::Volume) -> Step {
     // A storage node of a former version ignores the key in a request.
     if desired.is_encrypted && volume.wrapped_key.is_empty() {
         differences.push("no encryption".to_owned());
+    }
+    if desired.is_share != volume.is_share() {
+        differences.push(if desired.is_share { "no share" } else { "a share" }.to_owned());
     }
     let replicas_differ = volume.replicas_wanted != desired.replicas && desired.sets_replicas;
     // A volume that has the same name by chance is not changed.

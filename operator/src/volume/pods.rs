@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_crds::Volume;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
 use tokio::time::Instant;
@@ -14,14 +14,19 @@ use super::error::VolumeError;
 use super::status::{self, Seen};
 use crate::context::{ClaimUsers, Context};
 
-/// How long a list serves volumes whose attachment has not changed. People read the result, and nothing depends on it.
+/// How long a list serves volumes whose attachment has not changed. People read the result, and nothing else depends on it.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 /// Most pods of a namespace that are read.
 const PODS_MAX: u32 = 1000;
 
-/// `None`: they are unknown. Pods are listed only while the volume is attached.
+/// `None`: they are unknown. Pods are listed only while the volume is attached. A share without a server has none
+/// exactly if its claim is gone.
 pub async fn of_volume(context: &Context, object: &Volume, seen: &Seen) -> Result<Option<Vec<String>>, VolumeError> {
     let (Some((namespace, claim)), Some(volume)) = (status::claim(object), &seen.volume) else { return Ok(None) };
+    if volume.unserved.is_some() {
+        let claims = Api::<PersistentVolumeClaim>::namespaced(context.client.clone(), &namespace);
+        return Ok(claims.get_metadata_opt(&claim).await?.is_none().then(Vec::new));
+    }
     if volume.attached_to.is_empty() {
         return Ok(Some(Vec::new()));
     }

@@ -142,6 +142,7 @@ fn requeue(context: &Context, object: &Volume, seen: &Seen, new_status: &VolumeS
         Some(Step::Stuck { .. } | Step::Blocked { .. } | Step::Wait(_)) => RETRY_INTERVAL,
         // An election or a new replica usually takes about a second, and a client is waiting for it.
         _ if is_changing => REQUEUE_WHILE_CHANGING,
+        _ if seen.volume.as_ref().is_some_and(|volume| volume.unserved.is_some()) => RETRY_INTERVAL,
         _ if plan::is_deleting(object) || (seen.usage.is_none() && lacks_usage()) => RETRY_INTERVAL,
         _ => idle_delay(),
     })

@@ -75,6 +75,10 @@ pub fn status(object: &Volume, seen: &Seen, now: Timestamp) -> VolumeStatus {
         // The volume belongs to another object, so nothing of it may enter this status, least of all its identifier.
     } else if let Some(volume) = &seen.volume {
         learn(&mut status, volume, deleting, is_clone(object));
+        if volume.unserved.is_some() && seen.pods.as_ref().is_some_and(Vec::is_empty) {
+            (status.attachment, status.shared_attachments) = (None, Vec::new());
+            status.state.iter_mut().filter(|state| *state == "Attached").for_each(|state| *state = "Detached".into());
+        }
         let restored = seen.restored_bytes.map(u64::cast_signed).max(status.restored_bytes);
         status.restored_bytes = restored.filter(|_| is_restoring(volume));
     } else if deleting {
@@ -125,6 +129,12 @@ fn learn(status: &mut VolumeStatus, volume: &v1::Volume, deleting: bool, shares:
         v1::VolumeState::Deleting => "Deleting",
         v1::VolumeState::Ready if is_restoring(volume) => "Restoring",
         v1::VolumeState::Ready if key.is_some() && status.encryption.is_none() && volume.epoch == 0 => "Creating",
+        // Only its server knows who uses a share, and whether its content can be used at all.
+        v1::VolumeState::Ready if volume.unserved.is_some() => match status.state.as_deref() {
+            Some("Attached") => "Attached",
+            Some("Detached") => "Detached",
+            _ => "Creating",
+        },
         v1::VolumeState::Ready if !volume.attached_to.is_empty() => "Attached",
         v1::VolumeState::Ready => "Detached",
         v1::VolumeState::Creating | v1::VolumeState::Unspecified => "Creating",
@@ -150,6 +160,9 @@ fn learn(status: &mut VolumeStatus, volume: &v1::Volume, deleting: bool, shares:
     }
     if status.snapshots.is_empty() && !shares {
         status.usage = None;
+    }
+    if volume.unserved.is_some() {
+        return;
     }
     let holders = volume.holders();
     status.attachment = holders.last().map(attachment);
@@ -321,6 +334,11 @@ fn judge(seen: &Seen, (deleting, state): (bool, Option<&str>), conditions: &mut 
         );
         conditions.set(condition::NO_REDUNDANCY, true, Reason::TooFewReplicas, message);
     }
+    if let Some(unserved) = volume.unserved.as_ref().filter(|_| !volume.leader_node_id.is_empty()) {
+        let reason = unserved.code.parse().unwrap_or(Reason::NoServer);
+        let message = format!("{}: {}", unserved.message, reason.meanings()[0].action);
+        return conditions.hindered(Place::Volume, Obstacle::new(reason, message));
+    }
     if state == Some("Creating") {
         return conditions.reconciling(Reason::Creating, or(why(), "its replicas are being created"));
     }
@@ -462,5 +480,18 @@ mod tests {
         assert_eq!(condition(&status, "DeletionBlocked"), Some(("True", "Attached")));
         let silent = unreachable(Reason::ClusterNotReady, "it does not exist");
         assert_eq!(condition(&of(&requested, &silent), "DeletionBlocked"), Some(("True", "ClusterNotReady")));
+    }
+
+    #[test]
+    fn a_share_without_a_server_stays_attached_until_its_claim_is_gone() {
+        let unserved = Some(v1::Reason { code: "NoServer".into(), ..v1::Reason::default() });
+        let volume = Some(v1::Volume { unserved, leader_node_id: "a".into(), ..healthy() });
+        let mut seen = Seen { volume, step: Some(Step::Idle), ..Seen::default() };
+        let object = object("status: {state: Attached, attachment: {node: worker, epoch: 1}}");
+        let status = of(&object, &seen);
+        assert_eq!((status.attachment.is_some(), condition(&status, "Ready")), (true, Some(("False", "NoServer"))));
+        seen.pods = Some(Vec::new());
+        let status = of(&object, &seen);
+        assert_eq!((status.attachment, status.state.as_deref()), (None, Some("Detached")));
     }
 }

@@ -9,6 +9,7 @@
 //!    and the tree keeps records and changes in one order. The next server completes what is begun before anything else.
 //! 3. A lock is granted only if every session that may hold one has reported its locks, or has durably ended.
 //! 4. A file that a session may have open keeps a hidden link when it loses its last name.
+//! 5. Once the epoch of a host is revoked, nothing that was sent under it takes effect.
 
 #![forbid(unsafe_code)]
 
@@ -16,6 +17,6 @@ mod record;
 mod server;
 mod tree;
 
-pub use record::{RECORD_BYTES, SESSIONS_MAX};
+pub use record::{Admission, RECORD_BYTES, SESSIONS_MAX};
 pub use server::{Connection, Effect, Failed, SILENT_SECONDS_MAX, Server};
 pub use tree::Tree;

@@ -1,4 +1,4 @@
-//! [`Record`]: what the tree stores about one session.
+//! [`Record`]: what the tree stores about one session, and about one admission.
 //!
 //! Its bytes are a version, the encoding of the protocol, and zeroes up to [`RECORD_BYTES`]. The length never changes, so
 //! that a full file system can still write it.
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// The most hosts that have a share mounted.
 pub const SESSIONS_MAX: usize = 256;
 /// Enough for the longest record, and within one block of ext4's extended attributes.
-pub const RECORD_BYTES: usize = 3840;
+pub const RECORD_BYTES: usize = 4000;
 const VERSION: u8 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +26,24 @@ pub(crate) struct Record {
     pub uses_locks: bool,
     pub slots: [Slot; SLOTS],
     pub begun: Option<(Ticket, Intent)>,
+}
+
+/// The second part of a stored record. It has nothing to do with the session beside it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Grant {
+    /// As in [`Record`].
+    pub volume: u128,
+    /// The latest epoch of the share when this was written, so that none is used twice.
+    pub latest_epoch: u64,
+    pub admission: Option<Admission>,
+}
+
+/// The right of a host to mount the share.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Admission {
+    pub host: String,
+    pub epoch: u64,
+    pub is_read_only: bool,
 }
 
 /// The last change with this slot that has taken effect.
@@ -52,17 +70,17 @@ impl Record {
         Record { index, ..Record::default() }
     }
 
-    pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = encode(&(VERSION, self));
+    pub fn encode(&self, grant: &Grant) -> Vec<u8> {
+        let mut bytes = encode(&(VERSION, self, grant));
         assert!(bytes.len() <= RECORD_BYTES, "the server limits what a record contains");
         bytes.resize(RECORD_BYTES, 0);
         bytes
     }
 
     /// `None` if it is damaged or of a later version.
-    pub fn decode(bytes: &[u8]) -> Option<Record> {
-        let record: Record = decode(bytes.strip_prefix(&[VERSION])?).ok()?;
-        record.begun.as_ref().is_none_or(|(ticket, _)| usize::from(ticket.slot) < SLOTS).then_some(record)
+    pub fn decode(bytes: &[u8]) -> Option<(Record, Grant)> {
+        let (record, grant): (Record, Grant) = decode(bytes.strip_prefix(&[VERSION])?).ok()?;
+        record.begun.as_ref().is_none_or(|(ticket, _)| usize::from(ticket.slot) < SLOTS).then_some((record, grant))
     }
 }
 
@@ -87,6 +105,8 @@ mod tests {
             slots: [Slot { sequence: u64::MAX, node, appends_at: Some(u64::MAX) }; SLOTS],
             begun: Some((Ticket { slot: 31, sequence: u64::MAX }, Intent::Repeat(change))),
         };
-        assert_eq!(Record::decode(&record.encode()), Some(record));
+        let admission = Admission { host: "h".repeat(HOST_BYTES_MAX), epoch: u64::MAX, is_read_only: true };
+        let grant = Grant { volume: u128::MAX, latest_epoch: u64::MAX, admission: Some(admission) };
+        assert_eq!(Record::decode(&record.encode(&grant)), Some((record, grant)));
     }
 }

@@ -1,5 +1,6 @@
 //! [`Server`]: its state, the arrival of requests, and the course of a batch. The modules below have the kinds of work.
 
+mod admissions;
 mod changes;
 mod locks;
 mod queries;
@@ -15,7 +16,7 @@ use holdfast_wire_share::message::{Answer, Call, Hello, Reply, Request};
 
 use self::locks::Locks;
 use self::sessions::Session;
-use crate::record::Record;
+use crate::record::{Admission, Grant, Record};
 use crate::tree::Tree;
 
 /// A session that has been silent for this long is not waited for any more.
@@ -59,6 +60,9 @@ pub struct Server<T> {
     volume: u128,
     /// By the index of their records.
     sessions: BTreeMap<usize, Session>,
+    /// The same, at any index.
+    admissions: BTreeMap<usize, Admission>,
+    latest_epoch: u64,
     /// The connections whose session was welcomed, with its index.
     connections: BTreeMap<Connection, usize>,
     /// What waits for a batch, in the order of its arrival.
@@ -203,6 +207,7 @@ impl<T: Tree> Server<T> {
             }
             (Work::Call { id, call }, Some(index)) => {
                 let result = match call {
+                    Call::Write { .. } | Call::Change { .. } if self.sessions[&index].is_read_only => Err(Errno::ROFS),
                     Call::Write { node, offset, data } => self.write(index, node, offset, &data)?,
                     Call::Change { ticket, change } => self.change(index, ticket, &change)?,
                     Call::Lock { .. } | Call::TestLock { .. } => return self.on_lock(connection, index, id, &call),
@@ -248,8 +253,12 @@ impl<T: Tree> Server<T> {
 
     /// Writes the record of a session, or a free one if there is none.
     fn write_record(&mut self, index: usize) -> Result<(), Failed> {
-        let bytes =
-            self.sessions.get(&index).map_or_else(|| Record::free(index).encode(), |session| session.record.encode());
+        let admission = self.admissions.get(&index).cloned();
+        let grant = Grant { volume: self.volume, latest_epoch: self.latest_epoch, admission };
+        let bytes = match self.sessions.get(&index) {
+            Some(session) => session.record.encode(&grant),
+            None => Record::free(index).encode(&grant),
+        };
         self.batch.record = Some(index);
         Ok(self.tree.write_record(index, &bytes)?)
     }

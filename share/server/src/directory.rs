@@ -1,41 +1,51 @@
-//! [`Directory`]: the one address that agents know of a server. Each of its shares has a process with a port of its own.
+//! [`Directory`]: where agents ask for a share. Each share has a process with a port of its own, on some server.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::TcpListener;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use holdfast_attach_peers::IdentityPaths;
 use holdfast_wire_share::message::{Reply, Request};
 
-use crate::endpoint::{Credentials, Endpoint, EndpointError, Input};
+use crate::endpoint::{Endpoint, EndpointError, Input};
 
-/// For each volume, the port of its share, or why it is not served.
+/// What a directory answers.
+#[derive(Default)]
+pub struct Listing {
+    /// The directories of all servers of the pool.
+    pub servers: Vec<SocketAddr>,
+    /// For each share that another server holds, the directory of that.
+    pub elsewhere: BTreeMap<u128, SocketAddr>,
+    /// For each share of this server, its port or why it is not served.
+    pub own: BTreeMap<u128, Result<u16, String>>,
+}
+
 #[derive(Clone, Default)]
-pub struct Directory(Arc<Mutex<BTreeMap<u128, Result<u16, String>>>>);
+pub struct Directory(Arc<Mutex<Listing>>);
 
 impl Directory {
-    pub fn set(&self, volume: u128, port: Result<u16, String>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(volume, port);
-    }
-
-    pub fn remove(&self, volume: u128) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&volume);
+    pub fn listing(&self) -> MutexGuard<'_, Listing> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Answers agents for as long as the process runs.
     ///
     /// # Errors
     /// The host lacks a resource.
-    pub fn serve(&self, listener: TcpListener, credentials: Credentials) -> Result<Infallible, EndpointError> {
-        let (mut endpoint, _waker) = Endpoint::new(listener, credentials)?;
+    pub fn serve(&self, listener: TcpListener, identity: IdentityPaths) -> Result<Infallible, EndpointError> {
+        let (mut endpoint, _waker) = Endpoint::new(listener, identity)?;
         loop {
             for input in endpoint.receive()? {
                 let Input::Request(connection, Request::Hello(hello)) = input else { continue };
-                let port = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&hello.volume).cloned();
-                let reply = match port.unwrap_or_else(|| Err("the server does not have this share".into())) {
-                    Ok(port) => Reply::Elsewhere { port },
-                    Err(reason) => Reply::Refused { reason },
+                let listing = self.listing();
+                let reply = match (listing.elsewhere.get(&hello.volume), listing.own.get(&hello.volume).cloned()) {
+                    (Some(directory), _) => Reply::Moved { directory: *directory },
+                    (None, Some(Ok(port))) => Reply::Elsewhere { port },
+                    (None, Some(Err(reason))) => Reply::Refused { reason },
+                    (None, None) => Reply::Refused { reason: "no server has taken the share".into() },
                 };
+                endpoint.send(connection, &Reply::Servers { directories: listing.servers.clone() });
                 endpoint.send(connection, &reply);
                 endpoint.close(connection);
             }

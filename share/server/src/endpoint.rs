@@ -6,10 +6,11 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use holdfast_attach_peers::IdentityPaths;
 use holdfast_share_core::Connection;
 use holdfast_wire_share::message::{CALL_BYTES, Reply, Request, SLOTS, WAITERS_MAX, WINDOW_BYTES};
 use holdfast_wire_share::{FRAME_KIND, VERSION, decode, encode, file};
-use holdfast_wire_transport::pki::{Identity, Roots};
+use holdfast_wire_transport::pki::PkiError;
 use holdfast_wire_transport::{
     Class, CloseReason, ConnectionId, Frame, Options, PeerRole, SendError, Transport, TransportError, TransportEvent,
     Versions,
@@ -21,16 +22,12 @@ const TOKENS: std::ops::Range<usize> = 1..1024;
 /// What an agent can have under way: its window and one call beyond, its changes, and its calls that wait for locks.
 const OWED_BYTES_MAX: usize =
     WINDOW_BYTES + (1 + SLOTS) * (file::DATA_BYTES_MAX + CALL_BYTES) + 2 * WAITERS_MAX * CALL_BYTES;
-/// An agent sends something every second.
+/// An agent sends something several times a second.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The certificate of a server, and the authorities that it trusts.
-#[derive(Clone)]
-pub struct Credentials {
-    pub identity: Identity,
-    pub roots: Roots,
-}
+/// Certificates are renewed long before they expire.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointError {
@@ -38,6 +35,8 @@ pub enum EndpointError {
     Poll(#[from] io::Error),
     #[error(transparent)]
     Transport(#[from] TransportError),
+    #[error(transparent)]
+    Certificate(#[from] PkiError),
 }
 
 pub(crate) enum Input {
@@ -49,6 +48,8 @@ pub(crate) struct Endpoint {
     poll: Poll,
     events: Events,
     transport: Transport,
+    identity: IdentityPaths,
+    reload_at: Duration,
     started: Instant,
     agents: BTreeMap<Connection, Agent>,
     connections: BTreeMap<ConnectionId, Connection>,
@@ -58,6 +59,8 @@ pub(crate) struct Endpoint {
 
 struct Agent {
     connection: ConnectionId,
+    /// The one host that it may be, if it has to be admitted.
+    host: Option<Arc<str>>,
     /// The weight of each call whose answer the transport does not have yet, and their sum.
     owed: BTreeMap<u64, usize>,
     owed_bytes: usize,
@@ -67,18 +70,26 @@ struct Agent {
 
 impl Endpoint {
     /// The waker ends a [`Endpoint::receive`].
-    pub fn new(listener: TcpListener, credentials: Credentials) -> Result<(Endpoint, Arc<Waker>), EndpointError> {
+    pub fn new(listener: TcpListener, identity: IdentityPaths) -> Result<(Endpoint, Arc<Waker>), EndpointError> {
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), Token(0))?);
-        let options = Options::new(credentials.identity, credentials.roots, 0, Versions { min: VERSION, max: VERSION });
+        let (certificate, roots) = identity.load()?;
+        let options = Options::new(certificate, roots, 0, Versions { min: VERSION, max: VERSION });
         let mut transport = Transport::new(options, poll.registry(), TOKENS)?;
         transport.listen(listener)?;
-        let (events, started, agents, connections) =
-            (Events::with_capacity(256), Instant::now(), BTreeMap::new(), BTreeMap::new());
-        Ok((
-            Endpoint { poll, events, transport, started, agents, connections, last_connection: 0, inputs: Vec::new() },
-            waker,
-        ))
+        let endpoint = Endpoint {
+            poll,
+            events: Events::with_capacity(256),
+            transport,
+            identity,
+            reload_at: RELOAD_INTERVAL,
+            started: Instant::now(),
+            agents: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            last_connection: 0,
+            inputs: Vec::new(),
+        };
+        Ok((endpoint, waker))
     }
 
     /// Sends what is queued, and waits for input, for a second at most.
@@ -90,6 +101,13 @@ impl Endpoint {
             result => result?,
         }
         let now = self.started.elapsed();
+        if now >= self.reload_at {
+            self.reload_at = now + RELOAD_INTERVAL;
+            // While the files cannot be used, the former certificate stays.
+            if let Ok((certificate, roots)) = self.identity.load() {
+                let _ = self.transport.set_identity(certificate, roots);
+            }
+        }
         self.events.iter().for_each(|event| self.transport.on_ready(event, now));
         self.transport.on_deadline(now);
         while let Some(event) = self.transport.poll() {
@@ -117,12 +135,11 @@ impl Endpoint {
 
     fn on_event(&mut self, event: TransportEvent) {
         match (self.connections.get(&event.connection()).copied(), event) {
-            // These roles may attach any volume. The agent of a Kubernetes node may not, and so may not use any share.
-            (_, TransportEvent::Connected { connection, identity, .. })
-                if matches!(identity.role, PeerRole::Agent | PeerRole::Admin) =>
+            (_, TransportEvent::Connected { connection, identity, holder: host, .. })
+                if matches!(identity.role, PeerRole::Agent | PeerRole::Admin | PeerRole::NodeAgent) =>
             {
                 self.last_connection += 1;
-                let agent = Agent { connection, owed: BTreeMap::new(), owed_bytes: 0, waiting: VecDeque::new() };
+                let agent = Agent { connection, host, owed: BTreeMap::new(), owed_bytes: 0, waiting: VecDeque::new() };
                 self.agents.insert(Connection(self.last_connection), agent);
                 self.connections.insert(connection, Connection(self.last_connection));
             }
@@ -150,6 +167,12 @@ impl Endpoint {
         }
         let request = decode(&received.payload).map_err(|error| error.to_string())?;
         match &request {
+            // The other roles may attach any volume, and so may use any share.
+            Request::Hello(hello)
+                if agent.host.as_deref().is_some_and(|host| host != hello.host || hello.epoch.is_none()) =>
+            {
+                return Err("the agent of a Kubernetes node has to name that node, and its epoch".into());
+            }
             // Answered here, so that a server that waits for its volume does not seem dead.
             Request::Ping => _ = self.transport.send(agent.connection, Class::Control, frame(&Reply::Pong)),
             Request::Call { id, call } => {

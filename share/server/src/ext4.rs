@@ -15,6 +15,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use holdfast_host::mounting::SHARE_RECORDS as HIDDEN_DIRECTORY;
 use holdfast_share_core::{RECORD_BYTES, SESSIONS_MAX, Tree};
 use holdfast_wire_share::file::{Attributes, Change, Node, Query};
 use holdfast_wire_share::message::Answer;
@@ -24,7 +25,6 @@ use rustix::fs::{self, AtFlags, Mode, OFlags, XattrFlags};
 pub(crate) use self::files::Files;
 use crate::sys;
 
-const HIDDEN_DIRECTORY: &str = ".holdfast-share";
 const RECORD: &str = "trusted.holdfast";
 
 #[derive(Debug, thiserror::Error)]
@@ -66,10 +66,23 @@ impl Ext4 {
             }
             Ok((sessions, hidden_links, inodes))
         };
-        let (sessions, hidden_links, inodes) = own_files().map_err(step("create the records of the sessions"))?;
+        let (sessions, hidden_links, inodes) = own_files().map_err(|error| match error {
+            rustix::io::Errno::NOSPC => Ext4Error::Needs("2 MiB of free space and 260 free inodes"),
+            error => step("create the records of the sessions")(error),
+        })?;
         let files = Files::new(root, inodes);
         files.check_access().map_err(step("open a file by its inode, for which CAP_DAC_READ_SEARCH is needed"))?;
         Ok(Ext4 { files: Arc::new(files), sessions, hidden_links, written: BTreeMap::new() })
+    }
+
+    /// Returns a function that grows the file system to a number of bytes while it is in use, and may be called by any
+    /// thread. That needs `CAP_SYS_RESOURCE`.
+    ///
+    /// # Errors
+    /// The process has too many descriptors.
+    pub fn grower(&self) -> io::Result<impl Fn(u64) -> io::Result<()> + Send + use<>> {
+        let directory = self.sessions.try_clone()?;
+        Ok(move |size_bytes: u64| Ok(sys::resize(&directory, size_bytes / 4096)?))
     }
 
     pub(crate) fn files(&self) -> Arc<Files> {

@@ -2,17 +2,21 @@
 //! transport. And the [`Directory`] of a pool, which gives agents the port of each share.
 //!
 //! One thread has the connections, one the state machine, and a few read the data of files. It decides nothing about a
-//! file or a session, and knows nothing of volumes: it gets a directory that is mounted.
+//! file or a session, and knows nothing of volumes: it gets a directory that is mounted, and its device.
 
 #![deny(unsafe_code)]
 
 mod directory;
 mod endpoint;
 mod ext4;
+mod lease;
+mod orders;
 mod serving;
 mod sys;
 
-pub use directory::Directory;
-pub use endpoint::{Credentials, EndpointError};
+pub use directory::{Directory, Listing};
+pub use endpoint::EndpointError;
 pub use ext4::{Ext4, Ext4Error, check_features};
-pub use serving::{ServeError, serve};
+pub use lease::Lease;
+pub use orders::{Order, Status};
+pub use serving::{Inbox, Orders, ServeError, Serving, inbox};

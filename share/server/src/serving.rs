@@ -8,13 +8,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use holdfast_attach_peers::IdentityPaths;
 use holdfast_share_core::{Connection, Effect, Failed, Server};
 use holdfast_wire_share::Errno;
-use holdfast_wire_share::message::{Answer, Reply};
+use holdfast_wire_share::message::{Answer, Reply, Request};
 use mio::Waker;
 
-use crate::endpoint::{Credentials, Endpoint, EndpointError, Input};
+use crate::endpoint::{Endpoint, EndpointError, Input};
 use crate::ext4::{Ext4, Files, errno};
+use crate::lease::Lease;
+use crate::orders::{Order, Status};
 
 /// Reads that wait for the volume at the same time.
 const READERS: usize = 8;
@@ -30,11 +33,14 @@ pub enum ServeError {
     Endpoint(#[from] EndpointError),
     #[error("cannot start a thread")]
     Thread(#[from] io::Error),
+    #[error("cannot read the volume: another server may have taken over")]
+    Lease(#[source] io::Error),
 }
 
 /// What the thread of the state machine gets.
 enum Event {
     Input(Input),
+    Order(Order),
     ReadFailed(Connection, u64, Errno),
     EndpointFailed(EndpointError),
 }
@@ -46,53 +52,85 @@ struct Outbox {
     waker: Arc<Waker>,
 }
 
-/// Serves the share until its file system fails. The process has to end then.
-///
-/// # Errors
-/// Why it has stopped.
-pub fn serve(
-    tree: Ext4,
-    volume: u128,
-    listener: TcpListener,
-    credentials: Credentials,
-) -> Result<Infallible, ServeError> {
-    let files = tree.files();
-    let mut server = Server::start(tree, volume)?;
-    let ((event_sender, events), (effect_sender, effects), (read_sender, reads)) = (channel(), channel(), channel());
-    let (endpoint, waker) = Endpoint::new(listener, credentials)?;
-    let (outbox, reads) = (Outbox { effects: effect_sender, waker }, Arc::new(Mutex::new(reads)));
-    for _ in 0..READERS {
-        let (files, reads, outbox, events) =
-            (Arc::clone(&files), Arc::clone(&reads), outbox.clone(), event_sender.clone());
-        thread::Builder::new().name("read".into()).spawn(move || read_files(&files, &reads, &outbox, &events))?;
+/// What a server needs to start.
+pub struct Serving {
+    pub tree: Ext4,
+    pub lease: Lease,
+    pub volume: u128,
+    pub listener: TcpListener,
+    pub identity: IdentityPaths,
+    pub inbox: Inbox,
+}
+
+/// The way from the pool to a server, which need not have started yet.
+pub struct Orders(Sender<Event>);
+
+/// The other end of [`Orders`].
+pub struct Inbox(Sender<Event>, Receiver<Event>);
+
+pub fn inbox() -> (Orders, Inbox) {
+    let (sender, receiver) = channel();
+    (Orders(sender.clone()), Inbox(sender, receiver))
+}
+
+impl Orders {
+    pub fn send(&self, order: Order) {
+        // This fails only while the process ends.
+        let _ = self.0.send(Event::Order(order));
     }
-    thread::Builder::new().name("connections".into()).spawn(move || run_endpoint(endpoint, &effects, &event_sender))?;
-    let pass_on = |effects: Vec<Effect>| {
-        let (reads, others): (Vec<_>, Vec<_>) =
-            effects.into_iter().partition(|effect| matches!(effect, Effect::Read { .. }));
-        reads.into_iter().for_each(|read| drop(read_sender.send(read)));
-        outbox.send(others);
-    };
-    let mut next_second = Instant::now() + SECOND;
-    loop {
-        let wait =
-            if server.has_work() { Duration::ZERO } else { next_second.saturating_duration_since(Instant::now()) };
-        for event in events.recv_timeout(wait).into_iter().chain(events.try_iter()).take(REQUESTS_PER_TURN) {
-            match event {
-                Event::Input(Input::Request(connection, request)) => server.on_request(connection, request),
-                Event::Input(Input::Closed(connection)) => server.on_closed(connection),
-                Event::ReadFailed(connection, id, errno) => server.on_read_failed(connection, id, errno),
-                Event::EndpointFailed(error) => return Err(error.into()),
+}
+
+impl Serving {
+    /// Serves the share until its file system fails. The process has to end then. `report` gets the answer to each order.
+    ///
+    /// # Errors
+    /// Why it has stopped.
+    pub fn run(self, mut report: impl FnMut(Status)) -> Result<Infallible, ServeError> {
+        let Serving { tree, mut lease, volume, listener, identity, inbox: Inbox(event_sender, events) } = self;
+        let files = tree.files();
+        let mut server = Server::start(tree, volume)?;
+        let ((effect_sender, effects), (read_sender, reads)) = (channel(), channel());
+        let (endpoint, waker) = Endpoint::new(listener, identity)?;
+        let (outbox, reads) = (Outbox { effects: effect_sender, waker }, Arc::new(Mutex::new(reads)));
+        for _ in 0..READERS {
+            let (files, reads, outbox, events) =
+                (Arc::clone(&files), Arc::clone(&reads), outbox.clone(), event_sender.clone());
+            thread::Builder::new().name("read".into()).spawn(move || read_files(&files, &reads, &outbox, &events))?;
+        }
+        thread::Builder::new()
+            .name("connections".into())
+            .spawn(move || run_endpoint(endpoint, &effects, &event_sender))?;
+        let pass_on = |effects: Vec<Effect>| {
+            let (reads, others): (Vec<_>, Vec<_>) =
+                effects.into_iter().partition(|effect| matches!(effect, Effect::Read { .. }));
+            reads.into_iter().for_each(|read| drop(read_sender.send(read)));
+            outbox.send(others);
+        };
+        let mut next_second = Instant::now() + SECOND;
+        loop {
+            let wait =
+                if server.has_work() { Duration::ZERO } else { next_second.saturating_duration_since(Instant::now()) };
+            for event in events.recv_timeout(wait).into_iter().chain(events.try_iter()).take(REQUESTS_PER_TURN) {
+                if !matches!(event, Event::Input(Input::Request(_, Request::Ping))) {
+                    lease.confirm().map_err(ServeError::Lease)?;
+                }
+                match event {
+                    Event::Input(Input::Request(connection, request)) => server.on_request(connection, request),
+                    Event::Input(Input::Closed(connection)) => server.on_closed(connection),
+                    Event::Order(order) => report(order.carry_out(&mut server)?),
+                    Event::ReadFailed(connection, id, errno) => server.on_read_failed(connection, id, errno),
+                    Event::EndpointFailed(error) => return Err(error.into()),
+                }
             }
-        }
-        if Instant::now() >= next_second {
-            server.on_second();
-            next_second = Instant::now() + SECOND;
-        }
-        pass_on(server.take_effects());
-        if server.has_work() {
-            server.run_batch()?;
+            if Instant::now() >= next_second {
+                server.on_second();
+                next_second = Instant::now() + SECOND;
+            }
             pass_on(server.take_effects());
+            if server.has_work() {
+                server.run_batch()?;
+                pass_on(server.take_effects());
+            }
         }
     }
 }

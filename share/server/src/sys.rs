@@ -71,3 +71,11 @@ pub(crate) fn start_writeback(file: impl AsFd) {
     // SAFETY: the call touches no memory of this process.
     unsafe { libc::sync_file_range(file.as_fd().as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
 }
+
+/// Grows the mounted ext4 file system that `file` is on.
+pub(crate) fn resize(file: impl AsFd, blocks: u64) -> Result<()> {
+    /// `EXT4_IOC_RESIZE_FS` of Linux `include/uapi/linux/ext4.h`.
+    const RESIZE: libc::Ioctl = libc::_IOW::<u64>(b'f' as u32, 16);
+    // SAFETY: the kernel reads one integer.
+    checked(unsafe { libc::ioctl(file.as_fd().as_raw_fd(), RESIZE, &raw const blocks) }.into()).map(drop)
+}

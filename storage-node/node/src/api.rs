@@ -16,6 +16,8 @@ mod metrics;
 mod node;
 mod nodes;
 mod origin;
+mod pool_table;
+mod pools;
 mod registration;
 mod registry;
 mod replicas;
@@ -34,6 +36,7 @@ use anyhow::{Context, Result};
 use holdfast_wire_api::channel;
 use holdfast_wire_api::v1::cluster_server::ClusterServer;
 use holdfast_wire_api::v1::node_server::NodeServer;
+use holdfast_wire_api::v1::pools_server::PoolsServer;
 use holdfast_wire_transport::TlsConfigs;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -88,6 +91,7 @@ async fn serve_calls(
     };
     let mut tasks = vec![
         tokio::spawn(registration::keep(Arc::clone(&services))),
+        tokio::spawn(pools::keep(Arc::clone(&services))),
         tokio::spawn(scanning::keep(Arc::clone(&services))),
         tokio::spawn(watch_credentials(Arc::clone(&services), tls_changes)),
     ];
@@ -98,6 +102,7 @@ async fn serve_calls(
     let served = Server::builder()
         .layer(tower::layer::layer_fn(rights::Guard::new))
         .add_service(NodeServer::from_arc(Arc::clone(&services)))
+        .add_service(PoolsServer::new(pools::PoolsService(Arc::clone(&services))))
         .add_service(ClusterServer::from_arc(services))
         .serve_with_incoming_shutdown(channel::incoming(listener, tls), stop)
         .await;

@@ -75,7 +75,7 @@ impl Live {
     pub(crate) fn connected_holders(&self) -> BTreeSet<String> {
         let holder = |(_, _, role): (_, _, &ClientRole)| match role {
             ClientRole::NodeAgent(holder) => Some(holder.to_string()),
-            ClientRole::Agent => None,
+            ClientRole::Agent | ClientRole::Service(_) => None,
         };
         self.router.clients().filter_map(holder).collect()
     }
@@ -217,6 +217,9 @@ impl Live {
                     }
                     (PeerRole::NodeAgent, _, Some(holder)) => {
                         self.router.on_client_connected(connection, ClientRole::NodeAgent(holder));
+                    }
+                    (PeerRole::Service, _, Some(pool)) => {
+                        self.router.on_client_connected(connection, ClientRole::Service(pool));
                     }
                     (role @ (PeerRole::Node | PeerRole::NodeAgent | PeerRole::Mover | PeerRole::Service), ..) => {
                         self.sockets.transport.refuse(connection, &CloseReason::RoleNotAllowed { role });

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use holdfast_storage_node_volume::Volume;
+use holdfast_types::service::server_address;
 use holdfast_wire_protocol::session::{Claim, Epoch, Request};
 
 /// The role of the client at the other end of a connection; decides what the client may do.
@@ -18,6 +19,8 @@ pub enum ClientRole {
     Agent,
     /// May serve attachments of this holder, and cannot attach volumes.
     NodeAgent(Arc<str>),
+    /// The same for the attachments of all servers of this pool.
+    Service(Arc<str>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,7 +34,11 @@ pub(crate) enum Denial {
 }
 
 pub(crate) fn judge(role: &ClientRole, volume: &Volume, request: &Request) -> Result<(), Denial> {
-    let ClientRole::NodeAgent(host) = role else { return Ok(()) };
+    let (ClientRole::NodeAgent(host) | ClientRole::Service(host)) = role else { return Ok(()) };
+    let is_own = |holder: &str| match role {
+        ClientRole::Service(pool) => server_address(pool, holder).is_some(),
+        ClientRole::Agent | ClientRole::NodeAgent(_) => holder == &**host,
+    };
     let epoch = match request {
         Request::Attach { .. } | Request::Lead { claim: Claim::Attaches { .. }, .. } => return Err(Denial::Attach),
         Request::OpenSession { epoch, .. }
@@ -46,7 +53,7 @@ pub(crate) fn judge(role: &ClientRole, volume: &Volume, request: &Request) -> Re
         return Err(Denial::NotGranted { epoch });
     }
     match volume.attachment(epoch) {
-        Some(attachment) if attachment.holder.as_str() != &**host => {
+        Some(attachment) if !is_own(attachment.holder.as_str()) => {
             let (holder, host) = (attachment.holder.to_string(), host.to_string());
             Err(Denial::OtherHolder { epoch, holder, host })
         }
@@ -109,6 +116,21 @@ mod tests {
         assert_eq!(verdicts("b", &volume, 2), vec![Ok(()); 4]);
         let denial = Denial::OtherHolder { epoch: Epoch(2), holder: "b".into(), host: "a".into() };
         assert_eq!(verdicts("a", &volume, 2), vec![Err(denial); 4]);
+    }
+
+    #[test]
+    fn a_server_may_use_only_the_attachments_of_its_pool() {
+        let (mut volume, holder) = (volume(false), Name::new("shares/127.0.0.1:7773/00000001").unwrap());
+        let may = |role: ClientRole, volume: &Volume, epoch| {
+            requests(epoch).map(|request| judge(&role, volume, &request).is_ok())
+        };
+        assert_eq!(may(ClientRole::Service("b".into()), &volume, 2), [false; 4]);
+        volume
+            .apply(3, &Command::Attach { holder, instance: Instance(3), take_over: true }.encode(), &Bytes::new())
+            .unwrap();
+        assert_eq!(may(ClientRole::Service("shares".into()), &volume, 3), [true; 4]);
+        assert_eq!(may(ClientRole::Service("other".into()), &volume, 3), [false; 4]);
+        assert_eq!(may(ClientRole::NodeAgent("shares".into()), &volume, 3), [false; 4]);
     }
 
     #[test]

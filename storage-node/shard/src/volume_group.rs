@@ -219,6 +219,7 @@ impl VolumeGroup {
         self.serving = None;
         self.forget_requests(core);
         let volume = self.volume();
+        core.effects.changed.volumes.insert(volume);
         for client in std::mem::take(&mut self.clients) {
             let reason = session::Refusal::UnknownVolume;
             core.effects.clients.push((client, Reply::Refused { volume, instance: None, reason }));

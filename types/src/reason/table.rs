@@ -806,8 +806,23 @@ reasons! {
             "a volume was deleted completely after the placement was planned"
             => "try again; the leader does so itself";
     }
+    NoServer "NoServer" {
+        [Explain, Refusal, Health, Volume("Reconciling")]
+            "no server serves the share, and its calls wait"
+            => "check the pods of the Deployment `NAME-shares`; without Kubernetes, start the cluster with `--serve share`";
+    }
+    ServerFailed "ServerFailed" {
+        [Explain, Volume("Reconciling")]
+            "the server of the share has failed to serve it, and tries again"
+            => "correct the cause that the message gives";
+    }
+    UnsuitableFileSystem "UnsuitableFileSystem" {
+        [Explain, Volume("Stalled")]
+            "the share was made from a volume whose content a server cannot use"
+            => "create an empty share and copy the files";
+    }
     TooManyHolders "TooManyHolders" {
-        [Refusal] "the volume is shared by 16 hosts, which is the maximum" => "detach it from one of them";
+        [Refusal] "the volume is shared by 16 hosts, or the share by 256, which is the maximum" => "detach it from one of them";
     }
     TooManySnapshots "TooManySnapshots" {
         [Refusal] "the volume has 64 snapshots, which is the maximum" => "delete some";

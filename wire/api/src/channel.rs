@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::http::Places;
 use holdfast_wire_transport::pki::Roots;
-use holdfast_wire_transport::{PeerIdentity, PeerRole, TlsConfigs, enrollment, names, pki};
+use holdfast_wire_transport::{Bearer, PeerRole, TlsConfigs, enrollment, names, pki};
 use hyper_util::rt::TokioIo;
 use rustix::net::sockopt;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
@@ -66,7 +66,7 @@ pub async fn connect(address: &str, tls: &TlsConfigs, deadline: Duration) -> Res
     connect_to(address, NO_NAME, PeerRole::Node, tls.client(), deadline).await
 }
 
-/// Connects to a mover, or with [`PeerRole::NodeAgent`] to the CSI plugin of a host.
+/// Connects to a mover, to a server of a pool, or with [`PeerRole::NodeAgent`] to the CSI plugin of a host.
 ///
 /// # Errors
 /// No server listens at the address, or it has no certificate of this role from a trusted authority.
@@ -175,7 +175,7 @@ async fn dial(
     sockopt::set_tcp_keepintvl(&stream, Duration::from_secs(1))?;
     sockopt::set_tcp_user_timeout(&stream, SILENCE_MAX.as_millis() as u32)?;
     let mut stream = TlsConnector::from(tls).connect(name, BufReader::with_capacity(READ_BYTES, stream)).await?;
-    let PeerIdentity { role, .. } = identity(stream.get_ref().1.peer_certificates())?;
+    let role = bearer(stream.get_ref().1.peer_certificates())?.peer.role;
     if role == expected {
         // In TLS 1.3 the server checks our certificate after our side has finished the handshake. Wait here for its
         // first data: either its first HTTP/2 frame or its alert. Later on, the alert would be an error without a type.
@@ -187,10 +187,10 @@ async fn dial(
     Err(io::Error::new(io::ErrorKind::PermissionDenied, refusal))
 }
 
-fn identity(certificates: Option<&[CertificateDer<'_>]>) -> io::Result<PeerIdentity> {
+fn bearer(certificates: Option<&[CertificateDer<'_>]>) -> io::Result<Bearer> {
     let refused = |reason: String| io::Error::new(io::ErrorKind::PermissionDenied, reason);
     let certificate = certificates.and_then(<[_]>::first).ok_or_else(|| refused("no certificate".into()))?;
-    pki::identity_of(certificate).map_err(|error| refused(error.to_string()))
+    pki::bearer_of(certificate).map_err(|error| refused(error.to_string()))
 }
 
 type Expiry = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
@@ -244,7 +244,7 @@ impl<S: AsyncWrite + Unpin, P: Unpin> AsyncWrite for Certified<S, P> {
 }
 
 /// An accepted connection. [`Connected::connect_info`] gives every request the identity of its caller: a
-/// [`PeerIdentity`], or `()` for callers without a certificate.
+/// [`Bearer`], or `()` for callers without a certificate.
 pub type Accepted<P> = Certified<server::TlsStream<TcpStream>, P>;
 
 impl<P: Clone + Send + Sync + 'static> Connected for Accepted<P> {
@@ -260,7 +260,7 @@ impl<P: Clone + Send + Sync + 'static> Connected for Accepted<P> {
 pub fn incoming(
     listener: TcpListener,
     tls: watch::Receiver<TlsConfigs>,
-) -> ReceiverStream<io::Result<Accepted<PeerIdentity>>> {
+) -> ReceiverStream<io::Result<Accepted<Bearer>>> {
     let trust = tls.clone();
     let distrusted = move |certificate: CertificateDer<'static>| {
         let mut trust = trust.clone();
@@ -281,7 +281,7 @@ pub fn incoming(
 pub fn incoming_of_admins(
     listener: TcpListener,
     tls: impl Fn() -> Option<TlsConfigs> + Send + Sync + 'static,
-) -> ReceiverStream<io::Result<Accepted<PeerIdentity>>> {
+) -> ReceiverStream<io::Result<Accepted<Bearer>>> {
     let tls = Arc::new(tls);
     let trust = Arc::clone(&tls);
     let distrusted = move |certificate: CertificateDer<'static>| {
@@ -300,7 +300,7 @@ pub fn incoming_of_admins(
         distrusted,
         move || Some(tls()?.server()),
         |certificates| {
-            let peer = Some(identity(certificates)?).filter(|peer| peer.role == PeerRole::Admin);
+            let peer = Some(bearer(certificates)?).filter(|bearer| bearer.peer.role == PeerRole::Admin);
             peer.ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, "only the role admin uses this service"))
         },
     )
@@ -317,14 +317,13 @@ pub fn incoming_to_enroll(
 
 type Certificates<'a> = Option<&'a [CertificateDer<'a>]>;
 
-fn judge(certificates: Certificates<'_>) -> io::Result<PeerIdentity> {
-    let peer = identity(certificates)?;
-    match peer.role {
-        PeerRole::Node | PeerRole::Admin | PeerRole::Mover => Ok(peer),
+fn judge(certificates: Certificates<'_>) -> io::Result<Bearer> {
+    let bearer = bearer(certificates)?;
+    match bearer.peer.role {
+        PeerRole::Node | PeerRole::Admin | PeerRole::Mover | PeerRole::Service => Ok(bearer),
         PeerRole::Agent | PeerRole::NodeAgent => {
             Err(io::Error::new(io::ErrorKind::PermissionDenied, "agents do not use the control API"))
         }
-        PeerRole::Service => Err(io::Error::new(io::ErrorKind::PermissionDenied, "servers do not use the control API")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Labels of volumes that several programs use. The cluster does not interpret them.
+//! Labels of volumes that several programs use. That of services is in [`holdfast_types::service`].
 
 use crate::v1;
 
@@ -6,9 +6,6 @@ use crate::v1;
 pub const LINE_LABEL: &str = "holdfast.dev/backup-line";
 /// The backup that is being written to a volume. While the volume has this label, its content is not complete.
 pub const RESTORE_LABEL: &str = "holdfast.dev/restore";
-/// `POOL/NAME/PART`: the volume belongs to a service, such as a share. Only the servers of that pool attach it.
-pub const SERVICE_LABEL: &str = "holdfast.dev/service";
-
 /// The line of a volume's backups: a clone is in the one named after its origin.
 pub fn line_of(volume: &v1::Volume) -> &str {
     let origin = volume.origin_snapshot_id.split_once('@').map(|(origin, _)| origin);

@@ -13,6 +13,7 @@ pub mod cluster_client;
 pub mod http;
 pub mod labels;
 pub mod refusal;
+mod shares;
 
 /// Package `holdfast.v1`. Included and not declared as a module, so that rustfmt does not change generated code.
 #[allow(clippy::all)]

@@ -61,7 +61,9 @@ pub struct Entry {
     pub attributes: Option<Attributes>,
 }
 
-/// As in `struct statfs`, in blocks of 4096 bytes.
+pub const BLOCK_BYTES: u32 = 4096;
+
+/// As in `struct statfs`, in blocks of [`BLOCK_BYTES`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     pub blocks: u64,

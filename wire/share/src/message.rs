@@ -3,6 +3,8 @@
 //! The agent sends `Hello` and waits for `Welcome`. It then reports its open files and locks, sends its unanswered calls
 //! again, and ends that with `Resumed`.
 
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 
 use crate::file::{Attributes, Change, Entry, Node, Query, Usage};
@@ -19,6 +21,11 @@ pub const WINDOW_BYTES: usize = 24 << 20;
 pub const WAITERS_MAX: usize = 16_384;
 /// What any call weighs besides its data.
 pub const CALL_BYTES: usize = 4096;
+
+/// The directory of the server whose API has this address.
+pub fn directory_of(server: SocketAddr) -> SocketAddr {
+    SocketAddr::new(server.ip(), server.port().wrapping_add(1))
+}
 
 /// Identifies one mount of a share on one host; random.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +48,8 @@ pub struct Hello {
     pub session: SessionId,
     /// No server has welcomed this session yet.
     pub is_new: bool,
+    /// The epoch with which the host was admitted. An agent that may attach any volume needs none.
+    pub epoch: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +128,16 @@ pub enum Reply {
         result: Result<Answer, Errno>,
     },
     Pong,
+    /// The directories of all servers of the pool.
+    Servers {
+        directories: Vec<SocketAddr>,
+    },
+    /// The server with this directory holds the share.
+    Moved {
+        directory: SocketAddr,
+    },
+    /// The epoch of the host has ended for good.
+    Revoked,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

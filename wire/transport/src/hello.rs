@@ -8,8 +8,8 @@
 //!  +-------------+-------------+------+----------+------------+-----------+-------+--------+--------+
 //! ```
 //! A longer hello is accepted and its rest ignored, so that later versions can add fields. Cluster is zero if the
-//! sender does not know it. The holder is UTF-8, 1 to 253 bytes for a `node-agent` and empty for any other role. Like
-//! the role and the identifier, it must match the certificate.
+//! sender does not know it. The holder is UTF-8, 1 to 253 bytes for a `node-agent` or a `service`, and empty for any other
+//! role. Like the role and the identifier, it must match the certificate.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_types::id::ClusterId;
@@ -64,7 +64,7 @@ impl Hello {
         let holder = meta.get(HELLO_BYTES..HELLO_BYTES + usize::from(length)).ok_or(FrameError::Malformed)?;
         let holder = std::str::from_utf8(holder).map_err(|_| FrameError::Malformed)?;
         let named = (1..=HOLDER_BYTES_MAX).contains(&holder.len());
-        if versions.min > versions.max || id == 0 || named != (role == PeerRole::NodeAgent) {
+        if versions.min > versions.max || id == 0 || named != role.is_named() {
             return Err(FrameError::Malformed);
         }
         let bearer = Bearer { peer: PeerIdentity { role, id }, holder: named.then(|| holder.into()) };
@@ -138,10 +138,7 @@ mod tests {
     fn hello(role: PeerRole, id: u128) -> Hello {
         Hello {
             versions: Versions { min: 1, max: 3 },
-            bearer: Bearer {
-                peer: PeerIdentity { role, id },
-                holder: (role == PeerRole::NodeAgent).then(|| "worker-01".into()),
-            },
+            bearer: Bearer { peer: PeerIdentity { role, id }, holder: role.is_named().then(|| "worker-01".into()) },
             cluster: ClusterId::from_bytes([0xcc; 16]),
             boot: 0x0405,
         }

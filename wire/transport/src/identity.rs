@@ -21,13 +21,18 @@ pub enum PeerRole {
     /// The process that copies backups. It may read snapshots through the control API, and has no part in this
     /// transport.
     Mover,
-    /// The server of shares: accepts the connections of agents. It has no rights at storage nodes.
+    /// A server of a pool, such as that of the shares. The name of its pool is part of its identity.
     Service,
 }
 
 impl PeerRole {
     const ALL: [PeerRole; 6] =
         [PeerRole::Node, PeerRole::Agent, PeerRole::Admin, PeerRole::NodeAgent, PeerRole::Mover, PeerRole::Service];
+
+    /// Whether a certificate of this role has a name: see [`Bearer::holder`].
+    pub(crate) fn is_named(self) -> bool {
+        matches!(self, PeerRole::NodeAgent | PeerRole::Service)
+    }
 
     pub(crate) fn code(self) -> u8 {
         match self {
@@ -77,7 +82,7 @@ pub const HOLDER_BYTES_MAX: usize = 253;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bearer {
     pub peer: PeerIdentity,
-    /// Set for a `node-agent` only: the one holder of volumes that it may be.
+    /// For a `node-agent` the one holder of volumes that it may be, and for a `service` its pool. Other roles have none.
     pub holder: Option<Arc<str>>,
 }
 

@@ -298,6 +298,11 @@ impl Authority {
         self.sign(subject(PeerIdentity { role: PeerRole::NodeAgent, id }, holder, validity)?)
     }
 
+    /// Like [`Authority::issue`], for the servers of a pool.
+    pub fn issue_service(&self, id: u128, pool: &str, validity: Validity) -> Result<Identity, PkiError> {
+        self.sign(subject(PeerIdentity { role: PeerRole::Service, id }, pool, validity)?)
+    }
+
     /// Like [`Authority::issue`], for a process that accepts connections although it is not a storage node.
     pub fn issue_server(&self, peer: PeerIdentity, validity: Validity) -> Result<Identity, PkiError> {
         let mut params = subject(peer, &peer.to_string(), validity)?;
@@ -354,7 +359,7 @@ pub fn request(key_pem: &str) -> Result<String, PkiError> {
 }
 
 fn subject(peer: PeerIdentity, name: &str, validity: Validity) -> Result<CertificateParams, PkiError> {
-    if peer.role == PeerRole::NodeAgent && !(1..=HOLDER_BYTES_MAX).contains(&name.len()) {
+    if peer.role.is_named() && !(1..=HOLDER_BYTES_MAX).contains(&name.len()) {
         return Err(PkiError::NoHolder);
     }
     let mut params = params(name, validity);
@@ -362,7 +367,7 @@ fn subject(peer: PeerIdentity, name: &str, validity: Validity) -> Result<Certifi
     params.subject_alt_names = vec![SanType::URI(uri)];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    if peer.role == PeerRole::Node {
+    if matches!(peer.role, PeerRole::Node | PeerRole::Service) {
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     }
     params.use_authority_key_identifier_extension = true;
@@ -428,7 +433,7 @@ pub fn validity_in(certificate: &CertificateDer<'_>) -> Result<Validity, PkiErro
 
 fn bearer_in(certificate: &X509Certificate<'_>) -> Result<Bearer, PkiError> {
     let peer = identity_in(certificate)?;
-    if peer.role != PeerRole::NodeAgent {
+    if !peer.role.is_named() {
         return Ok(Bearer { peer, holder: None });
     }
     let mut names = certificate.subject().iter_common_name();

@@ -13,6 +13,7 @@ pub mod packages;
 pub mod prometheus;
 pub mod released;
 pub mod sim;
+pub mod suites;
 pub mod test;
 pub mod tiers;
 pub mod tools;

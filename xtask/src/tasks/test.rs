@@ -9,15 +9,15 @@ use anyhow::Result;
 use crate::offline::{self, path_with_programs};
 use crate::run::Step;
 use crate::tasks::tiers::{self, COMPILED, Obstacles, READY_MADE};
-use crate::tasks::{backup_tools, packages, tools};
+use crate::tasks::{backup_tools, packages, suites, tools};
 use crate::workspace::Workspace;
 
 /// With `nextest` arguments, only the tests that they select run, and no tier is skipped.
 pub fn run(workspace: &Workspace, nextest: &[OsString]) -> Result<()> {
     if nextest.is_empty() {
         run_for_newcomers(workspace)?;
-        let tiers = tiers::names(&COMPILED).collect::<Vec<_>>().join(" and ");
-        eprintln!("== left out: the tests {tiers}, whose servers have to be compiled with Go");
+        let tiers = tiers::names(&COMPILED).collect::<Vec<_>>().join(", ");
+        eprintln!("== left out: the tests {tiers}, whose programs have to be compiled first");
         eprintln!("== left out: the tests that take minutes, such as the searches for planted bugs");
         eprintln!("== left out: the simulator's search, the lanes on Kubernetes, clippy and the other checks");
         eprintln!("== to run everything: cargo xtask verify");
@@ -26,6 +26,7 @@ pub fn run(workspace: &Workspace, nextest: &[OsString]) -> Result<()> {
     tools::provide(workspace, &tools::NEXTEST)?;
     backup_tools::install_python(workspace)?;
     backup_tools::install_s3_server(workspace)?;
+    suites::install(workspace)?;
     nextest_step(workspace, "tests", nextest).run()
 }
 
@@ -47,9 +48,10 @@ pub fn run_the_rest(workspace: &Workspace) -> Result<()> {
     build(workspace)?;
     run_filtered(workspace, "long tests", &Obstacles::find(workspace).filter_for_long_tests())?;
     backup_tools::install_s3_server(workspace)?;
+    suites::install(workspace)?;
     offline::build_programs(workspace)?;
     let obstacles = Obstacles::find(workspace);
-    run_filtered(workspace, "tests with an API server or an S3 server", &obstacles.filter(&COMPILED, &[]))?;
+    run_filtered(workspace, "tests with an API server, an S3 server or a suite", &obstacles.filter(&COMPILED, &[]))?;
     obstacles.report(&COMPILED)
 }
 

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::offline::{CONTROL_PLANE, path_with_programs};
 use crate::run;
-use crate::tasks::backup_tools;
+use crate::tasks::{backup_tools, suites};
 use crate::workspace::Workspace;
 
 /// A group of tests with the same requirement on the host.
@@ -28,8 +28,9 @@ pub const READY_MADE: [Tier; 6] = [
     Tier { name: "needs_python", obstacle: |workspace| not_installed(workspace, backup_tools::PYTHON, "Python 3") },
 ];
 
-/// Tiers whose servers have to be compiled with Go first.
-pub const COMPILED: [Tier; 2] = [
+/// Tiers whose programs have to be compiled first.
+pub const COMPILED: [Tier; 3] = [
+    Tier { name: "needs_suites", obstacle: no_suites },
     Tier { name: "needs_apiserver", obstacle: no_apiserver },
     Tier { name: "needs_s3", obstacle: |workspace| not_installed(workspace, backup_tools::S3_SERVER, "Go") },
 ];
@@ -107,6 +108,10 @@ fn any_of(names: impl Iterator<Item = &'static str>) -> String {
 /// The tests need a control plane of plain processes, and root for a mount of their own.
 fn no_apiserver(workspace: &Workspace) -> Option<String> {
     not_in_path(workspace, &CONTROL_PLANE).or_else(run::not_root)
+}
+
+fn no_suites(workspace: &Workspace) -> Option<String> {
+    not_in_path(workspace, &suites::SUITES.map(|(program, _)| program)).or_else(run::not_root).or_else(no_fuse)
 }
 
 fn not_in_path(workspace: &Workspace, programs: &[&str]) -> Option<String> {

@@ -74,7 +74,7 @@ pub fn provide(workspace: &Workspace, tool: &Tool) -> Result<()> {
     {
         return Ok(());
     }
-    compile(workspace, tool)
+    compile(workspace, tool.package, tool.version, tool.options)
 }
 
 /// Installs a program of a package. Returns false if the host has no client for conda-forge, or the client fails.
@@ -124,12 +124,13 @@ fn prints_recent_version(tool: &Tool, output: &str) -> bool {
     is_named && version[..] >= tool.version_min[..]
 }
 
-fn compile(workspace: &Workspace, tool: &Tool) -> Result<()> {
+/// Installs the programs of a crate. `options`: further arguments of `cargo install`.
+pub fn compile(workspace: &Workspace, package: &str, version: &str, options: &[&str]) -> Result<()> {
     let root = run::tools_directory(workspace);
-    let title = format!("compile {} {} (once, some minutes)", tool.package, tool.version);
-    let mut arguments = vec!["install", "--locked", "--force", "--version", tool.version];
-    arguments.extend(tool.options);
-    arguments.extend(["--root", utf8(&root)?, tool.package]);
+    let title = format!("compile {package} {version} (once, some minutes)");
+    let mut arguments = vec!["install", "--locked", "--force", "--version", version];
+    arguments.extend(options);
+    arguments.extend(["--root", utf8(&root)?, package]);
     let build = workspace.target.join("tools");
     let mut step = Step::cargo(workspace, &title, &arguments).env("CARGO_TARGET_DIR", &build);
     for (variable, value) in PROFILE {

@@ -605,6 +605,9 @@ subjects:
   - kind: ServiceAccount
     name: main-nodes
     namespace: holdfast-system
+  - kind: ServiceAccount
+    name: main-shares
+    namespace: holdfast-system
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -662,6 +665,9 @@ subjects:
     namespace: databases
   - kind: ServiceAccount
     name: fast-nodes
+    namespace: databases
+  - kind: ServiceAccount
+    name: fast-shares
     namespace: databases
 
 ---
@@ -982,7 +988,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: In
-        values: [agent, keeper, csi-node, csi-controller, mover]
+        values: [agent, keeper, csi-node, csi-controller, mover, shares]
   podMetricsEndpoints:
     - port: http
       interval: 30s
@@ -1024,6 +1030,24 @@ spec:
             runbook: docs/operations/monitoring.md#holdfastrequestswait
             summary: I/O of volume {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }} has been stalled for {{ $value | printf "%.0f" }} s
             description: Run holdfast explain volume, and check the log of the agent at {{ $labels.instance }}.
+        - alert: HoldfastShareUnserved
+          expr: max by (volume) (holdfast_volume_unserved) > 0
+          for: 2m
+          labels: { severity: critical }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastshareunserved
+            runbook: docs/operations/monitoring.md#holdfastshareunserved
+            summary: No server serves the share {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }}
+            description: Its pods wait. Run holdfast explain volume to see the cause.
+        - alert: HoldfastShareFull
+          expr: max by (volume) (1 - holdfast_share_available_bytes / holdfast_share_capacity_bytes) > 0.9
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastsharefull
+            runbook: docs/operations/monitoring.md#holdfastsharefull
+            summary: The share {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }} is {{ $value | humanizePercentage }} full
+            description: Raise the size of its claim, or delete files.
         - alert: HoldfastVolumeDegraded
           expr: holdfast_volume_replicas_healthy < holdfast_volume_replicas_wanted
           for: 15m

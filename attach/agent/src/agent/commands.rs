@@ -32,7 +32,7 @@ impl Agent {
                 Err(Failure { code: Code::ShuttingDown, message: "the agent is shutting down".into() })
             }
             Command::MountShare { share } => {
-                let mounted = self.mount_share(share);
+                let mounted = self.mount_share(share).map(|mount| self.controls.enclose(slot, mount));
                 return self.controls.answer(slot, mounted.map(|()| Value::Null));
             }
             Command::StopShare { volume } => {

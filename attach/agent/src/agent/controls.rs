@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::fd::OwnedFd;
 
 use holdfast_attach_control::{Command, Failure};
 use holdfast_types::id::VolumeId;
@@ -119,6 +120,13 @@ impl Controls {
         if let Some(connection) = self.connections.get_mut(&slot) {
             connection.answer(result);
             connection.write();
+        }
+    }
+
+    /// The next answer on this connection has the descriptor.
+    pub fn enclose(&mut self, slot: usize, descriptor: Option<OwnedFd>) {
+        if let Some(connection) = self.connections.get_mut(&slot) {
+            connection.descriptor = descriptor;
         }
     }
 

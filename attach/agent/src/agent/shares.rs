@@ -1,7 +1,7 @@
 //! Mounts shares, continues those of the previous agent, and forgets those that have ended.
 
 use std::error::Error;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 
 use holdfast_attach_control::{Code, Failure, ShareSpec};
 use holdfast_attach_kernel::{loop_device, share_mount};
@@ -14,20 +14,22 @@ use crate::keeper_link::LeftDevice;
 use crate::share::Share;
 
 impl Agent {
-    /// Idempotent. The share is mounted at once, and its calls wait until a server answers.
-    pub(super) fn mount_share(&mut self, spec: ShareSpec) -> Result<(), Failure> {
-        match self.shares.get(&spec.volume) {
-            Some(share) if share.spec == spec => return Ok(()),
-            Some(share) => {
-                let message = format!("it is mounted at {} already: detach it first", share.spec.directory.display());
+    /// The share is mounted at once, and its calls wait until a server answers. Idempotent if the mount has a directory, and
+    /// otherwise returns the mount.
+    pub(super) fn mount_share(&mut self, spec: ShareSpec) -> Result<Option<OwnedFd>, Failure> {
+        match self.shares.get(&spec.volume).map(|share| (&share.spec, &share.spec.directory)) {
+            Some((present, Some(_))) if *present == spec => return Ok(None),
+            Some((_, directory)) => {
+                let place = directory.as_ref().map(|directory| format!("at {} ", directory.display()));
+                let message = format!("it is mounted {}already: detach it first", place.unwrap_or_default());
                 return Err(Failure { code: Code::Exists, message });
             }
             None => {}
         }
         // This thread would wait for another one of this process, which a kill may end first.
-        if let Some(outer) = self.shares.values().find(|share| spec.directory.starts_with(&share.spec.directory)) {
-            let message =
-                format!("the directory is inside the share at {}: choose another", outer.spec.directory.display());
+        let mut others = self.shares.values().filter_map(|share| share.spec.directory.as_ref());
+        if let Some(outer) = others.find(|outer| spec.directory.as_ref().is_some_and(|own| own.starts_with(outer))) {
+            let message = format!("the directory is inside the share at {}: choose another", outer.display());
             return Err(Failure { code: Code::Refused, message });
         }
         let volume = spec.volume;
@@ -48,7 +50,7 @@ impl Agent {
         let (volume, memory) = (spec.volume, left.requests.ok_or(std::io::ErrorKind::NotFound.into()));
         match memory.and_then(|memory| Share::start(spec, left.fuse, memory, self.share_host.clone())) {
             Ok(share) => {
-                tracing::info!(%volume, directory = %share.spec.directory.display(), "adopted the previous agent's share");
+                tracing::info!(%volume, "adopted the previous agent's share");
                 self.shares.insert(volume, share);
             }
             // The memory file may have writes that have returned, so it stays with the keeper for the next attempt.
@@ -66,7 +68,7 @@ impl Agent {
         }
     }
 
-    fn start_share(&mut self, spec: ShareSpec) -> Result<(), Box<dyn Error>> {
+    fn start_share(&mut self, spec: ShareSpec) -> Result<Option<OwnedFd>, Box<dyn Error>> {
         let devices = self.devices.as_mut().ok_or("this agent runs without a keeper and cannot mount shares")?;
         let (fuse, memory) =
             (loop_device::open_fuse()?, Share::create_memory(SessionId(u128::from_le_bytes(random()?)))?);
@@ -76,8 +78,8 @@ impl Agent {
         let mount = share_mount::create(&fuse, DATA_BYTES_MAX as u32)?;
         let share = Share::start(spec.clone(), fuse, memory, self.share_host.clone())?;
         // If this fails, the file system ends with `mount`, and so does the thread.
-        share_mount::attach(&mount, &spec.directory)?;
+        spec.directory.as_ref().map(|directory| share_mount::attach(&mount, directory)).transpose()?;
         self.shares.insert(spec.volume, share);
-        Ok(())
+        Ok(spec.directory.is_none().then_some(mount))
     }
 }

@@ -57,7 +57,7 @@ impl EventLoop {
         let poll = Poll::new()?;
         let waker = Waker::new(poll.registry(), WAKER)?;
         poll.registry().register(&mut SourceFd(&fuse.as_raw_fd()), FUSE, Interest::READABLE)?;
-        let link = ServerLink::new(spec.server, identity, poll.registry(), TRANSPORT)?;
+        let link = ServerLink::new(spec.servers.clone(), identity, poll.registry(), TRANSPORT)?;
         let cached_for = Duration::from_millis(spec.cache_ms.into());
         let page_dropper = PageDropper::new(PAGE_DROPPER);
         Ok((
@@ -96,6 +96,9 @@ impl EventLoop {
                 self.link.on_ready(event, now);
             }
             self.link.turn(now, &mut self.client);
+            if self.link.is_revoked {
+                return Err(io::Error::other("this host is no longer admitted to the share"));
+            }
             if now >= next_second {
                 self.client.on_second();
                 next_second = now + SECOND;

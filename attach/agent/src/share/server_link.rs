@@ -1,4 +1,4 @@
-//! [`ServerLink`]: the connection to the server of a share. It asks the server's directory for the port, and connects again
+//! [`ServerLink`]: the connection to the server of a share. It asks the directories of the pool where that is, and asks again
 //! whenever the server is gone or silent.
 
 use std::collections::VecDeque;
@@ -9,26 +9,35 @@ use std::time::Duration;
 
 use holdfast_attach_peers::IdentityPaths;
 use holdfast_attach_share::Client;
+use holdfast_types::service::SHARE_POOL;
 use holdfast_wire_share::message::{Reply, Request};
 use holdfast_wire_share::{FRAME_KIND, VERSION, decode, encode};
-use holdfast_wire_transport::pki::{Identity, Roots};
 use holdfast_wire_transport::{
     Class, ConnectionId, Frame, Options, PeerRole, SendError, Transport, TransportEvent, Versions,
 };
 use mio::Registry;
 
-const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// The server answers pings also while it waits for its volume.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+use super::directories::Directories;
+
+const PING_INTERVAL: Duration = Duration::from_millis(250);
+/// The server answers pings also while it waits for its volume. A silent one has a successor after about this time.
+const SILENCE_MAX: Duration = Duration::from_millis(1500);
+
+/// The time for an attempt to connect is the first during a take-over, and the second once the pause is at its maximum.
+const CONNECTED_WITHIN: Range<Duration> = Duration::from_millis(750)..Duration::from_secs(2);
 /// The pause before the next attempt doubles from the first to the second.
 const PAUSES: Range<Duration> = Duration::from_millis(10)..Duration::from_millis(500);
 
 pub(super) struct ServerLink {
     transport: Transport,
     identity: IdentityPaths,
-    directory: SocketAddr,
+    directories: Directories,
+    /// The directory that was asked last.
+    directory: Option<SocketAddr>,
     /// The connection, or the attempt under way.
     connection: Option<ConnectionId>,
+    /// When the attempt is given up; `None` once it has succeeded.
+    connected_by: Option<Duration>,
     /// When to ping, or without a connection to try again.
     due_at: Duration,
     pause: Duration,
@@ -36,26 +45,30 @@ pub(super) struct ServerLink {
     waiting: VecDeque<Frame>,
     /// Why the last connection has ended.
     pub reason: String,
+    pub is_revoked: bool,
 }
 
 impl ServerLink {
     pub fn new(
-        directory: SocketAddr,
+        servers: Vec<String>,
         paths: IdentityPaths,
         registry: &Registry,
         tokens: Range<usize>,
     ) -> io::Result<ServerLink> {
-        let (identity, roots) = load(&paths)?;
+        let (identity, roots) = paths.load().map_err(io::Error::other)?;
         let options = Options::new(identity, roots, 0, Versions { min: VERSION, max: VERSION });
         Ok(ServerLink {
             transport: Transport::new(options, registry, tokens).map_err(io::Error::other)?,
             identity: paths,
-            directory,
+            reason: format!("the agent connects to the servers at {}", servers.join(", ")),
+            is_revoked: false,
+            directories: Directories::new(servers),
+            directory: None,
             connection: None,
+            connected_by: None,
             due_at: Duration::ZERO,
             pause: PAUSES.start,
             waiting: VecDeque::new(),
-            reason: format!("the agent connects to the server at {directory}"),
         })
     }
 
@@ -82,7 +95,15 @@ impl ServerLink {
         }
         self.due_at = now + PING_INTERVAL;
         match self.connection.map(|connection| (connection, self.transport.heard_at(connection))) {
-            None => self.connect(self.directory, now),
+            None => {
+                self.directory = self.directories.next();
+                self.directory.into_iter().for_each(|directory| self.connect(directory, now));
+            }
+            Some(_) if self.connected_by.is_some() => {
+                if self.connected_by <= Some(now) {
+                    self.close(now, "it does not accept the connection".into(), client);
+                }
+            }
             Some((_, Some(heard_at))) if heard_at + SILENCE_MAX < now => {
                 self.close(now, "it has become silent".into(), client)
             }
@@ -105,15 +126,31 @@ impl ServerLink {
 
     fn on_event(&mut self, now: Duration, event: TransportEvent, client: &mut Client) -> Result<(), String> {
         match event {
-            TransportEvent::Connected { identity, .. } if identity.role == PeerRole::Service => client.on_connected(),
+            TransportEvent::Connected { identity, holder, .. }
+                if identity.role == PeerRole::Service && holder.as_deref() == Some(SHARE_POOL) =>
+            {
+                self.connected_by = None;
+                client.on_connected();
+            }
             TransportEvent::Connected { identity, .. } => {
-                return Err(format!("its certificate has the role {}", identity.role));
+                return Err(format!(
+                    "its certificate, of the role {}, is not that of a server of shares",
+                    identity.role
+                ));
             }
             TransportEvent::Frame { frame, .. } => match decode(&frame.payload).map_err(|error| error.to_string())? {
                 Reply::Elsewhere { port } => {
                     self.close(now, "it starts".into(), client);
-                    self.connect(SocketAddr::new(self.directory.ip(), port), now);
+                    let holder = self.directory.expect("a directory was asked");
+                    self.directories.on_moved(holder);
+                    self.connect(SocketAddr::new(holder.ip(), port), now);
                 }
+                Reply::Servers { directories } => self.directories.on_listed(directories),
+                Reply::Moved { directory } => {
+                    self.close(now, format!("the server at {directory} holds it"), client);
+                    self.directories.on_moved(directory);
+                }
+                Reply::Revoked => self.is_revoked = true,
                 Reply::Refused { reason } => return Err(reason),
                 reply => {
                     match reply {
@@ -134,14 +171,19 @@ impl ServerLink {
 
     fn connect(&mut self, address: SocketAddr, now: Duration) {
         // The certificate may have been renewed. While its files cannot be used, the former one stays.
-        if let Ok((identity, roots)) = load(&self.identity) {
+        if let Ok((identity, roots)) = self.identity.load() {
             let _ = self.transport.set_identity(identity, roots);
         }
         self.connection = Some(self.transport.connect(address, None, now));
+        self.connected_by =
+            Some(now + if self.pause < PAUSES.end { CONNECTED_WITHIN.start } else { CONNECTED_WITHIN.end });
     }
 
     fn close(&mut self, now: Duration, reason: String, client: &mut Client) {
-        self.reason = format!("the server at {} does not serve the share: {reason}", self.directory);
+        if let Some(directory) = self.directory {
+            self.reason = format!("the server at {directory} does not serve the share: {reason}");
+            self.directories.on_failed(directory);
+        }
         if client.is_served() {
             tracing::warn!(reason = self.reason, "the connection to the server of a share has ended; calls wait");
         }
@@ -150,11 +192,6 @@ impl ServerLink {
         (self.due_at, self.pause) = (now + self.pause, PAUSES.end.min(2 * self.pause));
         client.on_disconnected();
     }
-}
-
-fn load(paths: &IdentityPaths) -> io::Result<(Identity, Roots)> {
-    let identity = Identity::load(&paths.certificate, &paths.key).map_err(io::Error::other)?;
-    Ok((identity, Roots::load(&paths.roots).map_err(io::Error::other)?))
 }
 
 fn frame(request: &Request) -> Frame {

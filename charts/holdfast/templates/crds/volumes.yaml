@@ -155,6 +155,12 @@ spec:
                 minimum: 1.0
                 nullable: true
                 type: integer
+              service:
+                description: What servers make of a volume.
+                enum:
+                - share
+                nullable: true
+                type: string
               size:
                 description: >-
                   Size of the volume, 1 MiB to 64 TiB, rounded up to a multiple of 4 KiB. It can
@@ -231,6 +237,8 @@ spec:
               rule: has(self.source) == has(oldSelf.source)
             - message: "the encryption of a volume cannot be changed: restore a backup of it to another volume"
               rule: has(self.encryption) == has(oldSelf.encryption)
+            - message: "a volume cannot become a share, nor stop being one: clone it"
+              rule: has(self.service) == has(oldSelf.service)
           status:
             description: Observed state of the volume.
             nullable: true

@@ -35,6 +35,22 @@ spec:
             {{- include "holdfast.runbook" (list . "holdfastrequestswait") | nindent 12 }}
             summary: I/O of volume {{ $volume }} has been stalled for {{ `{{ $value | printf "%.0f" }}` }} s
             description: Run holdfast explain volume, and check the log of the agent at {{ `{{ $labels.instance }}` }}.
+        - alert: HoldfastShareUnserved
+          expr: max by (volume) (holdfast_volume_unserved) > 0
+          for: 2m
+          labels: { severity: critical }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfastshareunserved") | nindent 12 }}
+            summary: No server serves the share {{ $volume }}
+            description: Its pods wait. Run holdfast explain volume to see the cause.
+        - alert: HoldfastShareFull
+          expr: max by (volume) (1 - holdfast_share_available_bytes / holdfast_share_capacity_bytes) > 0.9
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfastsharefull") | nindent 12 }}
+            summary: The share {{ $volume }} is {{ `{{ $value | humanizePercentage }}` }} full
+            description: Raise the size of its claim, or delete files.
         - alert: HoldfastVolumeDegraded
           expr: holdfast_volume_replicas_healthy < holdfast_volume_replicas_wanted
           for: 15m

@@ -9,7 +9,7 @@
 use holdfast_crds::names::CSI_DRIVER;
 use serde_json::{Value, json};
 
-use super::hosts::{daemon_set, host_path, trust, with_nbd};
+use super::hosts::{append, daemon_set, host_path, trust, with_nbd, with_wrapping_keys};
 use super::{Inputs, merge, probe};
 use crate::cluster::layout::{
     CSI_CONTROLLER_HTTP_PORT, CSI_NODE_HTTP_PORT, GROUP_SNAPSHOT_API, HOST_API_PORT, SNAPSHOT_API, SNAPSHOT_CLASS,
@@ -318,29 +318,9 @@ fn with_host_api(inputs: &Inputs<'_>, mut spec: Value) -> Value {
     if !inputs.has_own_version() {
         return spec;
     }
-    let mut add = |list: &str, item: Value| {
-        spec.pointer_mut(list).and_then(Value::as_array_mut).expect("it is a list").push(item)
-    };
-    let [arguments, mounts] = ["/containers/0/args", "/containers/0/volumeMounts"];
+    let (mut add, arguments) = (|list, item| append(&mut spec, list, item), "/containers/0/args");
     add(arguments, json!(format!("--host-api=[::]:{HOST_API_PORT}")));
     add(arguments, json!(format!("--agent-pki={}/pki", inputs.layout().agent_dir())));
     add("/containers/0/ports", json!({ "name": "host-api", "containerPort": HOST_API_PORT, "protocol": "TCP" }));
-    let encryption = &inputs.cluster.encryption;
-    if let Some(secret) = &encryption.secret_name {
-        // Optional, so that volumes without encryption do not depend on it.
-        add(
-            "/volumes",
-            json!({ "name": "keys", "secret": { "secretName": secret, "optional": true, "defaultMode": 0o400 } }),
-        );
-        add(mounts, json!({ "name": "keys", "mountPath": "/keys", "readOnly": true }));
-        add(arguments, json!("--wrapping-keys=/keys"));
-    }
-    let sockets = encryption.kms_socket.iter().chain(&encryption.former_kms_sockets);
-    for (number, (directory, socket)) in sockets.filter_map(|path| path.rsplit_once('/')).enumerate() {
-        let name = if number == 0 { "kms".to_owned() } else { format!("kms-{number}") };
-        add("/volumes", host_path(&name, directory, "DirectoryOrCreate"));
-        add(mounts, json!({ "name": name, "mountPath": format!("/{name}") }));
-        add(arguments, json!(format!("--kms-socket=/{name}/{socket}")));
-    }
-    spec
+    with_wrapping_keys(inputs, spec, "--wrapping-keys")
 }

@@ -68,6 +68,35 @@ pub(super) fn with_nbd(inputs: &Inputs<'_>, mut spec: Value) -> Value {
     spec
 }
 
+/// Gives the first container of a pod what unwraps the keys of volumes. `option` names the directory of the Secret.
+pub(super) fn with_wrapping_keys(inputs: &Inputs<'_>, mut spec: Value, option: &str) -> Value {
+    let mut add = |list, item| append(&mut spec, list, item);
+    let [arguments, mounts] = ["/containers/0/args", "/containers/0/volumeMounts"];
+    let encryption = &inputs.cluster.encryption;
+    if let Some(secret) = &encryption.secret_name {
+        // Optional, so that volumes without encryption do not depend on it.
+        add(
+            "/volumes",
+            json!({ "name": "keys", "secret": { "secretName": secret, "optional": true, "defaultMode": 0o400 } }),
+        );
+        add(mounts, json!({ "name": "keys", "mountPath": "/keys", "readOnly": true }));
+        add(arguments, json!(format!("{option}=/keys")));
+    }
+    let sockets = encryption.kms_socket.iter().chain(&encryption.former_kms_sockets);
+    for (number, (directory, socket)) in sockets.filter_map(|path| path.rsplit_once('/')).enumerate() {
+        let name = if number == 0 { "kms".to_owned() } else { format!("kms-{number}") };
+        add("/volumes", host_path(&name, directory, "DirectoryOrCreate"));
+        add(mounts, json!({ "name": name, "mountPath": format!("/{name}") }));
+        add(arguments, json!(format!("--kms-socket=/{name}/{socket}")));
+    }
+    spec
+}
+
+/// `list` is a JSON pointer.
+pub(super) fn append(value: &mut Value, list: &str, item: Value) {
+    value.pointer_mut(list).and_then(Value::as_array_mut).expect("it is a list").push(item);
+}
+
 /// Lets an unprivileged pod use directories of the host where SELinux is enforcing. The kubelet does not label such
 /// directories for containers. Without SELinux, the runtime ignores this.
 pub(super) fn selinux() -> Value {

@@ -40,13 +40,14 @@ fn run(observed: &mut Observed, line: &str) -> String {
             observed.silence = silence(seconds(lasts), company);
         }
         ["agent", "silent", lasts] => observed.agent = Agent::Silent { lasts: seconds(lasts) },
-        ["agent", "connected", to] => observed.agent = Agent::Connected(to.to_owned()),
+        ["agent", "connected", to] => observed.agent = Agent::Connected(format!("the storage node {to}")),
         ["agent", "unknown", ..] => observed.agent = Agent::Unknown(rest(2)),
         ["failover", "off"] => observed.timeout = None,
         ["failover", "after", lasts] => observed.timeout = Some(seconds(lasts)),
         ["volume", handle, "here", number] => {
             let number = number.parse().unwrap();
-            let epoch = Epoch { volume_id: handle.to_owned(), number, leader: "main-main-0".to_owned() };
+            let epoch =
+                Epoch { volume_id: handle.to_owned(), number, granter: Granter::Leader("main-main-0".to_owned()) };
             observed.volumes.insert(handle.to_owned(), Attachment::Here(epoch));
         }
         ["volume", handle, "over"] => drop(observed.volumes.insert(handle.to_owned(), Attachment::Over)),

@@ -240,3 +240,11 @@ fn a_volume_without_a_key_never_passes_as_the_encrypted_one() {
     assert!(matches!(step(ready_volume("a")), Step::Stuck { reason: Reason::AlreadyExists, .. }));
     assert_eq!(step(v1::Volume { wrapped_key: "k".into(), ..ready_volume("a") }), Step::Idle);
 }
+
+#[test]
+fn a_share_without_a_server_is_deleted_only_if_no_node_had_it() {
+    let share = v1::Volume { unserved: Some(v1::Reason::default()), leader_node_id: "n".into(), ..ready_volume("a") };
+    assert_eq!(step(KNOWN, true, Some(&share)), Step::Delete { volume: "a".into() });
+    let attached = "status: {volumeId: a, attachment: {node: worker, epoch: 1}}";
+    assert!(matches!(step(attached, true, Some(&share)), Step::Blocked { reason: Reason::Attached, .. }));
+}

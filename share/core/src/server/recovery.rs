@@ -21,6 +21,8 @@ impl<T: Tree> Server<T> {
             tree,
             volume,
             sessions: BTreeMap::new(),
+            admissions: BTreeMap::new(),
+            latest_epoch: 0,
             connections: BTreeMap::new(),
             queue: VecDeque::new(),
             batch: Batch::default(),
@@ -30,15 +32,17 @@ impl<T: Tree> Server<T> {
             effects: Vec::new(),
         };
         for index in 0..SESSIONS_MAX {
-            match server
-                .tree
-                .record(index)?
-                .map(|bytes| Record::decode(&bytes).ok_or(Failed::Record(index)))
-                .transpose()?
-            {
-                Some(record) if record.session.is_some() => drop(server.sessions.insert(index, Session::new(record))),
-                Some(_) => {}
-                None => server.write_record(index)?,
+            let Some(bytes) = server.tree.record(index)? else {
+                server.write_record(index)?;
+                continue;
+            };
+            let (record, grant) = Record::decode(&bytes).ok_or(Failed::Record(index))?;
+            if record.session.is_some() {
+                server.sessions.insert(index, Session::new(record));
+            }
+            if grant.volume == volume {
+                server.latest_epoch = server.latest_epoch.max(grant.latest_epoch);
+                server.admissions.extend(grant.admission.map(|admission| (index, admission)));
             }
         }
         let indexes: Vec<usize> = server.sessions.keys().copied().collect();

@@ -7,7 +7,7 @@ use holdfast_wire_share::file::Node;
 use holdfast_wire_share::message::{HOST_BYTES_MAX, Hello, Reply};
 
 use super::{Connection, Effect, Failed, SILENT_SECONDS_MAX, Server, checked};
-use crate::record::{Record, SESSIONS_MAX};
+use crate::record::{Admission, Record, SESSIONS_MAX};
 use crate::tree::Tree;
 
 /// The most files that one host has open.
@@ -19,6 +19,7 @@ pub(super) struct Session {
     /// It has reported its open files and locks since its last `Hello`.
     pub is_resumed: bool,
     pub open_files: BTreeSet<Node>,
+    pub is_read_only: bool,
     /// Something has arrived in this second.
     is_heard: bool,
     silent_seconds: u32,
@@ -26,7 +27,14 @@ pub(super) struct Session {
 
 impl Session {
     pub fn new(record: Record) -> Session {
-        Session { record, is_resumed: false, open_files: BTreeSet::new(), is_heard: false, silent_seconds: 0 }
+        Session {
+            record,
+            is_resumed: false,
+            open_files: BTreeSet::new(),
+            is_read_only: false,
+            is_heard: false,
+            silent_seconds: 0,
+        }
     }
 
     pub fn is_silent(&self) -> bool {
@@ -69,9 +77,12 @@ impl<T: Tree> Server<T> {
     pub(super) fn on_hello(&mut self, connection: Connection, hello: Hello) -> Result<(), Failed> {
         let own = Some((hello.session, hello.host.clone()));
         let known = self.sessions.iter().find(|(_, session)| session.record.session == own).map(|(index, _)| *index);
+        let is_named = |admission: &&Admission| Some(admission.epoch) == hello.epoch && admission.host == hello.host;
+        let is_read_only = self.admissions.values().find(is_named).map(|admission| admission.is_read_only);
         let index = match known {
             _ if hello.volume != self.volume => Err(refused("this port serves another share".into())),
             _ if hello.host.len() > HOST_BYTES_MAX => Err(refused("the name of the host is too long".into())),
+            _ if hello.epoch.is_some() && is_read_only.is_none() => Err(Reply::Revoked),
             Some(index) => Ok(index),
             None if hello.is_new => self.begin_session(hello)?,
             None => Err(Reply::Ended),
@@ -81,6 +92,7 @@ impl<T: Tree> Server<T> {
             self.locks.remove_session(index);
             let session = self.sessions.get_mut(&index).expect("it was found or has begun");
             *session = Session::new(std::mem::take(&mut session.record));
+            session.is_read_only = is_read_only.unwrap_or(false);
             self.connections.insert(connection, index);
         }
         self.batch.effects.push(Effect::Reply(connection, index.err().unwrap_or(Reply::Welcome)));
@@ -106,6 +118,11 @@ impl<T: Tree> Server<T> {
         self.write_record(index)
     }
 
+    pub(super) fn session_of(&self, host: &str) -> Option<usize> {
+        let is_of_host = |session: &Session| session.record.session.as_ref().is_some_and(|(_, own)| own == host);
+        self.sessions.iter().find(|(_, session)| is_of_host(session)).map(|(index, _)| *index)
+    }
+
     /// Whether a session that is waited for may have the file open.
     pub(super) fn is_needed(&self, node: Node) -> bool {
         self.sessions.values().any(|session| !session.is_silent() && session.may_have_open(node))
@@ -122,12 +139,9 @@ impl<T: Tree> Server<T> {
 
     /// The new session takes the place of its host's former one, a free place, or that of a silent one.
     fn begin_session(&mut self, hello: Hello) -> Result<Result<usize, Reply>, Failed> {
-        let find = |is_it: &dyn Fn(&Session) -> bool| {
-            self.sessions.iter().find(|(_, session)| is_it(session)).map(|(index, _)| *index)
-        };
-        let former = find(&|session| session.record.session.as_ref().is_some_and(|(_, host)| *host == hello.host));
+        let silent = || self.sessions.iter().find(|(_, session)| session.is_silent()).map(|(index, _)| *index);
         let free = || (0..SESSIONS_MAX).find(|index| !self.sessions.contains_key(index));
-        let Some(index) = former.or_else(free).or_else(|| find(&Session::is_silent)) else {
+        let Some(index) = self.session_of(&hello.host).or_else(free).or_else(silent) else {
             return Ok(Err(refused(format!("{SESSIONS_MAX} hosts have the share mounted: unmount it on one of them"))));
         };
         self.end_session(index)?;

@@ -60,8 +60,8 @@ impl Kernel {
 }
 
 impl Host {
-    pub fn new(number: usize) -> Host {
-        let options = Options { volume: VOLUME, host: format!("host-{number}") };
+    pub fn new(number: usize, epoch: Option<u64>) -> Host {
+        let options = Options { volume: VOLUME, host: format!("host-{number}"), epoch };
         let client = Client::new(options.clone(), SessionId((number as u128) << 64));
         let mut host = Host { kernel: Rc::default(), client, options, records: BTreeMap::new(), incoming: None };
         host.carry_out(None, true);

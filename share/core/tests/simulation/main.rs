@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod admissions;
 mod host;
 mod model;
 mod programs;

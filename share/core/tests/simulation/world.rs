@@ -30,7 +30,7 @@ pub struct World {
     pub model: Model,
     hosts: Vec<Host>,
     prng: Prng,
-    server: Server<Model>,
+    pub server: Server<Model>,
     links: BTreeMap<Connection, Link>,
     /// The connection that each host uses.
     connections: Vec<Option<Connection>>,
@@ -44,7 +44,7 @@ impl World {
         let model = Model::default();
         World {
             has_faults: false,
-            hosts: (0..hosts).map(Host::new).collect(),
+            hosts: (0..hosts).map(|number| Host::new(number, None)).collect(),
             cut_off: BTreeSet::new(),
             server: Server::start(model.clone(), VOLUME).unwrap(),
             model,
@@ -55,6 +55,14 @@ impl World {
             reads: Vec::new(),
             processes: Vec::new(),
         }
+    }
+
+    /// Admits a host, which then mounts the share anew. Returns its epoch.
+    pub fn admit(&mut self, host: usize, is_read_only: bool) -> u64 {
+        self.server.admit(format!("host-{host}"), is_read_only).unwrap();
+        let epoch = self.server.admissions().last().unwrap().epoch;
+        (self.hosts[host], self.connections[host]) = (Host::new(host, Some(epoch)), None);
+        epoch
     }
 
     pub fn process(&mut self, host: usize) -> Process {

@@ -13,7 +13,7 @@ use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::cluster_server::Cluster;
-use holdfast_wire_transport::{PeerIdentity, PeerRole};
+use holdfast_wire_transport::{Bearer, PeerIdentity, PeerRole};
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
@@ -202,7 +202,7 @@ impl Cluster for Services {
     }
 
     async fn register(&self, request: Request<v1::RegisterRequest>) -> Result<Response<v1::RegisterResponse>, Status> {
-        let peer = request.extensions().get::<PeerIdentity>().copied();
+        let peer = request.extensions().get::<Bearer>().map(|bearer| bearer.peer);
         let request = request.into_inner();
         let node: NodeId = convert::parse("node_id", &request.node_id)?;
         if peer != Some(PeerIdentity { role: PeerRole::Node, id: node.as_u128() }) {

@@ -4,6 +4,7 @@ use holdfast_storage_node_metadata::catalogue::{Catalogue, DiskState, ReplicaLoc
 use holdfast_storage_node_metadata::reason::{Explanation, explain_metadata, explain_nodes, explain_volume};
 use holdfast_types::id::DiskId;
 use holdfast_types::reason::Reason;
+use holdfast_types::service::pool_of;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use tonic::{Code, Status};
@@ -31,7 +32,16 @@ async fn cluster(services: &Services, catalogue: &Catalogue) -> Result<Vec<v1::R
     let own = explain_metadata(catalogue).into_iter();
     let planned = own.chain(of_nodes(catalogue, &listed.nodes)).chain(volumes).map(convert::explanation);
     let nodes = listed.nodes.into_iter().flat_map(|node| node.reasons);
-    Ok(listed.catalogue.into_iter().chain(nodes).chain(planned).collect())
+    Ok(listed.catalogue.into_iter().chain(nodes).chain(planned).chain(unserved(services, catalogue).await).collect())
+}
+
+/// The volumes of pools that no server serves.
+async fn unserved(services: &Services, catalogue: &Catalogue) -> impl Iterator<Item = v1::Reason> + use<> {
+    let volumes = catalogue.volumes().iter().filter(|(_, volume)| pool_of(&volume.labels).is_some());
+    let volumes: Vec<_> = volumes.map(|(id, volume)| (*id, volume)).collect();
+    let named =
+        |reason: v1::Reason| v1::Reason { message: format!("{}: {}", reason.subject, reason.message), ..reason };
+    replicas::ask(services, catalogue, &volumes, false).await.into_values().filter_map(|it| it.unserved).map(named)
 }
 
 async fn volume(services: &Services, catalogue: &Catalogue, name: &str) -> Result<Vec<v1::Reason>, Status> {
@@ -50,7 +60,7 @@ async fn volume(services: &Services, catalogue: &Catalogue, name: &str) -> Resul
     let of_nodes = nodes.into_iter().filter(has_replica).flat_map(|node| node.reasons);
     let slow: Vec<v1::Reason> = of_nodes.filter(|reason| reason.code == Reason::NodeSlow.code()).collect();
     let judged = view.replicas.into_iter().filter_map(|replica| replica.reason);
-    Ok(planned.chain(judged).chain(reported).chain(slow).collect())
+    Ok(planned.chain(view.unserved).chain(judged).chain(reported).chain(slow).collect())
 }
 
 async fn node(services: &Services, catalogue: &Catalogue, name: &str) -> Result<Vec<v1::Reason>, Status> {

@@ -3,6 +3,7 @@
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Volume, VolumeState};
 use holdfast_types::id::{DiskId, VolumeId};
 use holdfast_types::reason::Reason;
+use holdfast_types::service::{pool_of, server_address};
 use holdfast_wire_api::refusal::refuse;
 use tonic::{Code, Status};
 
@@ -45,7 +46,9 @@ pub(super) async fn must_be_unused(
 fn check_unused(catalogue: &Catalogue, volume: &Volume, answers: &Answers, force: bool) -> Result<(), Status> {
     let refuse = |reason, message: String| Err(refuse(Code::FailedPrecondition, reason, &message));
     let (name, latest) = (&volume.name, latest_of(volume, answers));
-    let holders = latest.into_iter().flat_map(|latest| latest.holders());
+    // A server holds every volume of its pool, whether anybody uses it or not.
+    let is_server = |holder: &str| pool_of(&volume.labels).is_some_and(|pool| server_address(pool, holder).is_some());
+    let holders = latest.into_iter().flat_map(|latest| latest.holders()).filter(|it| !is_server(&it.holder));
     let holder = holders.map(|attachment| attachment.holder).collect::<Vec<_>>().join(", ");
     let count = latest.map_or(0, |latest| latest.snapshots.len());
     if !holder.is_empty() {

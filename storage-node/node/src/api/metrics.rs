@@ -29,7 +29,12 @@ impl Source for NodeSource {
     async fn metrics(&self) -> Page {
         let (disks, report) = (self.0.disks().await.unwrap_or_default(), self.0.report().await.ok());
         let (name, node) = (&self.0.config.name, self.0.node);
-        page(name, node, self.0.started, &disks, report.filter(|report| !report.disks.is_empty()).as_ref())
+        let report = report.filter(|report| !report.disks.is_empty());
+        let mut page = page(name, node, self.0.started, &disks, report.as_ref());
+        let mut unserved = report.as_ref().map(NodeReport::volumes).unwrap_or_default();
+        unserved.retain(|volume| self.0.pools.unserved(volume).is_some());
+        pools(&mut page, &unserved, self.0.pools.take_overs());
+        page
     }
 }
 
@@ -45,6 +50,16 @@ fn page(name: &str, node: NodeId, started: Instant, disks: &[DiskView], report: 
         plane(&mut page, node, report);
     }
     page
+}
+
+fn pools(page: &mut Page, unserved: &[&VolumeReport], take_overs: u64) {
+    let unserved = unserved.iter().map(|volume| (of(volume), 1.0));
+    page.gauge("holdfast_volume_unserved", "1 for each share that this node leads and that no server serves", unserved);
+    page.counter(
+        "holdfast_node_take_overs_total",
+        "Shares that this node has attached to a server in place of another one",
+        [(Labels::new(), take_overs)],
+    );
 }
 
 /// The series of a disk have its identifier only if the node has several disks.

@@ -207,6 +207,7 @@ impl Node for Services {
                 lagging_replica_ids: volume.lagging.iter().map(ToString::to_string).collect(),
                 repair: Some(health::repair(&volume.repair)),
                 may_vote: replica.may_vote,
+                unserved: self.pools.unserved(volume),
                 rebuilding: replica.rebuilding,
                 rebuilds: volume
                     .rebuilds

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use futures::future::Either;
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
-use holdfast_wire_transport::{PeerIdentity, PeerRole};
+use holdfast_wire_transport::{Bearer, PeerIdentity, PeerRole};
 use tonic::Code;
 use tonic::codegen::{Service, http};
 
@@ -50,6 +50,7 @@ pub const RIGHTS: &[(&str, &[PeerRole])] = &[
     ("/holdfast.v1.Node/ReadSnapshot", READERS),
     ("/holdfast.v1.Node/GetVolumeUsage", ADMIN),
     ("/holdfast.v1.Node/Watch", ADMIN),
+    ("/holdfast.v1.Pools/StandBy", &[PeerRole::Service]),
 ];
 
 fn roles(path: &str) -> &'static [PeerRole] {
@@ -85,7 +86,7 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        let (path, peer) = (request.uri().path(), request.extensions().get::<PeerIdentity>());
+        let (path, peer) = (request.uri().path(), request.extensions().get::<Bearer>().map(|bearer| &bearer.peer));
         if may(path, peer) {
             return Either::Left(self.services.call(request));
         }
@@ -107,7 +108,10 @@ mod tests {
         for (service, text) in [
             ("Cluster", include_str!("../../../../wire/api/proto/holdfast/v1/cluster.proto")),
             ("Node", include_str!("../../../../wire/api/proto/holdfast/v1/node.proto")),
+            ("Pools", include_str!("../../../../wire/api/proto/holdfast/v1/pool.proto")),
         ] {
+            // Servers have that service, not storage nodes.
+            let text = text.split("service Shares").next().unwrap();
             let names = text.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next());
             methods.extend(names.map(|name| format!("/holdfast.v1.{service}/{name}")));
         }

@@ -19,6 +19,7 @@ use tonic::{Code, Status};
 use super::convert;
 use super::duplicates::Duplicates;
 use super::inventory::Inventory;
+use super::pool_table::Pools;
 use super::silent_peers::SilentPeers;
 use super::space::Filling;
 use crate::addresses::Address;
@@ -57,6 +58,7 @@ pub(super) struct Services {
     pub missing: watch::Sender<Vec<String>>,
     pub duplicates: Duplicates,
     pub silent_peers: SilentPeers,
+    pub pools: Pools,
     /// How fast each disk fills; each registration adds a sample.
     filling: Mutex<BTreeMap<DiskId, Filling>>,
 }
@@ -83,6 +85,7 @@ impl Services {
             missing: watch::Sender::default(),
             duplicates: Duplicates::default(),
             silent_peers: SilentPeers::default(),
+            pools: Pools::default(),
             filling: Mutex::default(),
         }
     }

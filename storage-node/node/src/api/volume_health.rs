@@ -60,6 +60,7 @@ pub(super) fn judge_volume(catalogue: &Catalogue, volume: &Volume, view: &mut v1
     .into();
     if let Some(leader) = leader {
         view.leader_node_id.clone_from(&leader.leader_node_id);
+        view.unserved.clone_from(&leader.unserved);
     }
     if let Some(latest) = latest {
         view.epoch = latest.epoch;

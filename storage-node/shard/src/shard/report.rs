@@ -161,6 +161,7 @@ impl Shard {
                 size_bytes: volume.geometry().size_bytes,
                 epoch: volume.epoch(),
                 attachments: volume.attachments().to_vec(),
+                description: volume.description().clone(),
                 lagging: lagging(&group.replica),
                 repair: self.repairs.report(group.replica.group(), self.core.now),
                 rebuilds: group.replica.rebuilds(),

@@ -146,6 +146,7 @@ impl VolumeGroup {
                 core.effects.clients.extend(self.clients.iter().map(resized));
             }
             Outcome::Described => {
+                core.effects.changed.volumes.insert(volume);
                 let limits = self.limits();
                 let limited = |client: &ClientId| (*client, Reply::Limited { volume, limits });
                 core.effects.clients.extend(self.clients.iter().map(limited));

@@ -760,6 +760,9 @@ pub struct LocalReplica {
     /// All holders, in the order of their epochs. Nodes of versions that cannot share volumes leave it empty.
     #[prost(message, repeated, tag = "27")]
     pub attachments: ::prost::alloc::vec::Vec<Attachment>,
+    /// If it is the leader: as in Volume.
+    #[prost(message, optional, tag = "28")]
+    pub unserved: ::core::option::Option<Reason>,
 }
 /// The volume to attach, and its holder.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2422,7 +2425,7 @@ pub struct Volume {
     /// volume is being deleted.
     #[prost(message, repeated, tag = "13")]
     pub replicas: ::prost::alloc::vec::Vec<ReplicaStatus>,
-    /// Labels given at its creation. Holdfast does not interpret them.
+    /// Labels given at its creation. Those that begin with `holdfast.dev/` are reserved.
     #[prost(map = "string, string", tag = "14")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -2448,6 +2451,10 @@ pub struct Volume {
     /// All holders, in the order of their epochs. Nodes of versions that cannot share volumes leave it empty.
     #[prost(message, repeated, tag = "20")]
     pub attachments: ::prost::alloc::vec::Vec<Attachment>,
+    /// Why no server serves the share that this volume is. Absent if one does, if the volume has no leader, or if it is no
+    /// share.
+    #[prost(message, optional, tag = "21")]
+    pub unserved: ::core::option::Option<Reason>,
 }
 /// Rate limits of a volume, enforced on the host that has it attached. Each limit applies independently of the others;
 /// zero means no limit.
@@ -2546,7 +2553,7 @@ pub struct CreateVolumeRequest {
     /// replica.
     #[prost(string, tag = "7")]
     pub spread: ::prost::alloc::string::String,
-    /// Labels for people and programs, such as `kubernetes.io/pv`. Holdfast does not interpret them. At most 8, with 640
+    /// Labels for people and programs, such as `kubernetes.io/pv`. The prefix `holdfast.dev/` is reserved. At most 8, with 640
     /// bytes in total, in printable ASCII without quotes and backslashes.
     #[prost(map = "string, string", tag = "8")]
     pub labels: ::std::collections::HashMap<
@@ -6606,6 +6613,864 @@ pub mod host_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "holdfast.v1.Host";
     impl<T> tonic::server::NamedService for HostServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// The state of a server.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StandByRequest {
+    /// Its name as a holder: `POOL/ADDRESS/LIFE`. POOL is the name in its certificate, ADDRESS that of its API, and LIFE
+    /// differs for each process.
+    #[prost(string, tag = "1")]
+    pub holder: ::prost::alloc::string::String,
+    /// Number of heartbeats that a server of the pool may miss before it is replaced, 2 to 100.
+    #[prost(uint32, tag = "2")]
+    pub patience: u32,
+    /// Number of volumes that it holds.
+    #[prost(uint32, tag = "3")]
+    pub held: u32,
+    /// It has stopped serving, and takes no volume any more.
+    #[prost(bool, tag = "4")]
+    pub leaving: bool,
+    /// The volumes that it has lately failed to serve, by their identifiers.
+    #[prost(map = "string, message", tag = "5")]
+    pub failures: ::std::collections::HashMap<::prost::alloc::string::String, Reason>,
+    /// `revision` of the last answer of this node; zero: there was none.
+    #[prost(uint64, tag = "6")]
+    pub revision: u64,
+}
+/// What the node knows of the pool.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StandByResponse {
+    /// Changes whenever `pool` does.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// Absent if the request has the same revision.
+    #[prost(message, optional, tag = "2")]
+    pub pool: ::core::option::Option<PoolView>,
+}
+/// A pool, as one storage node sees it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PoolView {
+    /// The volumes of the pool that this node leads.
+    #[prost(message, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<PoolVolume>,
+    /// The servers that it hears, by their names as holders.
+    #[prost(string, repeated, tag = "2")]
+    pub servers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The control APIs of all storage nodes.
+    #[prost(string, repeated, tag = "3")]
+    pub api_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A volume of a pool.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PoolVolume {
+    /// Identifier of the volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Name of the volume.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Term of its leader. Of two reports, the one with the higher term is the later one.
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+    /// Name of its holder; empty: it is not attached.
+    #[prost(string, tag = "4")]
+    pub holder: ::prost::alloc::string::String,
+    /// Epoch of the holder, or else the latest one.
+    #[prost(uint64, tag = "5")]
+    pub epoch: u64,
+    /// Size in bytes.
+    #[prost(uint64, tag = "6")]
+    pub size_bytes: u64,
+    /// As in Volume.
+    #[prost(string, tag = "7")]
+    pub wrapped_key: ::prost::alloc::string::String,
+    /// The nodes with its replicas.
+    #[prost(message, repeated, tag = "8")]
+    pub replicas: ::prost::alloc::vec::Vec<NodeAddress>,
+}
+/// The share concerned.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetShareRequest {
+    /// Identifier of its volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+}
+/// The host to admit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdmitRequest {
+    /// Identifier of the share's volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// The name in the certificate of its agent, 1 to 253 bytes.
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
+    /// It may only read.
+    #[prost(bool, tag = "3")]
+    pub read_only: bool,
+}
+/// The admission to end.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeRequest {
+    /// Identifier of the share's volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// As in ShareStatus.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+}
+/// The state of a share.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShareStatus {
+    /// The admitted hosts, in the order of their epochs. A share counts these itself, apart from those of its volume.
+    #[prost(message, repeated, tag = "1")]
+    pub admissions: ::prost::alloc::vec::Vec<Attachment>,
+    /// The hosts whose agents are connected.
+    #[prost(string, repeated, tag = "2")]
+    pub connected_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Size of its file system in bytes.
+    #[prost(uint64, tag = "3")]
+    pub capacity_bytes: u64,
+    /// Bytes that files can still get.
+    #[prost(uint64, tag = "4")]
+    pub available_bytes: u64,
+}
+/// Generated client implementations.
+pub mod pools_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// What a storage node does for pools: sets of equal servers, each of which holds some volumes of the pool. Only for role
+    /// service.
+    #[derive(Debug, Clone)]
+    pub struct PoolsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl PoolsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> PoolsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PoolsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            PoolsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// The heartbeat of a server, which it sends to every storage node every 100 ms. The node attaches each volume of the
+        /// pool that it leads to a server that it hears, and to another one when that falls silent.
+        pub async fn stand_by(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StandByRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StandByResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Pools/StandBy",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Pools", "StandBy"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod pools_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with PoolsServer.
+    #[async_trait]
+    pub trait Pools: std::marker::Send + std::marker::Sync + 'static {
+        /// The heartbeat of a server, which it sends to every storage node every 100 ms. The node attaches each volume of the
+        /// pool that it leads to a server that it hears, and to another one when that falls silent.
+        async fn stand_by(
+            &self,
+            request: tonic::Request<super::StandByRequest>,
+        ) -> std::result::Result<tonic::Response<super::StandByResponse>, tonic::Status>;
+    }
+    /// What a storage node does for pools: sets of equal servers, each of which holds some volumes of the pool. Only for role
+    /// service.
+    #[derive(Debug)]
+    pub struct PoolsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> PoolsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for PoolsServer<T>
+    where
+        T: Pools,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.Pools/StandBy" => {
+                    #[allow(non_camel_case_types)]
+                    struct StandBySvc<T: Pools>(pub Arc<T>);
+                    impl<T: Pools> tonic::server::UnaryService<super::StandByRequest>
+                    for StandBySvc<T> {
+                        type Response = super::StandByResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StandByRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Pools>::stand_by(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StandBySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for PoolsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.Pools";
+    impl<T> tonic::server::NamedService for PoolsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod shares_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// What a server of shares does for the CSI controller and the operator. Only for role admin. A server that does not
+    /// serve the share now refuses with UNAVAILABLE and `NoServer`.
+    #[derive(Debug, Clone)]
+    pub struct SharesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl SharesClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> SharesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SharesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SharesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the state of a share. Changes nothing.
+        pub async fn get_share(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetShareRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShareStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Shares/GetShare",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Shares", "GetShare"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lets the agent of a Kubernetes node mount a share, and returns once that is durable. Safe to repeat: a host that is
+        /// admitted with this access keeps its epoch. Refused with RESOURCE_EXHAUSTED and `TooManyHolders` for the 257th host.
+        pub async fn admit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AdmitRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShareStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Shares/Admit");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Shares", "Admit"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends an admission: afterwards nothing that its host has sent takes effect, and its locks are free. Succeeds if the
+        /// epoch has already ended.
+        pub async fn revoke(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevokeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShareStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Shares/Revoke",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Shares", "Revoke"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod shares_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with SharesServer.
+    #[async_trait]
+    pub trait Shares: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the state of a share. Changes nothing.
+        async fn get_share(
+            &self,
+            request: tonic::Request<super::GetShareRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShareStatus>, tonic::Status>;
+        /// Lets the agent of a Kubernetes node mount a share, and returns once that is durable. Safe to repeat: a host that is
+        /// admitted with this access keeps its epoch. Refused with RESOURCE_EXHAUSTED and `TooManyHolders` for the 257th host.
+        async fn admit(
+            &self,
+            request: tonic::Request<super::AdmitRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShareStatus>, tonic::Status>;
+        /// Ends an admission: afterwards nothing that its host has sent takes effect, and its locks are free. Succeeds if the
+        /// epoch has already ended.
+        async fn revoke(
+            &self,
+            request: tonic::Request<super::RevokeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShareStatus>, tonic::Status>;
+    }
+    /// What a server of shares does for the CSI controller and the operator. Only for role admin. A server that does not
+    /// serve the share now refuses with UNAVAILABLE and `NoServer`.
+    #[derive(Debug)]
+    pub struct SharesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> SharesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SharesServer<T>
+    where
+        T: Shares,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.Shares/GetShare" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetShareSvc<T: Shares>(pub Arc<T>);
+                    impl<T: Shares> tonic::server::UnaryService<super::GetShareRequest>
+                    for GetShareSvc<T> {
+                        type Response = super::ShareStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetShareRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Shares>::get_share(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetShareSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Shares/Admit" => {
+                    #[allow(non_camel_case_types)]
+                    struct AdmitSvc<T: Shares>(pub Arc<T>);
+                    impl<T: Shares> tonic::server::UnaryService<super::AdmitRequest>
+                    for AdmitSvc<T> {
+                        type Response = super::ShareStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AdmitRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Shares>::admit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AdmitSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Shares/Revoke" => {
+                    #[allow(non_camel_case_types)]
+                    struct RevokeSvc<T: Shares>(pub Arc<T>);
+                    impl<T: Shares> tonic::server::UnaryService<super::RevokeRequest>
+                    for RevokeSvc<T> {
+                        type Response = super::ShareStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RevokeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Shares>::revoke(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RevokeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SharesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.Shares";
+    impl<T> tonic::server::NamedService for SharesServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
     "holdfast/v1/common.proto",
     "holdfast/v1/node.proto",
     "holdfast/v1/cluster.proto",
     "holdfast/v1/enrollment.proto",
     "holdfast/v1/mover.proto",
     "holdfast/v1/host.proto",
+    "holdfast/v1/pool.proto",
     "kms/v2/api.proto",
 ];
 const GENERATED: [&str; 2] = ["holdfast.v1.rs", "v2.rs"];

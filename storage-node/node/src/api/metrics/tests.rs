@@ -29,6 +29,7 @@ fn report() -> ShardReport {
         volumes: vec![VolumeReport {
             volume,
             name: "data".into(),
+            description: Default::default(),
             slow: Vec::new(),
             replica: leader(group, peer),
             size_bytes: 1 << 20,
@@ -99,7 +100,10 @@ fn view(number: u8) -> DiskView {
 
 #[test]
 fn the_reference_describes_every_metric() {
-    let text = page("node-0", node(), Instant::now(), &[view(0)], Some(&NodeReport { disks: vec![report()] })).text();
+    let report = NodeReport { disks: vec![report()] };
+    let mut page = page("node-0", node(), Instant::now(), &[view(0)], Some(&report));
+    pools(&mut page, &report.volumes(), 0);
+    let text = page.text();
     holdfast_testkit_released::reference::check(
         "metrics.md",
         "storage node",

@@ -1,0 +1,83 @@
+//! The service `Shares`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_share_server::{Order, Status as ShareStatus};
+use holdfast_types::reason::Reason;
+use holdfast_wire_api::refusal::refuse;
+use holdfast_wire_api::v1::shares_server::{Shares, SharesServer};
+use holdfast_wire_api::{channel, v1};
+use holdfast_wire_share::file::BLOCK_BYTES;
+use holdfast_wire_share::message::HOST_BYTES_MAX;
+use tokio::net::TcpListener;
+use tonic::{Code, Request, Response, Status};
+
+use crate::server::Server;
+
+/// Time for a share that starts, or that waits for its volume.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+type Answer = Result<Response<v1::ShareStatus>, Status>;
+
+pub(crate) async fn serve(server: Arc<Server>, listener: TcpListener) {
+    let config = server.config.clone();
+    let incoming = channel::incoming_of_admins(listener, move || config.tls().ok());
+    let service = tonic::transport::Server::builder().add_service(SharesServer::from_arc(server));
+    let ended = service.serve_with_incoming(incoming).await;
+    tracing::error!(?ended, "the API of this server has failed");
+    std::process::exit(1);
+}
+
+#[tonic::async_trait]
+impl Shares for Server {
+    async fn get_share(&self, request: Request<v1::GetShareRequest>) -> Answer {
+        self.answer(&request.get_ref().volume_id, Order::Report).await
+    }
+
+    async fn admit(&self, request: Request<v1::AdmitRequest>) -> Answer {
+        let v1::AdmitRequest { volume_id, host, read_only } = request.into_inner();
+        if !(1..=HOST_BYTES_MAX).contains(&host.len()) {
+            let message = format!("host: 1 to {HOST_BYTES_MAX} bytes are expected");
+            return Err(refuse(Code::InvalidArgument, Reason::InvalidArgument, &message));
+        }
+        let answer = self.answer(&volume_id, Order::Admit { host: host.clone(), is_read_only: read_only }).await?;
+        let admissions = &answer.get_ref().admissions;
+        if admissions.iter().all(|admission| admission.holder != host) {
+            let message =
+                format!("{} hosts use the share, which is the maximum: end its pods on one", admissions.len());
+            return Err(refuse(Code::ResourceExhausted, Reason::TooManyHolders, &message));
+        }
+        Ok(answer)
+    }
+
+    async fn revoke(&self, request: Request<v1::RevokeRequest>) -> Answer {
+        self.answer(&request.get_ref().volume_id, Order::Revoke { epoch: request.get_ref().epoch }).await
+    }
+}
+
+impl Server {
+    async fn answer(&self, volume_id: &str, order: Order) -> Answer {
+        let invalid = |_| refuse(Code::InvalidArgument, Reason::InvalidArgument, "volume_id: it is no identifier");
+        let status = tokio::time::timeout(ANSWER_WITHIN, self.order(volume_id.parse().map_err(invalid)?, order)).await;
+        status.ok().flatten().map(|status| Response::new(share_status(status))).ok_or_else(|| {
+            let message = format!("the server at {} does not serve the share yet", self.config.listen);
+            refuse(Code::Unavailable, Reason::NoServer, &message)
+        })
+    }
+}
+
+pub(crate) fn share_status(ShareStatus { admissions, connected_hosts, usage }: ShareStatus) -> v1::ShareStatus {
+    let admissions = admissions.into_iter().map(|admission| v1::Attachment {
+        holder: admission.host,
+        epoch: admission.epoch,
+        access: if admission.is_read_only { v1::Access::Reader } else { v1::Access::Writer }.into(),
+    });
+    let (blocks, available_blocks) = usage.map_or((0, 0), |usage| (usage.blocks, usage.available_blocks));
+    v1::ShareStatus {
+        admissions: admissions.collect(),
+        connected_hosts,
+        capacity_bytes: blocks * u64::from(BLOCK_BYTES),
+        available_bytes: available_blocks * u64::from(BLOCK_BYTES),
+    }
+}

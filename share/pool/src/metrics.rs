@@ -1,0 +1,64 @@
+//! The probes and metrics of a server.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use holdfast_share_server::Order;
+use holdfast_wire_api::http::{Labels, Page, Source};
+use holdfast_wire_api::v1;
+
+use crate::api::share_status;
+use crate::server::Server;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+impl Source for Server {
+    /// A restart would repair neither a share nor the storage nodes.
+    async fn health(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn readiness(&self) -> Result<(), String> {
+        if self.standby.is_heard() { Ok(()) } else { Err("no storage node hears this server".into()) }
+    }
+
+    async fn metrics(&self) -> Page {
+        let volumes = self.standby.view().borrow().volumes.clone();
+        let own = volumes.into_iter().filter(|(_, volume)| volume.holder == self.standby.holder());
+        let shares = join_all(own.map(async |(id, volume)| {
+            let status = tokio::time::timeout(ANSWER_WITHIN, self.order(id, Order::Report)).await;
+            (vec![("volume", id.to_string()), ("name", volume.name)], status.ok().flatten().map(share_status))
+        }))
+        .await;
+        page(&shares)
+    }
+}
+
+/// `None`: the share has not answered.
+fn page(shares: &[(Labels, Option<v1::ShareStatus>)]) -> Page {
+    let each = |value: fn(&v1::ShareStatus) -> u64| -> Vec<(Labels, f64)> {
+        shares.iter().filter_map(|(labels, status)| Some((labels.clone(), value(status.as_ref()?) as f64))).collect()
+    };
+    let mut page = Page::new();
+    let served = shares.iter().map(|(labels, status)| (labels.clone(), f64::from(u8::from(status.is_some()))));
+    page.gauge("holdfast_share_served", "Whether a share that this server holds has answered within 2 s", served);
+    page.gauge("holdfast_share_capacity_bytes", "Size of the share's file system", each(|it| it.capacity_bytes));
+    page.gauge("holdfast_share_available_bytes", "Space that its files can still get", each(|it| it.available_bytes));
+    let hosts = each(|status| status.connected_hosts.len() as u64);
+    page.gauge("holdfast_share_connected_hosts", "Hosts that have the share mounted and are connected", hosts);
+    page
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_testkit_released::reference;
+
+    use super::*;
+
+    #[test]
+    fn the_reference_describes_every_metric() {
+        let labels = vec![("volume", String::new()), ("name", String::new())];
+        let text = page(&[(labels, Some(v1::ShareStatus::default()))]).text();
+        reference::check("metrics.md", "server of shares", &reference::metrics(&text, include_str!("metrics.rs")));
+    }
+}

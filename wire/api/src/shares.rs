@@ -1,0 +1,88 @@
+//! The hosts of a share. Its volume is attached to a server, which admits the hosts and counts their epochs itself.
+
+use std::time::Duration;
+
+use holdfast_types::reason::{Reason, ReasonCode};
+use holdfast_types::service::{SHARE_POOL, pool_of, server_address};
+use holdfast_wire_transport::PeerRole;
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
+
+use crate::cluster_client::{CallError, Client};
+use crate::labels::RESTORE_LABEL;
+use crate::v1;
+use crate::v1::shares_client::SharesClient;
+
+/// Longer than a server waits for a share that starts.
+const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+
+/// Storage nodes of a former version give no reason, and attach no share.
+const NOT_TAKEN: &str = "no server has taken it yet; if storage nodes are being updated, that has to finish first";
+
+impl v1::Volume {
+    pub fn is_share(&self) -> bool {
+        pool_of(&self.labels) == Some(SHARE_POOL)
+    }
+
+    /// The address of the server that holds the share.
+    ///
+    /// # Errors
+    /// None does.
+    pub fn share_server(&self) -> Result<String, CallError> {
+        let address = server_address(SHARE_POOL, &self.attached_to).filter(|_| self.unserved.is_none());
+        address.map(|address| address.to_string()).ok_or_else(|| {
+            let why = self.unserved.as_ref().map_or(NOT_TAKEN, |reason| &reason.message);
+            CallError::Refused {
+                code: Code::Unavailable,
+                reason: Some(ReasonCode::Known(Reason::NoServer)),
+                message: format!("share {}: {why}", self.name),
+            }
+        })
+    }
+}
+
+impl Client {
+    /// Replaces the server of a share, as its holder, by the hosts that it has admitted. If those are unknown, there are
+    /// none, and `unserved` says why. Other volumes stay as they are.
+    pub async fn with_hosts(&self, mut volume: v1::Volume) -> v1::Volume {
+        let is_of_server = volume.attached_to.is_empty() || server_address(SHARE_POOL, &volume.attached_to).is_some();
+        let is_complete = volume.state() == v1::VolumeState::Ready && !volume.labels.contains_key(RESTORE_LABEL);
+        if !(volume.is_share() && is_of_server && is_complete) {
+            return volume;
+        }
+        let status = match volume.share_server() {
+            Ok(server) => self.share(&server, &volume.volume_id).await.map_err(|error| error.to_string()),
+            Err(_) => Err(NOT_TAKEN.to_owned()),
+        };
+        volume.attachments = status.map(|status| status.admissions).unwrap_or_else(|message| {
+            let code = Reason::NoServer.code().into();
+            volume.unserved.get_or_insert(v1::Reason { code, message, ..v1::Reason::default() });
+            Vec::new()
+        });
+        let latest = volume.attachments.last().cloned().unwrap_or_default();
+        v1::Volume { attached_to: latest.holder, epoch: latest.epoch, ..volume }
+    }
+
+    /// This and the following calls fail if the server is unreachable, or does not serve the share now.
+    pub async fn share(&self, server: &str, volume_id: &str) -> Result<v1::ShareStatus, CallError> {
+        let request = v1::GetShareRequest { volume_id: volume_id.to_owned() };
+        answer(self.shares_at(server).await?.get_share(request).await)
+    }
+
+    pub async fn admit(&self, server: &str, request: v1::AdmitRequest) -> Result<v1::ShareStatus, CallError> {
+        answer(self.shares_at(server).await?.admit(request).await)
+    }
+
+    pub async fn revoke(&self, server: &str, volume_id: &str, epoch: u64) -> Result<(), CallError> {
+        let request = v1::RevokeRequest { volume_id: volume_id.to_owned(), epoch };
+        answer(self.shares_at(server).await?.revoke(request).await).map(drop)
+    }
+
+    async fn shares_at(&self, server: &str) -> Result<SharesClient<Channel>, CallError> {
+        self.process(server, PeerRole::Service, ANSWER_WITHIN).await.map(SharesClient::new)
+    }
+}
+
+fn answer<T>(result: Result<Response<T>, Status>) -> Result<T, CallError> {
+    result.map(Response::into_inner).map_err(|status| CallError::refused(&status))
+}

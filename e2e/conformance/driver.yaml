@@ -39,10 +39,9 @@ DriverInfo:
     groupSnapshot: true
     pvcDataSource: true
     capacity: true
-    # A file system is used on one node at a time,
-    RWX: false
-    capReadOnlyMany: false
-    # and on any: there is no place that a pod could be kept from.
+    RWX: true
+    capReadOnlyMany: true
+    # A volume can be used on any node.
     topology: false
     singleNodeVolume: false
     # kubelet changes the group.

@@ -62,6 +62,8 @@ pub enum Lane {
     Sanity,
     /// Each process of Holdfast is killed while a pod writes
     Kills,
+    /// Pods on three nodes write to one shared file system while the node of its server is killed
+    Shares,
     /// Holdfast is restarted and upgraded, nodes are drained and the API server stops while a pod writes
     Faults,
     /// Kubernetes nodes stop, or hang and recover

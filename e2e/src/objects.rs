@@ -24,13 +24,15 @@ pub enum Mode {
     Ext4,
     Xfs,
     Block,
+    /// A file system that pods on several nodes use.
+    Share,
 }
 
 impl Mode {
     /// The StorageClass of `e2e/values.yaml`.
     fn class(self) -> &'static str {
         match self {
-            Mode::Ext4 | Mode::Block => "holdfast",
+            Mode::Ext4 | Mode::Block | Mode::Share => "holdfast",
             Mode::Xfs => "holdfast-xfs",
         }
     }
@@ -57,7 +59,7 @@ pub fn claim(name: &str, mode: Mode, size: &str, source: Option<&Value>) -> Resu
         "metadata": {"name": name},
         "spec": {
             "storageClassName": mode.class(),
-            "accessModes": ["ReadWriteOnce"],
+            "accessModes": [if mode == Mode::Share { "ReadWriteMany" } else { "ReadWriteOnce" }],
             "volumeMode": if mode == Mode::Block { "Block" } else { "Filesystem" },
             "resources": {"requests": {"storage": size}},
             "dataSource": source,
@@ -68,11 +70,17 @@ pub fn claim(name: &str, mode: Mode, size: &str, source: Option<&Value>) -> Resu
 /// A writer on a claim, on a certain Kubernetes node or on any. It is a StatefulSet with one pod, which Kubernetes
 /// starts on another node if its node is lost.
 pub fn writer(claim: &str, mode: Mode, image: &str, node: Option<&str>) -> Result<StatefulSet> {
-    let labels = json!({"app": "writer", "writer": claim});
-    let log = format!("{LOGS}/{claim}.log");
+    named_writer(claim, claim, mode, image, node)
+}
+
+/// A writer that is not named like its claim. On a share, its file has its name.
+pub fn named_writer(name: &str, claim: &str, mode: Mode, image: &str, node: Option<&str>) -> Result<StatefulSet> {
+    let labels = json!({"app": "writer", "writer": name});
+    let log = format!("{LOGS}/{name}.log");
+    let file = format!("/volume/{}", if mode == Mode::Share { name } else { "data" });
     let (path, mount) = match mode {
-        Mode::Ext4 | Mode::Xfs => (
-            "/volume/data",
+        Mode::Ext4 | Mode::Xfs | Mode::Share => (
+            file.as_str(),
             json!({"volumeMounts": [
             {"name": "volume", "mountPath": "/volume"}, {"name": "logs", "mountPath": LOGS}]}),
         ),
@@ -102,7 +110,7 @@ pub fn writer(claim: &str, mode: Mode, image: &str, node: Option<&str>) -> Resul
             {"name": "logs", "hostPath": {"path": LOGS, "type": "DirectoryOrCreate"}},
         ],
     });
-    stateful_set(claim, &labels, &pod)
+    stateful_set(name, &labels, &pod)
 }
 
 /// A pod that opens connections to these addresses and sends nothing.

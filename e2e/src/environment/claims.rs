@@ -114,7 +114,7 @@ impl Environment<'_> {
 
     /// Deletes the logs of the claims' writers. Otherwise, logs of an interrupted run would be read as those of this
     /// run.
-    async fn forget_progress(&self, claims: &[&str]) -> Result<()> {
+    pub async fn forget_progress(&self, claims: &[&str]) -> Result<()> {
         let logs: Vec<String> = claims.iter().map(|claim| format!("{LOGS}/{claim}.log")).collect();
         self.on_workers(&format!("rm -f {}", logs.join(" "))).await
     }

@@ -1,6 +1,6 @@
 //! Runs the conformance tests of Kubernetes for storage drivers, unchanged, against the installed driver.
 //!
-//! The capabilities that Holdfast declares are in `e2e/conformance`, in `driver.yaml` and `xfs.yaml`. The lane also
+//! The capabilities that Holdfast declares are in `e2e/conformance`, in three files. The lane also
 //! fails if a spec is skipped for a reason that does not follow from these files.
 
 use std::fs;
@@ -13,11 +13,18 @@ use crate::environment::Environment;
 use crate::lanes::Cases;
 use crate::specs::{Excuse, Specs};
 
-/// The declared capabilities. The second file is for the specs that cannot pass with the storage class of the first
-/// one. The reason is explained there.
-const DEFINITIONS: [&str; 2] = ["driver.yaml", "xfs.yaml"];
-const CHOSEN: &str = r"(\[Driver: csi|volume-expand|support expansion|capacity provides)";
-const PASSED_BY: &str = r"\[Driver: csi.*(volume-expand|support expansion|capacity provides)";
+/// The declared capabilities. Each of the further files explains what it is for.
+const DEFINITIONS: [&str; 3] = ["driver.yaml", "xfs.yaml", "shares.yaml"];
+const CHOSEN: &str = concat!(
+    r"(\[Driver: csi|\[Driver: xfs.*(volume-expand|support expansion|capacity provides)",
+    r"|\[Driver: shares.*(Dynamic PV \(default fs\).* (subPath|fsgroupchangepolicy|volume-expand|volumes|volumeIO) ",
+    r"|Dynamic Snapshot \(delete policy\).* snapshottable .*persistent))"
+);
+/// The specs of `xfs.yaml`, and those that need a share with xfs.
+const PASSED_BY: &str = concat!(
+    r"\[Driver: csi.*(volume-expand|support expansion|capacity provides)",
+    r"|\(xfs\).*(ROX mode|single volume from pods on different node)"
+);
 /// A spec whose pods need images that exist only in a container registry. `build` creates the images of all other
 /// specs.
 const OF_REGISTRY: &str = "any volume data source";
@@ -32,7 +39,7 @@ const LABELS: &str = "!Disruptive && !Flaky && \
                       Feature: isSubsetOf {VolumeAttributesClass, VolumeGroupSnapshot, VolumeSnapshotDataSource, \
                       VolumeSourceXFS}";
 
-const EXCUSES: [Excuse; 13] = [
+const EXCUSES: [Excuse; 11] = [
     Excuse {
         reason: "InlineVolumeAttributes",
         why: "CSI inline volumes are not supported: volumes exist independently of pods",
@@ -40,14 +47,6 @@ const EXCUSES: [Excuse; 13] = [
     Excuse {
         reason: "test for expansion",
         why: "CSI inline volumes are not supported: volumes exist independently of pods",
-    },
-    Excuse {
-        reason: "ROX access mode",
-        why: "ReadOnlyMany is supported for raw devices only, and the suite can declare it only together with file systems",
-    },
-    Excuse {
-        reason: "doesn't support RWX",
-        why: "ReadWriteMany is supported for raw devices only, and the suite can declare it only together with file systems",
     },
     Excuse { reason: "performance test options", why: "performance of a test cluster is not meaningful" },
     Excuse { reason: "covered by block volume case", why: "the suite tests it with a raw volume" },
@@ -103,6 +102,7 @@ async fn conformance(environment: &Environment<'_>) -> Result<()> {
         "--".to_owned(),
         format!("-storage.testdriver={}", drivers[0]),
         format!("-storage.testdriver={}", drivers[1]),
+        format!("-storage.testdriver={}", drivers[2]),
         // Files that the definitions name are relative to this directory.
         format!("-repo-root={}", definitions.display()),
     ];

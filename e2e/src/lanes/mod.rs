@@ -13,6 +13,7 @@ mod recovery;
 mod sanity;
 mod scale;
 mod shards;
+mod shares;
 mod smoke;
 mod snapshots;
 mod startup;
@@ -50,6 +51,7 @@ pub async fn run(run: &Run) -> Result<()> {
                 Lane::Smoke => smoke::run(&cases).await,
                 Lane::Sanity => sanity::run(&cases).await,
                 Lane::Kills => faults::run_kills(&cases).await,
+                Lane::Shares => shares::run(&cases).await,
                 Lane::Faults => faults::run(&cases).await,
                 Lane::Node => node::run(&cases).await,
                 Lane::Failover => failover::run(&cases).await,

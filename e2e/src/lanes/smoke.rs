@@ -96,7 +96,7 @@ async fn grown(environment: &Environment<'_>, claim: &str, mode: Mode) -> Result
         let pod = format!("{claim}-0");
         let question = match mode {
             // A file system uses some space of its device for itself.
-            Mode::Ext4 | Mode::Xfs => "df --block-size=1 --output=size /volume | tail -n 1",
+            Mode::Ext4 | Mode::Xfs | Mode::Share => "df --block-size=1 --output=size /volume | tail -n 1",
             Mode::Block => "blockdev --getsize64 /dev/volume",
         };
         let words = ["exec", "--namespace", WORK, &pod, "--", "sh", "-c", question];

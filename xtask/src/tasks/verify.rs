@@ -13,7 +13,7 @@ use crate::tasks::{alerts, chart, e2e, packages, test, tools};
 use crate::workspace::Workspace;
 
 /// The lanes that every change must pass. The others take too long, and run with `cargo xtask e2e`.
-const LANES: [&str; 3] = ["smoke", "sanity", "kills"];
+const LANES: [&str; 4] = ["smoke", "sanity", "kills", "shares"];
 /// Number of seeds for the simulator. They take two to four minutes on two idle processors.
 const SEEDS: &str = "300";
 /// The scripts that run the checks and tests.

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::fio;
 use crate::jobs::{JOBS, Job};
+use crate::turns::median;
 use crate::volume::{Access, NAME, Volume, start_cluster};
-use crate::{fio, median};
 
 const MIB: f64 = 1_048_576.0;
 const SLOT_BYTES: f64 = 65_536.0;

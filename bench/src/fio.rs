@@ -83,6 +83,12 @@ pub fn run(target: &dyn Target, job: &Job, dir: &Path, size_mib: u64, length: Du
     })
 }
 
+/// Runs a job whose options are all given, and returns its reads and writes per second.
+pub fn rate(target: &dyn Target, dir: &Path, size_mib: u64, options: &str) -> Result<f64> {
+    let report = fio(target, dir, size_mib, 1, &options.split(' ').map(str::to_owned).collect::<Vec<_>>())?;
+    ["read", "write"].into_iter().map(|way| report[way]["iops"].as_f64().context("fio's report has no rate")).sum()
+}
+
 /// Runs one job and returns its report.
 fn fio(target: &dyn Target, dir: &Path, size_mib: u64, depth: u32, arguments: &[String]) -> Result<Value> {
     let output = dir.join("fio.json");

@@ -10,13 +10,16 @@ mod backup;
 mod ceph;
 mod failover;
 mod fio;
+mod gluster;
 mod jobs;
 mod pgbench;
 mod processes;
 mod report;
 mod scale;
 mod shards;
+mod shares;
 mod targets;
+mod turns;
 mod volume;
 
 use std::path::{Path, PathBuf};
@@ -32,6 +35,7 @@ use crate::processes::Usage;
 use crate::report::{BASELINE, DEVICE, ENCRYPTED, MOUNTED, Measured, Report, SOCKET, Transactions};
 use crate::scale::Scale;
 use crate::targets::{Local, Nbdkit, Target};
+use crate::turns::in_turn;
 use crate::volume::{Access, Volume};
 
 #[derive(Parser)]
@@ -85,6 +89,9 @@ struct Arguments {
     /// Instead measure with many volumes, with large ones, or with several shards
     #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer"])]
     scale: Option<Scale>,
+    /// Instead measure a share beside GlusterFS and ext4 on a volume, and a shared device; needs root
+    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale"])]
+    shares: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -114,6 +121,13 @@ fn main() -> Result<()> {
     }
     if let Some(scale) = arguments.scale {
         return scale::run(scale, dir, holdfast, Duration::from_secs(arguments.seconds.into()), arguments.turns);
+    }
+    if arguments.shares {
+        let Arguments { size_mib, turns, seconds, only, .. } = &arguments;
+        return shares::run(
+            holdfast,
+            &shares::Options { dir, size_mib: *size_mib, turns: *turns, seconds: *seconds, only },
+        );
     }
     let report = compare(dir, &arguments)?;
     if arguments.json {
@@ -193,21 +207,4 @@ fn measure(target: &dyn Target, job: &'static Job, dir: &Path, arguments: &Argum
     let result = fio::run(target, job, dir, arguments.size_mib, length)?;
     let used = Usage::now(&target.processes()?)?.since(&before);
     Ok(Measured { job, target: target.name(), result, used })
-}
-
-/// Runs on each target in turn, several times, and returns for each the run with the median rate. For an even number of
-/// runs, that is the slower one of the two in the middle.
-fn in_turn<T, R>(targets: &[T], turns: u32, run: impl Fn(&T) -> Result<R>, rate: impl Fn(&R) -> f64) -> Result<Vec<R>> {
-    let mut runs: Vec<Vec<R>> = targets.iter().map(|_| Vec::new()).collect();
-    for _ in 0..turns {
-        for (target, runs) in targets.iter().zip(&mut runs) {
-            runs.push(run(target)?);
-        }
-    }
-    Ok(runs.into_iter().map(|runs| median(runs, &rate)).collect())
-}
-
-fn median<R>(mut runs: Vec<R>, figure: impl Fn(&R) -> f64) -> R {
-    runs.sort_by(|one, other| figure(one).total_cmp(&figure(other)));
-    runs.swap_remove((runs.len() - 1) / 2)
 }

@@ -78,6 +78,11 @@ pub fn resident_mib(pid: u32) -> Result<f64> {
     memory_mib(pid, "VmRSS:")
 }
 
+/// Resident memory in MiB, with a page that several processes have, such as one of their program, divided among them.
+pub fn proportional_mib(pid: u32) -> Option<f64> {
+    Some(number_in(Path::new(&format!("/proc/{pid}/smaps_rollup")), "Pss:")? as f64 / 1024.0)
+}
+
 /// The most resident memory that the process has had, in MiB.
 pub fn peak_mib(pid: u32) -> Result<f64> {
     memory_mib(pid, "VmHWM:")
@@ -89,8 +94,12 @@ fn memory_mib(pid: u32, field: &str) -> Result<f64> {
 }
 
 fn status_number(process: &Path, field: &str) -> Option<u64> {
-    let status = fs::read_to_string(process.join("status")).ok()?;
-    status.lines().find_map(|line| line.strip_prefix(field))?.split_whitespace().next()?.parse().ok()
+    number_in(&process.join("status"), field)
+}
+
+fn number_in(file: &Path, field: &str) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    text.lines().find_map(|line| line.strip_prefix(field))?.split_whitespace().next()?.parse().ok()
 }
 
 /// Runs a program to its end, and returns its output.

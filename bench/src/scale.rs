@@ -14,8 +14,9 @@ use serde_json::Value;
 use crate::jobs::JOBS;
 use crate::processes::{Usage, of_cluster, output, peak_mib, resident_mib};
 use crate::targets::over_nbd;
+use crate::turns::in_turn;
 use crate::volume::{Access, Volume, start_cluster};
-use crate::{backup, fio, in_turn, shards};
+use crate::{backup, fio, shards};
 
 const TIB_MIB: u64 = 1 << 20;
 const WRITERS: usize = 50;

@@ -10,11 +10,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use holdfast_testkit_cluster::{Cluster, wait_for};
 
+use crate::fio;
 use crate::jobs::{JOBS, Job};
 use crate::processes::{output, thread_seconds};
 use crate::targets::over_nbd;
+use crate::turns::in_turn;
 use crate::volume::start_cluster;
-use crate::{fio, in_turn};
 
 const SHARDS: [usize; 3] = [1, 2, 4];
 const VOLUMES: usize = 4;

@@ -75,6 +75,18 @@ tests:
               summary: The share 7a is 95% full
               description: Raise the size of its claim, or delete files.
 
+  - name: a share moves to another server, and is full only for a while
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_volume_unserved{volume="7a", instance="a"}', values: "0 1 0x38"}
+      - {series: 'holdfast_share_available_bytes{volume="7a", instance="a"}', values: "50 5x9 50x29"}
+      - {series: 'holdfast_share_capacity_bytes{volume="7a", instance="a"}', values: "100x40"}
+    alert_rule_test:
+      - {eval_time: 1m30s, alertname: HoldfastShareUnserved, exp_alerts: []}
+      - {eval_time: 5m, alertname: HoldfastShareUnserved, exp_alerts: []}
+      - {eval_time: 10m, alertname: HoldfastShareFull, exp_alerts: []}
+      - {eval_time: 20m, alertname: HoldfastShareFull, exp_alerts: []}
+
   - name: another replica becomes the leader
     interval: 30s
     input_series:

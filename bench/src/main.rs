@@ -8,10 +8,12 @@
 
 mod backup;
 mod ceph;
+mod etcd;
 mod failover;
 mod fio;
 mod gluster;
 mod jobs;
+mod keyspaces;
 mod pgbench;
 mod processes;
 mod report;
@@ -92,6 +94,9 @@ struct Arguments {
     /// Instead measure a share beside GlusterFS and ext4 on a volume, and a shared device; needs root
     #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale"])]
     shares: bool,
+    /// Instead measure a keyspace beside three members of etcd; needs the program etcd
+    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares"])]
+    keyspaces: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -111,6 +116,16 @@ fn main() -> Result<()> {
         None => builder.tempdir()?,
     };
     let (dir, holdfast) = (dir.path(), &arguments.holdfast);
+    if arguments.keyspaces {
+        let length = Duration::from_secs(arguments.seconds.into());
+        return keyspaces::run(&keyspaces::Options {
+            dir,
+            holdfast,
+            turns: arguments.turns,
+            length,
+            only: &arguments.only,
+        });
+    }
     fio::require(&["fio"])?;
     if arguments.backup {
         let stores = builder.tempdir_in(arguments.stores.as_deref().unwrap_or(dir))?;

@@ -15,6 +15,11 @@ pub const DEVICE: &str = "volume, device";
 pub const MOUNTED: &str = "volume, ext4";
 pub const ENCRYPTED: &str = "encrypted";
 
+/// Whether a figure has reached its bound.
+pub fn verdict(holds: bool) -> &'static str {
+    if holds { "ok" } else { "MISSED" }
+}
+
 /// One job on one target: the run with the median rate.
 pub struct Measured {
     pub job: &'static Job,

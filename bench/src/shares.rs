@@ -14,6 +14,7 @@ use holdfast_testkit_cluster::{Cluster, processes_naming, signal, wait_for};
 use crate::fio;
 use crate::gluster::Gluster;
 use crate::processes::{Process, of_cluster, output, proportional_mib};
+use crate::report::verdict;
 use crate::targets::Target;
 use crate::turns::{in_turn, median};
 use crate::volume::start_cluster;
@@ -139,10 +140,6 @@ impl Options<'_> {
         }
         Ok(())
     }
-}
-
-fn verdict(holds: bool) -> &'static str {
-    if holds { "ok" } else { "MISSED" }
 }
 
 fn new_directory(parent: &Path) -> Result<PathBuf> {

@@ -96,9 +96,12 @@ pub struct StorageClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub csi: Option<CsiPlacement>,
     /// The servers of shares: the volumes of claims that are `ReadWriteMany` or `ReadOnlyMany` and have a file system. They
-    /// run only while there is a share.
+    /// run only while there is a share, are privileged, and see the files of encrypted shares.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shares: Option<ShareServers>,
+    pub shares: Option<PoolServers>,
+    /// The servers of Keyspaces. They run only while there is a keyspace, and see the keys and values of encrypted ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keyspaces: Option<PoolServers>,
     /// Storage nodes whose disks are still on Kubernetes nodes after Kubernetes was installed anew. Only for `devices` and
     /// `hostPath`, and only when this object is created; it can be removed once the cluster is ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -140,11 +143,11 @@ pub struct CsiPlacement {
     pub controller_resources: Option<ResourceRequirements>,
 }
 
-/// The servers of shares, at most one per Kubernetes node. They are privileged, and see the files of encrypted shares.
+/// The servers of shares or of keyspaces, at most one of each per Kubernetes node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct ShareServers {
-    /// Number of servers. Each share is served by one of them. Default: one for each storage node, up to 3.
+pub struct PoolServers {
+    /// Number of servers. Each share or keyspace is served by one of them. Default: one for each storage node, up to 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 32))]
     pub servers: Option<i32>,

@@ -19,6 +19,7 @@ mod backup;
 mod backup_store;
 mod cluster;
 pub mod describe;
+mod keyspace;
 pub mod names;
 mod node;
 pub mod pods;
@@ -34,8 +35,11 @@ pub use backup_store::{
 };
 pub use cluster::{
     Capacity, CsiPlacement, Defaults, DeletionPolicy, Disruption, Encryption, FormerMember, HostPathDisk, MemberStatus,
-    Members, NodeGroup, PodFailover, PodMetadata, RawDevice, Security, ShareServers, Storage, StorageCluster,
+    Members, NodeGroup, PodFailover, PodMetadata, PoolServers, RawDevice, Security, Storage, StorageCluster,
     StorageClusterSpec, StorageClusterStatus, Update, UpdateType, VolumeClaimDisk, VolumeCounts,
+};
+pub use keyspace::{
+    Keyspace, KeyspaceDeletionPolicy, KeyspaceSource, KeyspaceSourceKind, KeyspaceSpec, KeyspaceStatus, KeyspaceTls,
 };
 pub use node::{StorageDisk, StorageDiskSpec, StorageDiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
 pub use schedule::{

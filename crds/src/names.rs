@@ -13,6 +13,16 @@ pub const SHARES_DIRECTORY_PORT: u16 = SHARES_API_PORT + 1;
 /// Component of the servers of shares. Their Deployment and their Service have the name of the StorageCluster, a hyphen and this.
 pub const SHARES: &str = "shares";
 
+/// As [`SHARES`], for the servers of keyspaces.
+pub const KEYSPACES: &str = "keyspaces";
+
+/// Label of the claim, the Service and the Secrets of a Keyspace; its value is the name of the Keyspace. The volume of a
+/// claim that has it is created for the servers of keyspaces.
+pub const LABEL_KEYSPACE: &str = "holdfast.dev/keyspace";
+
+/// Label of the Kubernetes nodes on which the CSI plugin runs; its value is the name of the node.
+pub const TOPOLOGY_NODE: &str = "topology.holdfast.dev/node";
+
 /// Finalizer of a Volume: the data is deleted before the object is removed.
 pub const VOLUME_FINALIZER: &str = "holdfast.dev/volume";
 /// Annotation of a Volume object that was created for an existing volume without an object: the volume's identifier.

@@ -4,7 +4,8 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::CustomResourceExt as _;
 
 use crate::{
-    BackupStore, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup, VolumeBackupSchedule, describe,
+    BackupStore, Keyspace, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup, VolumeBackupSchedule,
+    describe,
 };
 
 /// One file of the chart.
@@ -23,6 +24,7 @@ pub fn documents() -> Vec<Document> {
         BackupStore::crd(),
         VolumeBackup::crd(),
         VolumeBackupSchedule::crd(),
+        Keyspace::crd(),
     ]
     .into_iter()
     .map(|mut definition| {

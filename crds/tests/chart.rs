@@ -38,6 +38,7 @@ fn every_printer_column_shows_something() {
         ("StorageDisk", include_str!("samples/storagedisk.yaml")),
         ("BackupStore", include_str!("samples/backupstore.yaml")),
         ("VolumeBackup", include_str!("samples/volumebackup.yaml")),
+        ("Keyspace", include_str!("samples/keyspace.yaml")),
         ("VolumeBackupSchedule", include_str!("samples/volumebackupschedule.yaml")),
     ]
     .map(|(kind, yaml)| (kind, sample(kind, yaml)));
@@ -68,6 +69,7 @@ fn sample(kind: &str, yaml: &str) -> Value {
         "BackupStore" => through::<holdfast_crds::BackupStore>(&written),
         "VolumeBackup" => through::<holdfast_crds::VolumeBackup>(&written),
         "VolumeBackupSchedule" => through::<holdfast_crds::VolumeBackupSchedule>(&written),
+        "Keyspace" => through::<holdfast_crds::Keyspace>(&written),
         _ => through::<holdfast_crds::StorageDisk>(&written),
     };
     for (field, value) in written["status"].as_object().unwrap() {

@@ -34,7 +34,7 @@ pub mod server;
 pub const DRIVER: &str = "csi.holdfast.dev";
 
 /// Key of a node's topology segment; its value is the name of the Kubernetes node, shortened by [`names::node_label`].
-pub const TOPOLOGY_NODE: &str = "topology.holdfast.dev/node";
+pub const TOPOLOGY_NODE: &str = holdfast_crds::names::TOPOLOGY_NODE;
 
 /// Key of the topology segment of nodes that can serve devices. Volumes are accessible from all of these. Its value is
 /// always `true`: the kubelet does not register a driver that changes a value.

@@ -7,9 +7,11 @@ mod daemon;
 mod dev;
 mod format;
 mod keys;
+mod keyspace;
 mod node;
 mod quantity;
 mod secrets;
+mod serve;
 mod share;
 mod volume;
 
@@ -24,8 +26,10 @@ pub use self::daemon::{Agent, Enrollment, Keeper, StorageNode, Supervise};
 pub use self::dev::{Demo, Dev, DevNode, DevUp, Service};
 pub use self::format::Format;
 pub use self::keys::WrappingKeys;
+pub use self::keyspace::{Keyspace, KeyspaceSettings, Tls};
 pub use self::node::{Disk, Node};
-pub use self::share::{Serve, Share};
+pub use self::serve::Serve;
+pub use self::share::Share;
 pub use self::volume::{Attach, AttachHow, Changes, Detach, Snapshot, Volume};
 
 #[derive(Parser)]
@@ -58,6 +62,9 @@ pub enum Verb {
     /// Create and delete file systems that several hosts mount at the same time
     #[command(subcommand)]
     Share(Share),
+    /// Create, change and delete keyspaces, which clients of etcd use
+    #[command(subcommand)]
+    Keyspace(Keyspace),
     /// Create, list, compare and delete snapshots
     #[command(subcommand)]
     Snapshot(Snapshot),

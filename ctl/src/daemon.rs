@@ -9,9 +9,11 @@ use holdfast_attach_agent::{AgentConfig, KeeperConfig};
 use holdfast_attach_peers::{IdentityPaths, PeersConfig};
 use holdfast_backup_cluster::mover;
 use holdfast_daemon_enrollment::{Bearer, Enrolment};
+use holdfast_types::service::{KEYSPACES_API_PORT, SHARES_API_PORT};
 use holdfast_wire_api::channel;
 
 use crate::args::{Agent, Enrollment, Keeper, Mover, Serve, StorageNode};
+use crate::keys;
 
 pub fn storage_node(options: StorageNode) -> Result<()> {
     // Pods get an empty string if their Kubernetes node has no zone, or if Kubernetes does not give the zone to pods.
@@ -59,7 +61,7 @@ pub fn agent(options: Agent) -> Result<()> {
         keeps_requests: options.keep_requests,
         prefers_nbd: options.prefer_nbd,
     };
-    let identity = agent_identity_paths(&options.pki, &options.holder);
+    let identity = IdentityPaths::of_agent(&options.pki, &options.holder);
     let config = AgentConfig {
         peers: PeersConfig { holder: options.holder, identity, cluster: None, sockets: options.sockets },
         control_socket: options.dir.join("control.sock"),
@@ -95,14 +97,20 @@ pub fn mover(arguments: Mover) -> Result<()> {
 pub fn serve(verb: Serve) -> Result<()> {
     match verb {
         Serve::Share(options) => holdfast_share_pool::run(holdfast_share_pool::Config {
-            listen: (options.address, options.port).into(),
+            listen: (options.server.address, options.server.port.unwrap_or(SHARES_API_PORT)).into(),
+            http: options.server.http,
+            api: options.server.api,
+            pki: options.server.pki,
+            dir: options.dir,
+            sockets: options.sockets,
+            keys: keys::sources(&options.server.keys),
+        }),
+        Serve::Etcd(options) => holdfast_keyspace_server::run(holdfast_keyspace_server::Config {
+            listen: (options.address, options.port.unwrap_or(KEYSPACES_API_PORT)).into(),
             http: options.http,
             api: options.api,
             pki: options.pki,
-            dir: options.dir,
-            sockets: options.sockets,
-            wrapping_keys: options.keys.wrapping_key,
-            kms_sockets: options.keys.kms_socket,
+            keys: keys::sources(&options.keys),
         }),
         Serve::ShareFiles(options) => holdfast_share_pool::serve_files(&holdfast_share_pool::Files {
             volume: options.volume,
@@ -111,12 +119,6 @@ pub fn serve(verb: Serve) -> Result<()> {
         }),
         Serve::DropPages => Ok(holdfast_attach_agent::drop_pages()?),
     }
-}
-
-/// The files in `--pki` that `holdfast agent` uses.
-pub fn agent_identity_paths(pki: &Path, holder: &str) -> IdentityPaths {
-    let bearer = Bearer::Agent { host: holder.to_owned() };
-    IdentityPaths { certificate: bearer.file(pki, "pem"), key: bearer.file(pki, "key"), roots: pki.join("ca.pem") }
 }
 
 /// Returns `None` if the command line names no enrolment server. The certificates are then provided in another way.

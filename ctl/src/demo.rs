@@ -101,7 +101,7 @@ async fn with_nodes(mut demo_run: DemoRun) -> Result<()> {
         restart: false,
         disk_bytes,
         shards: None,
-        serves_shares: false,
+        services: Vec::new(),
         device_fault: None,
     };
     let supervisor = Supervisor::start(options, file).await?;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use holdfast_encryption_cipher::VolumeKey;
-use holdfast_encryption_keyring::{Keyring, Keys, Kms, Provider, WrappedKey};
+use holdfast_encryption_keyring::{KeySources, Provider, WrappedKey};
 use holdfast_wire_api::v1;
 
 use crate::args::WrappingKeys;
@@ -14,7 +14,7 @@ pub async fn wrap(options: &WrappingKeys, key: &VolumeKey) -> Result<WrappedKey>
     ensure!(is_given(options), "an encrypted volume needs a wrapping key: {HOW}");
     let provider =
         if options.kms_socket.is_empty() || options.wrap_with_file { Provider::Secret } else { Provider::Kms };
-    Ok(keyring(options)?.wrap(provider, key).await?)
+    Ok(sources(options).keyring()?.wrap(provider, key).await?)
 }
 
 /// `None`: the volume is not encrypted.
@@ -22,16 +22,13 @@ pub async fn unwrap(options: &WrappingKeys, volume: &v1::Volume) -> Result<Optio
     let context = || format!("cannot unwrap the key of volume {}", volume.name);
     let Some(wrapped) = WrappedKey::from_field(&volume.wrapped_key).with_context(context)? else { return Ok(None) };
     ensure!(is_given(options), "volume {} is encrypted, with the wrapping key {}: {HOW}", volume.name, wrapped.key_id);
-    keyring(options)?.unwrap(&wrapped).await.map(Some).with_context(context)
+    sources(options).keyring()?.unwrap(&wrapped).await.map(Some).with_context(context)
 }
 
 fn is_given(options: &WrappingKeys) -> bool {
     !options.kms_socket.is_empty() || !options.wrapping_key.is_empty()
 }
 
-fn keyring(options: &WrappingKeys) -> Result<Keyring> {
-    Ok(Keyring {
-        keys: Keys::from_files(&options.wrapping_key)?,
-        kms: options.kms_socket.iter().cloned().map(Kms::new).collect(),
-    })
+pub fn sources(options: &WrappingKeys) -> KeySources {
+    KeySources { paths: options.wrapping_key.clone(), kms_sockets: options.kms_socket.clone() }
 }

@@ -13,6 +13,7 @@ mod device;
 mod disk;
 mod health;
 mod keys;
+mod keyspace;
 mod nbd_client;
 mod node;
 mod outage;
@@ -57,6 +58,7 @@ fn main() -> ExitCode {
         Verb::Status(format) => show::status(arguments.cluster, format),
         Verb::Volume(verb) => volume::run(arguments.cluster, verb),
         Verb::Share(verb) => share::run(arguments.cluster, verb),
+        Verb::Keyspace(verb) => keyspace::run(arguments.cluster, verb),
         Verb::Snapshot(verb) => snapshot::run(arguments.cluster, verb),
         Verb::Backup(backup) => backup::run(arguments.cluster, backup),
         Verb::Explain(options) => show::explain(arguments.cluster, options),

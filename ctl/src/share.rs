@@ -5,14 +5,12 @@ pub mod mounting;
 use anyhow::{Result, bail, ensure};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_types::reason::Reason;
-use holdfast_types::service::{SHARE_BYTES_MIN, share_label};
+use holdfast_types::service::{SHARE_BYTES_MIN, SHARE_POOL, service_label};
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
-use serde_json::json;
 
 use crate::args::{ClusterOptions, Share};
 use crate::client::{self, Cluster, block_on};
-use crate::output::print_result;
 use crate::{keys, volume};
 
 pub fn run(cluster: ClusterOptions, verb: Share) -> Result<()> {
@@ -23,7 +21,7 @@ pub fn run(cluster: ClusterOptions, verb: Share) -> Result<()> {
             ensure!(is_large_enough, "a share needs at least {}: give a larger --size", format_size(SHARE_BYTES_MIN));
             let wrapped = encrypt.then(|| block_on(keys::wrap(&keys, &VolumeKey::generate()))).transpose()?;
             let request = v1::CreateVolumeRequest {
-                labels: [share_label(&name)].into(),
+                labels: [service_label(SHARE_POOL, &name)].into(),
                 wrapped_key: wrapped.map(|key| key.to_string()).unwrap_or_default(),
                 name,
                 size_bytes: size.unwrap_or(0),
@@ -33,11 +31,7 @@ pub fn run(cluster: ClusterOptions, verb: Share) -> Result<()> {
             };
             volume::print_changed(&cluster, &block_on(volume::create(&cluster, request))?, format)
         }
-        Share::Delete { name, format } => {
-            let gone = block_on(delete(&cluster, &name))?;
-            let message = if gone { "deleted" } else { "deletion recorded; it continues in the background" };
-            print_result(format, message, &json!({ "gone": gone }))
-        }
+        Share::Delete { name, format } => volume::print_deletion(block_on(delete(&cluster, &name))?, format),
     }
 }
 

@@ -70,13 +70,22 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
             print_result(format, &message, &json!({ "fenced": holder }))
         }
         Volume::Delete { name, force, format } => {
-            let is_share = block_on(get(&cluster, &name)).is_ok_and(|volume| volume.is_share());
-            ensure!(force || !is_share, "volume {name} is a share: delete it with: holdfast share delete {name}");
-            let gone = block_on(delete(&cluster, &name, force))?;
-            let message = if gone { "deleted" } else { "deletion recorded; it continues in the background" };
-            print_result(format, message, &json!({ "gone": gone }))
+            let volume = block_on(get(&cluster, &name)).unwrap_or_default();
+            for (is_service, kind) in [(volume.is_share(), "share"), (volume.is_keyspace(), "keyspace")] {
+                ensure!(
+                    force || !is_service,
+                    "volume {name} is a {kind}: delete it with: holdfast {kind} delete {name}"
+                );
+            }
+            print_deletion(block_on(delete(&cluster, &name, force))?, format)
         }
     }
+}
+
+/// Prints what [`delete`] has returned.
+pub fn print_deletion(gone: bool, format: Format) -> Result<()> {
+    let message = if gone { "deleted" } else { "deletion recorded; it continues in the background" };
+    print_result(format, message, &json!({ "gone": gone }))
 }
 
 /// Prints a volume after a change.
@@ -176,7 +185,7 @@ pub async fn get_unless_deleting(cluster: &Cluster, name: &str) -> Result<v1::Vo
     Ok(volume)
 }
 
-async fn resize(cluster: &Cluster, name: String, size_bytes: u64) -> Result<v1::Volume> {
+pub async fn resize(cluster: &Cluster, name: String, size_bytes: u64) -> Result<v1::Volume> {
     let request = v1::ResizeVolumeRequest { volume: name, size_bytes, expected_generation: 0 };
     let response = cluster.call(|mut client| {
         let request = request.clone();

@@ -64,6 +64,8 @@ pub enum Lane {
     Kills,
     /// Pods on three nodes write to one shared file system while the node of its server is killed
     Shares,
+    /// A pod uses a Keyspace while its server is deleted; the keyspace grows, and is restored from a snapshot
+    Keyspaces,
     /// Holdfast is restarted and upgraded, nodes are drained and the API server stops while a pod writes
     Faults,
     /// Kubernetes nodes stop, or hang and recover

@@ -192,6 +192,7 @@ impl<'a> Environment<'a> {
             "volumes.holdfast.dev",
             "storagenodes.holdfast.dev",
             "storagedisks.holdfast.dev",
+            "keyspaces.holdfast.dev",
             "backupstores.holdfast.dev",
             "volumebackups.holdfast.dev",
             "volumebackupschedules.holdfast.dev",

@@ -15,6 +15,7 @@ mod collect;
 mod command;
 mod dashboard;
 mod environment;
+mod etcd_client;
 mod lanes;
 mod leftovers;
 mod objects;
@@ -45,6 +46,8 @@ enum Verb {
     Run(Box<Run>),
     /// Write to a file or device and verify the data, until SIGTERM
     Write(writer::Options),
+    /// Use a keyspace with the Secret of its clients
+    Etcd(etcd_client::Options),
     /// Open connections and send nothing
     Strangers(strangers::Options),
     /// Run an S3 server behind a proxy that injects faults
@@ -65,6 +68,7 @@ fn main() -> Result<()> {
         Verb::Run(run) => runtime()?.block_on(lanes::run(&run)),
         Verb::Write(options) => writer::run(&options),
         Verb::Strangers(options) => runtime()?.block_on(strangers::run(&options)),
+        Verb::Etcd(options) => runtime()?.block_on(etcd_client::run(&options)),
         Verb::S3 => servers::s3(),
         Verb::Kms => servers::kms(),
         Verb::Dashboard(options) => runtime()?.block_on(dashboard::run(&options)),

@@ -65,6 +65,8 @@ pub struct Shared {
     pub kms_hosts: BTreeMap<ClusterRef, (String, String)>,
     /// The movers of the BackupStores that are ready, by the name of the store.
     pub movers: BTreeMap<String, Mover>,
+    /// The ports that were given to new keyspaces, by the name of their Volume.
+    pub ports: BTreeMap<ClusterRef, BTreeMap<String, u16>>,
 }
 
 /// Access to a BackupStore.

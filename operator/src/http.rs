@@ -39,7 +39,10 @@ fn page<V: AsRef<Volume>>(metrics: &Metrics, known: Option<&[V]>) -> Page {
     let reconciles = by_kind(&metrics.cluster_reconciles, &metrics.volume_reconciles);
     page.counter("holdfast_operator_reconciles", "Reconciles of objects, by kind", reconciles);
     let errors = by_kind(&metrics.cluster_errors, &metrics.volume_errors);
-    let errors = errors.into_iter().chain([(labels("kind", "VolumeBackup"), read(&metrics.backup_errors))]);
+    let errors = errors.into_iter().chain([
+        (labels("kind", "VolumeBackup"), read(&metrics.backup_errors)),
+        (labels("kind", "Keyspace"), read(&metrics.keyspace_errors)),
+    ]);
     let help = "Reconciles that failed and are retried, by kind";
     page.counter("holdfast_operator_reconcile_errors", help, errors);
     let enrolments = [

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use holdfast_crds::{BackupStore, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule};
+use holdfast_crds::{BackupStore, Keyspace, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
@@ -69,6 +69,7 @@ macro_rules! impl_kind {
 impl_kind!(StorageCluster, namespaced_api);
 impl_kind!(Volume, cluster_api);
 impl_kind!(BackupStore, cluster_api);
+impl_kind!(Keyspace, namespaced_api);
 impl_kind!(VolumeBackup, namespaced_api);
 impl_kind!(VolumeBackupSchedule, namespaced_api);
 

@@ -1,7 +1,7 @@
 //! The Kubernetes operator of Holdfast.
 //!
 //! It brings StorageClusters and Volumes into the state that their specs request: workloads, certificates and the
-//! bootstrap of a storage cluster (`cluster`), requests to the metadata plane (`volume`), and backups (`backup_store`,
+//! bootstrap of a storage cluster (`cluster`), requests to the metadata plane (`volume`), keyspaces (`keyspace`), and backups (`backup_store`,
 //! `backup`, `schedule`). Each of these kinds has one module, and `reconciler` has what their controllers share. Beside
 //! them, it moves pods away from dead Kubernetes nodes (`failover`), and issues the certificates of agents and storage
 //! nodes (`enroll`).
@@ -12,7 +12,8 @@
 //!
 //! It has permission to change objects of its own API group; Services, ServiceAccounts, Secrets, ConfigMaps,
 //! StatefulSets, DaemonSets, Deployments, PodDisruptionBudgets, bindings to the ClusterRoles of the chart, and one
-//! CSIDriver; to delete pods and claims of its clusters; and to create TokenReviews, Leases and Events.
+//! CSIDriver; to delete pods and claims of its clusters; to create and grow the claims of keyspaces;
+//! and to create TokenReviews, Leases and Events.
 
 #![forbid(unsafe_code)]
 
@@ -29,6 +30,7 @@ mod failover;
 mod hosts;
 mod http;
 mod keys;
+mod keyspace;
 mod kind;
 mod lease;
 mod metrics;
@@ -101,6 +103,7 @@ async fn run_controllers(context: Arc<Context>, receivers: TriggerReceivers, shu
     let clusters = cluster::reconcile::controller(&context, receivers.clusters, shutdown.clone());
     let stores = backup_store::reconcile::controller(&context, shutdown.clone());
     let backups = backup::reconcile::controller(&context, shutdown.clone());
+    let keyspaces = keyspace::reconcile::controller(&context, shutdown.clone());
     let schedules = schedule::reconcile::controller(&context, shutdown);
-    futures::join!(clusters, volumes, stores, backups, schedules);
+    futures::join!(clusters, volumes, stores, backups, schedules, keyspaces);
 }

@@ -13,6 +13,7 @@ pub struct Metrics {
     pub volume_errors: AtomicU64,
     /// Of BackupStores, VolumeBackups and their schedules.
     pub backup_errors: AtomicU64,
+    pub keyspace_errors: AtomicU64,
     /// Number of volumes in all storage clusters. Set by the reconciles of StorageClusters.
     pub volumes: AtomicU64,
     pub enrolments: AtomicU64,

@@ -21,5 +21,6 @@ pub mod health;
 pub mod observe;
 pub mod plan;
 mod pods;
+mod ports;
 pub mod reconcile;
 pub mod status;

@@ -86,10 +86,10 @@ spec:
         - share
         - --address=$(POD_IP)
         - --pki=/pki
-        - --dir=/state
         - --api=main-nodes.storage.svc:7701
-        - --sockets=/run/holdfast/storage.main/nodes
         - --http=[::]:7772
+        - --dir=/state
+        - --sockets=/run/holdfast/storage.main/nodes
         command:
         - /usr/bin/holdfast
         env:

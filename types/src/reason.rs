@@ -26,6 +26,8 @@ pub enum Place {
     Backup(&'static str),
     /// A condition of a VolumeBackupSchedule.
     Schedule(&'static str),
+    /// A condition of a Keyspace.
+    Keyspace(&'static str),
     /// An event that no condition expresses.
     Event,
     /// A request that a storage node refused; also `status.lastError` of a Volume.

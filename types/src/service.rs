@@ -3,7 +3,9 @@
 //! A volume of a service has the label [`SERVICE_LABEL`] with the value `POOL/NAME/PART`. A server holds volumes under the
 //! name `POOL/ADDRESS/LIFE`, so the holder of a volume says where its server is.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::ops::Range;
 
 /// Only the servers of the pool that this label names attach the volume.
 pub const SERVICE_LABEL: &str = "holdfast.dev/service";
@@ -11,12 +13,46 @@ pub const SERVICE_LABEL: &str = "holdfast.dev/service";
 /// The pool whose servers have the shares.
 pub const SHARE_POOL: &str = "shares";
 
+/// The port of the API of its servers, unless they are given another.
+pub const SHARES_API_PORT: u16 = 7773;
 /// The journal and the records of the sessions take a fourth of this.
 pub const SHARE_BYTES_MIN: u64 = 32 << 20;
 
-/// The label of the share with this name.
-pub fn share_label(name: &str) -> (String, String) {
-    (SERVICE_LABEL.to_owned(), format!("{SHARE_POOL}/{name}/0"))
+/// The pool whose servers have the keyspaces.
+pub const KEYSPACE_POOL: &str = "keyspaces";
+/// As for shares.
+pub const KEYSPACES_API_PORT: u16 = 7775;
+/// The TCP port at which every server of the pool accepts the clients of a keyspace.
+pub const PORT_LABEL: &str = "holdfast.dev/port";
+/// The ports that keyspaces get unless they name one. They lie below those that Linux and Kubernetes give out.
+pub const KEYSPACE_PORTS: Range<u16> = 20_000..30_000;
+/// The ring of the journal, and room for a checkpoint beside its predecessor.
+const KEYSPACE_FIXED_BYTES: u64 = 192 << 20;
+/// Pages of a tree may be half empty, and a long value takes the next power of two.
+const KEYSPACE_BYTES_PER_BYTE: u64 = 4;
+
+/// The label of the service with this name.
+pub fn service_label(pool: &str, name: &str) -> (String, String) {
+    (SERVICE_LABEL.to_owned(), format!("{pool}/{name}/0"))
+}
+
+/// The size of the volume of a keyspace with this quota. The volume is thin.
+pub fn keyspace_volume_bytes(quota_bytes: u64) -> u64 {
+    (quota_bytes.div_ceil(1024).saturating_mul(1024 * KEYSPACE_BYTES_PER_BYTE)).saturating_add(KEYSPACE_FIXED_BYTES)
+}
+
+pub fn keyspace_quota_bytes(volume_bytes: u64) -> u64 {
+    volume_bytes.saturating_sub(KEYSPACE_FIXED_BYTES) / KEYSPACE_BYTES_PER_BYTE
+}
+
+pub fn port_of<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> Option<u16> {
+    labels.into_iter().find(|(key, _)| *key == PORT_LABEL)?.1.parse().ok().filter(|port| *port > 0)
+}
+
+/// A port for a new keyspace. It depends on the name, so that two that are created at once hardly get the same.
+pub fn free_port(name: &str, taken: &BTreeSet<u16>) -> Option<u16> {
+    let first = twox_hash::XxHash3_64::oneshot(name.as_bytes()) as usize % KEYSPACE_PORTS.len();
+    KEYSPACE_PORTS.skip(first).chain(KEYSPACE_PORTS).find(|port| !taken.contains(port))
 }
 
 /// The pool that a volume with these labels belongs to.
@@ -45,6 +81,20 @@ mod tests {
         assert_eq!(server_address("shares", &holder), Some(address));
         assert_eq!(server_address("share", &holder), None);
         assert_eq!(server_address("shares", "shares"), None);
-        assert_eq!(pool_of(&std::collections::BTreeMap::from([share_label("a")])), Some(SHARE_POOL));
+        assert_eq!(pool_of(&std::collections::BTreeMap::from([service_label(SHARE_POOL, "a")])), Some(SHARE_POOL));
+    }
+
+    #[test]
+    fn the_volume_of_a_keyspace_gives_back_its_quota_in_whole_kibibytes() {
+        assert_eq!(keyspace_quota_bytes(keyspace_volume_bytes(2 << 30)), 2 << 30);
+        assert_eq!(keyspace_quota_bytes(keyspace_volume_bytes(1_000_000)), 977 << 10);
+    }
+
+    #[test]
+    fn the_search_for_a_free_port_wraps_around_and_ends() {
+        let mut taken: BTreeSet<u16> = KEYSPACE_PORTS.collect();
+        assert_eq!(free_port("a", &taken), None);
+        taken.remove(&KEYSPACE_PORTS.start);
+        assert_eq!(free_port("a", &taken), Some(KEYSPACE_PORTS.start));
     }
 }

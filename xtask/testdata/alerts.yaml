@@ -55,8 +55,8 @@ tests:
             exp_annotations:
               runbook: docs/operations/monitoring.md#holdfastshareunserved
               runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastshareunserved
-              summary: No server serves the share 7a
-              description: Its pods wait. Run holdfast explain volume to see the cause.
+              summary: No server serves the share or keyspace 7a
+              description: Its clients wait. Run holdfast explain volume to see the cause.
 
   - name: a share fills up
     interval: 1m
@@ -86,6 +86,32 @@ tests:
       - {eval_time: 5m, alertname: HoldfastShareUnserved, exp_alerts: []}
       - {eval_time: 10m, alertname: HoldfastShareFull, exp_alerts: []}
       - {eval_time: 20m, alertname: HoldfastShareFull, exp_alerts: []}
+
+  - name: a keyspace fills up
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_keyspace_used_bytes{volume="7a", instance="a"}', values: "50x9 85x20"}
+      - {series: 'holdfast_keyspace_quota_bytes{volume="7a", instance="a"}', values: "100x30"}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: HoldfastKeyspaceFull, exp_alerts: []}
+      - eval_time: 20m
+        alertname: HoldfastKeyspaceFull
+        exp_alerts:
+          - exp_labels: {severity: warning, volume: 7a}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfastkeyspacefull
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastkeyspacefull
+              summary: The keyspace 7a is 85% full
+              description: Raise the size of its Keyspace, or compact its history.
+
+  - name: a keyspace is compacted in time
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_keyspace_used_bytes{volume="7a", instance="a"}', values: "50 85x5 50x20"}
+      - {series: 'holdfast_keyspace_quota_bytes{volume="7a", instance="a"}', values: "100x30"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: HoldfastKeyspaceFull, exp_alerts: []}
+      - {eval_time: 15m, alertname: HoldfastKeyspaceFull, exp_alerts: []}
 
   - name: another replica becomes the leader
     interval: 30s

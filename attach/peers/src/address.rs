@@ -34,6 +34,17 @@ pub enum Address {
 #[error("invalid address {0:?}: HOST:PORT or unix:/PATH is expected")]
 pub struct ParseAddressError(String);
 
+impl NodeAddress {
+    /// From the fields of the control API.
+    pub fn parse(node: &str, address: &str) -> Result<NodeAddress, String> {
+        let (node, address) = (node.parse::<NodeId>(), address.parse::<Address>());
+        Ok(NodeAddress {
+            node: node.map_err(|error| error.to_string())?,
+            address: address.map_err(|error| error.to_string())?,
+        })
+    }
+}
+
 impl NodeEntry for NodeAddress {
     fn parse(node: NodeId, address: &str) -> Option<NodeAddress> {
         Some(NodeAddress { node, address: address.parse().ok()? })

@@ -1,6 +1,6 @@
 //! Who connects to storage nodes, and with which certificate.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use holdfast_types::id::ClusterId;
 use holdfast_wire_transport::pki::{Identity, PkiError, Roots};
@@ -26,6 +26,12 @@ pub struct IdentityPaths {
 }
 
 impl IdentityPaths {
+    /// The files that the agent with this holder expects in a directory. The servers of a pool have its name as their holder.
+    pub fn of_agent(pki: &Path, holder: &str) -> IdentityPaths {
+        let file = |suffix: &str| pki.join(format!("agent-{holder}.{suffix}"));
+        IdentityPaths { certificate: file("pem"), key: file("key"), roots: pki.join("ca.pem") }
+    }
+
     /// # Errors
     /// A file cannot be read, or its content is not valid.
     pub fn load(&self) -> Result<(Identity, Roots), PkiError> {

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use holdfast_crds::{
-    BackupStore, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup, VolumeBackupSchedule, describe,
+    BackupStore, Keyspace, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup, VolumeBackupSchedule,
+    describe,
 };
 use holdfast_testkit_released::reference::{Table, check};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::JSONSchemaProps;
@@ -28,6 +29,7 @@ fn the_reference_describes_every_field() {
         ("objects.md", Volume::crd()),
         ("objects.md", StorageNode::crd()),
         ("objects.md", StorageDisk::crd()),
+        ("objects.md", Keyspace::crd()),
         ("backups.md", BackupStore::crd()),
         ("backups.md", VolumeBackup::crd()),
         ("backups.md", VolumeBackupSchedule::crd()),

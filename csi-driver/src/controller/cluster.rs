@@ -224,7 +224,7 @@ impl Cluster {
     }
 
     async fn server_of(&self, volume_id: &str) -> Result<String, ClusterError> {
-        Ok(self.as_stored(volume_id).await?.unwrap_or_default().share_server()?)
+        Ok(self.as_stored(volume_id).await?.unwrap_or_default().server()?)
     }
 
     fn client(&self) -> Result<Client, ClusterError> {

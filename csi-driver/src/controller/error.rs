@@ -70,6 +70,8 @@ pub enum ControllerError {
         "volume {0} is a file system for several nodes, and no raw device: clone it to a claim with volumeMode: Block"
     )]
     NoDevice(String),
+    #[error("volume {0} is a keyspace, which no pod can attach: connect to the endpoint in the status of the Keyspace")]
+    Keyspace(String),
     #[error("volume {0} is not created yet")]
     NotCreated(String),
     #[error("volume {0} lost its Volume object; it is deleted once the operator has created that object again")]
@@ -101,6 +103,7 @@ impl ControllerError {
             | ControllerError::Capability(_)
             | ControllerError::NoShare(_)
             | ControllerError::NoDevice(_)
+            | ControllerError::Keyspace(_)
             | ControllerError::SnapshotParameter(_)
             | ControllerError::OtherGroup { .. } => Code::InvalidArgument,
             ControllerError::Spec(error) => match error {

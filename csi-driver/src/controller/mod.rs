@@ -151,6 +151,9 @@ impl Inner {
         request: csi::CreateVolumeRequest,
     ) -> Result<csi::CreateVolumeResponse, ControllerError> {
         let name = desired.object.clone();
+        if self.objects.is_for_keyspace(&request).await? {
+            desired.spec.service = Some(holdfast_crds::Service::Keyspace);
+        }
         let volume = match self.objects.volume(&name).await? {
             Some(volume) => volume,
             None => {

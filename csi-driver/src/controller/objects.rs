@@ -6,10 +6,12 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
-use holdfast_crds::names::{CSI_DRIVER, LABEL_CLUSTER, VOLUME_FINALIZER, condition};
+use holdfast_crds::names::{CSI_DRIVER, LABEL_CLUSTER, LABEL_KEYSPACE, VOLUME_FINALIZER, condition};
 use holdfast_crds::{ClusterRef, Qos, StorageNode, Volume, pods, quantity};
 use holdfast_types::reason::Reason;
-use k8s_openapi::api::core::v1::{Event, EventSource, Node, ObjectReference, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{
+    Event, EventSource, Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod,
+};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -21,7 +23,9 @@ use serde_json::json;
 use super::error::ControllerError;
 use super::outcome::{self, Outcome};
 use super::spec::DesiredVolume;
+use crate::capability::Access;
 use crate::context;
+use crate::csi::CreateVolumeRequest;
 
 /// Timeout of one API call.
 const CALL_WITHIN: Duration = Duration::from_secs(20);
@@ -208,10 +212,18 @@ impl Objects {
         }
     }
 
+    /// Whether the request is for a raw device whose claim has the label of a keyspace.
+    pub async fn is_for_keyspace(&self, request: &CreateVolumeRequest) -> Result<bool, ControllerError> {
+        let is_block = Access::of_all(&request.volume_capabilities)?.iter().all(Access::is_block);
+        let Some((namespace, name)) = claim_in(&request.parameters).filter(|_| is_block) else { return Ok(false) };
+        let claim =
+            within(Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &namespace).get_opt(&name)).await?;
+        Ok(claim.and_then(|claim| claim.metadata.labels).is_some_and(|labels| labels.contains_key(LABEL_KEYSPACE)))
+    }
+
     /// Records an event on the claim about unknown parameters of its class, which do not prevent the volume.
     pub async fn report_unknown_parameters(&self, desired: &DesiredVolume, parameters: &BTreeMap<String, String>) {
-        let claim = |key: &str| parameters.get(&format!("csi.storage.k8s.io/pvc/{key}")).cloned();
-        let (Some(namespace), Some(name)) = (claim("namespace"), claim("name")) else { return };
+        let Some((namespace, name)) = claim_in(parameters) else { return };
         if desired.unknown.is_empty() {
             return;
         }
@@ -351,6 +363,12 @@ impl Objects {
             tokio::time::sleep(WATCH_AGAIN_AFTER).await;
         }
     }
+}
+
+/// Namespace and name of the claim, which the provisioner adds to the parameters of its class.
+fn claim_in(parameters: &BTreeMap<String, String>) -> Option<(String, String)> {
+    let claim = |key: &str| parameters.get(&format!("csi.storage.k8s.io/pvc/{key}")).filter(|value| !value.is_empty());
+    claim("namespace").cloned().zip(claim("name").cloned())
 }
 
 pub(super) async fn within<T>(call: impl Future<Output = Result<T, kube::Error>>) -> Result<T, ControllerError> {

@@ -203,7 +203,7 @@ impl DesiredVolume {
             return Some("it belongs to another cluster".into());
         }
         if ours.service != theirs.service {
-            return Some("only one of the two is a file system for several nodes".into());
+            return Some("only one of the two is a file system for several nodes, or a keyspace".into());
         }
         match quantity::bytes(&theirs.size) {
             Ok(bytes) if (self.size.required..=self.size.limit).contains(&bytes) => {}

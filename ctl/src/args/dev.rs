@@ -62,10 +62,12 @@ pub struct DevUp {
     pub device_fault: Option<String>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Service {
     /// File systems that several hosts mount; needs root
     Share,
+    /// Keyspaces for clients of etcd; a first one is created, and its exports are written to etcd.env
+    Etcd,
 }
 
 #[derive(Subcommand)]

@@ -1,10 +1,6 @@
-//! Arguments of the commands on shares, and of their server.
+//! Arguments of the commands on shares.
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
-
-use clap::{Args, Subcommand};
-use holdfast_types::id::VolumeId;
+use clap::Subcommand;
 
 use super::format::Format;
 use super::keys::WrappingKeys;
@@ -42,58 +38,4 @@ pub enum Share {
         #[command(flatten)]
         format: Format,
     },
-}
-
-#[derive(Subcommand)]
-pub enum Serve {
-    /// Stand by for the shares of a cluster, and serve those that this process gets; needs root
-    ///
-    /// The operator and `dev up --serve share` start it.
-    Share(ShareServer),
-    /// Serve one share from its device, on the socket that is the standard input
-    #[command(hide = true)]
-    ShareFiles(ShareFiles),
-    /// Drop cached pages of a share for the agent that has started this process
-    #[command(hide = true)]
-    DropPages,
-}
-
-#[derive(Args)]
-pub struct ShareServer {
-    /// Address of this host at which others reach the server; it also uses the next port, and 7800 to 8823
-    #[arg(long, value_name = "IP")]
-    pub address: std::net::IpAddr,
-    /// Port of its API
-    #[arg(long, default_value_t = 7773)]
-    pub port: u16,
-    /// Control APIs of storage nodes, HOST:PORT; one that answers names the others
-    #[arg(long, value_name = "ADDRESS", required = true, value_delimiter = ',')]
-    pub api: Vec<String>,
-    /// Directory with ca.pem, and with agent-shares.pem and agent-shares.key of the role service
-    #[arg(long, value_name = "DIR")]
-    pub pki: PathBuf,
-    /// Directory for its agent and its mounts
-    #[arg(long)]
-    pub dir: PathBuf,
-    /// Directory with the Unix sockets of the storage nodes on this host
-    #[arg(long, value_name = "DIR")]
-    pub sockets: Option<PathBuf>,
-    /// Serve /healthz, /readyz and /metrics here
-    #[arg(long, value_name = "ADDRESS")]
-    pub http: Option<SocketAddr>,
-    #[command(flatten)]
-    pub keys: WrappingKeys,
-}
-
-#[derive(Args)]
-pub struct ShareFiles {
-    /// Identifier of the volume
-    #[arg(long)]
-    pub volume: VolumeId,
-    /// The certificates of the server
-    #[arg(long)]
-    pub pki: PathBuf,
-    /// The directory of the server
-    #[arg(long)]
-    pub dir: PathBuf,
 }

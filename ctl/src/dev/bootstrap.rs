@@ -7,14 +7,12 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result, bail};
 use holdfast_attach_peers::IdentityPaths;
 use holdfast_types::id::ReplicaId;
-use holdfast_types::service::SHARE_POOL;
 use holdfast_wire_api::v1;
 use holdfast_wire_transport::pki::{Authority, Identity, Validity};
 use holdfast_wire_transport::{PeerIdentity, PeerRole};
 
 use super::layout::{ClusterFile, NodeEntry, random_id};
 use crate::client::Cluster;
-use crate::daemon::agent_identity_paths;
 
 /// Maximum number of initial members of the metadata plane. All other nodes join.
 const INITIAL_MEMBERS_MAX: usize = 3;
@@ -62,7 +60,7 @@ pub fn node_identity(dir: &Path, node: &NodeEntry) -> Result<()> {
 /// Creates the certificate of an agent of this host if it has none.
 pub fn agent_identity(dir: &Path, holder: &str) -> Result<IdentityPaths> {
     let pki = ClusterFile::pki(dir);
-    let paths = agent_identity_paths(&pki, holder);
+    let paths = IdentityPaths::of_agent(&pki, holder);
     if Identity::load(&paths.certificate, &paths.key).is_err() {
         let authority = Authority::load(&paths.roots, &pki.join("ca.key"))?;
         let peer = PeerIdentity { role: PeerRole::Agent, id: u128::from_be_bytes(random_id()?) };
@@ -71,13 +69,13 @@ pub fn agent_identity(dir: &Path, holder: &str) -> Result<IdentityPaths> {
     Ok(paths)
 }
 
-/// Creates the certificate of the servers of the shares if they have none.
-pub fn share_identity(dir: &Path) -> Result<()> {
+/// Creates the certificate of the servers of a pool if they have none.
+pub fn pool_identity(dir: &Path, pool: &str) -> Result<()> {
     let pki = ClusterFile::pki(dir);
-    let paths = holdfast_share_pool::identity(&pki);
+    let paths = IdentityPaths::of_agent(&pki, pool);
     if !paths.load().is_ok_and(|(identity, _)| identity.peer().role == PeerRole::Service) {
         let authority = Authority::load(&paths.roots, &pki.join("ca.key"))?;
-        let identity = authority.issue_service(u128::from_be_bytes(random_id()?), SHARE_POOL, validity())?;
+        let identity = authority.issue_service(u128::from_be_bytes(random_id()?), pool, validity())?;
         identity.save(&paths.certificate, &paths.key)?;
     }
     Ok(())

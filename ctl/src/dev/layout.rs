@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_types::id::{ClusterId, NodeId};
+use holdfast_types::service::{KEYSPACES_API_PORT, SHARES_API_PORT};
 use serde::{Deserialize, Serialize};
 
 const LAYOUT_VERSION: u32 = 1;
-const SERVER_PORT: u16 = 7773;
 const SERVERS_MAX: usize = 3;
 /// Time for all nodes to start and to form a cluster.
 const MADE_WITHIN: Duration = Duration::from_secs(30);
@@ -81,6 +81,10 @@ impl ClusterFile {
         dir.join("pki")
     }
 
+    pub fn log(dir: &Path, process: &str) -> PathBuf {
+        dir.join(format!("{process}.log"))
+    }
+
     /// Directory of the Unix sockets on which agents of this host connect to nodes without TLS.
     pub fn sockets(dir: &Path) -> PathBuf {
         dir.join("sockets")
@@ -89,7 +93,14 @@ impl ClusterFile {
     /// The APIs of the servers of the shares, if those run: one for each of the first nodes.
     pub fn share_servers(&self) -> impl Iterator<Item = SocketAddr> + use<> {
         let address = address(self.cluster);
-        (0..).take(self.nodes.len().min(SERVERS_MAX)).map(move |number| (address, SERVER_PORT + 2 * number).into())
+        (0..).take(self.nodes.len().min(SERVERS_MAX)).map(move |number| (address, SHARES_API_PORT + 2 * number).into())
+    }
+
+    /// The same for keyspaces. Each has an address of its own, since all use the same ports.
+    pub fn keyspace_servers(&self) -> impl Iterator<Item = SocketAddr> + use<> {
+        let [_, a, b, c] = address(self.cluster).octets();
+        let address = move |number: u8| Ipv4Addr::new(127, a, b.wrapping_add(number), c);
+        (1..).take(self.nodes.len().min(SERVERS_MAX)).map(move |number| (address(number), KEYSPACES_API_PORT).into())
     }
 
     pub fn load(dir: &Path) -> Result<ClusterFile> {

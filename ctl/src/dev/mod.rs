@@ -3,6 +3,7 @@
 pub mod bootstrap;
 pub mod control;
 pub mod layout;
+mod servers;
 pub mod supervisor;
 
 use std::path::PathBuf;
@@ -12,6 +13,7 @@ use anyhow::{Context, Result};
 
 use crate::args::{ClusterOptions, Dev, DevNode, DevUp, Service};
 use crate::client::{Cluster, block_on};
+use crate::keyspace;
 use crate::output::print_line;
 use layout::ClusterFile;
 use supervisor::{Options, Supervisor};
@@ -33,8 +35,9 @@ pub fn directory(cluster: ClusterOptions) -> Result<PathBuf> {
 }
 
 async fn up(options: DevUp) -> Result<()> {
-    let serves_shares = options.serve.contains(&Service::Share);
-    if serves_shares {
+    let services: Vec<Service> =
+        [Service::Share, Service::Etcd].into_iter().filter(|it| options.serve.contains(it)).collect();
+    if services.contains(&Service::Share) {
         holdfast_share_pool::check_user()?;
     }
     std::fs::create_dir_all(&options.dir).with_context(|| format!("create {}", options.dir.display()))?;
@@ -55,7 +58,7 @@ async fn up(options: DevUp) -> Result<()> {
             disk_bytes: options.disk_size,
             shards: options.shards,
             device_fault: options.device_fault,
-            serves_shares,
+            services,
         },
         file,
     )
@@ -64,15 +67,26 @@ async fn up(options: DevUp) -> Result<()> {
     let is_bootstrapped = supervisor.is_bootstrapped();
     let running = supervisor.run();
     tokio::pin!(running);
+    let starting = async {
+        if let Err(error) = bootstrap::bootstrap(&cluster).await {
+            return eprintln!("holdfast: not all nodes of the cluster are up yet: {error:#}");
+        }
+        is_bootstrapped.store(true, Ordering::Relaxed);
+        let exports = if options.serve.contains(&Service::Etcd) {
+            Some(keyspace::provide_first(&cluster, &dir, options.disk_size).await)
+        } else {
+            None
+        };
+        print_line!("cluster of {} nodes is up: holdfast --cluster {} status", cluster.api().len(), dir.display());
+        match exports {
+            Some(Ok(exports)) => print_line!("for etcdctl: . {}", exports.display()),
+            Some(Err(error)) => eprintln!("holdfast: the cluster has no first keyspace: {error:#}"),
+            None => {}
+        }
+    };
     tokio::select! {
         result = &mut running => return result,
-        result = bootstrap::bootstrap(&cluster) => match result {
-            Ok(()) => {
-                is_bootstrapped.store(true, Ordering::Relaxed);
-                print_line!("cluster of {} nodes is up: holdfast --cluster {} status", cluster.api().len(), dir.display());
-            }
-            Err(error) => eprintln!("holdfast: not all nodes of the cluster are up yet: {error:#}"),
-        },
+        () = starting => {}
     }
     running.await
 }

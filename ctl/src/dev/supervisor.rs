@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +20,8 @@ use tokio::time::Instant;
 
 use super::control::{self, Answer};
 use super::layout::ClusterFile;
+use super::servers;
+use crate::args::Service;
 
 /// Time from the death of a node to its restart. It is long enough to observe how the other nodes continue without it.
 const RESTART_AFTER: Duration = Duration::from_secs(2);
@@ -42,7 +44,7 @@ pub struct Options {
     pub disk_bytes: u64,
     pub shards: Option<u8>,
     pub device_fault: Option<String>,
-    pub serves_shares: bool,
+    pub services: Vec<Service>,
 }
 
 enum Running {
@@ -57,8 +59,8 @@ pub struct Supervisor {
     options: Options,
     file: ClusterFile,
     nodes: BTreeMap<String, Running>,
-    /// They restart the servers of the shares.
-    share_supervisors: Vec<Child>,
+    /// They restart the servers of the services.
+    server_supervisors: Vec<Child>,
     listener: UnixListener,
     /// Set by the code that bootstraps the cluster, once that is done. The supervisor then records it in
     /// `cluster.json`.
@@ -88,15 +90,15 @@ impl Supervisor {
             options,
             file,
             nodes,
-            share_supervisors: Vec::new(),
+            server_supervisors: Vec::new(),
             listener,
             is_bootstrapped,
             is_unsaved: false,
         };
         supervisor.file.store(&supervisor.options.dir)?;
         supervisor.check_nodes().await?;
-        if supervisor.options.serves_shares {
-            supervisor.share_supervisors = spawn_share_servers(&supervisor.options.dir, &supervisor.file)?;
+        for service in &supervisor.options.services {
+            supervisor.server_supervisors.extend(servers::spawn(*service, &supervisor.options.dir, &supervisor.file)?);
         }
         Ok(supervisor)
     }
@@ -139,11 +141,11 @@ impl Supervisor {
 
     /// Stops all nodes. A node that still runs after [`STOP_WITHIN`] is killed.
     pub async fn stop_all(&mut self) -> Result<()> {
-        // First, because they need the nodes to unmount their file systems.
-        self.share_supervisors.iter().for_each(terminate);
-        for mut server in self.share_supervisors.drain(..) {
+        // First, because they need the nodes to finish their work.
+        self.server_supervisors.iter().for_each(terminate);
+        for mut server in self.server_supervisors.drain(..) {
             if tokio::time::timeout(STOP_WITHIN, server.wait()).await.is_err() {
-                tracing::warn!("a server of the shares has not stopped in time");
+                tracing::warn!("a server has not stopped in time");
             }
         }
         let names: Vec<String> = self.nodes.keys().cloned().collect();
@@ -178,7 +180,7 @@ impl Supervisor {
             match running {
                 Running::Child(child) => {
                     let Some(status) = child.try_wait()? else { continue };
-                    let log = log_of(&self.options.dir, name);
+                    let log = ClusterFile::log(&self.options.dir, name);
                     tracing::warn!(node = %name, %status, log = %log.display(), "storage node exited");
                     *running = match self.options.restart {
                         true => Running::Due(Instant::now() + RESTART_AFTER),
@@ -264,10 +266,6 @@ impl Supervisor {
     }
 }
 
-fn log_of(dir: &Path, node: &str) -> PathBuf {
-    dir.join(format!("{node}.log"))
-}
-
 fn terminate(child: &Child) {
     if let Some(pid) = child.id() {
         // SAFETY: plain kill(2) of our own child. It was not waited for yet, so no other process can have its pid.
@@ -288,7 +286,7 @@ async fn read_command(mut stream: UnixStream) -> (Result<control::Command>, Unix
 
 fn spawn(options: &Options, file: &ClusterFile, name: &str) -> Result<Child> {
     let node = file.nodes.iter().find(|node| node.name == name).context("the supervisor runs known nodes only")?;
-    let log = fs::OpenOptions::new().create(true).append(true).open(log_of(&options.dir, name))?;
+    let log = fs::OpenOptions::new().create(true).append(true).open(ClusterFile::log(&options.dir, name))?;
     let mut command = Command::new(std::env::current_exe().context("find the path of this program")?);
     command
         .arg("storage-node")
@@ -322,23 +320,4 @@ fn spawn(options: &Options, file: &ClusterFile, name: &str) -> Result<Child> {
     // stops the nodes in order.
     command.process_group(0);
     command.spawn().with_context(|| format!("start {name}"))
-}
-
-/// Each server has a supervisor of its own. It takes the wrapping keys from the environment.
-fn spawn_share_servers(dir: &Path, file: &ClusterFile) -> Result<Vec<Child>> {
-    super::bootstrap::share_identity(dir)?;
-    let api = file.nodes.iter().map(|node| node.api.as_str()).collect::<Vec<_>>().join(",");
-    let spawn = |(number, address): (usize, std::net::SocketAddr)| {
-        let name = format!("shares-{number}");
-        let log = fs::OpenOptions::new().create(true).append(true).open(log_of(dir, &name))?;
-        let mut command = Command::new(std::env::current_exe().context("find the path of this program")?);
-        command.args(["supervise", "serve", "share", "--api", &api]);
-        command.args(["--address", &address.ip().to_string(), "--port", &address.port().to_string()]);
-        command.arg("--dir").arg(dir.join(&name)).arg("--pki").arg(ClusterFile::pki(dir));
-        command.arg("--sockets").arg(ClusterFile::sockets(dir));
-        end_with_this_thread(&mut command, libc::SIGTERM);
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
-        command.spawn().with_context(|| format!("start {name}"))
-    };
-    file.share_servers().enumerate().map(spawn).collect()
 }

@@ -68,6 +68,12 @@ impl Cluster {
         Cluster(must(testkit::Cluster::start_in(directory, HOLDFAST, &[&DISK_SIZE, options].concat(), environment)))
     }
 
+    /// Like [`Cluster::start`], with sparse disks of another size, and with variables for all processes.
+    pub fn start_with_disks(size: &str, options: &[&str], environment: &[(&'static str, &'static str)]) -> Cluster {
+        let options = [&["--disk-size", size, "--sparse"], options].concat();
+        Cluster(must(testkit::Cluster::start_in(temporary_directory(), HOLDFAST, &options, environment)))
+    }
+
     /// Shuts all nodes down and starts the same cluster with other options, and with a planted bug.
     pub fn restart(&mut self, options: &[&str], planted: Option<&'static str>) {
         self.0.environment.extend(planted.map(|bug| ("HOLDFAST_PLANTED", bug)));
@@ -164,6 +170,17 @@ impl Cluster {
             ensure!(words.iter().all(|word| explanation.contains(word)), "{explanation}");
             Ok(explanation)
         }))
+    }
+
+    /// Waits until the keyspace has three endpoints. Returns them, its holder's first, and the process of that holder.
+    #[track_caller]
+    pub fn keyspace(&self, name: &str) -> (Vec<String>, u32) {
+        wait_for("the keyspace has three servers", || self.0.keyspace(name).ok().filter(|(urls, _)| urls.len() == 3))
+    }
+
+    /// The processes of the servers of all pools.
+    pub fn servers(&self) -> Vec<u32> {
+        self.0.processes("serve").into_iter().map(|process| process.pid).collect()
     }
 
     /// Deletes a volume, and waits until its name is free.

@@ -15,6 +15,7 @@ mod groups;
 mod harness;
 mod hostile;
 mod hosts;
+mod keyspaces;
 mod limits;
 mod membership;
 mod mixture;

@@ -3,6 +3,7 @@
 
 #![forbid(unsafe_code)]
 
+mod tasks;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
 
+pub use crate::tasks::{Assignment, Tasks};
 use crate::view::Reports;
 pub use crate::view::View;
 

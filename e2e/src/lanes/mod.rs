@@ -6,6 +6,7 @@ mod conformance;
 mod disks;
 mod failover;
 mod faults;
+mod keyspaces;
 mod monitoring;
 mod node;
 mod postgres;
@@ -52,6 +53,7 @@ pub async fn run(run: &Run) -> Result<()> {
                 Lane::Sanity => sanity::run(&cases).await,
                 Lane::Kills => faults::run_kills(&cases).await,
                 Lane::Shares => shares::run(&cases).await,
+                Lane::Keyspaces => keyspaces::run(&cases).await,
                 Lane::Faults => faults::run(&cases).await,
                 Lane::Node => node::run(&cases).await,
                 Lane::Failover => failover::run(&cases).await,

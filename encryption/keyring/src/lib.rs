@@ -18,6 +18,8 @@ pub use keys::{CURRENT, Keys};
 pub use kms::Kms;
 pub use wrapped::{Provider, WrappedKey};
 
+use std::path::PathBuf;
+
 use holdfast_encryption_cipher::VolumeKey;
 
 /// The wrapping keys that a process has.
@@ -26,6 +28,31 @@ pub struct Keyring {
     pub keys: Keys,
     /// The first plugin wraps, and each one unwraps: some plugins have a single key.
     pub kms: Vec<Kms>,
+}
+
+/// Where a process finds its wrapping keys.
+#[derive(Clone, Debug, Default)]
+pub struct KeySources {
+    /// Files with keys, or one directory with such files.
+    pub paths: Vec<PathBuf>,
+    pub kms_sockets: Vec<PathBuf>,
+}
+
+impl KeySources {
+    /// Reads the files again, since they may have been replaced.
+    pub fn keyring(&self) -> Result<Keyring, KeyError> {
+        let keys = match &self.paths[..] {
+            [directory] if directory.is_dir() => Keys::from_directory(directory)?,
+            files => Keys::from_files(files)?,
+        };
+        Ok(Keyring { keys, kms: self.kms_sockets.iter().cloned().map(Kms::new).collect() })
+    }
+
+    /// The key of a volume with this field `wrapped_key`. `None`: the volume is not encrypted.
+    pub async fn unwrap_field(&self, wrapped_key: &str) -> Result<Option<VolumeKey>, KeyError> {
+        let Some(wrapped) = WrappedKey::from_field(wrapped_key)? else { return Ok(None) };
+        self.keyring()?.unwrap(&wrapped).await.map(Some)
+    }
 }
 
 impl Keyring {

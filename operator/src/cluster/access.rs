@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use holdfast_crds::names::{KEYSPACES, SHARES};
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_transport::TlsConfigs;
 
@@ -9,7 +10,7 @@ use super::certificates::authority;
 use super::certificates::{self, Files, Issued, Stored};
 use super::error::ClusterError;
 use super::layout::Layout;
-use super::observed::{Observed, Shares};
+use super::observed::{Demand, Observed};
 use super::validate::ValidCluster;
 use super::{files, identities, keys, storage};
 use crate::apply;
@@ -105,12 +106,12 @@ impl Access {
         if issued.csi_controller != stored.csi_controller || context.running(&layout.cluster_ref()).is_none() {
             files::apply_secret(context, layout, &layout.csi_controller_tls(), &issued.csi_controller).await?;
         }
-        if observed.shares() == Shares::Some {
-            let former = read(layout.shares_tls()).await?.unwrap_or_default();
+        for pool in [SHARES, KEYSPACES].into_iter().filter(|pool| observed.demand(pool) == Demand::Some) {
+            let former = read(layout.pool_tls(pool)).await?.unwrap_or_default();
             let (days, now) = (valid.certificate_days, SystemTime::now());
-            let present = certificates::of_shares(&stored.authority, &former, &issued.ca_pem, days, now)?;
+            let present = certificates::of_pool(pool, &stored.authority, &former, &issued.ca_pem, days, now)?;
             if present != former {
-                files::apply_secret(context, layout, &layout.shares_tls(), &present).await?;
+                files::apply_secret(context, layout, &layout.pool_tls(pool), &present).await?;
             }
         }
         if !issued.renewed.is_empty() {

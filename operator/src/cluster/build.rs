@@ -8,8 +8,10 @@
 
 mod csi;
 mod hosts;
+mod keyspaces;
 mod local;
 mod nodes;
+mod pool;
 mod shares;
 
 use std::collections::BTreeMap;
@@ -19,7 +21,7 @@ use serde_json::{Value, json};
 
 use super::keys;
 use super::layout::Layout;
-use super::observed::{KubeNode, Shares, Snapshots};
+use super::observed::{Demand, KubeNode, Snapshots};
 use super::validate::ValidCluster;
 pub use csi::HOST_CHECK;
 pub use hosts::TOKEN_AUDIENCE;
@@ -49,7 +51,8 @@ pub struct Inputs<'a> {
     pub with_csi: bool,
     /// The snapshot sidecar is omitted if its CRDs are missing, because it ends without them.
     pub snapshots: Snapshots,
-    pub shares: Shares,
+    pub shares: Demand,
+    pub keyspaces: Demand,
     /// Certificates of the trusted authorities. Processes that read them only at their start are restarted when this
     /// changes.
     pub trust_pem: &'a str,
@@ -123,6 +126,7 @@ pub fn build(inputs: &Inputs<'_>) -> Vec<Object> {
         objects.extend(csi::build(inputs));
     }
     objects.extend(shares::build(inputs));
+    objects.extend(keyspaces::build(inputs));
     objects
 }
 

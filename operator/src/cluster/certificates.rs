@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use holdfast_types::id::NodeId;
-use holdfast_types::service::SHARE_POOL;
 use holdfast_wire_transport::pki::{Authority, Identity, PkiError, Roots, Validity};
 use holdfast_wire_transport::{PeerIdentity, PeerRole};
 
@@ -183,12 +182,13 @@ pub fn of_mover(
     Ok(files.map(|(name, text)| (name.to_owned(), text)).into())
 }
 
-/// Returns the files of the servers of shares. `stored`: their present files. `trusted_pem`: the authorities that the storage
+/// Returns the files of the servers of a pool. `stored`: their present files. `trusted_pem`: the authorities that the storage
 /// nodes trust.
 ///
 /// # Errors
 /// The authority is incomplete, or there are no random numbers.
-pub fn of_shares(
+pub fn of_pool(
+    pool: &str,
     authority_files: &Files,
     stored: &Files,
     trusted_pem: &str,
@@ -200,13 +200,13 @@ pub fn of_shares(
         return Ok(stored.clone());
     }
     let signer = Roots::from_pem(authority.certificate_pem()).map_err(CertificateError::Authority)?;
-    let [certificate, key] = ["pem", "key"].map(|suffix| format!("agent-{SHARE_POOL}.{suffix}"));
+    let [certificate, key] = ["pem", "key"].map(|suffix| format!("agent-{pool}.{suffix}"));
     let is_good = |own: &Identity| own.check(PeerRole::Service, &signer, now).is_ok() && !is_due(own.validity(), now);
     let own = match read(stored, &certificate, &key).filter(is_good) {
         Some(own) => own,
-        None => authority
-            .issue_service(random_id()?, SHARE_POOL, validity(now, life_days))
-            .map_err(CertificateError::Issue)?,
+        None => {
+            authority.issue_service(random_id()?, pool, validity(now, life_days)).map_err(CertificateError::Issue)?
+        }
     };
     let files = [(CA_FILE.to_owned(), trusted_pem), (certificate, own.certificate_pem()), (key, own.key_pem())];
     Ok(files.map(|(name, text)| (name, text.to_owned())).into())

@@ -21,6 +21,7 @@ pub const KEEPER_HTTP_PORT: u16 = 7752;
 pub const MOVER_HTTP_PORT: u16 = 7762;
 pub const MOVER_API_PORT: u16 = 7763;
 pub const SHARES_HTTP_PORT: u16 = 7772;
+pub const KEYSPACES_HTTP_PORT: u16 = 7776;
 
 pub const SNAPSHOT_API: &str = "snapshot.storage.k8s.io/v1";
 pub const GROUP_SNAPSHOT_API: &str = "groupsnapshot.storage.k8s.io/v1";
@@ -135,8 +136,8 @@ impl Layout {
         format!("{}-csi-controller-tls", self.name)
     }
 
-    pub fn shares_tls(&self) -> String {
-        format!("{}-shares-tls", self.name)
+    pub fn pool_tls(&self, pool: &str) -> String {
+        format!("{}-{pool}-tls", self.name)
     }
 
     /// Name of the ConfigMap with the bootstrap record.

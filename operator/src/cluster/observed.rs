@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_testkit_planted::Bug;
 use holdfast_types::id::NodeId;
 use holdfast_types::reason::Reason;
+use holdfast_types::service::pool_of;
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
 use k8s_openapi::jiff::Timestamp;
@@ -64,9 +65,9 @@ pub struct Observed {
     pub csi_waits: Vec<String>,
 }
 
-/// Whether the cluster needs servers of shares.
+/// Whether the cluster has volumes for a pool of servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shares {
+pub enum Demand {
     None,
     /// Servers still run.
     NoneAnyMore,
@@ -74,14 +75,14 @@ pub enum Shares {
 }
 
 impl Observed {
-    /// While the catalogue is unknown, servers neither start nor stop.
-    pub fn shares(&self) -> Shares {
-        let has_servers = self.others.iter().any(|(component, ..)| component == holdfast_crds::names::SHARES);
-        match self.known().map(|known| known.volumes.iter().any(v1::Volume::is_share)) {
-            Some(true) => Shares::Some,
-            Some(false) if has_servers => Shares::NoneAnyMore,
-            None if has_servers => Shares::Some,
-            Some(false) | None => Shares::None,
+    /// The component of a pool has the name of the pool. While the catalogue is unknown, servers neither start nor stop.
+    pub fn demand(&self, pool: &str) -> Demand {
+        let has_servers = self.others.iter().any(|(component, ..)| component == pool);
+        match self.known().map(|known| known.volumes.iter().any(|volume| pool_of(&volume.labels) == Some(pool))) {
+            Some(true) => Demand::Some,
+            Some(false) if has_servers => Demand::NoneAnyMore,
+            None if has_servers => Demand::Some,
+            Some(false) | None => Demand::None,
         }
     }
 

@@ -46,7 +46,8 @@ pub struct ValidCluster {
     pub deletion_policy: DeletionPolicy,
     pub pods: holdfast_crds::PodMetadata,
     pub csi: holdfast_crds::CsiPlacement,
-    pub shares: holdfast_crds::ShareServers,
+    pub shares: holdfast_crds::PoolServers,
+    pub keyspaces: holdfast_crds::PoolServers,
     /// By name: the identifier, and the PersistentVolume with the disk.
     pub former_members: BTreeMap<String, (NodeId, String)>,
 }
@@ -172,6 +173,7 @@ pub fn validate(cluster: &StorageCluster) -> Result<ValidCluster, Vec<Problem>> 
         pods: spec.pods.clone().unwrap_or_default(),
         csi: spec.csi.clone().unwrap_or_default(),
         shares: spec.shares.clone().unwrap_or_default(),
+        keyspaces: spec.keyspaces.clone().unwrap_or_default(),
         former_members,
     })
 }

@@ -14,7 +14,7 @@ struct Kind {
     note: &'static str,
 }
 
-const KINDS: [Kind; 7] = [
+const KINDS: [Kind; 8] = [
     Kind {
         name: "StorageCluster",
         place: Place::Cluster,
@@ -102,6 +102,17 @@ const KINDS: [Kind; 7] = [
             (condition::STALLED, "it makes no progress until somebody acts"),
             (condition::PROTECTED, "every selected claim has a recent backup"),
             (condition::RESTORE_TESTED, "the last restore test of every claim has passed"),
+        ],
+        note: "",
+    },
+    Kind {
+        name: "Keyspace",
+        place: Place::Keyspace,
+        conditions: &[
+            (condition::READY, "clients can use it"),
+            (condition::RECONCILING, "it waits for its claim or for a server"),
+            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::DEGRADED, "it works, but a replica of its volume is missing or behind"),
         ],
         note: "",
     },

@@ -3,7 +3,7 @@
 use holdfast_crds::names::{VOLUME_FINALIZER, VOLUME_ID};
 use holdfast_crds::{Service, Volume, VolumeStatus};
 use holdfast_types::reason::Reason;
-use holdfast_types::service::share_label;
+use holdfast_types::service::{KEYSPACE_POOL, PORT_LABEL, SHARE_POOL, service_label};
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};
 use holdfast_wire_api::v1;
 use kube::api::{Api, PostParams};
@@ -11,11 +11,11 @@ use kube::api::{Patch, PatchParams};
 use kube::{Resource as _, ResourceExt as _};
 use serde_json::json;
 
-use super::content;
 use super::error::VolumeError;
 use super::observe::get;
 use super::plan::{self, DesiredVolume, Observed, Step, Trouble};
 use super::status::Seen;
+use super::{content, ports};
 use crate::context::{Context, Running};
 use crate::{apply, calls};
 
@@ -50,6 +50,10 @@ async fn change(
             seen.obstacle = content::prepare(context, object, &mut request).await.err();
             if seen.obstacle.is_some() {
                 return Ok(());
+            }
+            if desired.service == Some(Service::Keyspace) {
+                let port = ports::reserve(context, &object.spec.cluster_ref, client, &desired.name).await?;
+                request.labels.insert(PORT_LABEL.to_owned(), port.to_string());
             }
             create(client, &request).await?;
         }
@@ -123,7 +127,11 @@ fn create_request(desired: &DesiredVolume, running: &Running, object: &Volume) -
     let labels = annotations
         .filter(|(key, value)| key.starts_with("holdfast.dev/pv") && !value.is_empty() && value.len() <= 256)
         .map(|(key, value)| (key.clone(), value.clone()));
-    let labels = labels.chain(object.spec.service.map(|Service::Share| share_label(&desired.name)));
+    let pool = desired.service.map(|service| match service {
+        Service::Share => SHARE_POOL,
+        Service::Keyspace => KEYSPACE_POOL,
+    });
+    let labels = labels.chain(pool.map(|pool| service_label(pool, &desired.name)));
     let source = desired.source.clone().unwrap_or_default();
     v1::CreateVolumeRequest {
         name: desired.name.clone(),

@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 
 use holdfast_crds::names::{ADOPTED, VOLUME_FINALIZER};
-use holdfast_crds::{ClusterRef, Placement, Service, Volume, VolumeSource, VolumeSpec};
+use holdfast_crds::{ClusterRef, Placement, Volume, VolumeSource, VolumeSpec};
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_api::v1;
 use kube::api::{Api, PostParams};
 
-use super::status;
+use super::{plan, status};
 use crate::apply;
 use crate::cluster::storage;
 use crate::context::Context;
@@ -45,7 +45,7 @@ fn object(cluster: &ClusterRef, volume: &v1::Volume) -> Volume {
             .filter(|id| !id.is_empty())
             .map(|id| VolumeSource { snapshot: Some(id.clone()), ..VolumeSource::default() }),
         encryption: volume.wrapped_key.parse().ok().as_ref().map(crate::keys::provider_of),
-        service: volume.is_share().then_some(Service::Share),
+        service: plan::service_of(volume),
     };
     let mut object = Volume::new(&volume.name, spec);
     let mut annotations = std::collections::BTreeMap::from([(ADOPTED.to_owned(), volume.volume_id.clone())]);

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use holdfast_crds::names::{ADOPTED, CSI_DRIVER, VOLUME_FINALIZER, VOLUME_ID};
-use holdfast_crds::{Qos, Spread, Volume, VolumeSource, quantity};
+use holdfast_crds::{Qos, Service, Spread, Volume, VolumeSource, quantity};
 use holdfast_testkit_planted::Bug;
 use holdfast_types::reason::{Reason, ReasonCode};
 use holdfast_wire_api::cluster_client::CallError;
@@ -89,7 +89,7 @@ pub struct DesiredVolume {
     pub spread: &'static str,
     pub source: Option<VolumeSource>,
     pub is_encrypted: bool,
-    pub is_share: bool,
+    pub service: Option<Service>,
     /// The status names a Kubernetes node that has the volume.
     pub was_attached: bool,
     /// `None`: the volume keeps its current limits.
@@ -247,7 +247,7 @@ pub fn desired(volume: &Volume, default_replicas: i32) -> Result<DesiredVolume, 
         },
         source: spec.source.clone(),
         is_encrypted: spec.encryption.is_some(),
-        is_share: spec.service.is_some(),
+        service: spec.service,
         limits: spec.qos.as_ref().map(limits).transpose()?,
         adopted: annotation.is_some(),
         was_attached: volume.status.as_ref().is_some_and(|status| status.attachment.is_some()),
@@ -396,6 +396,10 @@ fn kept(desired: &DesiredVolume, volume: &v1::Volume) -> Option<(Reason, String)
     None
 }
 
+pub fn service_of(volume: &v1::Volume) -> Option<Service> {
+    volume.is_share().then_some(Service::Share).or(volume.is_keyspace().then_some(Service::Keyspace))
+}
+
 fn exists(desired: &DesiredVolume, volume: &v1::Volume) -> Step {
     if volume.state() == v1::VolumeState::Deleting {
         return Step::Stuck {
@@ -418,8 +422,12 @@ fn exists(desired: &DesiredVolume, volume: &v1::Volume) -> Step {
     if desired.is_encrypted && volume.wrapped_key.is_empty() {
         differences.push("no encryption".to_owned());
     }
-    if desired.is_share != volume.is_share() {
-        differences.push(if desired.is_share { "no share" } else { "a share" }.to_owned());
+    match (service_of(volume), desired.service) {
+        (Some(Service::Share), None | Some(Service::Keyspace)) => differences.push("a share".to_owned()),
+        (Some(Service::Keyspace), None | Some(Service::Share)) => differences.push("a keyspace".to_owned()),
+        (None, Some(Service::Share)) => differences.push("no share".to_owned()),
+        (None, Some(Service::Keyspace)) => differences.push("no keyspace".to_owned()),
+        _ => {}
     }
     let replicas_differ = volume.replicas_wanted != desired.replicas && desired.sets_replicas;
     // A volume that has the same name by chance is not changed.

@@ -69,12 +69,10 @@ impl Agent {
     /// Returns when the device is served in the volume's epoch. Its former device is removed first.
     pub async fn attach(&self, id: VolumeId, volume: &v1::PoolVolume, key: Option<VolumeKey>) -> Result<()> {
         self.release(id).await;
-        let node = |replica: &v1::NodeAddress| {
-            anyhow::Ok(NodeAddress { node: replica.node_id.parse()?, address: replica.peer_address.parse()? })
-        };
+        let nodes = volume.replicas.iter().map(|replica| NodeAddress::parse(&replica.node_id, &replica.peer_address));
         let spec = VolumeSpec {
             volume: id,
-            nodes: volume.replicas.iter().map(node).collect::<Result<_>>()?,
+            nodes: nodes.collect::<Result<_, _>>().map_err(anyhow::Error::msg)?,
             mode: AttachMode::Resume { epoch: volume.epoch },
             nbd_socket: None,
             device: true,

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use holdfast_attach_peers::IdentityPaths;
-use holdfast_encryption_keyring::{KeyError, Keyring, Keys, Kms};
+use holdfast_encryption_keyring::KeySources;
 use holdfast_types::id::VolumeId;
 use holdfast_types::service::SHARE_POOL;
 use holdfast_wire_api::cluster_client::tls_from_files;
@@ -17,15 +17,13 @@ pub struct Config {
     pub http: Option<SocketAddr>,
     /// Control APIs of some storage nodes.
     pub api: Vec<String>,
-    /// See [`identity`].
+    /// Has the certificate of the pool, under the names of [`IdentityPaths::of_agent`].
     pub pki: PathBuf,
     /// For the agent and the mounts; used by one server at a time.
     pub dir: PathBuf,
     /// The Unix sockets of the storage nodes on this host.
     pub sockets: Option<PathBuf>,
-    /// Files with wrapping keys, or one directory with such files.
-    pub wrapping_keys: Vec<PathBuf>,
-    pub kms_sockets: Vec<PathBuf>,
+    pub keys: KeySources,
 }
 
 /// What the process of a share gets as arguments; the directories are those of [`Config`].
@@ -37,9 +35,8 @@ pub struct Files {
 }
 
 /// The certificate of the pool. Its files have the names under which the server's agent expects them.
-pub fn identity(pki: &Path) -> IdentityPaths {
-    let file = |suffix: &str| pki.join(format!("agent-{SHARE_POOL}.{suffix}"));
-    IdentityPaths { certificate: file("pem"), key: file("key"), roots: pki.join("ca.pem") }
+pub(crate) fn identity(pki: &Path) -> IdentityPaths {
+    IdentityPaths::of_agent(pki, SHARE_POOL)
 }
 
 pub(crate) fn mount_point(dir: &Path, volume: VolumeId) -> PathBuf {
@@ -51,14 +48,5 @@ impl Config {
     pub(crate) fn tls(&self) -> Result<TlsConfigs, String> {
         let IdentityPaths { certificate, key, roots } = identity(&self.pki);
         tls_from_files(&certificate, &key, &roots).map_err(|error| error.to_string())
-    }
-
-    /// The same for the wrapping keys.
-    pub(crate) fn keyring(&self) -> Result<Keyring, KeyError> {
-        let keys = match &self.wrapping_keys[..] {
-            [directory] if directory.is_dir() => Keys::from_directory(directory)?,
-            files => Keys::from_files(files)?,
-        };
-        Ok(Keyring { keys, kms: self.kms_sockets.iter().cloned().map(Kms::new).collect() })
     }
 }

@@ -14,32 +14,26 @@ mod process;
 mod server;
 mod share;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
-use futures::future::{join_all, maybe_done};
-use holdfast_daemon_standby::Standby;
+use futures::future::maybe_done;
+use holdfast_daemon_standby::{Standby, Tasks};
 use holdfast_share_server::Directory;
-use holdfast_types::id::VolumeId;
 use holdfast_types::service::{SHARE_POOL, server_address};
 use holdfast_wire_api::{http, v1};
 use holdfast_wire_share::message::directory_of;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 use crate::agent::Agent;
-pub use crate::config::{Config, Files, identity};
+use crate::config::identity;
+pub use crate::config::{Config, Files};
 pub use crate::process::serve_files;
 use crate::server::Server;
 use crate::share::{Share, UNMOUNTED_WITHIN};
 
 /// A second of silence. A take-over by mistake costs a mount.
 const PATIENCE: u32 = 10;
-
-/// The task of a share, with the volume as its leader reports it: `None` once this server does not hold it any more.
-type Task = (watch::Sender<Option<v1::PoolVolume>>, JoinHandle<()>);
 
 /// Runs until SIGINT or SIGTERM, and hands its shares over then.
 ///
@@ -87,14 +81,13 @@ async fn serve(config: Config) -> Result<()> {
         tokio::spawn(http::serve(probes, Arc::clone(&server)));
     }
 
-    let mut tasks = BTreeMap::new();
+    let mut tasks = Tasks::default();
     tokio::select! {
         () = stop => {}
         () = follow_view(&server, &mut tasks) => {}
     }
     // First, so that the successors find clean file systems.
-    tasks.values().for_each(|(volume, _)| drop(volume.send_replace(None)));
-    let mut ended = maybe_done(join_all(tasks.into_values().map(|(_, task)| task)));
+    let mut ended = std::pin::pin!(maybe_done(tasks.end()));
     let _ = tokio::time::timeout(UNMOUNTED_WITHIN, &mut ended).await;
     tokio::join!(server.standby.leave(), ended);
     running_agent.abort();
@@ -115,11 +108,11 @@ fn start_directory(config: &Config) -> Result<Directory> {
 }
 
 /// Keeps a task for each share that this server holds, and the directory up to date.
-async fn follow_view(server: &Arc<Server>, tasks: &mut BTreeMap<VolumeId, Task>) {
+async fn follow_view(server: &Arc<Server>, tasks: &mut Tasks) {
     let mut views = server.standby.view();
     loop {
-        let view = views.borrow_and_update().clone();
-        let is_own = |volume: &&v1::PoolVolume| volume.holder == server.standby.holder();
+        let mut view = views.borrow_and_update().clone();
+        let is_own = |volume: &v1::PoolVolume| volume.holder == server.standby.holder();
         let directory = |holder: &String| server_address(SHARE_POOL, holder).map(directory_of);
         {
             let mut listing = server.directory.listing();
@@ -127,17 +120,8 @@ async fn follow_view(server: &Arc<Server>, tasks: &mut BTreeMap<VolumeId, Task>)
             let others = view.volumes.iter().filter(|(_, volume)| !is_own(volume));
             listing.elsewhere = others.filter_map(|(id, it)| Some((id.as_u128(), directory(&it.holder)?))).collect();
         }
-        for (id, (volume, _)) in tasks.iter().filter(|(_, (volume, _))| volume.borrow().is_some()) {
-            volume.send_replace(view.volumes.get(id).filter(is_own).cloned());
-        }
-        tasks.retain(|_, (volume, task)| volume.borrow().is_some() || !task.is_finished());
-        for (id, volume) in view.volumes.iter().filter(|(_, volume)| is_own(volume)) {
-            if tasks.get(id).is_none_or(|(volume, _)| volume.borrow().is_none()) {
-                let (former, (sender, volume)) = (tasks.remove(id), watch::channel(Some(volume.clone())));
-                let share = Share::new(Arc::clone(server), *id, volume);
-                tasks.insert(*id, (sender, tokio::spawn(share.run(former.map(|(_, task)| task)))));
-            }
-        }
+        view.volumes.retain(|_, volume| is_own(volume));
+        tasks.assign(&view.volumes, |id, assignment| Share::new(Arc::clone(server), id, assignment).run());
         if views.changed().await.is_err() {
             return;
         }

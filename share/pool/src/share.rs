@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use holdfast_encryption_keyring::WrappedKey;
+use holdfast_daemon_standby::Assignment;
 use holdfast_share_server::{Order, Status};
 use holdfast_types::id::VolumeId;
 use holdfast_types::reason::Reason;
@@ -16,8 +16,7 @@ use holdfast_wire_api::v1;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 
 use crate::agent::remove_mount;
@@ -46,8 +45,7 @@ const SILENT_INTERVALS_MAX: u32 = 4;
 pub(crate) struct Share {
     server: Arc<Server>,
     id: VolumeId,
-    /// `None` once this server does not hold it any more.
-    volume: watch::Receiver<Option<v1::PoolVolume>>,
+    volume: Assignment,
     pause: Duration,
     deaths: u32,
 }
@@ -70,15 +68,11 @@ enum End {
 }
 
 impl Share {
-    pub fn new(server: Arc<Server>, id: VolumeId, volume: watch::Receiver<Option<v1::PoolVolume>>) -> Share {
+    pub fn new(server: Arc<Server>, id: VolumeId, volume: Assignment) -> Share {
         Share { server, id, volume, pause: PAUSES.start, deaths: 0 }
     }
 
-    /// `former`: the task of an earlier time at which this server held the share.
-    pub async fn run(mut self, former: Option<JoinHandle<()>>) {
-        if let Some(former) = former {
-            let _ = former.await;
-        }
+    pub async fn run(mut self) {
         let (sender, mut calls) = mpsc::channel(ORDERS_MAX);
         self.server.shares().insert(self.id, sender);
         while let Some(volume) = self.present() {
@@ -111,10 +105,7 @@ impl Share {
     }
 
     async fn run_process(&mut self, volume: &v1::PoolVolume, calls: &mut mpsc::Receiver<Call>) -> Result<End> {
-        let key = match WrappedKey::from_field(&volume.wrapped_key)? {
-            Some(wrapped) => Some(self.server.config.keyring()?.unwrap(&wrapped).await.context("unwrap its key")?),
-            None => None,
-        };
+        let key = self.server.config.keys.unwrap_field(&volume.wrapped_key).await.context("unwrap its key")?;
         self.server.agent.attach(self.id, volume, key).await.context("attach its volume")?;
         let (mut process, socket) = self.spawn()?;
         let end = self.converse(volume, socket, calls).await;

@@ -88,6 +88,17 @@ impl Cluster {
         processes_naming(self.dir()).into_iter().filter(|process| process.subcommand() == subcommand).collect()
     }
 
+    /// The endpoints of a keyspace, the first of which is its holder's, and the process of that holder.
+    pub fn keyspace(&self, name: &str) -> Result<(Vec<String>, u32)> {
+        let status = self.json(&["keyspace", "get", name, "--json"])?["status"].take();
+        let (host, _) =
+            status["server"].as_str().and_then(|server| server.rsplit_once(':')).context("it has no server")?;
+        let mut urls: Vec<String> = serde_json::from_value(status["endpoints"].clone())?;
+        urls.sort_by_key(|url| !url.contains(&format!("/{host}:")));
+        let holder = self.processes("serve").into_iter().find(|process| process.has_option("--address", host));
+        Ok((urls, holder.context("its server has ended")?.pid))
+    }
+
     /// Runs `holdfast --cluster DIR …` to its end, whether it succeeds or not.
     pub fn output(&self, arguments: &[&str]) -> Result<Output> {
         let mut command = self.command();

@@ -128,6 +128,18 @@ bugs! {
     ShareChangeNotNoted,
     /// It does not cut off an append that its predecessor has not finished.
     ShareAppendNotCutBack,
+    /// A service answers although its volume has not confirmed that it still is the holder.
+    JournalSkipsConfirmation,
+    /// The readers of a service see transactions that are not durable yet.
+    JournalShowsUnwritten,
+    /// A replay accepts a record that a crash has left behind a gap.
+    JournalGapAccepted,
+    /// A part of the journal is written again when its checkpoint begins, and not when that is durable.
+    JournalReusesRingEarly,
+    /// A keyspace reports progress to a watcher that still lacks events.
+    ProgressBeforeEvents,
+    /// A compaction removes a deletion at the compacted revision itself.
+    CompactionDropsLastDeletion,
     /// Applying an entry does not check whether its sequence was applied before.
     DuplicateApplied,
     /// A follower ignores discards, as if they were hints, and keeps the blocks.

@@ -2,7 +2,7 @@
 //! order for conditions and sorts the others.
 
 use super::Meaning;
-use super::Place::{Backup, Cluster, Disk, Event, Explain, Health, Node, Refusal, Schedule, Store, Volume};
+use super::Place::{Backup, Cluster, Disk, Event, Explain, Health, Keyspace, Node, Refusal, Schedule, Store, Volume};
 
 reasons! {
     // Conditions of a StorageCluster.
@@ -122,6 +122,10 @@ reasons! {
             "Kubernetes refuses an object that the spec asks for, such as a StatefulSet with a change that is not \
              allowed; everything continues as it is"
             => "revert the change, or add a node group with the new settings and shrink the old one";
+        [Keyspace("Stalled")]
+            "Kubernetes refuses the claim, the Service or a Secret of the keyspace"
+            => "correct the cause that the message gives, such as a quota; if the chart has `operator.namespaces`, add the \
+                namespace of the keyspace";
     }
     OperatorRefused "OperatorRefused" {
         [Cluster("Stalled")]
@@ -239,7 +243,7 @@ reasons! {
         [Volume("Ready")] "all replicas are up to date" => "nothing";
     }
     Degraded "Degraded" {
-        [Volume("Ready"), Volume("Degraded")]
+        [Volume("Ready"), Volume("Degraded"), Keyspace("Degraded")]
             "the volume works, but a replica is missing or behind; it is repaired without help"
             => "wait; if it stays, check the storage node that the message names";
     }
@@ -247,7 +251,7 @@ reasons! {
         [Volume("Reconciling")] "the replicas of the volume are being created" => "wait";
     }
     ClusterNotReady "ClusterNotReady" {
-        [Volume("Reconciling"), Volume("DeletionBlocked")]
+        [Volume("Reconciling"), Volume("DeletionBlocked"), Keyspace("Reconciling")]
             "the StorageCluster of the volume does not exist or is not ready yet"
             => "check the StorageCluster, which has to create and delete the data";
     }
@@ -701,7 +705,7 @@ reasons! {
         [Refusal] "identifiers of planned replicas are missing or repeated" => "report this bug";
     }
     InvalidSpec "InvalidSpec" {
-        [Refusal, Volume("Stalled")]
+        [Refusal, Volume("Stalled"), Keyspace("Stalled")]
             "a name, size, block size, number of replicas, spread, limit, label, address or zone is invalid"
             => "change it as the message says";
     }
@@ -722,6 +726,9 @@ reasons! {
             "another volume or storage node has the name; a volume that is being deleted keeps its name until all its \
              replicas are deleted"
             => "choose another name, or wait for the storage nodes that the message names";
+        [Keyspace("Stalled")]
+            "a claim, a Service or a Secret that does not belong to the keyspace has a name that it needs"
+            => "give the Keyspace another name, or delete that object";
     }
     NoAnswer "NoAnswer" {
         [Refusal]
@@ -807,13 +814,13 @@ reasons! {
             => "try again; the leader does so itself";
     }
     NoServer "NoServer" {
-        [Explain, Refusal, Health, Volume("Reconciling")]
-            "no server serves the share, and its calls wait"
-            => "check the pods of the Deployment `NAME-shares`; without Kubernetes, start the cluster with `--serve share`";
+        [Explain, Refusal, Health, Volume("Reconciling"), Keyspace("Reconciling")]
+            "no server serves the share or the keyspace, and its calls wait"
+            => "check the pods of the Deployment `NAME-shares` or `NAME-keyspaces`; without Kubernetes, start the cluster with `--serve share` or `--serve etcd`";
     }
     ServerFailed "ServerFailed" {
-        [Explain, Volume("Reconciling")]
-            "the server of the share has failed to serve it, and tries again"
+        [Explain, Volume("Reconciling"), Keyspace("Reconciling")]
+            "the server of the share or the keyspace has failed to serve it, and tries again"
             => "correct the cause that the message gives";
     }
     UnsuitableFileSystem "UnsuitableFileSystem" {
@@ -1092,5 +1099,30 @@ reasons! {
         [Volume("Reconciling"), Volume("Degraded"), Backup("Reconciling")]
             "the key of an encrypted volume cannot be wrapped or unwrapped; attached volumes continue to work"
             => "repair the Secret or the KMS plugin of `spec.encryption` in the StorageCluster";
+    }
+
+    // Conditions of a Keyspace.
+    Serving "Serving" {
+        [Keyspace("Ready")] "clients can use the keyspace" => "nothing";
+    }
+    ClaimPending "ClaimPending" {
+        [Keyspace("Reconciling")]
+            "the volume of the keyspace is being created, restored or grown"
+            => "wait; if it stays, run `kubectl holdfast explain pvc NAMESPACE/NAME-etcd`";
+    }
+    Importing "Importing" {
+        [Keyspace("Reconciling")]
+            "an import has begun and has not finished, so the keyspace refuses its clients"
+            => "wait; if the import has failed, repeat it";
+    }
+    KeyspaceFull "KeyspaceFull" {
+        [Keyspace("Stalled")]
+            "the keyspace refuses puts; it still reads, deletes and compacts"
+            => "raise `spec.size`, or compact its history, which `spec.historySeconds` does regularly";
+    }
+    ClaimLost "ClaimLost" {
+        [Keyspace("Stalled")]
+            "the claim or the volume of the keyspace was deleted; it is not replaced by an empty one"
+            => "delete the Keyspace, and create it again with a backup as its `spec.source`";
     }
 }

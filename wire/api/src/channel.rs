@@ -365,7 +365,8 @@ fn accept<P: Send + 'static, D: Future<Output = ()> + Send + Sync + 'static>(
     ReceiverStream::new(receiver)
 }
 
-async fn accept_tls(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<server::TlsStream<TcpStream>> {
+/// The handshake of a server. A client that is refused gets the alert with the reason.
+pub async fn accept_tls(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<server::TlsStream<TcpStream>> {
     stream.set_nodelay(true)?;
     match acceptor.accept(stream).into_fallible().await {
         Ok(stream) => Ok(stream),

@@ -11,8 +11,10 @@ mod attachments;
 pub mod channel;
 pub mod cluster_client;
 pub mod http;
+mod keyspaces;
 pub mod labels;
 pub mod refusal;
+mod services;
 mod shares;
 
 /// Package `holdfast.v1`. Included and not declared as a module, so that rustfmt does not change generated code.

@@ -2,55 +2,39 @@
 
 use std::time::Duration;
 
-use holdfast_types::reason::{Reason, ReasonCode};
-use holdfast_types::service::{SHARE_POOL, pool_of, server_address};
+use holdfast_types::reason::Reason;
+use holdfast_types::service::{KEYSPACE_POOL, SHARE_POOL, pool_of, server_address};
 use holdfast_wire_transport::PeerRole;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
 
 use crate::cluster_client::{CallError, Client};
 use crate::labels::RESTORE_LABEL;
+use crate::services::{NOT_TAKEN, answer};
 use crate::v1;
 use crate::v1::shares_client::SharesClient;
 
 /// Longer than a server waits for a share that starts.
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 
-/// Storage nodes of a former version give no reason, and attach no share.
-const NOT_TAKEN: &str = "no server has taken it yet; if storage nodes are being updated, that has to finish first";
-
 impl v1::Volume {
     pub fn is_share(&self) -> bool {
         pool_of(&self.labels) == Some(SHARE_POOL)
-    }
-
-    /// The address of the server that holds the share.
-    ///
-    /// # Errors
-    /// None does.
-    pub fn share_server(&self) -> Result<String, CallError> {
-        let address = server_address(SHARE_POOL, &self.attached_to).filter(|_| self.unserved.is_none());
-        address.map(|address| address.to_string()).ok_or_else(|| {
-            let why = self.unserved.as_ref().map_or(NOT_TAKEN, |reason| &reason.message);
-            CallError::Refused {
-                code: Code::Unavailable,
-                reason: Some(ReasonCode::Known(Reason::NoServer)),
-                message: format!("share {}: {why}", self.name),
-            }
-        })
     }
 }
 
 impl Client {
     /// Replaces the server of a share, as its holder, by the hosts that it has admitted. If those are unknown, there are
-    /// none, and `unserved` says why. Other volumes stay as they are.
+    /// none, and `unserved` says why. A keyspace has no hosts. Other volumes stay as they are.
     pub async fn with_hosts(&self, mut volume: v1::Volume) -> v1::Volume {
+        if volume.is_keyspace() && server_address(KEYSPACE_POOL, &volume.attached_to).is_some() {
+            return v1::Volume { attached_to: String::new(), attachments: Vec::new(), ..volume };
+        }
         let is_of_server = volume.attached_to.is_empty() || server_address(SHARE_POOL, &volume.attached_to).is_some();
         let is_complete = volume.state() == v1::VolumeState::Ready && !volume.labels.contains_key(RESTORE_LABEL);
         if !(volume.is_share() && is_of_server && is_complete) {
             return volume;
         }
-        let status = match volume.share_server() {
+        let status = match volume.server() {
             Ok(server) => self.share(&server, &volume.volume_id).await.map_err(|error| error.to_string()),
             Err(_) => Err(NOT_TAKEN.to_owned()),
         };
@@ -81,8 +65,4 @@ impl Client {
     async fn shares_at(&self, server: &str) -> Result<SharesClient<Channel>, CallError> {
         self.process(server, PeerRole::Service, ANSWER_WITHIN).await.map(SharesClient::new)
     }
-}
-
-fn answer<T>(result: Result<Response<T>, Status>) -> Result<T, CallError> {
-    result.map(Response::into_inner).map_err(|status| CallError::refused(&status))
 }

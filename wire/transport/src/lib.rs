@@ -12,6 +12,7 @@
 
 #![deny(unsafe_code)]
 
+pub mod clients;
 mod close;
 mod crypto;
 pub mod enrollment;

@@ -311,9 +311,13 @@ impl Authority {
     }
 
     fn sign(&self, params: CertificateParams) -> Result<Identity, PkiError> {
-        let key = new_key()?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(issue_error)?;
+        let (certificate, key) = self.sign_new_key(&params)?;
         Identity::from_pem(&certificate.pem(), &key.serialize_pem())
+    }
+
+    pub(crate) fn sign_new_key(&self, params: &CertificateParams) -> Result<(rcgen::Certificate, KeyPair), PkiError> {
+        let key = new_key()?;
+        Ok((params.signed_by(&key, &self.issuer).map_err(issue_error)?, key))
     }
 }
 
@@ -382,7 +386,7 @@ fn new_key() -> Result<KeyPair, PkiError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue_error)
 }
 
-fn params(name: &str, validity: Validity) -> CertificateParams {
+pub(crate) fn params(name: &str, validity: Validity) -> CertificateParams {
     let since_epoch = |time: SystemTime| {
         let whole_seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(whole_seconds)
@@ -401,7 +405,7 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, PkiError> {
         .map_err(|error| PkiError::Pem { what: "a certificate", detail: error.to_string() })
 }
 
-fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, PkiError> {
+pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, PkiError> {
     let (_, parsed) =
         X509Certificate::from_der(certificate).map_err(|error| PkiError::Malformed { detail: error.to_string() })?;
     Ok(parsed)

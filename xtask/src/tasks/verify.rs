@@ -13,11 +13,13 @@ use crate::tasks::{alerts, chart, e2e, packages, test, tools};
 use crate::workspace::Workspace;
 
 /// The lanes that every change must pass. The others take too long, and run with `cargo xtask e2e`.
-const LANES: [&str; 4] = ["smoke", "sanity", "kills", "shares"];
+const LANES: [&str; 5] = ["smoke", "sanity", "kills", "shares", "keyspaces"];
 /// Number of seeds for the simulator. They take two to four minutes on two idle processors.
 const SEEDS: &str = "300";
-/// The scripts that run the checks and tests.
-const SCRIPTS: [&str; 2] = ["test", ".ci/run"];
+/// Checks the scripts that run the checks and tests.
+const SHELLCHECK: &str = "shellcheck --external-sources test .ci/run e2e/etcd/*.sh e2e/etcd/*/*.sh";
+/// The other files are vetted when their suites are built.
+const GO_CHECKS: &str = "! gofmt -l e2e/etcd | grep . && go vet e2e/etcd/shim/main.go";
 
 /// With `is_after_test`, the tests of `cargo xtask test` are not run again.
 pub fn run(workspace: &Workspace, is_after_test: bool, options: &Options) -> Result<()> {
@@ -83,9 +85,14 @@ fn quick_checks(workspace: &Workspace) -> Result<()> {
     Step::cargo(workspace, "format", &["fmt", "--all", "--check"]).run()?;
     packages::install_these(workspace, &[("shellcheck", "shellcheck")])?;
     if run::is_installed("shellcheck") {
-        Step::program(workspace, "shell scripts", "shellcheck", &SCRIPTS).run()?;
+        Step::program(workspace, "shell scripts", "sh", &["-c", SHELLCHECK]).run()?;
     } else {
         run::skip("the checks of shell scripts", "shellcheck is not installed")?;
+    }
+    if run::is_installed("go") {
+        Step::program(workspace, "Go", "sh", &["-c", GO_CHECKS]).run()?;
+    } else {
+        run::skip("the checks of Go", "go is not installed")?;
     }
     chart::check(workspace)?;
     alerts::check(workspace)?;

@@ -292,7 +292,7 @@ rules:
     resources: [storageclusters/finalizers, volumes/finalizers, storagenodes/finalizers, storagedisks/finalizers]
     verbs: [update]
   - apiGroups: [holdfast.dev]
-    resources: [volumebackupschedules]
+    resources: [volumebackupschedules, keyspaces]
     verbs: [get, list, watch]
   # Stores and backups get their identifiers as annotations.
   - apiGroups: [holdfast.dev]
@@ -302,7 +302,7 @@ rules:
     resources: [volumebackups]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.dev]
-    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status]
+    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, keyspaces/status]
     verbs: [patch]
   # To find the snapshot that a VolumeBackup names.
   - apiGroups: [snapshot.storage.k8s.io]
@@ -367,7 +367,7 @@ rules:
     verbs: [create, patch]
 ---
 # Source: holdfast/templates/operator/rbac.yaml
-# Permissions for the objects of a StorageCluster, in its namespace.
+# Permissions for the objects of a StorageCluster or of a Keyspace, in its namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -396,13 +396,13 @@ rules:
     resources: [poddisruptionbudgets]
     verbs: [get, create, patch, delete]
   # The operator restarts storage nodes and agents one by one by deleting their pods. It deletes claims with
-  # deletionPolicy Delete, and creates claims for the disks of a former installation.
+  # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch, delete]
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    verbs: [get, list, watch, create, delete, deletecollection]
+    verbs: [get, list, watch, create, patch, delete, deletecollection]
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [rolebindings]
     verbs: [get, create, patch, delete]
@@ -608,6 +608,9 @@ subjects:
   - kind: ServiceAccount
     name: main-shares
     namespace: holdfast-system
+  - kind: ServiceAccount
+    name: main-keyspaces
+    namespace: holdfast-system
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -668,6 +671,9 @@ subjects:
     namespace: databases
   - kind: ServiceAccount
     name: fast-shares
+    namespace: databases
+  - kind: ServiceAccount
+    name: fast-keyspaces
     namespace: databases
 
 ---
@@ -988,7 +994,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: In
-        values: [agent, keeper, csi-node, csi-controller, mover, shares]
+        values: [agent, keeper, csi-node, csi-controller, mover, shares, keyspaces]
   podMetricsEndpoints:
     - port: http
       interval: 30s
@@ -1037,8 +1043,8 @@ spec:
           annotations:
             runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastshareunserved
             runbook: docs/operations/monitoring.md#holdfastshareunserved
-            summary: No server serves the share {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }}
-            description: Its pods wait. Run holdfast explain volume to see the cause.
+            summary: No server serves the share or keyspace {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }}
+            description: Its clients wait. Run holdfast explain volume to see the cause.
         - alert: HoldfastShareFull
           expr: max by (volume) (1 - holdfast_share_available_bytes / holdfast_share_capacity_bytes) > 0.9
           for: 15m
@@ -1048,6 +1054,15 @@ spec:
             runbook: docs/operations/monitoring.md#holdfastsharefull
             summary: The share {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }} is {{ $value | humanizePercentage }} full
             description: Raise the size of its claim, or delete files.
+        - alert: HoldfastKeyspaceFull
+          expr: max by (volume) (holdfast_keyspace_used_bytes / holdfast_keyspace_quota_bytes) > 0.8
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastkeyspacefull
+            runbook: docs/operations/monitoring.md#holdfastkeyspacefull
+            summary: The keyspace {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }} is {{ $value | humanizePercentage }} full
+            description: Raise the size of its Keyspace, or compact its history.
         - alert: HoldfastVolumeDegraded
           expr: holdfast_volume_replicas_healthy < holdfast_volume_replicas_wanted
           for: 15m

@@ -159,8 +159,12 @@ spec:
                 description: What servers make of a volume.
                 enum:
                 - share
+                - keyspace
                 nullable: true
                 type: string
+                x-kubernetes-validations:
+                - message: "a volume cannot become a share or a keyspace, nor stop being one: clone it"
+                  rule: self == oldSelf
               size:
                 description: >-
                   Size of the volume, 1 MiB to 64 TiB, rounded up to a multiple of 4 KiB. It can
@@ -237,7 +241,7 @@ spec:
               rule: has(self.source) == has(oldSelf.source)
             - message: "the encryption of a volume cannot be changed: restore a backup of it to another volume"
               rule: has(self.encryption) == has(oldSelf.encryption)
-            - message: "a volume cannot become a share, nor stop being one: clone it"
+            - message: "a volume cannot become a share or a keyspace, nor stop being one: clone it"
               rule: has(self.service) == has(oldSelf.service)
           status:
             description: Observed state of the volume.

@@ -41,8 +41,8 @@ spec:
           labels: { severity: critical }
           annotations:
             {{- include "holdfast.runbook" (list . "holdfastshareunserved") | nindent 12 }}
-            summary: No server serves the share {{ $volume }}
-            description: Its pods wait. Run holdfast explain volume to see the cause.
+            summary: No server serves the share or keyspace {{ $volume }}
+            description: Its clients wait. Run holdfast explain volume to see the cause.
         - alert: HoldfastShareFull
           expr: max by (volume) (1 - holdfast_share_available_bytes / holdfast_share_capacity_bytes) > 0.9
           for: 15m
@@ -51,6 +51,14 @@ spec:
             {{- include "holdfast.runbook" (list . "holdfastsharefull") | nindent 12 }}
             summary: The share {{ $volume }} is {{ `{{ $value | humanizePercentage }}` }} full
             description: Raise the size of its claim, or delete files.
+        - alert: HoldfastKeyspaceFull
+          expr: max by (volume) (holdfast_keyspace_used_bytes / holdfast_keyspace_quota_bytes) > 0.8
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfastkeyspacefull") | nindent 12 }}
+            summary: The keyspace {{ $volume }} is {{ `{{ $value | humanizePercentage }}` }} full
+            description: Raise the size of its Keyspace, or compact its history.
         - alert: HoldfastVolumeDegraded
           expr: holdfast_volume_replicas_healthy < holdfast_volume_replicas_wanted
           for: 15m

@@ -25,7 +25,7 @@ rules:
     resources: [storageclusters/finalizers, volumes/finalizers, storagenodes/finalizers, storagedisks/finalizers]
     verbs: [update]
   - apiGroups: [holdfast.dev]
-    resources: [volumebackupschedules]
+    resources: [volumebackupschedules, keyspaces]
     verbs: [get, list, watch]
   # Stores and backups get their identifiers as annotations.
   - apiGroups: [holdfast.dev]
@@ -35,7 +35,7 @@ rules:
     resources: [volumebackups]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.dev]
-    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status]
+    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, keyspaces/status]
     verbs: [patch]
   # To find the snapshot that a VolumeBackup names.
   - apiGroups: [snapshot.storage.k8s.io]
@@ -114,7 +114,7 @@ subjects:
     name: holdfast-operator
     namespace: {{ .Release.Namespace }}
 ---
-# Permissions for the objects of a StorageCluster, in its namespace.
+# Permissions for the objects of a StorageCluster or of a Keyspace, in its namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -139,13 +139,13 @@ rules:
     resources: [poddisruptionbudgets]
     verbs: [get, create, patch, delete]
   # The operator restarts storage nodes and agents one by one by deleting their pods. It deletes claims with
-  # deletionPolicy Delete, and creates claims for the disks of a former installation.
+  # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch, delete]
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    verbs: [get, list, watch, create, delete, deletecollection]
+    verbs: [get, list, watch, create, patch, delete, deletecollection]
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [rolebindings]
     verbs: [get, create, patch, delete]

@@ -29,10 +29,15 @@ fn kube_nodes() -> Vec<KubeNode> {
 }
 
 fn built(cluster: &ValidCluster, with_csi: bool) -> Vec<Object> {
-    built_with(cluster, with_csi, Snapshots::Unknown, Shares::None)
+    built_with(cluster, with_csi, Snapshots::Unknown, [Demand::None; 2])
 }
 
-fn built_with(cluster: &ValidCluster, with_csi: bool, snapshots: Snapshots, shares: Shares) -> Vec<Object> {
+fn built_with(
+    cluster: &ValidCluster,
+    with_csi: bool,
+    snapshots: Snapshots,
+    [shares, keyspaces]: [Demand; 2],
+) -> Vec<Object> {
     let settings = settings();
     let replicas = BTreeMap::new();
     build(&Inputs {
@@ -44,6 +49,7 @@ fn built_with(cluster: &ValidCluster, with_csi: bool, snapshots: Snapshots, shar
         with_csi,
         snapshots,
         shares,
+        keyspaces,
         trust_pem: "PEM\n",
         hosts: "10.0.0.1 main-main-0\n",
         may_drain: true,
@@ -75,20 +81,21 @@ fn a_small_cluster_with_csi() {
 #[test]
 fn snapshots_if_kubernetes_supports_them() {
     let before = built(&three(), true);
-    let objects = built_with(&three(), true, Snapshots::OfVolumesAndGroups, Shares::None);
+    let objects = built_with(&three(), true, Snapshots::OfVolumesAndGroups, [Demand::None; 2]);
     let added: Vec<Object> = objects.into_iter().filter(|object| !before.contains(object)).collect();
     golden("snapshots.yaml", &added);
 }
 
 #[test]
-fn servers_of_shares_run_only_while_a_share_exists() {
-    let added = |shares| {
-        let mut objects = built_with(&three(), true, Snapshots::Unknown, shares);
+fn the_servers_of_a_pool_run_only_while_it_has_a_volume() {
+    let added = |demands| {
+        let mut objects = built_with(&three(), true, Snapshots::Unknown, demands);
         objects.retain(|object| !built(&three(), true).contains(object));
         objects
     };
-    golden("shares.yaml", &added(Shares::Some));
-    assert_eq!(added(Shares::NoneAnyMore).last().unwrap().0["spec"]["replicas"], 0);
+    golden("shares.yaml", &added([Demand::Some, Demand::None]));
+    golden("keyspaces.yaml", &added([Demand::None, Demand::Some]));
+    assert_eq!(added([Demand::NoneAnyMore, Demand::None]).last().unwrap().0["spec"]["replicas"], 0);
 }
 
 fn with_groups() -> ValidCluster {
@@ -141,7 +148,7 @@ fn objects_of_released_versions_can_be_updated_in_place() {
     let mut names = holdfast_testkit_released::Names::default();
     let clusters = [
         ("three", built(&three(), true)),
-        ("snapshots", built_with(&three(), true, Snapshots::OfVolumesAndGroups, Shares::None)),
+        ("snapshots", built_with(&three(), true, Snapshots::OfVolumesAndGroups, [Demand::None; 2])),
         ("groups", built(&with_groups(), false)),
         ("kube-nodes", built(&on_kube_nodes(), false)),
     ];

@@ -54,10 +54,14 @@ fn page(name: &str, node: NodeId, started: Instant, disks: &[DiskView], report: 
 
 fn pools(page: &mut Page, unserved: &[&VolumeReport], take_overs: u64) {
     let unserved = unserved.iter().map(|volume| (of(volume), 1.0));
-    page.gauge("holdfast_volume_unserved", "1 for each share that this node leads and that no server serves", unserved);
+    page.gauge(
+        "holdfast_volume_unserved",
+        "1 for each share or keyspace that this node leads and that no server serves",
+        unserved,
+    );
     page.counter(
-        "holdfast_node_take_overs_total",
-        "Shares that this node has attached to a server in place of another one",
+        "holdfast_node_take_overs",
+        "Shares and keyspaces that this node has attached to a server in place of another one",
         [(Labels::new(), take_overs)],
     );
 }

@@ -9,7 +9,7 @@ use holdfast_storage_node_pool::{Heartbeat, Pool, Refusal, SERVERS_MAX};
 use holdfast_storage_node_shard::{AdminReply, VolumeReport};
 use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_types::reason::Reason;
-use holdfast_types::service::{pool_of, server_address};
+use holdfast_types::service::{pool_of, port_of, server_address};
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
@@ -150,7 +150,7 @@ impl Table {
 
 /// The pool that has to serve the volume now, if this replica leads it.
 fn served_by(report: &VolumeReport) -> Option<(String, Description)> {
-    let description = Description::decode(&report.description).filter(|_| report.replica.serving)?;
+    let description = report.replica.serving.then(|| Description::decode(&report.description))??;
     let pool = pool_of(&description.labels).filter(|_| !description.labels.contains_key(RESTORE_LABEL))?;
     Some((pool.to_owned(), description))
 }
@@ -174,6 +174,7 @@ fn pool_volume(
         holder: report.attachments.last().map(|attachment| attachment.holder.to_string()).unwrap_or_default(),
         epoch: report.epoch.0,
         size_bytes: report.size_bytes,
+        port: port_of(&description.labels).map_or(0, u32::from),
         wrapped_key: description.key.map(String::from).unwrap_or_default(),
         replicas: replicas.collect(),
     }

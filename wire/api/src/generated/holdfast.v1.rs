@@ -6689,52 +6689,9 @@ pub struct PoolVolume {
     /// The nodes with its replicas.
     #[prost(message, repeated, tag = "8")]
     pub replicas: ::prost::alloc::vec::Vec<NodeAddress>,
-}
-/// The share concerned.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetShareRequest {
-    /// Identifier of its volume.
-    #[prost(string, tag = "1")]
-    pub volume_id: ::prost::alloc::string::String,
-}
-/// The host to admit.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AdmitRequest {
-    /// Identifier of the share's volume.
-    #[prost(string, tag = "1")]
-    pub volume_id: ::prost::alloc::string::String,
-    /// The name in the certificate of its agent, 1 to 253 bytes.
-    #[prost(string, tag = "2")]
-    pub host: ::prost::alloc::string::String,
-    /// It may only read.
-    #[prost(bool, tag = "3")]
-    pub read_only: bool,
-}
-/// The admission to end.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevokeRequest {
-    /// Identifier of the share's volume.
-    #[prost(string, tag = "1")]
-    pub volume_id: ::prost::alloc::string::String,
-    /// As in ShareStatus.
-    #[prost(uint64, tag = "2")]
-    pub epoch: u64,
-}
-/// The state of a share.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ShareStatus {
-    /// The admitted hosts, in the order of their epochs. A share counts these itself, apart from those of its volume.
-    #[prost(message, repeated, tag = "1")]
-    pub admissions: ::prost::alloc::vec::Vec<Attachment>,
-    /// The hosts whose agents are connected.
-    #[prost(string, repeated, tag = "2")]
-    pub connected_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Size of its file system in bytes.
-    #[prost(uint64, tag = "3")]
-    pub capacity_bytes: u64,
-    /// Bytes that files can still get.
-    #[prost(uint64, tag = "4")]
-    pub available_bytes: u64,
+    /// The port in its label `holdfast.dev/port`; zero: it has none.
+    #[prost(uint32, tag = "9")]
+    pub port: u32,
 }
 /// Generated client implementations.
 pub mod pools_client {
@@ -7036,6 +6993,52 @@ pub mod pools_server {
     impl<T> tonic::server::NamedService for PoolsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
+}
+/// The share concerned.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetShareRequest {
+    /// Identifier of its volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+}
+/// The host to admit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdmitRequest {
+    /// Identifier of the share's volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// The name in the certificate of its agent, 1 to 253 bytes.
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
+    /// It may only read.
+    #[prost(bool, tag = "3")]
+    pub read_only: bool,
+}
+/// The admission to end.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeRequest {
+    /// Identifier of the share's volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// As in ShareStatus.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+}
+/// The state of a share.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShareStatus {
+    /// The admitted hosts, in the order of their epochs. A share counts these itself, apart from those of its volume.
+    #[prost(message, repeated, tag = "1")]
+    pub admissions: ::prost::alloc::vec::Vec<Attachment>,
+    /// The hosts whose agents are connected.
+    #[prost(string, repeated, tag = "2")]
+    pub connected_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Size of its file system in bytes.
+    #[prost(uint64, tag = "3")]
+    pub capacity_bytes: u64,
+    /// Bytes that files can still get.
+    #[prost(uint64, tag = "4")]
+    pub available_bytes: u64,
 }
 /// Generated client implementations.
 pub mod shares_client {
@@ -7471,6 +7474,690 @@ pub mod shares_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "holdfast.v1.Shares";
     impl<T> tonic::server::NamedService for SharesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// The settings of a keyspace. They are stored in its volume. A clone or a restore begins with the defaults.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceSettings {
+    /// How clients connect.
+    #[prost(enumeration = "KeyspaceTls", tag = "1")]
+    pub tls: i32,
+    /// Names and addresses for the certificate of the servers, beside their own addresses and `localhost`. At most 16.
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the list of members gives as the URL of each; empty: its own address.
+    #[prost(string, tag = "3")]
+    pub url: ::prost::alloc::string::String,
+    /// Another number replaces the authority of the keyspace, which ends all its certificates and tokens.
+    #[prost(uint32, tag = "4")]
+    pub authority_generation: u32,
+    /// History that is between once and twice this old is compacted; zero: only clients compact.
+    #[prost(uint64, tag = "5")]
+    pub history_seconds: u64,
+    /// How often idle watchers that ask for it get a report of progress, at least 100; zero: 5,000.
+    #[prost(uint32, tag = "6")]
+    pub progress_interval_ms: u32,
+}
+/// The keyspace concerned.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetKeyspaceRequest {
+    /// Identifier of its volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+}
+/// The new settings.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfigureKeyspaceRequest {
+    /// Identifier of the keyspace's volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// All settings.
+    #[prost(message, optional, tag = "2")]
+    pub settings: ::core::option::Option<KeyspaceSettings>,
+}
+/// The client to certify.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IssueCredentialsRequest {
+    /// Identifier of the keyspace's volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// The user that it is while authentication is enabled, 1 to 64 bytes.
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+}
+/// The files of a client, as PEM.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Credentials {
+    /// The authority that has issued its certificate, and that of the servers.
+    #[prost(string, tag = "1")]
+    pub authority: ::prost::alloc::string::String,
+    /// Its certificate.
+    #[prost(string, tag = "2")]
+    pub certificate: ::prost::alloc::string::String,
+    /// Its private key.
+    #[prost(string, tag = "3")]
+    pub key: ::prost::alloc::string::String,
+}
+/// A part of a snapshot of etcd.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImportSnapshotRequest {
+    /// Identifier of the keyspace's volume, in the first message.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// The next rows, in the order of the file. At most 16 MiB.
+    #[prost(message, repeated, tag = "2")]
+    pub rows: ::prost::alloc::vec::Vec<SnapshotRow>,
+    /// There are no further rows.
+    #[prost(bool, tag = "3")]
+    pub is_last: bool,
+}
+/// A row of etcd's database.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotRow {
+    /// Name of its bucket.
+    #[prost(bytes = "vec", tag = "1")]
+    pub bucket: ::prost::alloc::vec::Vec<u8>,
+    /// Its key.
+    #[prost(bytes = "vec", tag = "2")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
+    /// Its value.
+    #[prost(bytes = "vec", tag = "3")]
+    pub value: ::prost::alloc::vec::Vec<u8>,
+}
+/// The state of a keyspace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceStatus {
+    /// Its settings.
+    #[prost(message, optional, tag = "1")]
+    pub settings: ::core::option::Option<KeyspaceSettings>,
+    /// The certificate of its authority, as PEM.
+    #[prost(string, tag = "2")]
+    pub authority: ::prost::alloc::string::String,
+    /// The URL of each server of the pool, at which it accepts the clients of this keyspace.
+    #[prost(string, repeated, tag = "3")]
+    pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The latest revision.
+    #[prost(int64, tag = "4")]
+    pub revision: i64,
+    /// The first revision that can be read; zero: there was no compaction.
+    #[prost(int64, tag = "5")]
+    pub compacted_revision: i64,
+    /// Bytes of its keys, values and history.
+    #[prost(uint64, tag = "6")]
+    pub used_bytes: u64,
+    /// From this many on, it refuses what adds bytes.
+    #[prost(uint64, tag = "7")]
+    pub quota_bytes: u64,
+    /// Number of leases.
+    #[prost(uint64, tag = "8")]
+    pub leases: u64,
+    /// Number of watchers.
+    #[prost(uint64, tag = "9")]
+    pub watchers: u64,
+    /// Number of connections of clients.
+    #[prost(uint64, tag = "10")]
+    pub connections: u64,
+    /// Users and roles are enforced.
+    #[prost(bool, tag = "11")]
+    pub has_authentication: bool,
+    /// An import has begun and not finished.
+    #[prost(bool, tag = "12")]
+    pub is_importing: bool,
+}
+/// How the clients of a keyspace connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum KeyspaceTls {
+    /// With TLS, and with a certificate of the keyspace.
+    Mutual = 0,
+    /// With TLS. A certificate is optional.
+    Server = 1,
+    /// Without TLS.
+    None = 2,
+}
+impl KeyspaceTls {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Mutual => "KEYSPACE_TLS_MUTUAL",
+            Self::Server => "KEYSPACE_TLS_SERVER",
+            Self::None => "KEYSPACE_TLS_NONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "KEYSPACE_TLS_MUTUAL" => Some(Self::Mutual),
+            "KEYSPACE_TLS_SERVER" => Some(Self::Server),
+            "KEYSPACE_TLS_NONE" => Some(Self::None),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod keyspaces_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// What a server of keyspaces does for the command line and the operator. Only for role admin. A server that does not hold
+    /// the keyspace now refuses with UNAVAILABLE and `NoServer`.
+    #[derive(Debug, Clone)]
+    pub struct KeyspacesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl KeyspacesClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> KeyspacesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> KeyspacesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            KeyspacesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the state of a keyspace. Changes nothing.
+        pub async fn get_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetKeyspaceRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeyspaceStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Keyspaces/GetKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Keyspaces", "GetKeyspace"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces the settings, and returns once that is durable. Safe to repeat. Clients have to connect again if `tls` or
+        /// `authority_generation` changes.
+        pub async fn configure_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfigureKeyspaceRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeyspaceStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Keyspaces/ConfigureKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Keyspaces", "ConfigureKeyspace"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates a key and a certificate for a client, valid for ten years. The keyspace keeps no record of it.
+        pub async fn issue_credentials(
+            &mut self,
+            request: impl tonic::IntoRequest<super::IssueCredentialsRequest>,
+        ) -> std::result::Result<tonic::Response<super::Credentials>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Keyspaces/IssueCredentials",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Keyspaces", "IssueCredentials"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Fills a keyspace that was never written to with a snapshot of etcd. From the first message until one with `is_last`
+        /// has succeeded, the keyspace refuses its clients. An import that has failed can be repeated from its start.
+        pub async fn import_snapshot(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::ImportSnapshotRequest,
+            >,
+        ) -> std::result::Result<tonic::Response<super::KeyspaceStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Keyspaces/ImportSnapshot",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Keyspaces", "ImportSnapshot"));
+            self.inner.client_streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod keyspaces_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with KeyspacesServer.
+    #[async_trait]
+    pub trait Keyspaces: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the state of a keyspace. Changes nothing.
+        async fn get_keyspace(
+            &self,
+            request: tonic::Request<super::GetKeyspaceRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeyspaceStatus>, tonic::Status>;
+        /// Replaces the settings, and returns once that is durable. Safe to repeat. Clients have to connect again if `tls` or
+        /// `authority_generation` changes.
+        async fn configure_keyspace(
+            &self,
+            request: tonic::Request<super::ConfigureKeyspaceRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeyspaceStatus>, tonic::Status>;
+        /// Creates a key and a certificate for a client, valid for ten years. The keyspace keeps no record of it.
+        async fn issue_credentials(
+            &self,
+            request: tonic::Request<super::IssueCredentialsRequest>,
+        ) -> std::result::Result<tonic::Response<super::Credentials>, tonic::Status>;
+        /// Fills a keyspace that was never written to with a snapshot of etcd. From the first message until one with `is_last`
+        /// has succeeded, the keyspace refuses its clients. An import that has failed can be repeated from its start.
+        async fn import_snapshot(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ImportSnapshotRequest>>,
+        ) -> std::result::Result<tonic::Response<super::KeyspaceStatus>, tonic::Status>;
+    }
+    /// What a server of keyspaces does for the command line and the operator. Only for role admin. A server that does not hold
+    /// the keyspace now refuses with UNAVAILABLE and `NoServer`.
+    #[derive(Debug)]
+    pub struct KeyspacesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> KeyspacesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for KeyspacesServer<T>
+    where
+        T: Keyspaces,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.Keyspaces/GetKeyspace" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetKeyspaceSvc<T: Keyspaces>(pub Arc<T>);
+                    impl<
+                        T: Keyspaces,
+                    > tonic::server::UnaryService<super::GetKeyspaceRequest>
+                    for GetKeyspaceSvc<T> {
+                        type Response = super::KeyspaceStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetKeyspaceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Keyspaces>::get_keyspace(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetKeyspaceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Keyspaces/ConfigureKeyspace" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfigureKeyspaceSvc<T: Keyspaces>(pub Arc<T>);
+                    impl<
+                        T: Keyspaces,
+                    > tonic::server::UnaryService<super::ConfigureKeyspaceRequest>
+                    for ConfigureKeyspaceSvc<T> {
+                        type Response = super::KeyspaceStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfigureKeyspaceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Keyspaces>::configure_keyspace(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfigureKeyspaceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Keyspaces/IssueCredentials" => {
+                    #[allow(non_camel_case_types)]
+                    struct IssueCredentialsSvc<T: Keyspaces>(pub Arc<T>);
+                    impl<
+                        T: Keyspaces,
+                    > tonic::server::UnaryService<super::IssueCredentialsRequest>
+                    for IssueCredentialsSvc<T> {
+                        type Response = super::Credentials;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::IssueCredentialsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Keyspaces>::issue_credentials(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = IssueCredentialsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Keyspaces/ImportSnapshot" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportSnapshotSvc<T: Keyspaces>(pub Arc<T>);
+                    impl<
+                        T: Keyspaces,
+                    > tonic::server::ClientStreamingService<super::ImportSnapshotRequest>
+                    for ImportSnapshotSvc<T> {
+                        type Response = super::KeyspaceStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ImportSnapshotRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Keyspaces>::import_snapshot(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportSnapshotSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.client_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for KeyspacesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.Keyspaces";
+    impl<T> tonic::server::NamedService for KeyspacesServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-const FILES: [&str; 8] = [
+const FILES: [&str; 10] = [
     "holdfast/v1/common.proto",
     "holdfast/v1/node.proto",
     "holdfast/v1/cluster.proto",
@@ -10,6 +10,8 @@ const FILES: [&str; 8] = [
     "holdfast/v1/mover.proto",
     "holdfast/v1/host.proto",
     "holdfast/v1/pool.proto",
+    "holdfast/v1/share.proto",
+    "holdfast/v1/keyspace.proto",
     "kms/v2/api.proto",
 ];
 const GENERATED: [&str; 2] = ["holdfast.v1.rs", "v2.rs"];

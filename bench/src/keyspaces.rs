@@ -1,0 +1,288 @@
+//! `--keyspaces`: a keyspace with three replicas and three servers, beside three members of etcd. Both have the same disk and
+//! the same client, without TLS, which spreads its connections over all three endpoints.
+
+use std::cell::{Cell, RefCell};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
+use holdfast_testkit_cluster::{Cluster, signal, wait_for};
+use holdfast_testkit_etcd::{Client, Method, Target, pb};
+use tokio::runtime::Runtime;
+use tokio::time::{sleep, timeout};
+
+use crate::etcd::Etcd;
+use crate::processes::{of_cluster, proportional_mib};
+use crate::report::verdict;
+use crate::turns::{in_turn, median};
+use crate::volume::start_cluster;
+
+const NAME: &str = "bench";
+const VALUE_BYTES: usize = 256;
+const KEYS: usize = 100_000;
+const KEYS_PER_TRANSACTION: usize = 100;
+const CONNECTIONS: usize = 6;
+const WATCHERS: usize = 1000;
+/// During a fault, a client sends its put again after this time.
+const PUT_WITHIN: Duration = Duration::from_millis(100);
+const IDLE_KEYSPACES: u32 = 200;
+
+pub struct Options<'a> {
+    pub dir: &'a Path,
+    pub holdfast: &'a Path,
+    pub turns: u32,
+    pub length: Duration,
+    pub only: &'a str,
+}
+
+enum System<'a> {
+    Keyspace(&'a Cluster),
+    Etcd(RefCell<Etcd>),
+}
+
+/// The ratio to etcd that a figure has to reach.
+#[derive(Clone, Copy)]
+enum Must {
+    AtLeast(f64),
+    AtMost(f64),
+}
+
+struct Bench<'a> {
+    options: &'a Options<'a>,
+    runtime: Runtime,
+    systems: [System<'a>; 2],
+}
+
+pub fn run(options: &Options<'_>) -> Result<()> {
+    crate::fio::require(&["etcd"])?;
+    let cluster = start_cluster(options.dir, options.holdfast, 6 << 10, &["--serve", "etcd"])?;
+    cluster.run(&["keyspace", "delete", "default"])?;
+    cluster.run(&["keyspace", "create", NAME, "--size", "1Gi", "--tls", "none"])?;
+    let systems = [System::Keyspace(&cluster), System::Etcd(RefCell::new(Etcd::start(options.dir)?))];
+    let bench =
+        Bench { options, runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?, systems };
+    println!("{:44}{:>10}{:>10}{:>7}  MUST", "WORK", "KEYSPACE", "ETCD", "RATIO");
+    for system in &bench.systems {
+        bench.runtime.block_on(fill(&bench.find(system)?.0, 0..KEYS))?;
+    }
+    bench.row("MiB of all processes, 100,000 keys", Must::AtMost(0.6), async |_, _, pids| Ok(memory_mib(pids)))?;
+    for (work, clients, must) in
+        [("puts/s, 1 client", 1, 0.6), ("puts/s, 64 clients", 64, 1.0), ("puts/s, 256 clients", 256, 1.0)]
+    {
+        let put = async |client: &Client, key: &str| client.put(key, [1; VALUE_BYTES]).await.map(drop);
+        bench.row(work, Must::AtLeast(must), async |target, _, _| rate(target, clients, options.length, put).await)?;
+    }
+    let get = async |client: &Client, key: &str| client.get(key).await.map(drop);
+    bench.row("linearizable gets/s, 64 clients", Must::AtLeast(1.0), async |target, _, _| {
+        rate(target, 64, options.length, get).await
+    })?;
+    bench.row("ms to an event, 1,000 watchers, median", Must::AtMost(1.0), async |target, _, _| {
+        event_ms(target).await
+    })?;
+    for (work, fault) in
+        [("ms without a put after SIGKILL", libc::SIGKILL), ("ms without a put after SIGSTOP", libc::SIGSTOP)]
+    {
+        bench.row(work, Must::AtMost(0.6), async |target, leader, _| gap_ms(target, leader, fault).await)?;
+    }
+    if "opening".contains(options.only) {
+        bench.opening(&cluster)?;
+    }
+    drop(bench);
+    drop(cluster);
+    if "idle".contains(options.only) {
+        idle(options)?;
+    }
+    Ok(())
+}
+
+impl Bench<'_> {
+    /// Waits until all three processes serve. Returns them with the holder or leader, which has the first endpoint.
+    fn find(&self, system: &System<'_>) -> Result<(Target, u32)> {
+        wait_for("all three endpoints serve", || {
+            let (urls, leader) = match system {
+                System::Keyspace(cluster) => cluster.keyspace(NAME)?,
+                System::Etcd(etcd) => self.runtime.block_on(etcd.borrow_mut().find_leader())?,
+            };
+            ensure!(urls.len() == 3, "only {urls:?} do");
+            let target = Target::without_tls(urls);
+            for endpoint in 0..3 {
+                self.runtime.block_on(async { anyhow::Ok(target.client(endpoint)?.get("ready").await?) })?;
+            }
+            Ok((target, leader))
+        })
+    }
+
+    /// Measures and prints a figure of both systems, unless it is not selected. `measure` also gets all processes.
+    fn row(&self, work: &str, must: Must, measure: impl AsyncFn(&Target, u32, &[u32]) -> Result<f64>) -> Result<()> {
+        if !work.contains(self.options.only) {
+            return Ok(());
+        }
+        let run = |system: &System<'_>| {
+            let (target, leader) = self.find(system)?;
+            let pids = match system {
+                System::Keyspace(cluster) => of_cluster(cluster).iter().map(|process| process.pid).collect(),
+                System::Etcd(etcd) => etcd.borrow().pids(),
+            };
+            self.runtime.block_on(measure(&target, leader, &pids))
+        };
+        let figures = in_turn(&self.systems, self.options.turns, run, |figure| *figure)?;
+        let (own, etcd, ratio) = (figures[0], figures[1], figures[0] / figures[1]);
+        let must = match must {
+            Must::AtLeast(bound) => format!("at least {bound}: {}", verdict(ratio >= bound)),
+            Must::AtMost(bound) => format!("at most {bound}: {}", verdict(ratio <= bound)),
+        };
+        println!("{work:44}{own:10.1}{etcd:10.1}{ratio:7.2}  {must}");
+        Ok(())
+    }
+
+    /// The time that a successor needs to open the keyspace, and the memory of the servers, with ten times the keys.
+    fn opening(&self, cluster: &Cluster) -> Result<()> {
+        let system = &self.systems[0];
+        let measure = || {
+            let hand_over = || {
+                self.find(system)
+                    .and_then(|(target, holder)| self.runtime.block_on(gap_ms(&target, holder, libc::SIGKILL)))
+            };
+            (0..self.options.turns).map(|_| hand_over().and_then(|_| opening_ms(cluster))).collect::<Result<Vec<_>>>()
+        };
+        let small = median(measure()?, |ms| *ms);
+        self.runtime.block_on(fill(&self.find(system)?.0, KEYS..10 * KEYS))?;
+        let mib = memory_mib(&servers(cluster));
+        let large = median(measure()?, |ms| *ms);
+        println!(
+            "\nOpening after SIGKILL: {small:.0} ms with 100,000 keys, {large:.0} ms with 1,000,000; at most twice: {}",
+            verdict(large <= 2.0 * small)
+        );
+        println!("Memory (PSS) of the three servers with 1,000,000 keys: {mib:.0} MiB");
+        Ok(())
+    }
+}
+
+/// How long the latest opening has taken, by the logs of the servers.
+fn opening_ms(cluster: &Cluster) -> Result<f64> {
+    let logs: String = (0..3).map(|server| cluster.log(&format!("keyspaces-{server}"))).collect();
+    let latest = logs.lines().filter(|line| line.contains(" opening=")).max();
+    let time =
+        latest.and_then(|line| line.split(" opening=").nth(1)?.split(' ').next()).context("no log has an opening")?;
+    Ok(match time.strip_suffix("ms") {
+        Some(ms) => ms.parse()?,
+        None => 1000.0 * time.trim_end_matches('s').parse::<f64>()?,
+    })
+}
+
+fn idle(options: &Options<'_>) -> Result<()> {
+    let cluster = start_cluster(options.dir, options.holdfast, 64 << 10, &["--serve", "etcd", "--sparse"])?;
+    let all = || of_cluster(&cluster).iter().map(|process| process.pid).collect::<Vec<_>>();
+    let before = [memory_mib(&servers(&cluster)), memory_mib(&all())];
+    for number in 0..IDLE_KEYSPACES {
+        cluster.run(&["keyspace", "create", &format!("idle-{number}"), "--size", "1Mi"])?;
+    }
+    let each = |pids: &[u32], before: f64| (memory_mib(pids) - before) / f64::from(IDLE_KEYSPACES);
+    let (in_servers, in_all) = (each(&servers(&cluster), before[0]), each(&all(), before[1]));
+    print!(
+        "Memory (PSS) for each of {IDLE_KEYSPACES} idle keyspaces: {in_servers:.2} MiB in the servers; at most 1: {}",
+        verdict(in_servers <= 1.0)
+    );
+    println!("; {in_all:.2} MiB with the three replicas of its volume");
+    Ok(())
+}
+
+fn servers(cluster: &Cluster) -> Vec<u32> {
+    cluster.processes("serve").iter().map(|process| process.pid).collect()
+}
+
+fn memory_mib(pids: &[u32]) -> f64 {
+    pids.iter().copied().filter_map(proportional_mib).sum()
+}
+
+/// Consecutive numbers are far apart in the order of the keys.
+fn key(number: usize) -> String {
+    format!("key/{:08x}", (number as u32).wrapping_mul(0x9e37_79b1))
+}
+
+async fn fill(target: &Target, numbers: std::ops::Range<usize>) -> Result<()> {
+    let (client, batches) = (target.client(0)?, RefCell::new(numbers.step_by(KEYS_PER_TRANSACTION)));
+    let put = |number| {
+        let put = pb::PutRequest { key: key(number).into(), value: vec![0; VALUE_BYTES].into(), ..Default::default() };
+        pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+    };
+    let next = || batches.borrow_mut().next();
+    let writer = async |_| {
+        while let Some(first) = next() {
+            let success = (first..first + KEYS_PER_TRANSACTION).map(put).collect();
+            client.call::<pb::TxnResponse>(Method::Txn, pb::TxnRequest { success, ..Default::default() }).await?;
+        }
+        anyhow::Ok(())
+    };
+    try_join_all((0..4).map(writer)).await.map(drop)
+}
+
+/// Each client has one call under way. A single client uses the holder or the leader.
+async fn rate<E: Into<anyhow::Error>>(
+    target: &Target,
+    clients: usize,
+    length: Duration,
+    call: impl AsyncFn(&Client, &str) -> Result<(), E>,
+) -> Result<f64> {
+    let connections = (0..CONNECTIONS).map(|number| target.client(number)).collect::<Result<Vec<_>>>()?;
+    let (calls, started) = (Cell::new(0), Instant::now());
+    let client = async |number: usize| {
+        while started.elapsed() < length {
+            call(&connections[number % CONNECTIONS], &key(calls.replace(calls.get() + 1) % KEYS))
+                .await
+                .map_err(Into::into)?;
+        }
+        anyhow::Ok(())
+    };
+    try_join_all((0..clients).map(client)).await?;
+    Ok(calls.get() as f64 / started.elapsed().as_secs_f64())
+}
+
+/// The median time from the start of a put to the arrival of its event at a watcher.
+async fn event_ms(target: &Target) -> Result<f64> {
+    const STREAMS: usize = 10;
+    let (writer, mut streams, mut delays) = (target.client(0)?, Vec::new(), Vec::new());
+    for number in 0..STREAMS {
+        streams.push(target.client(number)?.watch("watched", 0, WATCHERS / STREAMS).await?);
+    }
+    // The first responses confirm the watchers.
+    for turn in 0..=100 {
+        let started = Instant::now();
+        let receiving = try_join_all(streams.iter_mut().map(async |stream| {
+            let mut delays = Vec::new();
+            while delays.len() < WATCHERS / STREAMS {
+                stream.message().await?.context("a watch has ended")?;
+                delays.push(started.elapsed().as_secs_f64() * 1000.0);
+            }
+            anyhow::Ok(delays)
+        }));
+        if turn == 0 {
+            receiving.await?;
+        } else {
+            let put = async { Ok(writer.put("watched", [1; VALUE_BYTES]).await?) };
+            delays.extend(tokio::try_join!(put, receiving)?.1.into_iter().flatten());
+        }
+    }
+    Ok(median(delays, |delay| *delay))
+}
+
+/// The time from the fault to the next acknowledged put through another endpoint.
+async fn gap_ms(target: &Target, leader: u32, fault: libc::c_int) -> Result<f64> {
+    let client = target.client(1)?;
+    client.put("gap", "before").await?;
+    let started = Instant::now();
+    signal(leader, fault)?;
+    // A signal takes effect a moment after it was sent.
+    sleep(PUT_WITHIN / 10).await;
+    while !matches!(timeout(PUT_WITHIN, client.put("gap", "after")).await, Ok(Ok(_)))
+        && started.elapsed().as_secs() < 60
+    {
+        sleep(PUT_WITHIN / 20).await;
+    }
+    let gap = started.elapsed();
+    if fault == libc::SIGSTOP {
+        signal(leader, libc::SIGCONT)?;
+    }
+    Ok(gap.as_secs_f64() * 1000.0)
+}

@@ -1,0 +1,74 @@
+//! Arguments of the servers of services.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use holdfast_types::id::VolumeId;
+
+use super::keys::WrappingKeys;
+
+#[derive(Subcommand)]
+pub enum Serve {
+    /// Stand by for the shares of a cluster, and serve those that this process gets; needs root
+    ///
+    /// The operator and `dev up --serve share` start it. It also listens on the port after that of its API, and on 7800 to 8823.
+    Share(ShareServer),
+    /// Stand by for the keyspaces of a cluster, serve those that this process gets, and pass on the clients of the others
+    ///
+    /// The operator and `dev up --serve etcd` start it. It also listens on the port of each keyspace, so every server needs
+    /// an address of its own.
+    Etcd(PoolServer),
+    /// Serve one share from its device, on the socket that is the standard input
+    #[command(hide = true)]
+    ShareFiles(ShareFiles),
+    /// Drop cached pages of a share for the agent that has started this process
+    #[command(hide = true)]
+    DropPages,
+}
+
+#[derive(Args)]
+pub struct PoolServer {
+    /// Address of this host at which others reach the server
+    #[arg(long, value_name = "IP")]
+    pub address: IpAddr,
+    /// Port of its API (default: 7773 for shares, 7775 for keyspaces)
+    #[arg(long)]
+    pub port: Option<u16>,
+    /// Control APIs of storage nodes, HOST:PORT; one that answers names the others
+    #[arg(long, value_name = "ADDRESS", required = true, value_delimiter = ',')]
+    pub api: Vec<String>,
+    /// Directory with ca.pem, and with agent-POOL.pem and agent-POOL.key of the role service; POOL is shares or keyspaces
+    #[arg(long, value_name = "DIR")]
+    pub pki: PathBuf,
+    /// Serve /healthz, /readyz and /metrics here
+    #[arg(long, value_name = "ADDRESS")]
+    pub http: Option<SocketAddr>,
+    #[command(flatten)]
+    pub keys: WrappingKeys,
+}
+
+#[derive(Args)]
+pub struct ShareServer {
+    #[command(flatten)]
+    pub server: PoolServer,
+    /// Directory for its agent and its mounts
+    #[arg(long)]
+    pub dir: PathBuf,
+    /// Directory with the Unix sockets of the storage nodes on this host
+    #[arg(long, value_name = "DIR")]
+    pub sockets: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub struct ShareFiles {
+    /// Identifier of the volume
+    #[arg(long)]
+    pub volume: VolumeId,
+    /// The certificates of the server
+    #[arg(long)]
+    pub pki: PathBuf,
+    /// The directory of the server
+    #[arg(long)]
+    pub dir: PathBuf,
+}

@@ -1,0 +1,39 @@
+//! Starts the servers of a service beside the nodes of a development cluster.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Stdio;
+
+use anyhow::{Context, Result};
+use holdfast_daemon_process::supervisor::end_with_this_thread;
+use holdfast_types::service::{KEYSPACE_POOL, SHARE_POOL};
+use tokio::process::{Child, Command};
+
+use super::bootstrap::pool_identity;
+use super::layout::ClusterFile;
+use crate::args::Service;
+
+/// Each server has a supervisor of its own. It takes the wrapping keys from the environment.
+pub fn spawn(service: Service, dir: &Path, file: &ClusterFile) -> Result<Vec<Child>> {
+    let (kind, pool, addresses): (_, _, Vec<SocketAddr>) = match service {
+        Service::Share => ("share", SHARE_POOL, file.share_servers().collect()),
+        Service::Etcd => ("etcd", KEYSPACE_POOL, file.keyspace_servers().collect()),
+    };
+    pool_identity(dir, pool)?;
+    let api = file.nodes.iter().map(|node| node.api.as_str()).collect::<Vec<_>>().join(",");
+    let spawn = |(number, address): (usize, SocketAddr)| {
+        let name = format!("{pool}-{number}");
+        let log = fs::OpenOptions::new().create(true).append(true).open(ClusterFile::log(dir, &name))?;
+        let mut command = Command::new(std::env::current_exe().context("find the path of this program")?);
+        command.args(["supervise", "serve", kind, "--api", &api]).arg("--pki").arg(ClusterFile::pki(dir));
+        command.args(["--address", &address.ip().to_string(), "--port", &address.port().to_string()]);
+        if service == Service::Share {
+            command.arg("--dir").arg(dir.join(&name)).arg("--sockets").arg(ClusterFile::sockets(dir));
+        }
+        end_with_this_thread(&mut command, libc::SIGTERM);
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
+        command.spawn().with_context(|| format!("start {name}"))
+    };
+    addresses.into_iter().enumerate().map(spawn).collect()
+}

@@ -1,0 +1,36 @@
+//! The files and the exports of a client.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use holdfast_wire_api::v1;
+use holdfast_wire_transport::pki;
+
+use super::server::{served, status};
+use crate::client::Cluster;
+
+/// Returns the exports for etcdctl, for a shell to run.
+pub async fn write(cluster: &Cluster, name: &str, dir: &Path, user: &str) -> Result<String> {
+    let (_, status) = status(cluster, name).await?;
+    let mut exports = export("ETCDCTL_ENDPOINTS", &status.urls.join(","));
+    if status.settings.unwrap_or_default().tls() == v1::KeyspaceTls::None {
+        return Ok(exports + "unset ETCDCTL_CACERT ETCDCTL_CERT ETCDCTL_KEY\n");
+    }
+    let (_, files) =
+        served(cluster, name, async |volume| cluster.client().issue_credentials(volume, user).await).await?;
+    std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+    for (variable, file, text, mode) in [
+        ("ETCDCTL_CACERT", "ca.crt", files.authority, 0o644),
+        ("ETCDCTL_CERT", "tls.crt", files.certificate, 0o644),
+        ("ETCDCTL_KEY", "tls.key", files.key, 0o600),
+    ] {
+        let path = dir.canonicalize()?.join(file);
+        pki::write(&path, &text, mode)?;
+        exports += &export(variable, path.to_str().context("--dir: its path is not UTF-8")?);
+    }
+    Ok(exports)
+}
+
+fn export(variable: &str, value: &str) -> String {
+    format!("export {variable}='{}'\n", value.replace('\'', r"'\''"))
+}

@@ -1,0 +1,142 @@
+//! A pod uses a Keyspace through its Service and its Secret, while the pod of its server is deleted and the keyspace grows.
+//! The pause of the client is printed, but not asserted.
+
+use anyhow::{Context, Result, ensure};
+use holdfast_crds::names::{KEYSPACES, condition};
+use holdfast_crds::{Keyspace, KeyspaceStatus};
+use k8s_openapi::api::core::v1::{Pod, Secret};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
+use kube::{Api, ResourceExt as _};
+use serde_json::{Value, json};
+
+use crate::command::{kubectl, run as command};
+use crate::environment::{Environment, STEP_TIMEOUT};
+use crate::lanes::{Cases, snapshots};
+use crate::objects;
+use crate::wait::{Seen, until};
+
+const NAME: &str = "config";
+const CLAIM: &str = "config-etcd";
+const COPY: &str = "copy";
+const END_FILE: &str = "/tmp/end";
+
+pub async fn run(cases: &Cases<'_>) {
+    let environment = cases.environment;
+    if cases.case("keyspaces begin", async || begin(environment).await).await {
+        cases.case("keyspaces lose their server and grow", async || server_ends(environment).await).await;
+        cases.case("keyspaces are retained and restored", async || restore(environment).await).await;
+        cases.case("keyspaces end", async || end(environment).await).await;
+    }
+}
+
+async fn begin(environment: &Environment<'_>) -> Result<()> {
+    create(environment, NAME, &json!({ "size": "16Mi", "users": ["web"] })).await?;
+    start_client(environment, NAME, "config-etcd-web").await?;
+    client_succeeds(environment, NAME, &["put", "colour", "blue"]).await.map(drop)
+}
+
+async fn server_ends(environment: &Environment<'_>) -> Result<()> {
+    let faults = async {
+        let (pods, volume): (Api<Pod>, _) = (environment.system(), environment.volume_of(CLAIM).await?.name_any());
+        let holder = until("the client writes, and there are three servers", STEP_TIMEOUT, async || {
+            let keyspace: Value =
+                serde_json::from_str(&environment.holdfast(&["keyspace", "get", &volume, "--json"]).await?)?;
+            let status = &keyspace["status"];
+            let is_due = status["revision"].as_i64() > Some(100) && status["endpoints"][2].is_string();
+            let host = status["server"].as_str().and_then(|server| server.rsplit_once(':')).filter(|_| is_due);
+            Ok(host.map_or_else(|| Seen::Not(status.to_string()), |(host, _)| Seen::Done(host.to_owned())))
+        });
+        let selection = ListParams::default().labels(&format!("app.kubernetes.io/component={KEYSPACES}"));
+        let holders = pods.list(&selection.fields(&format!("status.podIP={}", holder.await?))).await?;
+        pods.delete(&holders.items.first().context("no pod has the keyspace")?.name_any(), &DeleteParams::default())
+            .await?;
+        let status = change(environment, NAME, &json!({ "size": "32Mi" })).await?;
+        ensure!(status.size.as_ref().is_some_and(|size| size.0 == "32Mi"), "it has not grown: {status:?}");
+        kubectl(&["exec", "--namespace", environment.namespace, NAME, "--", "touch", END_FILE]).await
+    };
+    let (summary, _) = tokio::try_join!(client(environment, NAME, &["check", END_FILE]), faults)?;
+    println!("{}", summary.trim());
+    Ok(())
+}
+
+async fn restore(environment: &Environment<'_>) -> Result<()> {
+    snapshots::taken(environment, CLAIM).await?;
+    client(environment, NAME, &["put", "colour", "green"]).await?;
+    let source = json!({ "kind": "VolumeSnapshot", "name": CLAIM });
+    create(environment, COPY, &json!({ "size": "32Mi", "source": source, "deletionPolicy": "Delete" })).await?;
+    start_client(environment, COPY, "copy-etcd").await?;
+    ensure!(client_succeeds(environment, COPY, &["get", "colour"]).await? == "blue", "the copy has another value");
+
+    kubectl(&["delete", "keyspace", NAME, "--namespace", environment.namespace, "--cascade=foreground"]).await?;
+    create(environment, NAME, &json!({ "size": "32Mi", "users": ["web"] })).await?;
+    ensure!(client_succeeds(environment, NAME, &["get", "colour"]).await? == "green", "the keyspace has another value");
+
+    let secrets: Api<Secret> = environment.work();
+    let former = secrets.get(CLAIM).await?.data;
+    change(environment, NAME, &json!({ "users": [], "credentialsGeneration": 1 })).await?;
+    ensure!(secrets.get(CLAIM).await?.data != former, "the Secret has the former credentials");
+    ensure!(secrets.get_opt("config-etcd-web").await?.is_none(), "the Secret of a former user is left");
+    ensure!(client(environment, NAME, &["get", "colour"]).await.is_err(), "the former credentials still work");
+    Ok(())
+}
+
+async fn end(environment: &Environment<'_>) -> Result<()> {
+    snapshots::delete(environment, CLAIM).await?;
+    let copy = environment.volume_of("copy-etcd").await?.name_any();
+    kubectl(&["delete", "keyspaces,pods", NAME, COPY, "--namespace", environment.namespace]).await?;
+    kubectl(&["wait", "--for=delete", &format!("volumes.holdfast.dev/{copy}"), "--timeout=55s"]).await?;
+    environment.delete_claims(&[CLAIM]).await
+}
+
+async fn create(environment: &Environment<'_>, name: &str, spec: &Value) -> Result<KeyspaceStatus> {
+    let keyspace = Keyspace::new(name, serde_json::from_value(spec.clone())?);
+    environment.work::<Keyspace>().create(&PostParams::default(), &keyspace).await?;
+    ready(environment, name).await
+}
+
+async fn change(environment: &Environment<'_>, name: &str, spec: &Value) -> Result<KeyspaceStatus> {
+    environment.work::<Keyspace>().patch(name, &PatchParams::default(), &Patch::Merge(json!({ "spec": spec }))).await?;
+    ready(environment, name).await
+}
+
+async fn ready(environment: &Environment<'_>, name: &str) -> Result<KeyspaceStatus> {
+    let started = std::time::Instant::now();
+    let what = format!("the keyspace {name} is ready");
+    let status = until(&what, STEP_TIMEOUT, async || {
+        let keyspace = environment.work::<Keyspace>().get(name).await?;
+        let status = keyspace.status.unwrap_or_default();
+        let is_ready = condition::holding(&status.conditions, condition::READY).is_some();
+        let is_current = status.observed_generation == keyspace.metadata.generation;
+        Ok(if is_ready && is_current {
+            Seen::Done(status)
+        } else {
+            Seen::Not(format!("{:?}", status.conditions.first()))
+        })
+    });
+    status.await.inspect(|_| println!("{name}: ready after {:.1} s", started.elapsed().as_secs_f64()))
+}
+
+/// The pod is named like the keyspace.
+async fn start_client(environment: &Environment<'_>, name: &str, secret: &str) -> Result<()> {
+    let mut pod = serde_json::to_value(objects::idle(name, &environment.run.tests_image)?)?;
+    pod["spec"]["volumes"] = json!([{ "name": "volume", "secret": { "secretName": secret } }]);
+    environment
+        .work::<Pod>()
+        .create(&PostParams::default(), &serde_json::from_value(pod)?)
+        .await
+        .map(drop)
+        .map_err(Into::into)
+}
+
+async fn client(environment: &Environment<'_>, pod: &str, words: &[&str]) -> Result<String> {
+    let exec = ["exec", "--namespace", environment.namespace, pod, "--", "holdfast-e2e", "etcd", "--secret", "/volume"];
+    Ok(command("kubectl", &[&exec[..], words].concat(), STEP_TIMEOUT).await?.trim().to_owned())
+}
+
+/// The pod has to start, and Kubernetes needs a moment to route a new Service.
+async fn client_succeeds(environment: &Environment<'_>, pod: &str, words: &[&str]) -> Result<String> {
+    let attempt = async || {
+        Ok(client(environment, pod, words).await.map_or_else(|error| Seen::Not(format!("{error:#}")), Seen::Done))
+    };
+    until(&format!("the client {pod} is answered"), STEP_TIMEOUT, attempt).await
+}

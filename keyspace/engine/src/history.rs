@@ -1,0 +1,148 @@
+//! The history of a keyspace as a whole: its compaction, its hash, and which keys have changed.
+//!
+//! A compaction only moves a number. A sweep then removes the rows in short steps, between other requests.
+
+use std::collections::BTreeSet;
+use std::hash::Hasher as _;
+
+use bytes::Bytes;
+use holdfast_testkit_planted::{self as planted, Bug};
+use holdfast_wire_etcd::{Error, pb};
+use prost::Message as _;
+use twox_hash::XxHash3_64;
+
+use crate::key_range::KeyRange;
+use crate::rows::{ChangeHead, KEYS, Sweep, Version, change_row, changes_span, decode, history_row, row};
+use crate::store::{ITEM_BYTES, Store};
+
+/// A step of a sweep ends with the change that reaches this: about 400 short keys.
+const STEP_BYTES: usize = 64 << 10;
+/// A copy gets at least this many revisions more than its origin had.
+const REVISIONS_SKIPPED: i64 = 1_000_000_000;
+
+/// The keys that some revisions have changed.
+#[derive(Debug)]
+pub struct ChangedKeys {
+    /// The last of these revisions.
+    pub through: i64,
+    /// `None`: any key may have changed.
+    pub keys: Option<BTreeSet<Bytes>>,
+}
+
+impl Store<'_> {
+    pub fn compact(&mut self, revision: i64) -> Result<pb::HeaderResponse, Error> {
+        self.check_root()?;
+        // Like etcd, it accepts zero before the first compaction.
+        if revision <= self.state.compacted && (revision, self.state.compacted) != (0, 0) {
+            return Err(Error::Compacted);
+        }
+        if revision > self.state.revision {
+            return Err(Error::FutureRevision);
+        }
+        self.state.compacted = revision;
+        Ok(self.header_response())
+    }
+
+    /// Keeps between once and twice `kept_seconds` of history, if it is called often enough. `now_seconds`: the wall clock.
+    pub fn compact_by_age(&mut self, now_seconds: u64, kept_seconds: u64) {
+        let state = &mut self.state;
+        if now_seconds.abs_diff(state.marked_at_seconds) < kept_seconds
+            || state.compacted == state.revision
+            || state.is_importing
+        {
+            return;
+        }
+        if now_seconds > state.marked_at_seconds {
+            state.compacted = state.compacted.max(state.marked_revision);
+        }
+        (state.marked_revision, state.marked_at_seconds) = (state.revision, now_seconds);
+    }
+
+    /// For a clone or a restore. Clients may have seen later revisions of its origin, or of another copy, and must not take
+    /// theirs for these. So the revision jumps to the microseconds of the wall clock, and all watchers have to read again.
+    pub fn continue_as_copy(&mut self, now_micros: i64) {
+        if !self.state.is_importing {
+            self.state.revision = now_micros.max(self.state.revision.saturating_add(REVISIONS_SKIPPED));
+            self.state.compacted = self.state.revision;
+        }
+    }
+
+    /// One step of the sweep. If none is under way, it begins one up to this revision.
+    pub fn sweep(&mut self, up_to: i64) -> Result<(), Error> {
+        let (swept, up_to) = (self.state.swept, up_to.min(self.state.compacted));
+        if self.state.sweep.is_none() && up_to > swept {
+            (self.state.sweep, self.state.swept) =
+                (Some(Sweep { formerly_swept: swept, revision: swept, index: 0 }), up_to);
+        }
+        let Some(sweep) = self.state.sweep.take() else { return Ok(()) };
+        let (mut changes, mut bytes, mut rest) = (Vec::new(), 0, None);
+        let span = (change_row(sweep.revision, sweep.index), changes_span(0, self.state.swept).1);
+        self.scan(span, |_, change| {
+            let change: ChangeHead = decode(change)?;
+            if bytes >= STEP_BYTES {
+                rest = Some(Sweep { revision: change.version.modified, index: change.version.index, ..sweep });
+                return Ok(false);
+            }
+            bytes += change.key.len() + change.version.value_bytes as usize / 64 + ITEM_BYTES;
+            changes.push(change);
+            Ok(true)
+        })?;
+        self.state.sweep = rest;
+        changes.iter().try_for_each(|change| self.sweep_change(change, sweep.formerly_swept))
+    }
+
+    /// The hash of the keys and values at a revision. It does not depend on compactions, and differs from that of etcd.
+    pub fn hash(&self, revision: i64) -> Result<pb::HashResponse, Error> {
+        self.check_root()?;
+        let (hash_revision, mut hasher) = (self.readable_revision(revision)?, XxHash3_64::new());
+        self.visit_versions(&KeyRange::all(), hash_revision, |key, version| {
+            hasher.write(
+                &version.with(Bytes::copy_from_slice(key), self.value(&version)?).encode_length_delimited_to_vec(),
+            );
+            Ok(true)
+        })?;
+        let compact_revision = if self.state.compacted == 0 { -1 } else { self.state.compacted };
+        Ok(pb::HashResponse { header: self.header(), hash: hasher.finish() as u32, compact_revision, hash_revision })
+    }
+
+    /// What the revisions after this one have changed.
+    pub fn changed_keys(&self, after: i64) -> Result<ChangedKeys, Error> {
+        let (mut keys, mut bytes, through) = (BTreeSet::new(), 0, self.state.revision);
+        self.scan(changes_span(after + 1, through), |_, change| {
+            let ChangeHead { key, .. } = decode(change)?;
+            bytes += key.len() + ITEM_BYTES;
+            keys.insert(key);
+            Ok(bytes < 16 * STEP_BYTES)
+        })?;
+        let is_complete = bytes < 16 * STEP_BYTES && after + 1 >= self.state.swept;
+        Ok(ChangedKeys { through, keys: is_complete.then_some(keys) })
+    }
+
+    /// The changes of the revision `swept` itself stay, since a watcher may begin there. The next sweep visits them again.
+    fn sweep_change(
+        &mut self,
+        ChangeHead { key, version, previous }: &ChangeHead,
+        formerly_swept: i64,
+    ) -> Result<(), Error> {
+        let swept = self.state.swept;
+        if let Some(previous) = previous.filter(|previous| !previous.is_deletion()) {
+            let is_needless_at = |bound| version.modified <= bound && previous.modified < bound;
+            if is_needless_at(swept) && !is_needless_at(formerly_swept) {
+                self.forget(key, &previous);
+            }
+        }
+        if version.is_deletion() && (version.modified < swept || planted::is(Bug::CompactionDropsLastDeletion)) {
+            self.forget(key, version);
+            if self.get::<Version>(&row(KEYS, key))? == Some(*version) {
+                self.rows.delete(row(KEYS, key));
+            }
+        }
+        Ok(())
+    }
+
+    fn forget(&mut self, key: &[u8], version: &Version) {
+        self.rows.delete(change_row(version.modified, version.index));
+        self.rows.delete(history_row(key, version.modified, version.index));
+        self.free(version.cost(key));
+    }
+}

@@ -1,0 +1,36 @@
+//! What etcd's requests mean: revisions, transactions, leases, users and watchers, over the ordered map of a service. Pure.
+//!
+//! A [`Store`] runs one request on one view, and gives the changes as data. It does not know when those are durable, nor
+//! whether its view is the latest one: the caller withholds the answer until the journal says so. What a take-over may lose
+//! is in [`Memory`] and [`Watchers`].
+
+#![forbid(unsafe_code)]
+
+mod access;
+mod history;
+mod key_range;
+mod leases;
+mod memory;
+mod queues;
+mod reading;
+mod rows;
+mod store;
+mod transfer;
+mod txn;
+mod users;
+mod validation;
+mod watch;
+mod watchers;
+mod writing;
+
+pub use history::ChangedKeys;
+pub use key_range::KeyRange;
+pub use memory::{Effect, Memory};
+pub use queues::{Place, Standing};
+pub use reading::RangeCursor;
+pub use rows::State;
+pub use store::{CHANGES_BYTES_MAX, Caller, Context, Store};
+pub use users::Password;
+pub use validation::validate_txn;
+pub use watch::{Events, Watch};
+pub use watchers::{Step, StreamId, WATCHERS_MAX, Watchers};

@@ -1,0 +1,16 @@
+//! The engine as a server drives it, over a map in memory.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod access;
+mod crashes;
+mod formats;
+mod keyspace;
+mod known_bugs;
+mod limits;
+mod model;
+mod requests;
+mod simulation;
+mod stream;
+mod transfer;
+mod workload;

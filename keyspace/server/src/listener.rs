@@ -1,0 +1,157 @@
+//! Accepts the connections of one keyspace, and brings each to its holder.
+//!
+//! A server that passes a connection on sends a greeting first: four bytes that neither TLS nor HTTP begins with, the
+//! identifier of the volume (16), and its own address as IPv6 (16). The holder answers with one byte when it has the keyspace
+//! open. Until then nothing of the client is read, so the connection can still go to another holder.
+
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_types::service::{KEYSPACE_POOL, PORT_LABEL, server_address};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+use crate::budget::Budget;
+use crate::client::Client;
+use crate::connection;
+use crate::keyspace::members_in;
+use crate::server::{Route, Server};
+
+const MAGIC: [u8; 4] = *b"\0HF1";
+const GREETING_BYTES: usize = 36;
+/// For one keyspace on one server, with those that are passed on or not served yet.
+const CONNECTIONS_MAX: usize = 12_000;
+/// How long a new connection waits for a holder. It outlasts every take-over.
+const HOLDER_WITHIN: Duration = Duration::from_secs(10);
+/// After a holder did not take a connection, and after a failed accept(2).
+const PAUSE: Duration = Duration::from_millis(25);
+const BIND_AGAIN_AFTER: Duration = Duration::from_secs(2);
+const COPIED_BYTES: usize = 16 << 10;
+
+/// Where a connection goes.
+enum Destination {
+    Here(Client),
+    /// The connection to the holder, and its epoch.
+    There(TcpStream, u64),
+}
+
+/// Returns when it has the port. Of two keyspaces with the same port, none gets it anew: a client might reach the wrong one.
+pub(crate) async fn bind(server: &Server, route: &Route) -> TcpListener {
+    loop {
+        let port = route.volume().map_or(0, |volume| volume.port);
+        let view = server.standby.view().borrow().clone();
+        let rival = view.volumes.iter().find(|(id, volume)| volume.port == port && **id != route.id);
+        let address = SocketAddr::new(server.config.listen.ip(), port as u16);
+        let bound = match rival {
+            _ if port == 0 => {
+                Err(format!("the volume has no label {PORT_LABEL}, or its storage nodes are not updated yet"))
+            }
+            Some((_, rival)) => Err(format!("the keyspace {} has the port {port} too; delete one of them", rival.name)),
+            None => holdfast_wire_api::http::listen(address).map_err(|error| format!("listen on {address}: {error}")),
+        };
+        match bound {
+            Ok(listener) => return listener,
+            Err(cause) => server.report_failure(route, &cause),
+        }
+        sleep(BIND_AGAIN_AFTER).await;
+    }
+}
+
+/// Returns when the server stops.
+pub(crate) async fn accept(server: &Arc<Server>, route: &Arc<Route>, listener: TcpListener) {
+    let (connections, mut is_stopping) = (Budget::new(CONNECTIONS_MAX), server.is_stopping.subscribe());
+    loop {
+        let accepted = tokio::select! {
+            _ = is_stopping.wait_for(|is_stopping| *is_stopping) => return,
+            accepted = listener.accept() => accepted,
+        };
+        let Ok((stream, peer)) = accepted else {
+            sleep(PAUSE).await;
+            continue;
+        };
+        let (server, route, charge) = (Arc::clone(server), Arc::clone(route), connections.charge(1));
+        if !connections.is_exceeded() {
+            tokio::spawn(async move {
+                if let Err(error) = serve(&server, &route, stream).await {
+                    tracing::debug!(keyspace = %route.id, %peer, "a connection has failed: {error:#}");
+                }
+                drop(charge);
+            });
+        }
+    }
+}
+
+async fn serve(server: &Server, route: &Route, mut stream: TcpStream) -> anyhow::Result<()> {
+    prepare(&stream)?;
+    match timeout(HOLDER_WITHIN, destination(server, route, &mut stream)).await?? {
+        Destination::Here(client) => connection::serve(client, stream).await,
+        Destination::There(mut holder, epoch) => tokio::select! {
+            // A holder that is paused or cut off closes nothing.
+            () = route.wait_for_end_of(epoch) => Ok(()),
+            copied = tokio::io::copy_bidirectional_with_sizes(&mut stream, &mut holder, COPIED_BYTES, COPIED_BYTES) => Ok(copied.map(drop)?),
+        },
+    }
+}
+
+/// The kernel finds peers that have vanished within a minute.
+fn prepare(stream: &TcpStream) -> io::Result<()> {
+    use rustix::net::sockopt;
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, Duration::from_secs(30))?;
+    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(3))?;
+    stream.set_nodelay(true)
+}
+
+async fn destination(server: &Server, route: &Route, stream: &mut TcpStream) -> io::Result<Destination> {
+    let (own_address, mut first) = (server.config.listen.ip(), [0]);
+    if stream.peek(&mut first).await? == 1 && first[0] == MAGIC[0] {
+        let member = read_greeting(route, stream).await?;
+        let _ = server.standby.view().wait_for(|view| members_in(view).any(|known| known == member)).await;
+        let client = Client { member, ..Client::of_server(&route.keyspace().await) };
+        stream.write_all(&[1]).await?;
+        return Ok(Destination::Here(client));
+    }
+    loop {
+        let volume = route.volume().ok_or(io::ErrorKind::NotFound)?;
+        let holder =
+            server_address(KEYSPACE_POOL, &volume.holder).map(|api| api.ip()).filter(|holder| *holder != own_address);
+        let greeted = async {
+            let Some(holder) = holder else { return std::future::pending().await };
+            loop {
+                match greet(route, SocketAddr::new(holder, volume.port as u16), own_address).await {
+                    Ok(holder) => return holder,
+                    Err(_) => sleep(PAUSE).await,
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            keyspace = route.keyspace() => return Ok(Destination::Here(Client::of_server(&keyspace))),
+            () = route.wait_for_end_of(volume.epoch) => tokio::task::yield_now().await,
+            holder = greeted => return Ok(Destination::There(holder, volume.epoch)),
+        }
+    }
+}
+
+async fn greet(route: &Route, holder: SocketAddr, own_address: IpAddr) -> io::Result<TcpStream> {
+    let own_address = match own_address {
+        IpAddr::V4(address) => address.to_ipv6_mapped(),
+        IpAddr::V6(address) => address,
+    };
+    let mut stream = TcpStream::connect(holder).await?;
+    prepare(&stream)?;
+    stream.write_all(&[&MAGIC[..], &route.id.to_bytes(), &own_address.octets()].concat()).await?;
+    stream.read_u8().await.map(|_| stream)
+}
+
+/// Returns the address of the server that greets. Anybody may claim one, which gives no rights.
+async fn read_greeting(route: &Route, stream: &mut TcpStream) -> io::Result<IpAddr> {
+    let mut greeting = [0; GREETING_BYTES];
+    stream.read_exact(&mut greeting).await?;
+    let address = greeting.strip_prefix(&MAGIC).and_then(|rest| rest.strip_prefix(&route.id.to_bytes()));
+    let address: [u8; 16] = address.and_then(|address| address.try_into().ok()).ok_or(io::ErrorKind::InvalidData)?;
+    Ok(Ipv6Addr::from(address).to_canonical())
+}

@@ -1,0 +1,97 @@
+//! The probes and metrics of a server.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::join_all;
+use holdfast_wire_api::http::{Labels, Page, Source};
+use holdfast_wire_api::v1;
+
+use crate::admin::keyspace_status;
+use crate::client::Client;
+use crate::server::Server;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+struct Sample {
+    status: v1::KeyspaceStatus,
+    calls: u64,
+    refused_connections: u64,
+}
+
+impl Source for Server {
+    /// A restart would repair neither a keyspace nor the storage nodes.
+    async fn health(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn readiness(&self) -> Result<(), String> {
+        if self.standby.is_heard() { Ok(()) } else { Err("no storage node hears this server".into()) }
+    }
+
+    async fn metrics(&self) -> Page {
+        let routes: Vec<_> = self.routes().values().cloned().collect();
+        let own = routes
+            .iter()
+            .filter_map(|route| Some((route, route.volume().filter(|it| it.holder == self.standby.holder())?)));
+        let keyspaces = join_all(own.map(async |(route, volume)| {
+            let sample = async {
+                let keyspace = route.keyspace().await;
+                let state = Client::of_server(&keyspace).read(|store| Ok(store.state())).await.ok()?;
+                Some(Sample {
+                    status: keyspace_status(&keyspace, state),
+                    calls: keyspace.calls_total.load(Ordering::Relaxed),
+                    refused_connections: keyspace.refused_connections_total.load(Ordering::Relaxed),
+                })
+            };
+            let sample = tokio::time::timeout(ANSWER_WITHIN, sample).await.ok().flatten();
+            (vec![("volume", route.id.to_string()), ("name", volume.name)], sample)
+        }))
+        .await;
+        page(&keyspaces)
+    }
+}
+
+/// `None`: the keyspace has not answered.
+fn page(keyspaces: &[(Labels, Option<Sample>)]) -> Page {
+    let counts = |value: fn(&Sample) -> u64| {
+        keyspaces.iter().filter_map(move |(labels, sample)| Some((labels.clone(), value(sample.as_ref()?))))
+    };
+    let each = |value| counts(value).map(|(labels, count)| (labels, count as f64));
+    let mut page = Page::new();
+    let served = keyspaces.iter().map(|(labels, sample)| (labels.clone(), f64::from(u8::from(sample.is_some()))));
+    page.gauge("holdfast_keyspace_served", "Whether a keyspace that this server holds has answered within 2 s", served);
+    page.gauge(
+        "holdfast_keyspace_quota_bytes",
+        "From this size on, the keyspace refuses puts",
+        each(|it| it.status.quota_bytes),
+    );
+    page.gauge("holdfast_keyspace_used_bytes", "Size of its keys, values and history", each(|it| it.status.used_bytes));
+    page.gauge("holdfast_keyspace_revision", "Its latest revision", each(|it| it.status.revision as u64));
+    page.gauge("holdfast_keyspace_leases", "Its leases", each(|it| it.status.leases));
+    page.gauge("holdfast_keyspace_watchers", "Its watchers", each(|it| it.status.watchers));
+    page.gauge("holdfast_keyspace_connections", "Connections of its clients", each(|it| it.status.connections));
+    page.counter("holdfast_keyspace_calls", "Calls since this server has opened it", counts(|it| it.calls));
+    let refused = counts(|it| it.refused_connections);
+    page.counter(
+        "holdfast_keyspace_refused_connections",
+        "Connections beyond its limit, or whose TLS handshake has failed",
+        refused,
+    );
+    page
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_testkit_released::reference;
+
+    use super::*;
+
+    #[test]
+    fn the_reference_describes_every_metric() {
+        let labels = vec![("volume", String::new()), ("name", String::new())];
+        let text =
+            page(&[(labels, Some(Sample { status: Default::default(), calls: 0, refused_connections: 0 }))]).text();
+        reference::check("metrics.md", "server of keyspaces", &reference::metrics(&text, include_str!("metrics.rs")));
+    }
+}

@@ -1,0 +1,100 @@
+//! [`Subscription`]: the watchers of one stream, or of one call that waits.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_keyspace_engine::{Caller, Events, Step, StreamId, Watch};
+use holdfast_wire_etcd::{Error, pb};
+use tokio::sync::Notify;
+
+use crate::client::{Client, RESPONSE_BYTES_MAX};
+
+/// The identifier in a response that concerns no single watcher.
+pub(crate) const NO_WATCHER: i64 = -1;
+/// How often a stream checks whether the responses of the keyspace leave room for its events.
+const ROOM_CHECKED_EVERY: Duration = Duration::from_millis(500);
+
+pub(crate) struct Subscription {
+    pub stream: StreamId,
+    /// With the rights of the server: those of a watcher are checked when it is created.
+    client: Client,
+    has_step: Arc<Notify>,
+}
+
+impl Subscription {
+    pub fn open(client: &Client) -> Subscription {
+        let (mut hub, has_step) = (client.keyspace.hub(), Arc::new(Notify::new()));
+        let stream = hub.watchers.open_stream();
+        hub.wakers.insert(stream, Arc::clone(&has_step));
+        Subscription { stream, client: Client { caller: Caller::Server, ..client.clone() }, has_step }
+    }
+
+    /// Waits for the first events of the watch. There are none if they were compacted.
+    pub async fn first_events(client: &Client, watch: Watch) -> Result<Vec<pb::Event>, Error> {
+        let subscription = Subscription::open(client);
+        client.keyspace.hub().watchers.add(subscription.stream, 0, watch).map_err(|_| Error::TooManyRequests)?;
+        Ok(subscription.next().await?.0.events)
+    }
+
+    /// The next response, and whether it may be split. Nothing is lost if the future is dropped.
+    pub async fn next(&self) -> Result<(pb::WatchResponse, bool), Error> {
+        let keyspace = &self.client.keyspace;
+        let response = |watch_id, revision| pb::WatchResponse {
+            header: Some(self.client.header(revision)),
+            watch_id,
+            ..Default::default()
+        };
+        loop {
+            let step = keyspace.hub().watchers.next_step(self.stream);
+            let (id, watch, from, through) = match step {
+                None => {
+                    self.has_step.notified().await;
+                    continue;
+                }
+                Some(Step::Progress { id, revision }) => {
+                    return Ok((response(id.unwrap_or(NO_WATCHER), revision), false));
+                }
+                Some(Step::Read { id, watch, from, through }) => (id, watch, from, through),
+            };
+            let read = self.client.read_unconfirmed(|store| {
+                if keyspace.response_bytes.is_exceeded_twice() {
+                    return Err(Error::TooManyRequests);
+                }
+                let lacks_room = store.context().response_bytes_max < RESPONSE_BYTES_MAX;
+                let events = store.events(&watch, from, through);
+                events.map_err(|error| {
+                    if lacks_room && error == Error::ResponseTooLarge { Error::TooManyRequests } else { error }
+                })
+            });
+            let (compact_revision, cancel_reason) = match read.await {
+                Ok(Events::Read { events, through }) => {
+                    keyspace.hub().watchers.on_read(self.stream, id, through, !events.is_empty());
+                    if events.is_empty() {
+                        continue;
+                    }
+                    return Ok((pb::WatchResponse { events, ..response(id, through) }, watch.allows_fragments));
+                }
+                Ok(Events::Compacted(revision)) => (revision, String::new()),
+                Err(Error::TooManyRequests | Error::Timeout) => {
+                    tokio::time::sleep(ROOM_CHECKED_EVERY).await;
+                    continue;
+                }
+                Err(error @ Error::ResponseTooLarge) => (0, error.cancel_reason()),
+                Err(error) => return Err(error),
+            };
+            keyspace.hub().watchers.remove(self.stream, id);
+            return Ok((
+                pb::WatchResponse { canceled: true, compact_revision, cancel_reason, ..response(id, through) },
+                false,
+            ));
+        }
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let mut hub = self.client.keyspace.hub();
+        hub.watchers.close_stream(self.stream);
+        hub.wakers.remove(&self.stream);
+    }
+}

@@ -1,0 +1,200 @@
+//! What a holder does by itself: it notifies watchers, ends leases, and frees the space of compacted history.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use futures::future::try_join_all;
+use holdfast_attach_peers::clock;
+use holdfast_keyspace_engine::{ChangedKeys, State, Watchers};
+use holdfast_wire_etcd::Error;
+use prost::Message as _;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::client::Client;
+use crate::settings::{Settings, Stored};
+use crate::token::wall_clock;
+
+/// Less than the shortest lease, so that a new one needs no wake-up.
+const LEASES_CHECKED_EVERY: Duration = Duration::from_secs(1);
+/// A check that is later than this has found a stall.
+const STALL_FROM: Duration = Duration::from_millis(500);
+/// Revocations that share a record of the journal.
+const REVOCATIONS_AT_ONCE: usize = 32;
+/// How long a sweep waits for watchers that are behind. Those that still are then get `compact_revision`.
+const WATCHERS_CATCH_UP_WITHIN: Duration = Duration::from_secs(1);
+const AGE_CHECKED_EVERY: Duration = Duration::from_secs(5);
+/// A keyspace that has had this many transactions and then none for a minute frees their memory.
+const IDLE_TRANSACTIONS_MIN: u64 = 1000;
+const IDLE_AFTER: Duration = Duration::from_secs(60);
+
+/// Prepares a keyspace that was just opened for its clients.
+pub(crate) async fn begin(client: &Client) -> Result<()> {
+    let keyspace = &client.keyspace;
+    let stored = client.read_unconfirmed(|store| store.settings()).await?.map(Stored::decode).transpose();
+    let stored = match stored.context("read its settings")? {
+        Some(stored) if stored.volume_id == keyspace.id.to_string() => stored,
+        of_origin => {
+            let (stored, now_micros) = (Stored::new(keyspace.id, Default::default())?, wall_clock().as_micros() as i64);
+            let adoption = client.write(|store, _| {
+                if of_origin.is_some() {
+                    store.continue_as_copy(now_micros);
+                }
+                store.set_settings(stored.encode_to_vec());
+                Ok(())
+            });
+            adoption.await.map(|()| stored.clone())?
+        }
+    };
+    keyspace.settings.send_replace(Some(Arc::new(Settings::new(stored)?)));
+    let state = client.write(|store, _| {
+        if store.state().is_importing { Ok(store.state()) } else { store.renew_all().map(|()| store.state()) }
+    });
+    keyspace.hub().watchers = Watchers::new(state.await?.revision);
+    Ok(())
+}
+
+/// Each job is a task, so that one that reads for long delays no other.
+pub(crate) async fn run(client: &Client) -> Result<Infallible> {
+    let mut jobs = JoinSet::new();
+    jobs.spawn(repeat(client.clone(), notify_watchers));
+    jobs.spawn(repeat(client.clone(), end_leases));
+    jobs.spawn(repeat(client.clone(), sweep));
+    jobs.spawn(repeat(client.clone(), compact_by_age));
+    jobs.spawn(repeat(client.clone(), release_memory));
+    Err(jobs.join_next().await.expect("there are jobs")?.into())
+}
+
+/// A job that has timed out begins again: the handle decides when the volume counts as lost.
+async fn repeat<F: Future<Output = Result<Infallible, Error>>>(client: Client, job: impl Fn(Client) -> F) -> Error {
+    loop {
+        match job(client.clone()).await {
+            Err(Error::Timeout) => {}
+            Err(error) => return error,
+        }
+    }
+}
+
+async fn notify_watchers(client: Client) -> Result<Infallible, Error> {
+    let keyspace = &client.keyspace;
+    loop {
+        let sequence = keyspace.index.durable_sequence();
+        let (after, has_watchers) = {
+            let hub = keyspace.hub();
+            (hub.watchers.revision(), hub.watchers.count() > 0)
+        };
+        let read = client.read_unconfirmed(|store| {
+            let unread = ChangedKeys { through: store.state().revision, keys: None };
+            Ok((store.state(), if has_watchers { store.changed_keys(after)? } else { unread }))
+        });
+        let (state, changed) = read.await?;
+        if changed.through > after {
+            let mut hub = keyspace.hub();
+            hub.watchers.on_changes(&changed).iter().for_each(|stream| hub.wakers[stream].notify_one());
+        }
+        let progress = |state: &State| (state.compacted, state.swept, state.is_sweeping());
+        keyspace.compaction.send_if_modified(|known| progress(&std::mem::replace(known, state)) != progress(&state));
+        keyspace.index.wait_for_change(sequence).await;
+    }
+}
+
+/// The time of the leases passes only while clients could renew them.
+async fn end_leases(client: Client) -> Result<Infallible, Error> {
+    let (keyspace, mut checked_at) = (&client.keyspace, clock::now());
+    loop {
+        let remaining = keyspace.memory.lock().await.first_remaining(checked_at);
+        let Some(pause) = remaining.map(|remaining| remaining.min(LEASES_CHECKED_EVERY)) else {
+            keyspace.has_leases.notified().await;
+            checked_at = clock::now();
+            continue;
+        };
+        sleep(pause.saturating_sub(clock::now().since(checked_at))).await;
+        // It waits for what a renewal would wait for.
+        while client.write(|_, _| Ok(())).await == Err(Error::Timeout) {}
+        let mut memory = keyspace.memory.lock().await;
+        let now = clock::now();
+        let elapsed = now.since(std::mem::replace(&mut checked_at, now));
+        if elapsed > pause + STALL_FROM {
+            memory.on_stall(elapsed - counted_despite_stall(pause));
+        }
+        let workers = if memory.first_expired(now).is_some() { REVOCATIONS_AT_ONCE } else { 0 };
+        drop(memory);
+        let revoke_expired = || async {
+            while client
+                .write(|store, memory| memory.first_expired(now).map(|lease| store.revoke(lease)).transpose())
+                .await?
+                .is_some()
+            {}
+            Ok(())
+        };
+        match try_join_all((0..workers).map(|_| revoke_expired())).await {
+            // The next check counts this time as a stall.
+            Ok(_) | Err(Error::Timeout) => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// It is unknown when in a pause the stall began. Some time passes all the same, so that leases also end under overload.
+fn counted_despite_stall(pause: Duration) -> Duration {
+    (pause / 2).max(pause.min(STALL_FROM / 2))
+}
+
+async fn sweep(client: Client) -> Result<Infallible, Error> {
+    let (keyspace, mut swept) = (&client.keyspace, 0);
+    loop {
+        let is_due = |state: &State| state.compacted > swept && !state.has_swept(state.compacted);
+        let up_to = keyspace.compaction.subscribe().wait_for(is_due).await.map_or(0, |state| state.compacted);
+        let caught_up = async {
+            while keyspace.hub().watchers.needs_history_up_to(up_to) {
+                sleep(WATCHERS_CATCH_UP_WITHIN / 50).await;
+            }
+        };
+        let _ = timeout(WATCHERS_CATCH_UP_WITHIN, caught_up).await;
+        while !client.write(|store, _| store.sweep(up_to).map(|()| store.state().has_swept(up_to))).await? {}
+        swept = up_to;
+    }
+}
+
+async fn compact_by_age(client: Client) -> Result<Infallible, Error> {
+    loop {
+        let seconds = client.keyspace.settings().values.history_seconds;
+        if seconds > 0 {
+            let compaction = client.write(|store, _| {
+                store.compact_by_age(wall_clock().as_secs(), seconds);
+                Ok(())
+            });
+            compaction.await?;
+        }
+        sleep(AGE_CHECKED_EVERY).await;
+    }
+}
+
+async fn release_memory(client: Client) -> Result<Infallible, Error> {
+    let (index, mut released) = (&client.keyspace.index, 0);
+    loop {
+        let sequence = index.durable_sequence();
+        sleep(IDLE_AFTER).await;
+        if sequence == index.durable_sequence() && sequence >= released + IDLE_TRANSACTIONS_MIN {
+            index.request_checkpoint();
+            released = sequence;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_ends_even_if_every_check_finds_a_stall() {
+        let after_check =
+            |remaining: &Duration| Some(*remaining - counted_despite_stall(LEASES_CHECKED_EVERY.min(*remaining)));
+        let checks = std::iter::successors(Some(Duration::from_secs(2)), after_check)
+            .take(100)
+            .position(|remaining| remaining.is_zero());
+        assert_eq!(checks, Some(5));
+    }
+}

@@ -1,0 +1,113 @@
+//! Builds the objects of a Keyspace. Pure.
+
+use holdfast_crds::names::{GROUP, KEYSPACES, LABEL_CLUSTER, LABEL_KEYSPACE};
+use holdfast_crds::{Keyspace, KeyspaceSource, KeyspaceSourceKind, KeyspaceTls, Volume, quantity};
+use holdfast_wire_api::v1;
+use k8s_openapi::ByteString;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::{Resource, ResourceExt as _};
+use serde_json::{Value, json};
+
+use crate::object::Object;
+
+/// That of etcd.
+const CLIENT_PORT: u16 = 2379;
+const ROOT: &str = "root";
+/// The keys of a Secret beside `tls.crt` and `tls.key`.
+pub const AUTHORITY_KEY: &str = "ca.crt";
+pub const ENDPOINT_KEY: &str = "endpoint";
+
+/// The name of the claim, of the Service, and of the Secret of root.
+pub fn name_for(keyspace: &str) -> String {
+    format!("{keyspace}-etcd")
+}
+
+/// The names that resolve to its Service, the shortest first.
+pub fn host_names(keyspace: &Keyspace, cluster_domain: &str) -> [String; 4] {
+    let (name, namespace) = (name_for(&keyspace.name_any()), keyspace.namespace().unwrap_or_default());
+    let whole = format!("{name}.{namespace}.svc");
+    [name.clone(), format!("{name}.{namespace}"), whole.clone(), format!("{whole}.{cluster_domain}")]
+}
+
+pub fn endpoint(keyspace: &Keyspace) -> String {
+    let scheme = if keyspace.spec.tls == KeyspaceTls::None { "http" } else { "https" };
+    let [_, _, host, _] = host_names(keyspace, "");
+    format!("{scheme}://{host}:{CLIENT_PORT}")
+}
+
+/// The names of its Secrets, each with its user.
+pub fn secrets(keyspace: &Keyspace) -> Vec<(String, &str)> {
+    let name = name_for(&keyspace.name_any());
+    let of_users = keyspace.spec.users.iter().map(|user| (format!("{name}-{user}"), user.as_str()));
+    [(name.clone(), ROOT)].into_iter().chain(of_users).collect()
+}
+
+pub fn owner(object: &impl Resource<DynamicType = ()>) -> OwnerReference {
+    object.owner_ref(&()).expect("an object of the API server has a name and an identifier")
+}
+
+pub fn claim(keyspace: &Keyspace, volume_bytes: u64) -> Object {
+    let source = keyspace.spec.source.as_ref().map(|KeyspaceSource { kind, name }| match kind {
+        KeyspaceSourceKind::Keyspace => json!({ "kind": "PersistentVolumeClaim", "name": name_for(name) }),
+        KeyspaceSourceKind::VolumeSnapshot => {
+            json!({ "apiGroup": "snapshot.storage.k8s.io", "kind": kind, "name": name })
+        }
+        KeyspaceSourceKind::VolumeBackup => json!({ "apiGroup": GROUP, "kind": kind, "name": name }),
+    });
+    let spec = json!({
+        "accessModes": ["ReadWriteOnce"],
+        "volumeMode": "Block",
+        "storageClassName": keyspace.spec.storage_class_name,
+        "resources": { "requests": { "storage": quantity::exact(volume_bytes) } },
+        "dataSourceRef": source,
+    });
+    owned(keyspace, "PersistentVolumeClaim", &name_for(&keyspace.name_any())).with("spec", spec)
+}
+
+/// The Service that selects the servers, in their namespace. It ends with the Volume, since a later keyspace may get the port.
+pub fn target(volume: &Volume, volume_id: &str, port: u16) -> Object {
+    let cluster = &volume.spec.cluster_ref;
+    Object(json!({
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {
+            "name": format!("keyspace-{volume_id}"),
+            "namespace": cluster.namespace,
+            "labels": { "app.kubernetes.io/managed-by": "holdfast-operator" },
+            "ownerReferences": [owner(volume)],
+        },
+        "spec": {
+            "selector": { "app.kubernetes.io/component": KEYSPACES, LABEL_CLUSTER: cluster.name },
+            "ports": [{ "name": "etcd", "port": CLIENT_PORT, "targetPort": port, "protocol": "TCP" }],
+        },
+    }))
+}
+
+/// The Service in the namespace of the keyspace, which is another name for `target`.
+pub fn alias(keyspace: &Keyspace, target: &Object, cluster_domain: &str) -> Object {
+    let host = format!("{}.{}.svc.{cluster_domain}", target.name(), target.namespace().unwrap_or_default());
+    let ports = json!([{ "name": "etcd", "port": CLIENT_PORT, "protocol": "TCP" }]);
+    owned(keyspace, "Service", &name_for(&keyspace.name_any()))
+        .with("spec", json!({ "type": "ExternalName", "externalName": host, "ports": ports }))
+}
+
+pub fn secret(keyspace: &Keyspace, name: &str, credentials: v1::Credentials) -> Object {
+    let file = |text: String| ByteString(text.into_bytes());
+    let data = json!({
+        AUTHORITY_KEY: file(credentials.authority),
+        "tls.crt": file(credentials.certificate),
+        "tls.key": file(credentials.key),
+        ENDPOINT_KEY: file(endpoint(keyspace)),
+    });
+    owned(keyspace, "Secret", name).with("type", Value::from("kubernetes.io/tls")).with("data", data)
+}
+
+fn owned(keyspace: &Keyspace, kind: &str, name: &str) -> Object {
+    let metadata = json!({
+        "name": name,
+        "namespace": keyspace.namespace(),
+        "labels": { "app.kubernetes.io/managed-by": "holdfast-operator", LABEL_KEYSPACE: keyspace.name_any() },
+        "ownerReferences": [owner(keyspace)],
+    });
+    Object(json!({ "apiVersion": "v1", "kind": kind, "metadata": metadata }))
+}

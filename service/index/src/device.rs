@@ -1,0 +1,56 @@
+//! [`Device`]: a volume, or its twin in the tests of crashes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use holdfast_attach_handle::{Error, Handle};
+
+/// A write that finds no space is repeated for a minute, so that reads go on while somebody makes room.
+const WRITE_ATTEMPTS_MAX: u32 = 120;
+const WRITE_PAUSE: Duration = Duration::from_millis(500);
+
+/// The methods are those of [`Handle`].
+pub trait Device: Send + Sync + 'static {
+    fn size(&self) -> u64;
+    fn read(&self, offset: u64, length: u32) -> BoxFuture<'_, Result<Bytes, Error>>;
+    fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, Result<(), Error>>;
+    fn discard(&self, offset: u64, length: u64) -> BoxFuture<'_, Result<(), Error>>;
+    fn confirm(&self) -> BoxFuture<'_, Result<(), Error>>;
+}
+
+impl Device for Handle {
+    fn size(&self) -> u64 {
+        Handle::size(self)
+    }
+
+    fn read(&self, offset: u64, length: u32) -> BoxFuture<'_, Result<Bytes, Error>> {
+        Handle::read(self, offset, length).boxed()
+    }
+
+    fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            for _ in 1..WRITE_ATTEMPTS_MAX {
+                match Handle::write(self, offset, data.clone()).await {
+                    Err(Error::NoSpace | Error::OutOfRange) => tokio::time::sleep(WRITE_PAUSE).await,
+                    result => return result,
+                }
+            }
+            Handle::write(self, offset, data).await
+        })
+    }
+
+    fn discard(&self, offset: u64, length: u64) -> BoxFuture<'_, Result<(), Error>> {
+        Handle::discard(self, offset, length).boxed()
+    }
+
+    fn confirm(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Handle::confirm(self).boxed()
+    }
+}
+
+/// Blocks this thread, without keeping other tasks of the runtime from running.
+pub(crate) fn wait<T>(future: impl Future<Output = T>) -> T {
+    tokio::task::block_in_place(|| futures_executor::block_on(future))
+}

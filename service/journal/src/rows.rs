@@ -1,0 +1,70 @@
+//! [`Rows`]: an ordered map of bytes, as a service reads it.
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+/// Gets a key and its value. It may read other rows.
+pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
+
+/// The content of a checkpoint, which never changes.
+pub type Tree = Arc<dyn Rows + Send + Sync>;
+
+/// A call may block while the volume is read.
+pub trait Rows {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
+
+    /// Visits the rows of `[from, to)` in the order of their keys.
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError>;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ReadError(pub String);
+
+/// The tree before the first checkpoint, and that of simulations.
+impl Rows for BTreeMap<Bytes, Bytes> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        Ok(BTreeMap::get(self, key).cloned())
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError> {
+        let _ = self.range::<[u8], _>(bounds(from, to)).try_for_each(|(key, value)| visit(key, value));
+        Ok(())
+    }
+}
+
+/// `[from, to)`, also if that is reversed.
+pub(crate) fn bounds<'a>(from: &'a [u8], to: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
+    (Bound::Included(from), Bound::Excluded(to.max(from)))
+}
+
+/// Visits the rows that `scan_below` gives, with `changes` applied. Those are in the order of their keys.
+pub(crate) fn scan_with_changes(
+    changes: impl Iterator<Item = (Bytes, Option<Bytes>)>,
+    scan_below: impl FnOnce(Visit<'_>) -> Result<(), ReadError>,
+    visit: Visit<'_>,
+) -> Result<(), ReadError> {
+    let (mut changes, mut flow) = (changes.peekable(), ControlFlow::Continue(()));
+    let mut visit_up_to = |key: &[u8], value: &[u8]| {
+        while let Some((changed_key, changed_value)) = changes.next_if(|(changed_key, _)| **changed_key <= *key) {
+            if let Some(changed_value) = changed_value {
+                visit(&changed_key, &changed_value)?;
+            }
+            if changed_key == key {
+                return ControlFlow::Continue(());
+            }
+        }
+        visit(key, value)
+    };
+    scan_below(&mut |key, value| {
+        flow = visit_up_to(key, value);
+        flow
+    })?;
+    if flow.is_continue() {
+        let _ = changes.filter_map(|(key, value)| Some((key, value?))).try_for_each(|(key, value)| visit(&key, &value));
+    }
+    Ok(())
+}

@@ -1,0 +1,38 @@
+//! [`View`]: the map after one transaction.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::rows::{ReadError, Rows, Tree, Visit, scan_with_changes};
+use crate::table::Table;
+
+/// It never changes. For as long as it lives, the tree cannot use the pages again that it may read.
+#[derive(Clone)]
+pub struct View {
+    pub(crate) layers: Arc<Layers>,
+    pub(crate) sequence: u64,
+}
+
+/// From the latest changes to the oldest.
+pub(crate) struct Layers {
+    pub active: Arc<Table>,
+    /// It is being written to the tree.
+    pub frozen: Option<Arc<Table>>,
+    pub tree: Tree,
+}
+
+impl Rows for View {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        let Layers { active, frozen, tree } = &*self.layers;
+        let changed = active.get(key, self.sequence).or_else(|| frozen.as_ref()?.get(key, self.sequence));
+        changed.map_or_else(|| tree.get(key), Ok)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError> {
+        let Layers { active, frozen, tree } = &*self.layers;
+        let frozen = frozen.iter().flat_map(|table| table.changes(from, Some(to), self.sequence));
+        let below = |visit: Visit<'_>| scan_with_changes(frozen, |visit| tree.scan(from, to, visit), visit);
+        scan_with_changes(active.changes(from, Some(to), self.sequence), below, visit)
+    }
+}

@@ -13,7 +13,7 @@ use holdfast_service_journal::{Limits, Rows as _, Transaction};
 use holdfast_testkit_random::Prng;
 
 const BLOCK: usize = 4096;
-const VOLUME_BYTES: u64 = 56 << 20;
+const VOLUME_BYTES: u64 = 55 << 20;
 const CONFIG: Config = Config {
     kind: *b"testing1",
     ring_bytes: 192 << 10,
@@ -229,13 +229,13 @@ async fn a_crash_at_any_write_leaves_whole_transactions_with_all_that_were_ackno
     }
 }
 
-/// redb's file grows to more than 64 MiB for this.
+/// For this, the file of redb becomes longer than the volume.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_tree_can_use_more_than_half_of_its_volume() {
-    const ROWS: usize = 36;
+    const ROWS: usize = 512;
     let limits = Limits { checkpoint_bytes: 1 << 20, transaction_bytes_max: 1 << 20, ..CONFIG.limits };
     let (device, config) = (Arc::new(Recorder::default()), Config { ring_bytes: 6 << 20, limits, ..CONFIG });
-    let row = |number: usize| (Bytes::from(format!("key {number}")), Bytes::from(vec![number as u8; 1_000_000]));
+    let row = |number: usize| (Bytes::from(format!("key {number}")), Bytes::from(vec![number as u8; 60_000]));
     let index = Index::open(Arc::clone(&device) as Arc<dyn Device>, config).await.expect("the index opens");
     let filling = async {
         for (key, value) in (0..ROWS).map(row) {

@@ -120,7 +120,7 @@ impl Report {
     }
 
     fn cells(&self, row: &Measured, is_first: bool) -> [String; COLUMNS.len()] {
-        let verdict = |(must, holds)| format!("{must}: {}", if holds { "ok" } else { "MISSED" });
+        let verdict = |(must, holds)| format!("{must}: {}", verdict(holds));
         [
             if is_first { row.job.name.to_owned() } else { String::new() },
             row.target.to_owned(),

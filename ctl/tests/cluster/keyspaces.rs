@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use crate::harness::{Cluster, Process, holdfast, signal, temporary_directory, wait_for};
+use crate::refusals::refused;
 
 const SERVE: [&str; 2] = ["--serve", "etcd"];
 
@@ -34,12 +35,6 @@ fn credentials(cluster: &Cluster, name: &str) -> Result<Target> {
     let dir = cluster.dir().join(name);
     cluster.must(&["keyspace", "credentials", name, "--dir", dir.to_str().context("UTF-8")?]);
     Target::with_tls(cluster.keyspace(name).0, &dir, &dir)
-}
-
-fn refusal(cluster: &Cluster, arguments: &[&str]) -> String {
-    let output = cluster.run(arguments);
-    assert!(!output.status.success(), "{arguments:?} has succeeded");
-    String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) -> Result<()> {
@@ -143,7 +138,7 @@ async fn credentials_open_only_their_own_keyspace_until_they_are_revoked() -> Re
 
     let connected = own.client(2)?;
     connected.get("secret").await?;
-    assert!(refusal(&cluster, &["keyspace", "delete", "own"]).contains("connections of clients"));
+    refused(&cluster.run(&["keyspace", "delete", "own"]), "connections of clients");
     cluster.must(&["keyspace", "set", "own", "--revoke-credentials"]);
     until("the former credentials fail", async || connected.get("secret").await.is_err()).await?;
     assert_eq!(value(&credentials(&cluster, "own")?.client(0)?, "secret").await?, Some("a".into()));
@@ -167,7 +162,7 @@ async fn a_full_keyspace_refuses_puts_until_it_grows_and_others_do_not_notice() 
     assert!(cluster.must(&["keyspace", "list"]).contains("full"));
     credentials(&cluster, "default")?.client(0)?.put("key", "a").await?;
 
-    assert!(refusal(&cluster, &["keyspace", "set", "small", "--size", "1Mi"]).contains("cannot shrink"));
+    refused(&cluster.run(&["keyspace", "set", "small", "--size", "1Mi"]), "cannot shrink");
     cluster.must(&["keyspace", "set", "small", "--size", "8Mi"]);
     until("puts succeed again", async || other.put("key", "b").await.is_ok()).await
 }
@@ -186,10 +181,11 @@ async fn a_snapshot_is_imported_with_its_revisions_and_a_damaged_one_is_refused(
     let file = cluster.dir().join("snapshot.db");
     let import = ["keyspace", "import", "copy", file.to_str().context("UTF-8")?];
     std::fs::write(&file, &snapshot[..snapshot.len() / 2])?;
-    assert!(refusal(&cluster, &import).contains("cannot import"));
+    refused(&cluster.run(&import), "cannot import");
     std::fs::write(&file, &snapshot)?;
     cluster.must(&import);
-    assert!(refusal(&cluster, &import).contains("cannot import"), "a keyspace with keys is not overwritten");
+    // A keyspace with keys is not overwritten.
+    refused(&cluster.run(&import), "cannot import");
 
     cluster.restart(&SERVE, None);
     let copy = credentials(&cluster, "copy")?.client(0)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use holdfast_crds::names::{CSI_DRIVER, LABEL_KEYSPACE, TOPOLOGY_NODE, condition};
+use holdfast_crds::names::{CSI_DRIVER, TOPOLOGY_NODE, condition};
 use holdfast_crds::{Keyspace, KeyspaceStatus, Volume, quantity};
 use holdfast_types::reason::{Place, Reason};
 use holdfast_types::service::{keyspace_volume_bytes, port_of};
@@ -234,7 +234,7 @@ impl Run<'_> {
         }
         let names: Vec<String> = desired.into_iter().map(|(name, _)| name).collect();
         for former in self.status.secrets.iter().filter(|former| !names.contains(former)) {
-            let is_own = |secret: Secret| secret.labels().get(LABEL_KEYSPACE) == self.keyspace.metadata.name.as_ref();
+            let is_own = |secret: Secret| plan::check_label(self.keyspace, &secret).is_ok();
             if secrets.get_opt(former).await?.is_some_and(is_own) {
                 apply::ignore_missing(secrets.delete(former, &DeleteParams::default()).await.map(drop))?;
             }

@@ -248,12 +248,15 @@ impl<S: StateMachine> Replica<S> {
 
     pub fn deadline(&self) -> Option<Timestamp> {
         match self.stopped {
-            None => {
-                [self.raft.deadline(), self.leadership.deadline(), self.rebuilds.deadline(), self.checkpoints.due_at]
-                    .into_iter()
-                    .flatten()
-                    .min()
-            }
+            None => [
+                self.raft.deadline(),
+                self.leadership.deadline(),
+                self.rebuilds.deadline(),
+                self.checkpoints.deadline(),
+            ]
+            .into_iter()
+            .flatten()
+            .min(),
             Some(_) if holdfast_testkit_planted::is(Bug::SuccessorAskedOnce) => None,
             Some(_) => self.raft.retiring_deadline(),
         }
@@ -285,6 +288,7 @@ impl<S: StateMachine> Replica<S> {
         self.call(context, |raft, now, view| raft.on_deadline(now, view));
         self.continue_hand_over(context);
         self.rebuilds.on_deadline(context.now);
+        self.maybe_release_expired(context);
         self.assert_invariants();
     }
 

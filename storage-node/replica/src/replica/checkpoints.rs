@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_storage_node_consensus::Body;
+use holdfast_storage_node_consensus::{Body, Member};
 use holdfast_storage_node_store::group::{GroupState, StoreError};
 use holdfast_storage_node_store::store::Store;
 use holdfast_types::log::LogIndex;
@@ -17,8 +17,12 @@ use crate::replica::{Context, Output, Replica, StateMachine, Stopped};
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// After this many applied bytes a checkpoint is taken without a request: this bounds the replay at the start.
 const CHECKPOINT_BYTES: usize = 32 << 20;
-/// Discarded blocks are free only after a checkpoint. It waits this long for further discards of the same `fstrim`.
-const CHECKPOINT_AFTER_DISCARD: Duration = Duration::from_secs(5);
+/// Discarded blocks, and the memory of entries, are free only after a checkpoint. It waits this long for further ones.
+const CHECKPOINT_DELAY: Duration = Duration::from_secs(5);
+/// Less memory than this is worth neither a checkpoint nor a wake-up.
+const FREED_BYTES_MIN: usize = 2 << 20;
+/// Entries below a checkpoint stay this long. After that, they stay only if a replica seems to lack them.
+const KEPT_FOR: Duration = Duration::from_secs(5);
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -36,8 +40,16 @@ pub(super) struct Checkpoints {
     pub applied_bytes: usize,
     /// A discard was applied, and `due_at` has not been set for it yet.
     pub has_discard: bool,
-    /// When a checkpoint becomes due that frees discarded blocks; reset when any starts.
+    /// When a checkpoint becomes due that frees discarded blocks or memory; reset when any starts.
     pub due_at: Option<Timestamp>,
+    /// When the entries up to this checkpoint have been kept for [`KEPT_FOR`].
+    pub expiry: Option<(Timestamp, LogIndex)>,
+}
+
+impl Checkpoints {
+    pub fn deadline(&self) -> Option<Timestamp> {
+        self.due_at.into_iter().chain(self.expiry.map(|(at, _)| at)).min()
+    }
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -59,8 +71,11 @@ impl<S: StateMachine> Replica<S> {
         self.checkpoints.durable = LogIndex(index);
         self.freeze_for_rebuilds(context);
         self.report_checkpoint(context);
-        let keep_from = self.kept_for_laggards(context.now);
+        let (keep_from, kept_bytes) = self.kept_for_laggards(context.now);
         self.release_log(context, keep_from);
+        if kept_bytes >= FREED_BYTES_MIN {
+            self.checkpoints.expiry.get_or_insert((context.now + KEPT_FOR, self.checkpoints.durable));
+        }
         // Once three quarters of the WAL are in use, new entries need the space: first release what no rebuild needs,
         // then the rest.
         if is_wal_nearly_full(context.store) {
@@ -73,12 +88,32 @@ impl<S: StateMachine> Replica<S> {
         self.assert_invariants();
     }
 
-    /// Starts a checkpoint if the disk asked for one, if it frees discarded blocks, or if a start would have to apply too
-    /// much again.
+    /// Releases the entries that were kept for lagging replicas, as far as none lags.
+    pub(super) fn maybe_release_expired(&mut self, context: &mut Context<'_>) {
+        let Some((_, expired)) = self.checkpoints.expiry.take_if(|(at, _)| *at <= context.now) else { return };
+        // Only the leader knows how far the others are. A follower keeps its log for one that is away, in case it leads next.
+        let present_up_to = |member: &Member| match self.raft.is_leader() {
+            true => self.raft.flushed_at(member.replica),
+            false if member.replica != self.id() && context.pairs.is_suspected(member.node) => LogIndex(0),
+            false => expired,
+        };
+        let configuration = self.raft.configuration();
+        let present = configuration.members.iter().chain(&configuration.outgoing).map(present_up_to);
+        let to = present.chain(self.rebuilds.pinned(context.now)).fold(expired.min(self.checkpoints.durable), Ord::min);
+        if to > self.raft.status().base.index && !self.rebuilds.installing() {
+            self.release_log(context, to);
+        }
+        if self.checkpoints.durable > expired {
+            self.checkpoints.expiry = Some((context.now + KEPT_FOR, self.checkpoints.durable));
+        }
+    }
+
+    /// Starts a checkpoint if the disk asked for one, if it frees discarded blocks or memory, or if a start would have to
+    /// apply too much again.
     pub(super) fn maybe_start_checkpoint(&mut self, context: &mut Context<'_>, outputs: &mut Vec<Output<S::Outcome>>) {
         let checkpoints = &mut self.checkpoints;
-        if std::mem::take(&mut checkpoints.has_discard) {
-            checkpoints.due_at.get_or_insert(context.now + CHECKPOINT_AFTER_DISCARD);
+        if std::mem::take(&mut checkpoints.has_discard) || checkpoints.applied_bytes >= FREED_BYTES_MIN {
+            checkpoints.due_at.get_or_insert(context.now + CHECKPOINT_DELAY);
         }
         checkpoints.is_due |= checkpoints.due_at.take_if(|at| *at <= context.now).is_some();
         let is_due = checkpoints.is_due || checkpoints.applied_bytes >= CHECKPOINT_BYTES;
@@ -119,8 +154,8 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// The lowest index to which the log has to be compacted so that at most [`KEPT_BYTES_MAX`] of it stay below the
-    /// checkpoint, or [`LOG_KEPT_BYTES_MAX`] where a rebuild needs it.
-    fn kept_for_laggards(&self, now: Timestamp) -> LogIndex {
+    /// checkpoint, or [`LOG_KEPT_BYTES_MAX`] where a rebuild needs it. Also returns about how many bytes stay.
+    fn kept_for_laggards(&self, now: Timestamp) -> (LogIndex, usize) {
         let base = self.raft.status().base.index;
         let pinned = self.rebuilds.pinned(now);
         let (mut index, mut bytes) = (self.checkpoints.durable, 0);
@@ -131,11 +166,11 @@ impl<S: StateMachine> Replica<S> {
             }
             let needed = pinned.is_some_and(|pinned| index > pinned);
             if bytes > if needed { LOG_KEPT_BYTES_MAX } else { KEPT_BYTES_MAX } {
-                return index;
+                return (index, bytes);
             }
             index = LogIndex(index.0 - 1);
         }
-        base
+        (base, bytes)
     }
 
     fn release_log(&mut self, context: &mut Context<'_>, to: LogIndex) {

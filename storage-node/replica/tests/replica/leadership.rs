@@ -23,7 +23,7 @@ fn learners_node() -> NodeId {
 }
 
 /// A leader that votes alone, and a learner, for which the test acts.
-fn lead_with_learner() -> Single {
+pub fn lead_with_learner() -> Single {
     let mut single = Single::lead();
     assert_eq!(add_voter(&mut single), Ok(Change::UnderWay));
     assert_eq!(single.replica.configuration().members.len(), 2);

@@ -6,5 +6,6 @@ mod leadership;
 mod offers;
 mod rebuild;
 mod recovery;
+mod released_log;
 mod room;
 mod single;

@@ -2,7 +2,6 @@
 //! the same client, without TLS, which spreads its connections over all three endpoints.
 
 use std::cell::{Cell, RefCell};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -14,8 +13,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::etcd::Etcd;
 use crate::processes::{of_cluster, proportional_mib};
-use crate::report::verdict;
-use crate::turns::{in_turn, median};
+use crate::report::{Must, verdict};
+use crate::turns::{Options, in_turn, median};
 use crate::volume::start_cluster;
 
 const NAME: &str = "bench";
@@ -27,25 +26,16 @@ const WATCHERS: usize = 1000;
 /// During a fault, a client sends its put again after this time.
 const PUT_WITHIN: Duration = Duration::from_millis(100);
 const IDLE_KEYSPACES: u32 = 200;
-
-pub struct Options<'a> {
-    pub dir: &'a Path,
-    pub holdfast: &'a Path,
-    pub turns: u32,
-    pub length: Duration,
-    pub only: &'a str,
-}
+/// Time without requests, in which both systems give back the memory that only the writes needed.
+const REST: Duration = Duration::from_secs(30);
+/// They are written again before each opening, so that every one has the same journal to replay.
+const REPLAYED_KEYS: usize = 10_000;
+/// After this time without requests, the journal of a keyspace is empty.
+const CHECKPOINTED_AFTER: Duration = Duration::from_secs(12);
 
 enum System<'a> {
     Keyspace(&'a Cluster),
     Etcd(RefCell<Etcd>),
-}
-
-/// The ratio to etcd that a figure has to reach.
-#[derive(Clone, Copy)]
-enum Must {
-    AtLeast(f64),
-    AtMost(f64),
 }
 
 struct Bench<'a> {
@@ -66,7 +56,12 @@ pub fn run(options: &Options<'_>) -> Result<()> {
     for system in &bench.systems {
         bench.runtime.block_on(fill(&bench.find(system)?.0, 0..KEYS))?;
     }
-    bench.row("MiB of all processes, 100,000 keys", Must::AtMost(0.6), async |_, _, pids| Ok(memory_mib(pids)))?;
+    bench.row("MiB of all processes, right after the puts", Must::None, async |_, _, pids| Ok(memory_mib(pids)))?;
+    let at_rest = "MiB of all processes, 30 s later";
+    if at_rest.contains(options.only) {
+        std::thread::sleep(REST);
+    }
+    bench.row(at_rest, Must::AtMost(0.6), async |_, _, pids| Ok(memory_mib(pids)))?;
     for (work, clients, must) in
         [("puts/s, 1 client", 1, 0.6), ("puts/s, 64 clients", 64, 1.0), ("puts/s, 256 clients", 256, 1.0)]
     {
@@ -128,32 +123,33 @@ impl Bench<'_> {
         };
         let figures = in_turn(&self.systems, self.options.turns, run, |figure| *figure)?;
         let (own, etcd, ratio) = (figures[0], figures[1], figures[0] / figures[1]);
-        let must = match must {
-            Must::AtLeast(bound) => format!("at least {bound}: {}", verdict(ratio >= bound)),
-            Must::AtMost(bound) => format!("at most {bound}: {}", verdict(ratio <= bound)),
-        };
-        println!("{work:44}{own:10.1}{etcd:10.1}{ratio:7.2}  {must}");
+        println!("{work:44}{own:10.1}{etcd:10.1}{ratio:7.2}  {}", must.judge(ratio));
         Ok(())
     }
 
     /// The time that a successor needs to open the keyspace, and the memory of the servers, with ten times the keys.
     fn opening(&self, cluster: &Cluster) -> Result<()> {
         let system = &self.systems[0];
-        let measure = || {
-            let hand_over = || {
-                self.find(system)
-                    .and_then(|(target, holder)| self.runtime.block_on(gap_ms(&target, holder, libc::SIGKILL)))
-            };
-            (0..self.options.turns).map(|_| hand_over().and_then(|_| opening_ms(cluster))).collect::<Result<Vec<_>>>()
+        let open = || {
+            let (target, holder) = self.find(system)?;
+            self.runtime.block_on(gap_ms(&target, holder, libc::SIGKILL))?;
+            opening_ms(cluster)
         };
+        let turn = |_| {
+            std::thread::sleep(CHECKPOINTED_AFTER);
+            self.runtime.block_on(fill(&self.find(system)?.0, 0..REPLAYED_KEYS))?;
+            open()
+        };
+        let measure = || (0..self.options.turns).map(turn).collect::<Result<Vec<_>>>();
         let small = median(measure()?, |ms| *ms);
         self.runtime.block_on(fill(&self.find(system)?.0, KEYS..10 * KEYS))?;
-        let mib = memory_mib(&servers(cluster));
+        let (mib, busy) = (memory_mib(&servers(cluster)), open()?);
         let large = median(measure()?, |ms| *ms);
         println!(
             "\nOpening after SIGKILL: {small:.0} ms with 100,000 keys, {large:.0} ms with 1,000,000; at most twice: {}",
             verdict(large <= 2.0 * small)
         );
+        println!("Opening right after the 900,000 further puts, with whatever journal they have left: {busy:.0} ms");
         println!("Memory (PSS) of the three servers with 1,000,000 keys: {mib:.0} MiB");
         Ok(())
     }

@@ -7,10 +7,12 @@
 #![forbid(unsafe_code)]
 
 mod backup;
+mod buckets;
 mod ceph;
 mod etcd;
 mod failover;
 mod fio;
+mod garage;
 mod gluster;
 mod jobs;
 mod keyspaces;
@@ -37,7 +39,7 @@ use crate::processes::Usage;
 use crate::report::{BASELINE, DEVICE, ENCRYPTED, MOUNTED, Measured, Report, SOCKET, Transactions};
 use crate::scale::Scale;
 use crate::targets::{Local, Nbdkit, Target};
-use crate::turns::in_turn;
+use crate::turns::{Options, in_turn};
 use crate::volume::{Access, Volume};
 
 #[derive(Parser)]
@@ -97,6 +99,9 @@ struct Arguments {
     /// Instead measure a keyspace beside three members of etcd; needs the program etcd
     #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares"])]
     keyspaces: bool,
+    /// Instead measure an S3 store beside three nodes of Garage and a volume; needs the program garage
+    #[arg(long, hide = true, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares", "keyspaces"])]
+    buckets: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -116,15 +121,10 @@ fn main() -> Result<()> {
         None => builder.tempdir()?,
     };
     let (dir, holdfast) = (dir.path(), &arguments.holdfast);
-    if arguments.keyspaces {
+    if arguments.keyspaces || arguments.buckets {
         let length = Duration::from_secs(arguments.seconds.into());
-        return keyspaces::run(&keyspaces::Options {
-            dir,
-            holdfast,
-            turns: arguments.turns,
-            length,
-            only: &arguments.only,
-        });
+        let options = Options { dir, holdfast, turns: arguments.turns, length, only: &arguments.only };
+        return if arguments.buckets { buckets::run(&options, arguments.size_mib) } else { keyspaces::run(&options) };
     }
     fio::require(&["fio"])?;
     if arguments.backup {

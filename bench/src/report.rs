@@ -20,6 +20,24 @@ pub fn verdict(holds: bool) -> &'static str {
     if holds { "ok" } else { "MISSED" }
 }
 
+/// The ratio to a peer that a figure has to reach.
+#[derive(Clone, Copy)]
+pub enum Must {
+    AtLeast(f64),
+    AtMost(f64),
+    None,
+}
+
+impl Must {
+    pub fn judge(self, ratio: f64) -> String {
+        match self {
+            Must::AtLeast(bound) => format!("at least {bound}: {}", verdict(ratio >= bound)),
+            Must::AtMost(bound) => format!("at most {bound}: {}", verdict(ratio <= bound)),
+            Must::None => String::new(),
+        }
+    }
+}
+
 /// One job on one target: the run with the median rate.
 pub struct Measured {
     pub job: &'static Job,

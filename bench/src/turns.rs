@@ -1,6 +1,18 @@
 //! Measures several targets in turn, so that a change in the load of the host affects all alike.
 
+use std::path::Path;
+use std::time::Duration;
+
 use anyhow::Result;
+
+/// Those of the benchmark of a service.
+pub struct Options<'a> {
+    pub dir: &'a Path,
+    pub holdfast: &'a Path,
+    pub turns: u32,
+    pub length: Duration,
+    pub only: &'a str,
+}
 
 /// Runs on each target in turn, several times, and returns for each the run with the median rate. For an even number of
 /// runs, that is the slower one of the two in the middle.

@@ -102,6 +102,12 @@ pub struct StorageClusterSpec {
     /// The servers of Keyspaces. They run only while there is a keyspace, and see the keys and values of encrypted ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyspaces: Option<PoolServers>,
+    /// The servers of S3Stores. They run only while there is a store, and see the objects of encrypted ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<PoolServers>,
+    /// The cache of the servers of S3Stores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3_cache: Option<S3Cache>,
     /// Storage nodes whose disks are still on Kubernetes nodes after Kubernetes was installed anew. Only for `devices` and
     /// `hostPath`, and only when this object is created; it can be removed once the cluster is ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -143,11 +149,11 @@ pub struct CsiPlacement {
     pub controller_resources: Option<ResourceRequirements>,
 }
 
-/// The servers of shares or of keyspaces, at most one of each per Kubernetes node.
+/// The servers of shares, of keyspaces or of S3, at most one of each per Kubernetes node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PoolServers {
-    /// Number of servers. Each share or keyspace is served by one of them. Default: one for each storage node, up to 3.
+    /// Number of servers. Each of their volumes is served by one of them. Default: one for each storage node, up to 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 32))]
     pub servers: Option<i32>,
@@ -161,6 +167,20 @@ pub struct PoolServers {
     /// Resource requests and limits (CPU, memory) of each server. A limit of its CPU can cause needless take-overs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourceRequirements>,
+}
+
+/// Memory for objects that were read lately.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct S3Cache {
+    /// MiB in each server; 0: no cache. Default: 256.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 1_048_576))]
+    pub mebibytes: Option<i32>,
+    /// Also runs a gateway with such a cache on every Kubernetes node of `s3.nodeSelector`, which the pods of that node prefer;
+    /// needs Kubernetes 1.34. Root on such a node can read and change all S3Stores.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub per_node: bool,
 }
 
 /// A storage node of a former installation.

@@ -6,6 +6,8 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::DataPolicy;
+
 /// What clients of etcd use as their cluster. Its Service, the Secret for its clients and the claim with its data are all
 /// named `NAME-etcd`.
 #[derive(CustomResource, Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
@@ -72,7 +74,7 @@ pub struct KeyspaceSpec {
     /// What deleting this object does to its claim. `Retain`: the claim stays, and a new Keyspace of the same name has its
     /// data. `Delete`: the claim is deleted.
     #[serde(default)]
-    pub deletion_policy: KeyspaceDeletionPolicy,
+    pub deletion_policy: DataPolicy,
 }
 
 /// An object in the namespace of the keyspace.
@@ -108,16 +110,6 @@ pub enum KeyspaceTls {
     None,
 }
 
-/// What deleting a Keyspace does to its claim.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum KeyspaceDeletionPolicy {
-    /// The claim stays.
-    #[default]
-    Retain,
-    /// The claim is deleted.
-    Delete,
-}
-
 /// Observed state of the keyspace.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
@@ -149,6 +141,6 @@ pub struct KeyspaceStatus {
     pub conditions: Vec<Condition>,
 }
 
-fn default_class() -> String {
+pub(crate) fn default_class() -> String {
     "holdfast".to_owned()
 }

@@ -17,13 +17,16 @@
 
 mod backup;
 mod backup_store;
+mod bucket_claim;
 mod cluster;
+mod data_policy;
 pub mod describe;
 mod keyspace;
 pub mod names;
 mod node;
 pub mod pods;
 pub mod quantity;
+mod s3_store;
 mod schedule;
 mod volume;
 mod yaml;
@@ -33,15 +36,16 @@ pub use backup_store::{
     AzureLocation, BackupStore, BackupStoreSpec, BackupStoreStatus, ClaimLocation, GcsLocation, LockMode, MoverPod,
     ObjectLock, Reading, S3Location, TransferLimits,
 };
+pub use bucket_claim::{BucketAccess, BucketClaim, BucketClaimSpec, BucketClaimStatus, BucketKey};
 pub use cluster::{
     Capacity, CsiPlacement, Defaults, DeletionPolicy, Disruption, Encryption, FormerMember, HostPathDisk, MemberStatus,
-    Members, NodeGroup, PodFailover, PodMetadata, PoolServers, RawDevice, Security, Storage, StorageCluster,
+    Members, NodeGroup, PodFailover, PodMetadata, PoolServers, RawDevice, S3Cache, Security, Storage, StorageCluster,
     StorageClusterSpec, StorageClusterStatus, Update, UpdateType, VolumeClaimDisk, VolumeCounts,
 };
-pub use keyspace::{
-    Keyspace, KeyspaceDeletionPolicy, KeyspaceSource, KeyspaceSourceKind, KeyspaceSpec, KeyspaceStatus, KeyspaceTls,
-};
+pub use data_policy::DataPolicy;
+pub use keyspace::{Keyspace, KeyspaceSource, KeyspaceSourceKind, KeyspaceSpec, KeyspaceStatus, KeyspaceTls};
 pub use node::{StorageDisk, StorageDiskSpec, StorageDiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
+pub use s3_store::{S3Store, S3StoreSource, S3StoreSpec, S3StoreStatus};
 pub use schedule::{
     ClaimProtection, Keep, RestoreTest, RestoreTestResult, RestoreTestSchedule, VolumeBackupSchedule,
     VolumeBackupScheduleSpec, VolumeBackupScheduleStatus,

@@ -20,6 +20,24 @@ pub const KEYSPACES: &str = "keyspaces";
 /// claim that has it is created for the servers of keyspaces.
 pub const LABEL_KEYSPACE: &str = "holdfast.dev/keyspace";
 
+/// As [`SHARES`], for the servers of S3.
+pub const S3: &str = "s3";
+/// Component of the gateways of S3 on every Kubernetes node.
+pub const S3_CACHE: &str = "s3-cache";
+/// Label of the pods of both, with the value `true`.
+pub const LABEL_S3_GATEWAY: &str = "holdfast.dev/s3-gateway";
+/// Label of the claims and the Service of an S3Store; its value is the name of the S3Store.
+pub const LABEL_S3_STORE: &str = "holdfast.dev/s3-store";
+/// Label of such a claim, with its number; only in the namespace of the StorageCluster does it make the volume a part of the
+/// store. Also an annotation of its Volume: `STORE/NUMBER`.
+pub const S3_PART: &str = "holdfast.dev/s3-part";
+/// Label of the Secrets of a BucketClaim; its value is the name of the claim.
+pub const LABEL_BUCKET_CLAIM: &str = "holdfast.dev/bucket-claim";
+/// Finalizer of a Keyspace: with `deletionPolicy: Delete` its claim is deleted.
+pub const KEYSPACE_FINALIZER: &str = "holdfast.dev/keyspace";
+/// Finalizer of an S3Store and of a BucketClaim: keys end, and with `deletionPolicy: Delete` the data is deleted.
+pub const S3_FINALIZER: &str = "holdfast.dev/s3";
+
 /// Label of the Kubernetes nodes on which the CSI plugin runs; its value is the name of the node.
 pub const TOPOLOGY_NODE: &str = "topology.holdfast.dev/node";
 

@@ -4,8 +4,8 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::CustomResourceExt as _;
 
 use crate::{
-    BackupStore, Keyspace, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup, VolumeBackupSchedule,
-    describe,
+    BackupStore, BucketClaim, Keyspace, S3Store, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup,
+    VolumeBackupSchedule, describe,
 };
 
 /// One file of the chart.
@@ -25,6 +25,8 @@ pub fn documents() -> Vec<Document> {
         VolumeBackup::crd(),
         VolumeBackupSchedule::crd(),
         Keyspace::crd(),
+        S3Store::crd(),
+        BucketClaim::crd(),
     ]
     .into_iter()
     .map(|mut definition| {

@@ -39,6 +39,8 @@ fn every_printer_column_shows_something() {
         ("BackupStore", include_str!("samples/backupstore.yaml")),
         ("VolumeBackup", include_str!("samples/volumebackup.yaml")),
         ("Keyspace", include_str!("samples/keyspace.yaml")),
+        ("S3Store", include_str!("samples/s3store.yaml")),
+        ("BucketClaim", include_str!("samples/bucketclaim.yaml")),
         ("VolumeBackupSchedule", include_str!("samples/volumebackupschedule.yaml")),
     ]
     .map(|(kind, yaml)| (kind, sample(kind, yaml)));
@@ -70,6 +72,8 @@ fn sample(kind: &str, yaml: &str) -> Value {
         "VolumeBackup" => through::<holdfast_crds::VolumeBackup>(&written),
         "VolumeBackupSchedule" => through::<holdfast_crds::VolumeBackupSchedule>(&written),
         "Keyspace" => through::<holdfast_crds::Keyspace>(&written),
+        "S3Store" => through::<holdfast_crds::S3Store>(&written),
+        "BucketClaim" => through::<holdfast_crds::BucketClaim>(&written),
         _ => through::<holdfast_crds::StorageDisk>(&written),
     };
     for (field, value) in written["status"].as_object().unwrap() {

@@ -10,6 +10,7 @@ mod keys;
 mod keyspace;
 mod node;
 mod quantity;
+mod s3;
 mod secrets;
 mod serve;
 mod share;
@@ -28,7 +29,8 @@ pub use self::format::Format;
 pub use self::keys::WrappingKeys;
 pub use self::keyspace::{Keyspace, KeyspaceSettings, Tls};
 pub use self::node::{Disk, Node};
-pub use self::serve::Serve;
+pub use self::s3::{Access, BucketOptions, CreateStore, S3, S3Bucket, S3Key, StoreSettings};
+pub use self::serve::{PoolServer, Serve};
 pub use self::share::Share;
 pub use self::volume::{Attach, AttachHow, Changes, Detach, Snapshot, Volume};
 
@@ -65,6 +67,9 @@ pub enum Verb {
     /// Create, change and delete keyspaces, which clients of etcd use
     #[command(subcommand)]
     Keyspace(Keyspace),
+    /// Create, change and check S3 stores, with their buckets and access keys
+    #[command(subcommand)]
+    S3(S3),
     /// Create, list, compare and delete snapshots
     #[command(subcommand)]
     Snapshot(Snapshot),

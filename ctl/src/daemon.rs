@@ -9,10 +9,10 @@ use holdfast_attach_agent::{AgentConfig, KeeperConfig};
 use holdfast_attach_peers::{IdentityPaths, PeersConfig};
 use holdfast_backup_cluster::mover;
 use holdfast_daemon_enrollment::{Bearer, Enrolment};
-use holdfast_types::service::{KEYSPACES_API_PORT, SHARES_API_PORT};
+use holdfast_types::service::{KEYSPACE_POOL, KEYSPACES_API_PORT, S3_API_PORT, S3_POOL, SHARES_API_PORT};
 use holdfast_wire_api::channel;
 
-use crate::args::{Agent, Enrollment, Keeper, Mover, Serve, StorageNode};
+use crate::args::{Agent, Enrollment, Keeper, Mover, PoolServer, Serve, StorageNode};
 use crate::keys;
 
 pub fn storage_node(options: StorageNode) -> Result<()> {
@@ -105,19 +105,31 @@ pub fn serve(verb: Serve) -> Result<()> {
             sockets: options.sockets,
             keys: keys::sources(&options.server.keys),
         }),
-        Serve::Etcd(options) => holdfast_keyspace_server::run(holdfast_keyspace_server::Config {
-            listen: (options.address, options.port.unwrap_or(KEYSPACES_API_PORT)).into(),
-            http: options.http,
-            api: options.api,
-            pki: options.pki,
-            keys: keys::sources(&options.keys),
-        }),
+        Serve::Etcd(options) => holdfast_keyspace_server::run(pool_server(options, KEYSPACE_POOL, KEYSPACES_API_PORT)),
+        Serve::S3(options) => {
+            let mut config = pool_server(options.server, S3_POOL, S3_API_PORT);
+            config.takes_volumes = !options.gateway_only;
+            holdfast_s3_server::run(config, options.cache)
+        }
         Serve::ShareFiles(options) => holdfast_share_pool::serve_files(&holdfast_share_pool::Files {
             volume: options.volume,
             dir: options.dir,
             pki: options.pki,
         }),
         Serve::DropPages => Ok(holdfast_attach_agent::drop_pages()?),
+    }
+}
+
+fn pool_server(options: PoolServer, pool: &'static str, default_port: u16) -> holdfast_service_server::Config {
+    let (listen, keys) = ((options.address, options.port.unwrap_or(default_port)).into(), keys::sources(&options.keys));
+    holdfast_service_server::Config {
+        pool,
+        listen,
+        http: options.http,
+        api: options.api,
+        pki: options.pki,
+        keys,
+        takes_volumes: true,
     }
 }
 

@@ -5,15 +5,12 @@ mod import;
 mod printing;
 mod server;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use futures::StreamExt as _;
 use holdfast_encryption_cipher::VolumeKey;
-use holdfast_types::service::{
-    KEYSPACE_POOL, PORT_LABEL, free_port, keyspace_quota_bytes, keyspace_volume_bytes, port_of, service_label,
-};
+use holdfast_types::service::{KEYSPACE_POOL, PORT_LABEL, keyspace_quota_bytes, keyspace_volume_bytes, service_label};
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 
@@ -21,7 +18,7 @@ use self::server::{get, served};
 use crate::args::{ClusterOptions, Keyspace, KeyspaceSettings, Tls};
 use crate::client::{self, Cluster, block_on};
 use crate::output::print_text;
-use crate::{keys, show, volume};
+use crate::{keys, service, show, volume};
 
 const SIZE_DEFAULT: u64 = 256 << 20;
 const SIZE_MIN: u64 = 16 << 10;
@@ -104,15 +101,10 @@ async fn create(
     settings: &KeyspaceSettings,
 ) -> Result<server::Served> {
     let name = request.name.clone();
-    let (own, others): (Vec<_>, Vec<_>) =
-        show::volumes(cluster, false).await?.into_iter().partition(|it| it.name == name);
-    ensure!(own.iter().all(v1::Volume::is_keyspace), "a volume {name} exists already: choose another name");
-    if let Some(rival) = others.iter().find(|other| port.is_some() && port_of(&other.labels) == port) {
-        bail!("the keyspace {} has that port: choose another --port, or none", rival.name);
-    }
-    let taken: BTreeSet<u16> = others.iter().filter_map(|other| port_of(&other.labels)).collect();
-    let port = port.or_else(|| port_of(&own.first()?.labels)).or_else(|| free_port(&name, &taken));
-    let port = port.context("the keyspaces have all ports from 20000 to 29999: name another with --port")?;
+    let volumes = show::volumes(cluster, false).await?;
+    let is_free = volumes.iter().all(|volume| volume.name != name || volume.is_keyspace());
+    ensure!(is_free, "a volume {name} exists already: choose another name");
+    let port = service::choose_port(&volumes, &name, port)?;
     request.labels = [service_label(KEYSPACE_POOL, &name), (PORT_LABEL.to_owned(), port.to_string())].into();
     let is_empty = request.from_snapshot.is_empty() && request.from_volume.is_empty();
     let volume = volume::create(
@@ -134,10 +126,7 @@ async fn configure(cluster: &Cluster, name: &str, changes: &KeyspaceSettings, re
         Tls::Server => v1::KeyspaceTls::Server,
         Tls::None => v1::KeyspaceTls::None,
     });
-    let names = changes
-        .server_name
-        .as_ref()
-        .map(|names| names.iter().map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect());
+    let names = changes.server_name.as_deref().map(service::server_names);
     let settings = v1::KeyspaceSettings {
         tls: tls.into(),
         names: names.unwrap_or_else(|| former.names.clone()),

@@ -2,6 +2,7 @@
 
 #![deny(clippy::print_stdout, reason = "it panics if the output is closed; `output::print_line` does not")]
 
+mod allocator;
 mod args;
 mod backup;
 mod client;
@@ -22,6 +23,8 @@ mod progress;
 mod recover;
 #[cfg(test)]
 mod reference;
+mod s3;
+mod service;
 mod share;
 mod show;
 mod snapshot;
@@ -31,11 +34,7 @@ use std::process::ExitCode;
 
 use holdfast_daemon_process::logging::{self, Format};
 
-use crate::args::{Arguments, Verb};
-
-/// The data path allocates buffers at page boundaries and frees them in another order, which glibc's allocator is slow at.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use crate::args::{Arguments, Serve, Verb};
 
 fn main() -> ExitCode {
     let arguments = Arguments::of_this_process();
@@ -48,6 +47,9 @@ fn main() -> ExitCode {
         _ => "warn",
     };
     logging::init(Format::Text, default_level, &[]);
+    if matches!(arguments.verb, Verb::StorageNode(_) | Verb::Serve(Serve::Etcd(_) | Serve::S3(_))) {
+        allocator::return_free_memory_regularly();
+    }
     let result = match arguments.verb {
         Verb::Demo(options) => demo::run(options),
         Verb::Dev(verb) => dev::run(arguments.cluster, verb),
@@ -59,6 +61,7 @@ fn main() -> ExitCode {
         Verb::Volume(verb) => volume::run(arguments.cluster, verb),
         Verb::Share(verb) => share::run(arguments.cluster, verb),
         Verb::Keyspace(verb) => keyspace::run(arguments.cluster, verb),
+        Verb::S3(verb) => s3::run(arguments.cluster, verb),
         Verb::Snapshot(verb) => snapshot::run(arguments.cluster, verb),
         Verb::Backup(backup) => backup::run(arguments.cluster, backup),
         Verb::Explain(options) => show::explain(arguments.cluster, options),

@@ -5,7 +5,7 @@ use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
-use crate::args::{ClusterOptions, Snapshot};
+use crate::args::{ClusterOptions, Format, Snapshot};
 use crate::client::{self, Cluster, block_on};
 use crate::show::snapshots::{json_of, print};
 use crate::{output, volume};
@@ -28,15 +28,7 @@ pub fn run(cluster: ClusterOptions, verb: Snapshot) -> Result<()> {
             print(&[snapshot]);
         }
         Snapshot::CreateGroup { name, volumes, format } => {
-            let request = v1::CreateGroupSnapshotRequest { volumes, name };
-            let response = block_on(cluster.call(|mut client| {
-                let request = request.clone();
-                async move { client.create_group_snapshot(request).await }
-            }))?;
-            if format.json {
-                return output::print_json(&Value::Array(response.snapshots.iter().map(json_of).collect()));
-            }
-            print(&response.snapshots);
+            return create_group(&cluster, v1::CreateGroupSnapshotRequest { volumes, name }, format);
         }
         Snapshot::List { volume, format } => {
             let snapshots = block_on(list(&cluster, &volume.unwrap_or_default()))?;
@@ -76,6 +68,19 @@ pub async fn create(cluster: &Cluster, volume: &str, name: String) -> Result<v1:
         async move { node.create_snapshot(request).await }
     });
     response.await
+}
+
+/// Takes the snapshots, and prints them.
+pub fn create_group(cluster: &Cluster, request: v1::CreateGroupSnapshotRequest, format: Format) -> Result<()> {
+    let response = block_on(cluster.call(|mut client| {
+        let request = request.clone();
+        async move { client.create_group_snapshot(request).await }
+    }))?;
+    if format.json {
+        return output::print_json(&Value::Array(response.snapshots.iter().map(json_of).collect()));
+    }
+    print(&response.snapshots);
+    Ok(())
 }
 
 /// Returns the ranges that changed, and the size of the newer snapshot.

@@ -77,6 +77,9 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
                     "volume {name} is a {kind}: delete it with: holdfast {kind} delete {name}"
                 );
             }
+            if let Some((store, _)) = volume.s3_part().filter(|_| !force) {
+                bail!("volume {name} is a part of an S3 store: delete that with: holdfast s3 delete {store}");
+            }
             print_deletion(block_on(delete(&cluster, &name, force))?, format)
         }
     }

@@ -66,6 +66,8 @@ pub enum Lane {
     Shares,
     /// A pod uses a Keyspace while its server is deleted; the keyspace grows, and is restored from a snapshot
     Keyspaces,
+    /// A pod uses a BucketClaim while the server of the index is deleted; the store grows, and keys and buckets end
+    Buckets,
     /// Holdfast is restarted and upgraded, nodes are drained and the API server stops while a pod writes
     Faults,
     /// Kubernetes nodes stop, or hang and recover

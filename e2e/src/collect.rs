@@ -16,7 +16,8 @@ const TAIL: &str = "--tail=4000";
 pub async fn collect(environment: &Environment<'_>, name: &str) -> Result<PathBuf> {
     let directory = environment.run.artifacts.join(name.replace([' ', '/'], "-"));
     fs::create_dir_all(&directory)?;
-    let questions: [(&str, &[&str]); 9] = [
+    let questions: [(&str, &[&str]); 10] = [
+        ("buckets.yaml", &["get", "s3stores,bucketclaims", "-A", "-o", "yaml"]),
         ("keyspaces.yaml", &["get", "keyspaces", "-A", "-o", "yaml"]),
         ("backups.yaml", &["get", "backupstores,volumebackups,volumebackupschedules", "-A", "-o", "yaml"]),
         (

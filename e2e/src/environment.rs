@@ -193,6 +193,8 @@ impl<'a> Environment<'a> {
             "storagenodes.holdfast.dev",
             "storagedisks.holdfast.dev",
             "keyspaces.holdfast.dev",
+            "s3stores.holdfast.dev",
+            "bucketclaims.holdfast.dev",
             "backupstores.holdfast.dev",
             "volumebackups.holdfast.dev",
             "volumebackupschedules.holdfast.dev",

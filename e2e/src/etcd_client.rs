@@ -1,11 +1,12 @@
 //! `holdfast-e2e etcd`: the client of a keyspace in a pod.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use holdfast_testkit_etcd::{Target, check_while};
+
+use crate::wait::for_file_and_progress;
 
 #[derive(Args)]
 pub struct Options {
@@ -35,15 +36,7 @@ pub async fn run(Options { secret, verb }: &Options) -> Result<()> {
             println!("{}", String::from_utf8_lossy(&found.value));
         }
         Verb::Check { until } => {
-            let summary = check_while(&target, async |puts| {
-                let mut at_end = None;
-                while at_end.is_none_or(|at_end| puts.get() < at_end + 100) {
-                    at_end = at_end.or(until.exists().then(|| puts.get()));
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                }
-                Ok(())
-            });
-            println!("{:?}", summary.await?);
+            println!("{:?}", check_while(&target, async |puts| for_file_and_progress(until, puts).await).await?);
         }
     }
     Ok(())

@@ -21,6 +21,7 @@ mod leftovers;
 mod objects;
 mod progress;
 mod released;
+mod s3_client;
 mod servers;
 mod specs;
 mod strangers;
@@ -48,6 +49,8 @@ enum Verb {
     Write(writer::Options),
     /// Use a keyspace with the Secret of its clients
     Etcd(etcd_client::Options),
+    /// Use a bucket with the Secret of its claim
+    Bucket(s3_client::Options),
     /// Open connections and send nothing
     Strangers(strangers::Options),
     /// Run an S3 server behind a proxy that injects faults
@@ -69,6 +72,7 @@ fn main() -> Result<()> {
         Verb::Write(options) => writer::run(&options),
         Verb::Strangers(options) => runtime()?.block_on(strangers::run(&options)),
         Verb::Etcd(options) => runtime()?.block_on(etcd_client::run(&options)),
+        Verb::Bucket(options) => runtime()?.block_on(s3_client::run(&options)),
         Verb::S3 => servers::s3(),
         Verb::Kms => servers::kms(),
         Verb::Dashboard(options) => runtime()?.block_on(dashboard::run(&options)),

@@ -1,5 +1,7 @@
 //! Waits until a condition is true, by polling with a time limit. The error contains the last state.
 
+use std::cell::Cell;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
@@ -51,4 +53,14 @@ pub async fn watch_until<T: PartialEq + std::fmt::Debug>(
         Ok(seen)
     })
     .await
+}
+
+/// Waits until the file exists, and 100 further writes have succeeded after that.
+pub async fn for_file_and_progress(file: &Path, writes: &Cell<usize>) -> Result<()> {
+    let mut at_end = None;
+    while at_end.is_none_or(|at_end| writes.get() < at_end + 100) {
+        at_end = at_end.or(file.exists().then(|| writes.get()));
+        sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
 }

@@ -42,6 +42,7 @@ fn page<V: AsRef<Volume>>(metrics: &Metrics, known: Option<&[V]>) -> Page {
     let errors = errors.into_iter().chain([
         (labels("kind", "VolumeBackup"), read(&metrics.backup_errors)),
         (labels("kind", "Keyspace"), read(&metrics.keyspace_errors)),
+        (labels("kind", "S3Store"), read(&metrics.s3_errors)),
     ]);
     let help = "Reconciles that failed and are retried, by kind";
     page.counter("holdfast_operator_reconcile_errors", help, errors);

@@ -2,7 +2,9 @@
 
 use std::fmt::Debug;
 
-use holdfast_crds::{BackupStore, Keyspace, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule};
+use holdfast_crds::{
+    BackupStore, BucketClaim, Keyspace, S3Store, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
@@ -70,6 +72,8 @@ impl_kind!(StorageCluster, namespaced_api);
 impl_kind!(Volume, cluster_api);
 impl_kind!(BackupStore, cluster_api);
 impl_kind!(Keyspace, namespaced_api);
+impl_kind!(S3Store, cluster_api);
+impl_kind!(BucketClaim, namespaced_api);
 impl_kind!(VolumeBackup, namespaced_api);
 impl_kind!(VolumeBackupSchedule, namespaced_api);
 

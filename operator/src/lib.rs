@@ -1,10 +1,10 @@
 //! The Kubernetes operator of Holdfast.
 //!
 //! It brings StorageClusters and Volumes into the state that their specs request: workloads, certificates and the
-//! bootstrap of a storage cluster (`cluster`), requests to the metadata plane (`volume`), keyspaces (`keyspace`), and backups (`backup_store`,
-//! `backup`, `schedule`). Each of these kinds has one module, and `reconciler` has what their controllers share. Beside
-//! them, it moves pods away from dead Kubernetes nodes (`failover`), and issues the certificates of agents and storage
-//! nodes (`enroll`).
+//! bootstrap of a storage cluster (`cluster`), requests to the metadata plane (`volume`), keyspaces (`keyspace`), buckets
+//! (`s3`), and backups (`backup_store`, `backup`, `schedule`). Each of these kinds has one module, and `reconciler` has what
+//! their controllers share. Beside them, it moves pods away from dead Kubernetes nodes (`failover`), and issues the
+//! certificates of agents and storage nodes (`enroll`).
 //!
 //! It is not in the data path and is not the source of any truth: it reads all
 //! state from the API server and from the storage clusters, and keeps what must survive in Secrets and a ConfigMap.
@@ -12,7 +12,7 @@
 //!
 //! It has permission to change objects of its own API group; Services, ServiceAccounts, Secrets, ConfigMaps,
 //! StatefulSets, DaemonSets, Deployments, PodDisruptionBudgets, bindings to the ClusterRoles of the chart, and one
-//! CSIDriver; to delete pods and claims of its clusters; to create and grow the claims of keyspaces;
+//! CSIDriver; to delete pods and claims of its clusters; to create and grow the claims of keyspaces and S3 stores;
 //! and to create TokenReviews, Leases and Events.
 
 #![forbid(unsafe_code)]
@@ -37,7 +37,9 @@ mod metrics;
 mod object;
 mod reconciler;
 mod recorded;
+mod s3;
 mod schedule;
+mod service;
 mod settings;
 #[cfg(test)]
 mod simulation;
@@ -104,6 +106,8 @@ async fn run_controllers(context: Arc<Context>, receivers: TriggerReceivers, shu
     let stores = backup_store::reconcile::controller(&context, shutdown.clone());
     let backups = backup::reconcile::controller(&context, shutdown.clone());
     let keyspaces = keyspace::reconcile::controller(&context, shutdown.clone());
+    let (s3_stores, buckets) =
+        (s3::store::controller(&context, shutdown.clone()), s3::bucket::controller(&context, shutdown.clone()));
     let schedules = schedule::reconcile::controller(&context, shutdown);
-    futures::join!(clusters, volumes, stores, backups, schedules, keyspaces);
+    futures::join!(clusters, volumes, stores, backups, schedules, keyspaces, s3_stores, buckets);
 }

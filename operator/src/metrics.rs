@@ -14,6 +14,8 @@ pub struct Metrics {
     /// Of BackupStores, VolumeBackups and their schedules.
     pub backup_errors: AtomicU64,
     pub keyspace_errors: AtomicU64,
+    /// Of S3Stores and BucketClaims.
+    pub s3_errors: AtomicU64,
     /// Number of volumes in all storage clusters. Set by the reconciles of StorageClusters.
     pub volumes: AtomicU64,
     pub enrolments: AtomicU64,

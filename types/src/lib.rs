@@ -11,6 +11,7 @@ pub mod id;
 pub mod log;
 pub mod paths;
 pub mod reason;
+pub mod s3;
 pub mod service;
 pub mod support;
 pub mod time;

@@ -28,6 +28,10 @@ pub enum Place {
     Schedule(&'static str),
     /// A condition of a Keyspace.
     Keyspace(&'static str),
+    /// A condition of an S3Store.
+    S3(&'static str),
+    /// A condition of a BucketClaim.
+    Bucket(&'static str),
     /// An event that no condition expresses.
     Event,
     /// A request that a storage node refused; also `status.lastError` of a Volume.

@@ -22,10 +22,15 @@ pub const SHARE_BYTES_MIN: u64 = 32 << 20;
 pub const KEYSPACE_POOL: &str = "keyspaces";
 /// As for shares.
 pub const KEYSPACES_API_PORT: u16 = 7775;
-/// The TCP port at which every server of the pool accepts the clients of a keyspace.
+/// The pool whose servers have the S3 stores.
+pub const S3_POOL: &str = "s3";
+/// As for shares.
+pub const S3_API_PORT: u16 = 7777;
+
+/// The TCP port at which every server of the pool accepts the clients of a keyspace or an S3 store.
 pub const PORT_LABEL: &str = "holdfast.dev/port";
-/// The ports that keyspaces get unless they name one. They lie below those that Linux and Kubernetes give out.
-pub const KEYSPACE_PORTS: Range<u16> = 20_000..30_000;
+/// The ports that those get unless they name one. They lie below those that Linux and Kubernetes give out.
+pub const CLIENT_PORTS: Range<u16> = 20_000..30_000;
 /// The ring of the journal, and room for a checkpoint beside its predecessor.
 const KEYSPACE_FIXED_BYTES: u64 = 192 << 20;
 /// Pages of a tree may be half empty, and a long value takes the next power of two.
@@ -33,7 +38,18 @@ const KEYSPACE_BYTES_PER_BYTE: u64 = 4;
 
 /// The label of the service with this name.
 pub fn service_label(pool: &str, name: &str) -> (String, String) {
-    (SERVICE_LABEL.to_owned(), format!("{pool}/{name}/0"))
+    part_label(pool, name, 0)
+}
+
+/// The label of one volume of a service that has several.
+pub fn part_label(pool: &str, name: &str, part: u8) -> (String, String) {
+    (SERVICE_LABEL.to_owned(), format!("{pool}/{name}/{part}"))
+}
+
+/// The name of the service and the number of the part, from the value of a label of this pool.
+pub fn part_in<'a>(pool: &str, label: &'a str) -> Option<(&'a str, u8)> {
+    let (name, part) = label.strip_prefix(pool)?.strip_prefix('/')?.split_once('/')?;
+    Some((name, part.parse().ok()?))
 }
 
 /// The size of the volume of a keyspace with this quota. The volume is thin.
@@ -49,10 +65,10 @@ pub fn port_of<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -
     labels.into_iter().find(|(key, _)| *key == PORT_LABEL)?.1.parse().ok().filter(|port| *port > 0)
 }
 
-/// A port for a new keyspace. It depends on the name, so that two that are created at once hardly get the same.
+/// A port for a new service. It depends on the name, so that two that are created at once hardly get the same.
 pub fn free_port(name: &str, taken: &BTreeSet<u16>) -> Option<u16> {
-    let first = twox_hash::XxHash3_64::oneshot(name.as_bytes()) as usize % KEYSPACE_PORTS.len();
-    KEYSPACE_PORTS.skip(first).chain(KEYSPACE_PORTS).find(|port| !taken.contains(port))
+    let first = twox_hash::XxHash3_64::oneshot(name.as_bytes()) as usize % CLIENT_PORTS.len();
+    CLIENT_PORTS.skip(first).chain(CLIENT_PORTS).find(|port| !taken.contains(port))
 }
 
 /// The pool that a volume with these labels belongs to.
@@ -92,9 +108,9 @@ mod tests {
 
     #[test]
     fn the_search_for_a_free_port_wraps_around_and_ends() {
-        let mut taken: BTreeSet<u16> = KEYSPACE_PORTS.collect();
+        let mut taken: BTreeSet<u16> = CLIENT_PORTS.collect();
         assert_eq!(free_port("a", &taken), None);
-        taken.remove(&KEYSPACE_PORTS.start);
-        assert_eq!(free_port("a", &taken), Some(KEYSPACE_PORTS.start));
+        taken.remove(&CLIENT_PORTS.start);
+        assert_eq!(free_port("a", &taken), Some(CLIENT_PORTS.start));
     }
 }

@@ -167,7 +167,8 @@ impl Crates {
             if last == to {
                 return Some(chain);
             }
-            for next in self.normal.get(last).into_iter().flatten() {
+            // Hash functions use it. Its only call asks the kernel which instructions the processor has.
+            for next in self.normal.get(last).filter(|_| last != "cpufeatures").into_iter().flatten() {
                 if seen.insert(next.clone()) {
                     let mut longer = chain.clone();
                     longer.push(next.clone());

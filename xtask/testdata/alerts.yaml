@@ -55,7 +55,7 @@ tests:
             exp_annotations:
               runbook: docs/operations/monitoring.md#holdfastshareunserved
               runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastshareunserved
-              summary: No server serves the share or keyspace 7a
+              summary: No server serves the share, keyspace or S3 volume 7a
               description: Its clients wait. Run holdfast explain volume to see the cause.
 
   - name: a share fills up
@@ -112,6 +112,45 @@ tests:
     alert_rule_test:
       - {eval_time: 5m, alertname: HoldfastKeyspaceFull, exp_alerts: []}
       - {eval_time: 15m, alertname: HoldfastKeyspaceFull, exp_alerts: []}
+
+  - name: an S3 store fills up, and fails requests
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_s3_used_bytes{store="default", instance="a"}', values: "50x9 90x30"}
+      - {series: 'holdfast_s3_size_bytes{store="default", instance="a"}', values: "100x40"}
+      - {series: 'holdfast_s3_requests_total{store="default", status="200", instance="a"}', values: "0+90x40"}
+      - {series: 'holdfast_s3_requests_total{store="default", status="503", instance="b"}', values: "0+10x40"}
+    alert_rule_test:
+      - {eval_time: 24m, alertname: HoldfastS3StoreFull, exp_alerts: []}
+      - eval_time: 25m
+        alertname: HoldfastS3StoreFull
+        exp_alerts:
+          - exp_labels: {severity: warning, store: default}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfasts3storefull
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfasts3storefull
+              summary: The S3 store default is 90% full
+              description: Raise the size of its S3Store, or delete objects and their older versions.
+      - eval_time: 20m
+        alertname: HoldfastS3Errors
+        exp_alerts:
+          - exp_labels: {severity: warning, store: default}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfasts3errors
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfasts3errors
+              summary: The S3 store default fails 10% of its requests
+              description: Run holdfast explain, and read the logs of its servers.
+
+  - name: an S3 store grows in time, and refuses bad requests
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_s3_used_bytes{store="default", instance="a"}', values: "90x30"}
+      - {series: 'holdfast_s3_size_bytes{store="default", instance="a"}', values: "100x5 125x24"}
+      - {series: 'holdfast_s3_requests_total{store="default", status="200", instance="a"}', values: "0+50x30"}
+      - {series: 'holdfast_s3_requests_total{store="default", status="501", instance="a"}', values: "0+50x30"}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: HoldfastS3StoreFull, exp_alerts: []}
+      - {eval_time: 20m, alertname: HoldfastS3Errors, exp_alerts: []}
 
   - name: another replica becomes the leader
     interval: 30s

@@ -70,8 +70,10 @@ pub enum ControllerError {
         "volume {0} is a file system for several nodes, and no raw device: clone it to a claim with volumeMode: Block"
     )]
     NoDevice(String),
-    #[error("volume {0} is a keyspace, which no pod can attach: connect to the endpoint in the status of the Keyspace")]
-    Keyspace(String),
+    #[error(
+        "volume {0} belongs to a Keyspace or an S3Store, so no pod can attach it: connect to the endpoint in the status of that"
+    )]
+    OnlyForServers(String),
     #[error("volume {0} is not created yet")]
     NotCreated(String),
     #[error("volume {0} lost its Volume object; it is deleted once the operator has created that object again")]
@@ -103,7 +105,7 @@ impl ControllerError {
             | ControllerError::Capability(_)
             | ControllerError::NoShare(_)
             | ControllerError::NoDevice(_)
-            | ControllerError::Keyspace(_)
+            | ControllerError::OnlyForServers(_)
             | ControllerError::SnapshotParameter(_)
             | ControllerError::OtherGroup { .. } => Code::InvalidArgument,
             ControllerError::Spec(error) => match error {

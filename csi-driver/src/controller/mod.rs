@@ -22,6 +22,7 @@ pub mod outcome;
 pub mod page;
 mod publishing;
 pub mod restores;
+mod service;
 mod snapshots;
 pub mod spec;
 
@@ -151,9 +152,7 @@ impl Inner {
         request: csi::CreateVolumeRequest,
     ) -> Result<csi::CreateVolumeResponse, ControllerError> {
         let name = desired.object.clone();
-        if self.objects.is_for_keyspace(&request).await? {
-            desired.spec.service = Some(holdfast_crds::Service::Keyspace);
-        }
+        self.objects.assign_service(&mut desired, &request).await?;
         let volume = match self.objects.volume(&name).await? {
             Some(volume) => volume,
             None => {

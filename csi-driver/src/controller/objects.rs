@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
-use holdfast_crds::names::{CSI_DRIVER, LABEL_CLUSTER, LABEL_KEYSPACE, VOLUME_FINALIZER, condition};
+use holdfast_crds::names::{CSI_DRIVER, LABEL_CLUSTER, VOLUME_FINALIZER, condition};
 use holdfast_crds::{ClusterRef, Qos, StorageNode, Volume, pods, quantity};
 use holdfast_types::reason::Reason;
 use k8s_openapi::api::core::v1::{
@@ -212,13 +212,18 @@ impl Objects {
         }
     }
 
-    /// Whether the request is for a raw device whose claim has the label of a keyspace.
-    pub async fn is_for_keyspace(&self, request: &CreateVolumeRequest) -> Result<bool, ControllerError> {
+    /// Makes a raw device the volume of a service, if its claim has the labels of one.
+    pub async fn assign_service(
+        &self,
+        desired: &mut DesiredVolume,
+        request: &CreateVolumeRequest,
+    ) -> Result<(), ControllerError> {
         let is_block = Access::of_all(&request.volume_capabilities)?.iter().all(Access::is_block);
-        let Some((namespace, name)) = claim_in(&request.parameters).filter(|_| is_block) else { return Ok(false) };
+        let Some((namespace, name)) = claim_in(&request.parameters).filter(|_| is_block) else { return Ok(()) };
         let claim =
             within(Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &namespace).get_opt(&name)).await?;
-        Ok(claim.and_then(|claim| claim.metadata.labels).is_some_and(|labels| labels.contains_key(LABEL_KEYSPACE)))
+        desired.assign_service(&namespace, &claim.and_then(|claim| claim.metadata.labels).unwrap_or_default());
+        Ok(())
     }
 
     /// Records an event on the claim about unknown parameters of its class, which do not prevent the volume.

@@ -203,7 +203,9 @@ impl DesiredVolume {
             return Some("it belongs to another cluster".into());
         }
         if ours.service != theirs.service {
-            return Some("only one of the two is a file system for several nodes, or a keyspace".into());
+            return Some(
+                "only one of the two is a file system for several nodes, a keyspace, or a part of an S3 store".into(),
+            );
         }
         match quantity::bytes(&theirs.size) {
             Ok(bytes) if (self.size.required..=self.size.limit).contains(&bytes) => {}

@@ -68,6 +68,8 @@ pub enum Service {
     Share,
     /// Keyspaces for clients of etcd; a first one is created, and its exports are written to etcd.env
     Etcd,
+    /// S3 stores; a first one is created, and the exports of a key that may create buckets are written to s3.env
+    S3,
 }
 
 #[derive(Subcommand)]

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-#[derive(Args, Clone, Copy)]
+#[derive(Args, Clone, Copy, Default)]
 pub struct Format {
     /// Print JSON
     #[arg(long)]

@@ -19,6 +19,11 @@ pub enum Serve {
     /// The operator and `dev up --serve etcd` start it. It also listens on the port of each keyspace, so every server needs
     /// an address of its own.
     Etcd(PoolServer),
+    /// Be a gateway of all S3 stores of a cluster, stand by for their volumes, and serve those that this process gets
+    ///
+    /// The operator and `dev up --serve s3` start it. It also listens on the port of each store, so every server needs an
+    /// address of its own.
+    S3(S3Server),
     /// Serve one share from its device, on the socket that is the standard input
     #[command(hide = true)]
     ShareFiles(ShareFiles),
@@ -32,13 +37,13 @@ pub struct PoolServer {
     /// Address of this host at which others reach the server
     #[arg(long, value_name = "IP")]
     pub address: IpAddr,
-    /// Port of its API (default: 7773 for shares, 7775 for keyspaces)
+    /// Port of its API (default: 7773 for shares, 7775 for keyspaces, 7777 for S3)
     #[arg(long)]
     pub port: Option<u16>,
     /// Control APIs of storage nodes, HOST:PORT; one that answers names the others
     #[arg(long, value_name = "ADDRESS", required = true, value_delimiter = ',')]
     pub api: Vec<String>,
-    /// Directory with ca.pem, and with agent-POOL.pem and agent-POOL.key of the role service; POOL is shares or keyspaces
+    /// Directory with ca.pem, and with agent-POOL.pem and agent-POOL.key of the role service; POOL is shares, keyspaces or s3
     #[arg(long, value_name = "DIR")]
     pub pki: PathBuf,
     /// Serve /healthz, /readyz and /metrics here
@@ -58,6 +63,18 @@ pub struct ShareServer {
     /// Directory with the Unix sockets of the storage nodes on this host
     #[arg(long, value_name = "DIR")]
     pub sockets: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub struct S3Server {
+    #[command(flatten)]
+    pub server: PoolServer,
+    /// Memory for data that was read lately; 0: no cache
+    #[arg(long, env = "HOLDFAST_S3_CACHE", default_value = "256Mi", value_parser = super::quantity::size)]
+    pub cache: u64,
+    /// Hold no volume, and only be a gateway with a cache
+    #[arg(long)]
+    pub gateway_only: bool,
 }
 
 #[derive(Args)]

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_types::id::{ClusterId, NodeId};
-use holdfast_types::service::{KEYSPACES_API_PORT, SHARES_API_PORT};
+use holdfast_types::service::SHARES_API_PORT;
 use serde::{Deserialize, Serialize};
 
 const LAYOUT_VERSION: u32 = 1;
@@ -96,11 +96,11 @@ impl ClusterFile {
         (0..).take(self.nodes.len().min(SERVERS_MAX)).map(move |number| (address, SHARES_API_PORT + 2 * number).into())
     }
 
-    /// The same for keyspaces. Each has an address of its own, since all use the same ports.
-    pub fn keyspace_servers(&self) -> impl Iterator<Item = SocketAddr> + use<> {
+    /// The same for keyspaces or S3. Each server of a pool has an address of its own, since all use the same ports.
+    pub fn servers_with_ports(&self, api_port: u16) -> impl Iterator<Item = SocketAddr> + use<> {
         let [_, a, b, c] = address(self.cluster).octets();
         let address = move |number: u8| Ipv4Addr::new(127, a, b.wrapping_add(number), c);
-        (1..).take(self.nodes.len().min(SERVERS_MAX)).map(move |number| (address(number), KEYSPACES_API_PORT).into())
+        (1..).take(self.nodes.len().min(SERVERS_MAX)).map(move |number| (address(number), api_port).into())
     }
 
     pub fn load(dir: &Path) -> Result<ClusterFile> {

@@ -13,8 +13,8 @@ use anyhow::{Context, Result};
 
 use crate::args::{ClusterOptions, Dev, DevNode, DevUp, Service};
 use crate::client::{Cluster, block_on};
-use crate::keyspace;
 use crate::output::print_line;
+use crate::{keyspace, s3};
 use layout::ClusterFile;
 use supervisor::{Options, Supervisor};
 
@@ -36,7 +36,7 @@ pub fn directory(cluster: ClusterOptions) -> Result<PathBuf> {
 
 async fn up(options: DevUp) -> Result<()> {
     let services: Vec<Service> =
-        [Service::Share, Service::Etcd].into_iter().filter(|it| options.serve.contains(it)).collect();
+        [Service::Share, Service::Etcd, Service::S3].into_iter().filter(|it| options.serve.contains(it)).collect();
     if services.contains(&Service::Share) {
         holdfast_share_pool::check_user()?;
     }
@@ -72,16 +72,19 @@ async fn up(options: DevUp) -> Result<()> {
             return eprintln!("holdfast: not all nodes of the cluster are up yet: {error:#}");
         }
         is_bootstrapped.store(true, Ordering::Relaxed);
-        let exports = if options.serve.contains(&Service::Etcd) {
-            Some(keyspace::provide_first(&cluster, &dir, options.disk_size).await)
-        } else {
-            None
-        };
+        let mut firsts = Vec::new();
+        if options.serve.contains(&Service::Etcd) {
+            firsts.push(("etcdctl", "keyspace", keyspace::provide_first(&cluster, &dir, options.disk_size).await));
+        }
+        if options.serve.contains(&Service::S3) {
+            firsts.push(("clients of S3", "S3 store", s3::provide_first(&cluster, &dir, options.disk_size).await));
+        }
         print_line!("cluster of {} nodes is up: holdfast --cluster {} status", cluster.api().len(), dir.display());
-        match exports {
-            Some(Ok(exports)) => print_line!("for etcdctl: . {}", exports.display()),
-            Some(Err(error)) => eprintln!("holdfast: the cluster has no first keyspace: {error:#}"),
-            None => {}
+        for (clients, service, exports) in firsts {
+            match exports {
+                Ok(exports) => print_line!("for {clients}: . {}", exports.display()),
+                Err(error) => eprintln!("holdfast: the cluster has no first {service}: {error:#}"),
+            }
         }
     };
     tokio::select! {

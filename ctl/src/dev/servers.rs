@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result};
 use holdfast_daemon_process::supervisor::end_with_this_thread;
-use holdfast_types::service::{KEYSPACE_POOL, SHARE_POOL};
+use holdfast_types::service::{KEYSPACE_POOL, KEYSPACES_API_PORT, S3_API_PORT, S3_POOL, SHARE_POOL};
 use tokio::process::{Child, Command};
 
 use super::bootstrap::pool_identity;
@@ -18,7 +18,8 @@ use crate::args::Service;
 pub fn spawn(service: Service, dir: &Path, file: &ClusterFile) -> Result<Vec<Child>> {
     let (kind, pool, addresses): (_, _, Vec<SocketAddr>) = match service {
         Service::Share => ("share", SHARE_POOL, file.share_servers().collect()),
-        Service::Etcd => ("etcd", KEYSPACE_POOL, file.keyspace_servers().collect()),
+        Service::Etcd => ("etcd", KEYSPACE_POOL, file.servers_with_ports(KEYSPACES_API_PORT).collect()),
+        Service::S3 => ("s3", S3_POOL, file.servers_with_ports(S3_API_PORT).collect()),
     };
     pool_identity(dir, pool)?;
     let api = file.nodes.iter().map(|node| node.api.as_str()).collect::<Vec<_>>().join(",");

@@ -8,6 +8,7 @@ use holdfast_wire_transport::pki;
 
 use super::server::{served, status};
 use crate::client::Cluster;
+use crate::service::export;
 
 /// Returns the exports for etcdctl, for a shell to run.
 pub async fn write(cluster: &Cluster, name: &str, dir: &Path, user: &str) -> Result<String> {
@@ -29,8 +30,4 @@ pub async fn write(cluster: &Cluster, name: &str, dir: &Path, user: &str) -> Res
         exports += &export(variable, path.to_str().context("--dir: its path is not UTF-8")?);
     }
     Ok(exports)
-}
-
-fn export(variable: &str, value: &str) -> String {
-    format!("export {variable}='{}'\n", value.replace('\'', r"'\''"))
 }

@@ -63,7 +63,11 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
         "volume {0} is a share: mount it with: holdfast attach {0} --share DIR, or attach a clone of it",
         volume.name
     );
-    ensure!(!volume.is_keyspace(), "volume {} is a keyspace, which only its servers attach", volume.name);
+    ensure!(
+        !volume.is_only_for_servers(),
+        "volume {} belongs to a keyspace or an S3 store, so only its servers attach it",
+        volume.name
+    );
     let is_own_shared =
         |attachment: &v1::Attachment| attachment.holder == options.agent && attachment.access().is_shared();
     ensure!(

@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_testkit_cluster::{self as testkit, WAIT_TIMEOUT};
@@ -38,6 +39,15 @@ fn must<T>(result: Result<T>) -> T {
 #[track_caller]
 pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     must(testkit::wait_for(what, || condition().context("it is not so")))
+}
+
+pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) -> Result<()> {
+    let waiting = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, waiting).await.with_context(|| format!("waited in vain until {what}"))
 }
 
 pub fn holdfast() -> Command {
@@ -176,6 +186,15 @@ impl Cluster {
     #[track_caller]
     pub fn keyspace(&self, name: &str) -> (Vec<String>, u32) {
         wait_for("the keyspace has three servers", || self.0.keyspace(name).ok().filter(|(urls, _)| urls.len() == 3))
+    }
+
+    /// Waits until three servers serve the store. Returns a client of its key, and the holders of its volumes.
+    #[track_caller]
+    pub fn s3_store(&self, name: &str, key: &str) -> (holdfast_testkit_s3::Client, Vec<testkit::Process>) {
+        let (urls, holders) =
+            wait_for("the store has three servers", || self.0.s3_store(name).ok().filter(|(urls, _)| urls.len() == 3));
+        let [id, secret, authority] = must(self.0.s3_key(name, key));
+        (must(holdfast_testkit_s3::Client::new(urls, &id, &secret, &authority)), holders)
     }
 
     /// The processes of the servers of all pools.

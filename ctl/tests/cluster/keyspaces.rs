@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::{StreamExt as _, stream};
-use holdfast_testkit_cluster::WAIT_TIMEOUT;
 use holdfast_testkit_etcd::{Client, Method, Target, check_while, pb};
 use tokio::task::block_in_place;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tonic::Code;
 
-use crate::harness::{Cluster, Process, holdfast, signal, temporary_directory, wait_for};
+use crate::harness::{Cluster, Process, holdfast, signal, temporary_directory, until, wait_for};
 use crate::refusals::refused;
 
 const SERVE: [&str; 2] = ["--serve", "etcd"];
@@ -35,15 +34,6 @@ fn credentials(cluster: &Cluster, name: &str) -> Result<Target> {
     let dir = cluster.dir().join(name);
     cluster.must(&["keyspace", "credentials", name, "--dir", dir.to_str().context("UTF-8")?]);
     Target::with_tls(cluster.keyspace(name).0, &dir, &dir)
-}
-
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) -> Result<()> {
-    let waiting = async {
-        while !condition().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(WAIT_TIMEOUT, waiting).await.with_context(|| format!("waited in vain until {what}"))
 }
 
 async fn further_puts(puts: &Cell<usize>) -> Result<()> {

@@ -5,6 +5,7 @@
 
 mod attachments;
 mod backups;
+mod buckets;
 mod certificates;
 mod copied_nodes;
 mod demo;

@@ -42,6 +42,8 @@ pub struct Config {
     pub seeds: Vec<String>,
     /// How many heartbeats another server may miss before this one replaces it.
     pub patience: u32,
+    /// Otherwise it only follows the view.
+    pub takes_volumes: bool,
     /// Asked for each connection, since certificates are renewed.
     pub tls: Box<dyn Fn() -> Result<TlsConfigs, String> + Send + Sync>,
 }
@@ -171,7 +173,7 @@ impl Standby {
             holder: self.holder.clone(),
             patience: self.config.patience,
             held: state.held,
-            leaving: state.is_leaving,
+            leaving: state.is_leaving || !self.config.takes_volumes,
             failures: state.failures.iter().map(|(volume, (_, reason))| (volume.to_string(), reason.clone())).collect(),
             revision,
         }

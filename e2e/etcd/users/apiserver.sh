@@ -64,7 +64,7 @@ check_progress() {
     wait_for "further events" has_more_lines events.json "$(wc -l <events.json)"
 }
 
-isolate kube-apiserver curl openssl
+isolate etcdctl kube-apiserver curl openssl
 start_cluster
 start_apiserver
 touch names failures.log

@@ -22,7 +22,7 @@ check_record() {
     wait_for "the record" resolves_to "$ADDRESS"
 }
 
-isolate coredns dig
+isolate etcdctl coredns dig
 [[ $(coredns -plugins) == *etcd* ]] || fail "the coredns on PATH was built without the plugin etcd"
 start_cluster
 cat >Corefile <<END

@@ -21,7 +21,7 @@ check_progress() {
     wait_for "further turns" has_more_lines sections $(($(wc -l <sections) + 8))
 }
 
-isolate awk
+isolate etcdctl awk
 start_cluster
 touch sections failures
 # One of them keeps the lock for a whole pause.

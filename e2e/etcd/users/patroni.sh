@@ -72,7 +72,7 @@ check_primary() {
     wait_for "the row on the standby" has_all_rows
 }
 
-isolate patroni postgres initdb pg_ctl pg_basebackup pg_controldata pg_isready psql setpriv
+isolate etcdctl patroni postgres initdb pg_ctl pg_basebackup pg_controldata pg_isready psql setpriv
 start_cluster
 holdfast keyspace credentials default --dir patroni >/dev/null
 chown -R nobody patroni

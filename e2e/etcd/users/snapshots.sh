@@ -112,7 +112,7 @@ refuse() {
     at_keyspace "$1" etcdctl get any || fail "the keyspace $1 is unusable after $2"
 }
 
-isolate etcd etcdutl
+isolate etcdctl etcd etcdutl
 start_cluster
 
 at_keyspace default fill >fill.log 2>&1

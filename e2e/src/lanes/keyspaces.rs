@@ -9,16 +9,15 @@ use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
-use crate::command::{kubectl, run as command};
+use crate::command::kubectl;
 use crate::environment::{Environment, STEP_TIMEOUT};
+use crate::lanes::secret_client::SecretClient;
 use crate::lanes::{Cases, snapshots};
-use crate::objects;
 use crate::wait::{Seen, until};
 
 const NAME: &str = "config";
 const CLAIM: &str = "config-etcd";
 const COPY: &str = "copy";
-const END_FILE: &str = "/tmp/end";
 
 pub async fn run(cases: &Cases<'_>) {
     let environment = cases.environment;
@@ -31,8 +30,8 @@ pub async fn run(cases: &Cases<'_>) {
 
 async fn begin(environment: &Environment<'_>) -> Result<()> {
     create(environment, NAME, &json!({ "size": "16Mi", "users": ["web"] })).await?;
-    start_client(environment, NAME, "config-etcd-web").await?;
-    client_succeeds(environment, NAME, &["put", "colour", "blue"]).await.map(drop)
+    client(environment, NAME).start("config-etcd-web").await?;
+    client(environment, NAME).succeeds(&["put", "colour", "blue"]).await.map(drop)
 }
 
 async fn server_ends(environment: &Environment<'_>) -> Result<()> {
@@ -52,31 +51,29 @@ async fn server_ends(environment: &Environment<'_>) -> Result<()> {
             .await?;
         let status = change(environment, NAME, &json!({ "size": "32Mi" })).await?;
         ensure!(status.size.as_ref().is_some_and(|size| size.0 == "32Mi"), "it has not grown: {status:?}");
-        kubectl(&["exec", "--namespace", environment.namespace, NAME, "--", "touch", END_FILE]).await
+        Ok(())
     };
-    let (summary, _) = tokio::try_join!(client(environment, NAME, &["check", END_FILE]), faults)?;
-    println!("{}", summary.trim());
-    Ok(())
+    client(environment, NAME).check_during(faults).await
 }
 
 async fn restore(environment: &Environment<'_>) -> Result<()> {
     snapshots::taken(environment, CLAIM).await?;
-    client(environment, NAME, &["put", "colour", "green"]).await?;
+    client(environment, NAME).run(&["put", "colour", "green"]).await?;
     let source = json!({ "kind": "VolumeSnapshot", "name": CLAIM });
     create(environment, COPY, &json!({ "size": "32Mi", "source": source, "deletionPolicy": "Delete" })).await?;
-    start_client(environment, COPY, "copy-etcd").await?;
-    ensure!(client_succeeds(environment, COPY, &["get", "colour"]).await? == "blue", "the copy has another value");
+    client(environment, COPY).start("copy-etcd").await?;
+    ensure!(client(environment, COPY).succeeds(&["get", "colour"]).await? == "blue", "the copy has another value");
 
     kubectl(&["delete", "keyspace", NAME, "--namespace", environment.namespace, "--cascade=foreground"]).await?;
     create(environment, NAME, &json!({ "size": "32Mi", "users": ["web"] })).await?;
-    ensure!(client_succeeds(environment, NAME, &["get", "colour"]).await? == "green", "the keyspace has another value");
+    ensure!(client(environment, NAME).succeeds(&["get", "colour"]).await? == "green", "the keyspace has another value");
 
     let secrets: Api<Secret> = environment.work();
     let former = secrets.get(CLAIM).await?.data;
     change(environment, NAME, &json!({ "users": [], "credentialsGeneration": 1 })).await?;
     ensure!(secrets.get(CLAIM).await?.data != former, "the Secret has the former credentials");
     ensure!(secrets.get_opt("config-etcd-web").await?.is_none(), "the Secret of a former user is left");
-    ensure!(client(environment, NAME, &["get", "colour"]).await.is_err(), "the former credentials still work");
+    ensure!(client(environment, NAME).run(&["get", "colour"]).await.is_err(), "the former credentials still work");
     Ok(())
 }
 
@@ -117,26 +114,6 @@ async fn ready(environment: &Environment<'_>, name: &str) -> Result<KeyspaceStat
 }
 
 /// The pod is named like the keyspace.
-async fn start_client(environment: &Environment<'_>, name: &str, secret: &str) -> Result<()> {
-    let mut pod = serde_json::to_value(objects::idle(name, &environment.run.tests_image)?)?;
-    pod["spec"]["volumes"] = json!([{ "name": "volume", "secret": { "secretName": secret } }]);
-    environment
-        .work::<Pod>()
-        .create(&PostParams::default(), &serde_json::from_value(pod)?)
-        .await
-        .map(drop)
-        .map_err(Into::into)
-}
-
-async fn client(environment: &Environment<'_>, pod: &str, words: &[&str]) -> Result<String> {
-    let exec = ["exec", "--namespace", environment.namespace, pod, "--", "holdfast-e2e", "etcd", "--secret", "/volume"];
-    Ok(command("kubectl", &[&exec[..], words].concat(), STEP_TIMEOUT).await?.trim().to_owned())
-}
-
-/// The pod has to start, and Kubernetes needs a moment to route a new Service.
-async fn client_succeeds(environment: &Environment<'_>, pod: &str, words: &[&str]) -> Result<String> {
-    let attempt = async || {
-        Ok(client(environment, pod, words).await.map_or_else(|error| Seen::Not(format!("{error:#}")), Seen::Done))
-    };
-    until(&format!("the client {pod} is answered"), STEP_TIMEOUT, attempt).await
+fn client<'a>(environment: &'a Environment<'a>, pod: &'a str) -> SecretClient<'a> {
+    SecretClient { environment, pod, verb: "etcd" }
 }

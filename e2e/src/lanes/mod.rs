@@ -1,6 +1,7 @@
 //! The lanes. Each lane creates the objects it needs on an installed Holdfast, tests one aspect, and cleans up.
 
 mod backup;
+mod buckets;
 mod churn;
 mod conformance;
 mod disks;
@@ -13,6 +14,7 @@ mod postgres;
 mod recovery;
 mod sanity;
 mod scale;
+mod secret_client;
 mod shards;
 mod shares;
 mod smoke;
@@ -54,6 +56,7 @@ pub async fn run(run: &Run) -> Result<()> {
                 Lane::Kills => faults::run_kills(&cases).await,
                 Lane::Shares => shares::run(&cases).await,
                 Lane::Keyspaces => keyspaces::run(&cases).await,
+                Lane::Buckets => buckets::run(&cases).await,
                 Lane::Faults => faults::run(&cases).await,
                 Lane::Node => node::run(&cases).await,
                 Lane::Failover => failover::run(&cases).await,

@@ -15,9 +15,9 @@ use tokio::net::TcpListener;
 use tokio::sync::SemaphorePermit;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use crate::Server;
 use crate::client::Client;
 use crate::keyspace::Keyspace;
-use crate::server::Server;
 use crate::settings::{self, Settings, Stored};
 
 /// Time for a keyspace that is being opened.
@@ -29,17 +29,19 @@ const USER_BYTES_MAX: usize = 64;
 
 type Answer = Result<Response<v1::KeyspaceStatus>, Status>;
 
+struct Admin(Arc<Server>);
+
 pub(crate) async fn serve(server: Arc<Server>, listener: TcpListener) {
     let config = server.config.clone();
     let incoming = channel::incoming_of_admins(listener, move || config.tls().ok());
-    let service = KeyspacesServer::from_arc(server).max_decoding_message_size(IMPORT_MESSAGE_BYTES_MAX);
+    let service = KeyspacesServer::new(Admin(server)).max_decoding_message_size(IMPORT_MESSAGE_BYTES_MAX);
     let ended = tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming).await;
     tracing::error!(?ended, "the API of this server has failed");
     std::process::exit(1);
 }
 
 #[tonic::async_trait]
-impl Keyspaces for Server {
+impl Keyspaces for Admin {
     async fn get_keyspace(&self, request: Request<v1::GetKeyspaceRequest>) -> Answer {
         answer(&self.client(&request.get_ref().volume_id).await?).await
     }
@@ -86,13 +88,13 @@ impl Keyspaces for Server {
     }
 }
 
-impl Server {
+impl Admin {
     async fn client(&self, volume_id: &str) -> Result<Client, Status> {
         let id: VolumeId = volume_id.parse().map_err(|_| invalid("volume_id: it is no identifier"))?;
-        let route = self.routes().get(&id).cloned();
-        let keyspace = tokio::time::timeout(OPEN_WITHIN, async { Some(route?.keyspace().await) }).await.ok().flatten();
+        let route = self.0.routes().get(&id).cloned();
+        let keyspace = tokio::time::timeout(OPEN_WITHIN, async { Some(route?.opened().await) }).await.ok().flatten();
         keyspace.map(|keyspace| Client::of_server(&keyspace)).ok_or_else(|| {
-            let message = format!("the server at {} does not serve the keyspace yet", self.config.listen);
+            let message = format!("the server at {} does not serve the keyspace yet", self.0.config.listen);
             refuse(Code::Unavailable, Reason::NoServer, &message)
         })
     }

@@ -9,16 +9,16 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_types::service::{KEYSPACE_POOL, PORT_LABEL, server_address};
+use holdfast_service_server::prepare_connection;
+use holdfast_types::service::{KEYSPACE_POOL, server_address};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use crate::budget::Budget;
 use crate::client::Client;
-use crate::connection;
-use crate::keyspace::members_in;
-use crate::server::{Route, Server};
+use crate::keyspace::{Keyspace, members_in};
+use crate::{Route, Server, connection};
 
 const MAGIC: [u8; 4] = *b"\0HF1";
 const GREETING_BYTES: usize = 36;
@@ -26,9 +26,8 @@ const GREETING_BYTES: usize = 36;
 const CONNECTIONS_MAX: usize = 12_000;
 /// How long a new connection waits for a holder. It outlasts every take-over.
 const HOLDER_WITHIN: Duration = Duration::from_secs(10);
-/// After a holder did not take a connection, and after a failed accept(2).
+/// After a holder did not take a connection.
 const PAUSE: Duration = Duration::from_millis(25);
-const BIND_AGAIN_AFTER: Duration = Duration::from_secs(2);
 const COPIED_BYTES: usize = 16 << 10;
 
 /// Where a connection goes.
@@ -38,40 +37,10 @@ enum Destination {
     There(TcpStream, u64),
 }
 
-/// Returns when it has the port. Of two keyspaces with the same port, none gets it anew: a client might reach the wrong one.
-pub(crate) async fn bind(server: &Server, route: &Route) -> TcpListener {
-    loop {
-        let port = route.volume().map_or(0, |volume| volume.port);
-        let view = server.standby.view().borrow().clone();
-        let rival = view.volumes.iter().find(|(id, volume)| volume.port == port && **id != route.id);
-        let address = SocketAddr::new(server.config.listen.ip(), port as u16);
-        let bound = match rival {
-            _ if port == 0 => {
-                Err(format!("the volume has no label {PORT_LABEL}, or its storage nodes are not updated yet"))
-            }
-            Some((_, rival)) => Err(format!("the keyspace {} has the port {port} too; delete one of them", rival.name)),
-            None => holdfast_wire_api::http::listen(address).map_err(|error| format!("listen on {address}: {error}")),
-        };
-        match bound {
-            Ok(listener) => return listener,
-            Err(cause) => server.report_failure(route, &cause),
-        }
-        sleep(BIND_AGAIN_AFTER).await;
-    }
-}
-
 /// Returns when the server stops.
 pub(crate) async fn accept(server: &Arc<Server>, route: &Arc<Route>, listener: TcpListener) {
-    let (connections, mut is_stopping) = (Budget::new(CONNECTIONS_MAX), server.is_stopping.subscribe());
-    loop {
-        let accepted = tokio::select! {
-            _ = is_stopping.wait_for(|is_stopping| *is_stopping) => return,
-            accepted = listener.accept() => accepted,
-        };
-        let Ok((stream, peer)) = accepted else {
-            sleep(PAUSE).await;
-            continue;
-        };
+    let connections = Budget::new(CONNECTIONS_MAX);
+    while let Some((stream, peer)) = server.accept(&listener).await {
         let (server, route, charge) = (Arc::clone(server), Arc::clone(route), connections.charge(1));
         if !connections.is_exceeded() {
             tokio::spawn(async move {
@@ -85,7 +54,7 @@ pub(crate) async fn accept(server: &Arc<Server>, route: &Arc<Route>, listener: T
 }
 
 async fn serve(server: &Server, route: &Route, mut stream: TcpStream) -> anyhow::Result<()> {
-    prepare(&stream)?;
+    prepare_connection(&stream)?;
     match timeout(HOLDER_WITHIN, destination(server, route, &mut stream)).await?? {
         Destination::Here(client) => connection::serve(client, stream).await,
         Destination::There(mut holder, epoch) => tokio::select! {
@@ -96,13 +65,16 @@ async fn serve(server: &Server, route: &Route, mut stream: TcpStream) -> anyhow:
     }
 }
 
-/// The kernel finds peers that have vanished within a minute.
-fn prepare(stream: &TcpStream) -> io::Result<()> {
-    use rustix::net::sockopt;
-    sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, Duration::from_secs(30))?;
-    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(3))?;
-    stream.set_nodelay(true)
+/// Waits until this server has proved that it holds the keyspace. After a pause it may only believe so, and would have to close
+/// a connection that it could have passed on.
+async fn held(route: &Route) -> Arc<Keyspace> {
+    loop {
+        let keyspace = route.opened().await;
+        tokio::select! {
+            () = keyspace.index.confirm() => return Arc::clone(&keyspace),
+            () = route.wait_for_closing_of(&keyspace) => {}
+        }
+    }
 }
 
 async fn destination(server: &Server, route: &Route, stream: &mut TcpStream) -> io::Result<Destination> {
@@ -110,7 +82,7 @@ async fn destination(server: &Server, route: &Route, stream: &mut TcpStream) -> 
     if stream.peek(&mut first).await? == 1 && first[0] == MAGIC[0] {
         let member = read_greeting(route, stream).await?;
         let _ = server.standby.view().wait_for(|view| members_in(view).any(|known| known == member)).await;
-        let client = Client { member, ..Client::of_server(&route.keyspace().await) };
+        let client = Client { member, ..Client::of_server(&held(route).await) };
         stream.write_all(&[1]).await?;
         return Ok(Destination::Here(client));
     }
@@ -129,7 +101,7 @@ async fn destination(server: &Server, route: &Route, stream: &mut TcpStream) -> 
         };
         tokio::select! {
             biased;
-            keyspace = route.keyspace() => return Ok(Destination::Here(Client::of_server(&keyspace))),
+            keyspace = held(route) => return Ok(Destination::Here(Client::of_server(&keyspace))),
             () = route.wait_for_end_of(volume.epoch) => tokio::task::yield_now().await,
             holder = greeted => return Ok(Destination::There(holder, volume.epoch)),
         }
@@ -142,7 +114,7 @@ async fn greet(route: &Route, holder: SocketAddr, own_address: IpAddr) -> io::Re
         IpAddr::V6(address) => address,
     };
     let mut stream = TcpStream::connect(holder).await?;
-    prepare(&stream)?;
+    prepare_connection(&stream)?;
     stream.write_all(&[&MAGIC[..], &route.id.to_bytes(), &own_address.octets()].concat()).await?;
     stream.read_u8().await.map(|_| stream)
 }

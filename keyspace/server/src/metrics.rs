@@ -1,5 +1,6 @@
 //! The probes and metrics of a server.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -7,11 +8,13 @@ use futures::future::join_all;
 use holdfast_wire_api::http::{Labels, Page, Source};
 use holdfast_wire_api::v1;
 
+use crate::Server;
 use crate::admin::keyspace_status;
 use crate::client::Client;
-use crate::server::Server;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+pub(crate) struct Probes(pub Arc<Server>);
 
 struct Sample {
     status: v1::KeyspaceStatus,
@@ -19,24 +22,24 @@ struct Sample {
     refused_connections: u64,
 }
 
-impl Source for Server {
+impl Source for Probes {
     /// A restart would repair neither a keyspace nor the storage nodes.
     async fn health(&self) -> Result<(), String> {
         Ok(())
     }
 
     async fn readiness(&self) -> Result<(), String> {
-        if self.standby.is_heard() { Ok(()) } else { Err("no storage node hears this server".into()) }
+        self.0.readiness()
     }
 
     async fn metrics(&self) -> Page {
-        let routes: Vec<_> = self.routes().values().cloned().collect();
+        let routes: Vec<_> = self.0.routes().values().cloned().collect();
         let own = routes
             .iter()
-            .filter_map(|route| Some((route, route.volume().filter(|it| it.holder == self.standby.holder())?)));
+            .filter_map(|route| Some((route, route.volume().filter(|it| it.holder == self.0.standby.holder())?)));
         let keyspaces = join_all(own.map(async |(route, volume)| {
             let sample = async {
-                let keyspace = route.keyspace().await;
+                let keyspace = route.opened().await;
                 let state = Client::of_server(&keyspace).read(|store| Ok(store.state())).await.ok()?;
                 Some(Sample {
                     status: keyspace_status(&keyspace, state),

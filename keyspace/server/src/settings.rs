@@ -3,18 +3,17 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::v1;
-use holdfast_wire_transport::clients;
-use holdfast_wire_transport::pki::{Authority, PkiError, Validity};
+use holdfast_wire_transport::clients::{self, validity};
+use holdfast_wire_transport::pki::{Authority, PkiError};
 use prost::Message;
 use ring::hmac;
 use tokio_rustls::rustls::ServerConfig;
 
-const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const NAMES_MAX: usize = 16;
 const URL_BYTES_MAX: usize = 512;
 const PROGRESS_INTERVAL_MS_MIN: u32 = 100;
@@ -116,9 +115,4 @@ pub(crate) fn validate(values: &v1::KeyspaceSettings) -> Result<()> {
         "progress_interval_ms: at least {PROGRESS_INTERVAL_MS_MIN} is expected"
     );
     Ok(())
-}
-
-/// From yesterday on, for hosts whose clocks are behind.
-fn validity(years: u32) -> Validity {
-    Validity { not_before: SystemTime::now() - YEAR / 365, not_after: SystemTime::now() + years * YEAR }
 }

@@ -26,9 +26,6 @@ const REVOCATIONS_AT_ONCE: usize = 32;
 /// How long a sweep waits for watchers that are behind. Those that still are then get `compact_revision`.
 const WATCHERS_CATCH_UP_WITHIN: Duration = Duration::from_secs(1);
 const AGE_CHECKED_EVERY: Duration = Duration::from_secs(5);
-/// A keyspace that has had this many transactions and then none for a minute frees their memory.
-const IDLE_TRANSACTIONS_MIN: u64 = 1000;
-const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 /// Prepares a keyspace that was just opened for its clients.
 pub(crate) async fn begin(client: &Client) -> Result<()> {
@@ -63,7 +60,6 @@ pub(crate) async fn run(client: &Client) -> Result<Infallible> {
     jobs.spawn(repeat(client.clone(), end_leases));
     jobs.spawn(repeat(client.clone(), sweep));
     jobs.spawn(repeat(client.clone(), compact_by_age));
-    jobs.spawn(repeat(client.clone(), release_memory));
     Err(jobs.join_next().await.expect("there are jobs")?.into())
 }
 
@@ -169,18 +165,6 @@ async fn compact_by_age(client: Client) -> Result<Infallible, Error> {
             compaction.await?;
         }
         sleep(AGE_CHECKED_EVERY).await;
-    }
-}
-
-async fn release_memory(client: Client) -> Result<Infallible, Error> {
-    let (index, mut released) = (&client.keyspace.index, 0);
-    loop {
-        let sequence = index.durable_sequence();
-        sleep(IDLE_AFTER).await;
-        if sequence == index.durable_sequence() && sequence >= released + IDLE_TRANSACTIONS_MIN {
-            index.request_checkpoint();
-            released = sequence;
-        }
     }
 }
 

@@ -100,7 +100,7 @@ pub async fn take(
     let writers_of = |volume: &v1::Volume| volume.holders().into_iter().filter(may_write);
     let in_use: Vec<_> = volumes
         .iter()
-        .filter(|volume| !volume.is_share() && !volume.is_keyspace())
+        .filter(|volume| !volume.is_share() && !volume.is_only_for_servers())
         .flat_map(|volume| writers_of(volume).map(move |writer| (volume, writer.holder)))
         .collect();
     let flush_all = |freeze| join_all(in_use.iter().map(move |(volume, node)| flush(sources, volume, node, freeze)));

@@ -8,11 +8,11 @@
 
 mod csi;
 mod hosts;
-mod keyspaces;
 mod local;
 mod nodes;
 mod pool;
 mod shares;
+mod unprivileged;
 
 use std::collections::BTreeMap;
 
@@ -53,6 +53,9 @@ pub struct Inputs<'a> {
     pub snapshots: Snapshots,
     pub shares: Demand,
     pub keyspaces: Demand,
+    pub s3: Demand,
+    /// Whether gateways of S3 run on the Kubernetes nodes now.
+    pub has_s3_caches: bool,
     /// Certificates of the trusted authorities. Processes that read them only at their start are restarted when this
     /// changes.
     pub trust_pem: &'a str,
@@ -126,7 +129,8 @@ pub fn build(inputs: &Inputs<'_>) -> Vec<Object> {
         objects.extend(csi::build(inputs));
     }
     objects.extend(shares::build(inputs));
-    objects.extend(keyspaces::build(inputs));
+    objects.extend(unprivileged::keyspaces(inputs));
+    objects.extend(unprivileged::s3(inputs));
     objects
 }
 

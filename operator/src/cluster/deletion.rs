@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_crds::names::{CSI_DRIVER, KEYSPACES, LABEL_CLUSTER, SHARES};
+use holdfast_crds::names::{CSI_DRIVER, KEYSPACES, LABEL_CLUSTER, S3, S3_CACHE, SHARES};
 use holdfast_crds::{DeletionPolicy, StorageCluster, Volume};
 use holdfast_types::reason::Reason;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -114,11 +114,14 @@ async fn delete_workloads(context: &Context, layout: &Layout) -> Result<(), kube
     let detached = format!("{LABEL_CLUSTER}={},app.kubernetes.io/component={LEAVING_AGENT}", layout.name);
     let detached = pods.list_metadata(&ListParams::default().labels(&detached)).await?;
     objects.extend(detached.iter().map(|pod| object("v1", "Pod", &pod.name_any())));
-    objects.extend(["keeper", "agent", "csi-node"].map(|part| object("apps/v1", "DaemonSet", &layout.part(part))));
-    objects
-        .extend(["csi-controller", SHARES, KEYSPACES].map(|part| object("apps/v1", "Deployment", &layout.part(part))));
     objects.extend(
-        ["nodes", "agent", "csi-node", "csi-controller", SHARES, KEYSPACES]
+        ["keeper", "agent", "csi-node", S3_CACHE].map(|part| object("apps/v1", "DaemonSet", &layout.part(part))),
+    );
+    objects.extend(
+        ["csi-controller", SHARES, KEYSPACES, S3].map(|part| object("apps/v1", "Deployment", &layout.part(part))),
+    );
+    objects.extend(
+        ["nodes", "agent", "csi-node", "csi-controller", SHARES, KEYSPACES, S3]
             .map(|part| object("v1", "ServiceAccount", &layout.part(part))),
     );
     objects.extend([
@@ -129,6 +132,8 @@ async fn delete_workloads(context: &Context, layout: &Layout) -> Result<(), kube
         object("v1", "Secret", &layout.pool_tls(SHARES)),
         object("v1", "Secret", &layout.pool_tls(KEYSPACES)),
         object("policy/v1", "PodDisruptionBudget", &layout.part(KEYSPACES)),
+        object("v1", "Secret", &layout.pool_tls(S3)),
+        object("policy/v1", "PodDisruptionBudget", &layout.part(S3)),
         object("v1", "ConfigMap", &layout.trust()),
         object("v1", "Secret", &layout.csi_controller_tls()),
         object("v1", "ResourceQuota", &layout.part("critical-pods")),

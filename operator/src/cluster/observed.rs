@@ -77,13 +77,17 @@ pub enum Demand {
 impl Observed {
     /// The component of a pool has the name of the pool. While the catalogue is unknown, servers neither start nor stop.
     pub fn demand(&self, pool: &str) -> Demand {
-        let has_servers = self.others.iter().any(|(component, ..)| component == pool);
+        let has_servers = self.has_pods_of(pool);
         match self.known().map(|known| known.volumes.iter().any(|volume| pool_of(&volume.labels) == Some(pool))) {
             Some(true) => Demand::Some,
             Some(false) if has_servers => Demand::NoneAnyMore,
             None if has_servers => Demand::Some,
             Some(false) | None => Demand::None,
         }
+    }
+
+    pub fn has_pods_of(&self, component: &str) -> bool {
+        self.others.iter().any(|(known, ..)| known == component)
     }
 
     /// The catalogue, if the metadata plane answered.

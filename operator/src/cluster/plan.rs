@@ -208,8 +208,7 @@ pub fn plan(cluster: &ValidCluster, settings: &Settings, observed: &Observed, no
         let is_known = || observed.known().is_some_and(|known| known.node(member).is_some());
         matches!(reported, Reported::Empty { .. }) && !expected.contains(member) && is_known()
     };
-    let leaving: Vec<String> =
-        observed.reported.iter().filter(leaves_empty).map(|(member, _)| member.clone()).collect();
+    let leaving = Vec::from_iter(observed.reported.iter().filter(leaves_empty).map(|(member, _)| member.clone()));
     expected.extend(leaving);
     let step = bootstrap::next(&expected, &observed.reported, observed.record.as_ref());
     let mut plan = Plan { objects: Vec::new(), actions: Vec::new(), bootstrap: step, notes: Vec::new() };
@@ -224,6 +223,8 @@ pub fn plan(cluster: &ValidCluster, settings: &Settings, observed: &Observed, no
         snapshots: observed.snapshots,
         shares: observed.demand(holdfast_crds::names::SHARES),
         keyspaces: observed.demand(holdfast_crds::names::KEYSPACES),
+        s3: observed.demand(holdfast_crds::names::S3),
+        has_s3_caches: observed.has_pods_of(holdfast_crds::names::S3_CACHE),
         trust_pem: &observed.trust_pem,
         hosts: &observed.hosts(&cluster.layout),
         may_drain: drain.is_ok(),

@@ -48,6 +48,8 @@ pub struct ValidCluster {
     pub csi: holdfast_crds::CsiPlacement,
     pub shares: holdfast_crds::PoolServers,
     pub keyspaces: holdfast_crds::PoolServers,
+    pub s3: holdfast_crds::PoolServers,
+    pub s3_cache: holdfast_crds::S3Cache,
     /// By name: the identifier, and the PersistentVolume with the disk.
     pub former_members: BTreeMap<String, (NodeId, String)>,
 }
@@ -174,6 +176,8 @@ pub fn validate(cluster: &StorageCluster) -> Result<ValidCluster, Vec<Problem>> 
         csi: spec.csi.clone().unwrap_or_default(),
         shares: spec.shares.clone().unwrap_or_default(),
         keyspaces: spec.keyspaces.clone().unwrap_or_default(),
+        s3: spec.s3.clone().unwrap_or_default(),
+        s3_cache: spec.s3_cache.clone().unwrap_or_default(),
         former_members,
     })
 }

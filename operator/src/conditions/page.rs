@@ -14,7 +14,7 @@ struct Kind {
     note: &'static str,
 }
 
-const KINDS: [Kind; 8] = [
+const KINDS: [Kind; 10] = [
     Kind {
         name: "StorageCluster",
         place: Place::Cluster,
@@ -113,6 +113,29 @@ const KINDS: [Kind; 8] = [
             (condition::RECONCILING, "it waits for its claim or for a server"),
             (condition::STALLED, "it makes no progress until somebody acts"),
             (condition::DEGRADED, "it works, but a replica of its volume is missing or behind"),
+        ],
+        note: "",
+    },
+    Kind {
+        name: "S3Store",
+        place: Place::S3,
+        conditions: &[
+            (condition::READY, "clients can use it"),
+            (condition::RECONCILING, "it waits for a claim or for a server"),
+            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::DEGRADED, "it works, but a replica of one of its volumes is missing or behind"),
+            (condition::DELETION_BLOCKED, "it is deleted, and its claims may still have buckets"),
+        ],
+        note: "",
+    },
+    Kind {
+        name: "BucketClaim",
+        place: Place::Bucket,
+        conditions: &[
+            (condition::READY, "its Secrets give access to its bucket"),
+            (condition::RECONCILING, "it waits for its store"),
+            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::DELETION_BLOCKED, "it is deleted, and its keys or its bucket cannot be deleted yet"),
         ],
         note: "",
     },

@@ -1,14 +1,16 @@
 //! Builds the objects of a Keyspace. Pure.
 
 use holdfast_crds::names::{GROUP, KEYSPACES, LABEL_CLUSTER, LABEL_KEYSPACE};
-use holdfast_crds::{Keyspace, KeyspaceSource, KeyspaceSourceKind, KeyspaceTls, Volume, quantity};
+use holdfast_crds::{Keyspace, KeyspaceSource, KeyspaceSourceKind, KeyspaceTls, Volume};
+use holdfast_types::reason::Place;
 use holdfast_wire_api::v1;
 use k8s_openapi::ByteString;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::{Resource, ResourceExt as _};
+use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 use crate::object::Object;
+use crate::service::claim::Claim;
+use crate::service::owner::{self, Owner, reference_to};
 
 /// That of etcd.
 const CLIENT_PORT: u16 = 2379;
@@ -17,6 +19,11 @@ const ROOT: &str = "root";
 pub const AUTHORITY_KEY: &str = "ca.crt";
 pub const ENDPOINT_KEY: &str = "endpoint";
 
+impl Owner for Keyspace {
+    const LABEL: &'static str = LABEL_KEYSPACE;
+    const PLACE: fn(&'static str) -> Place = Place::Keyspace;
+}
+
 /// The name of the claim, of the Service, and of the Secret of root.
 pub fn name_for(keyspace: &str) -> String {
     format!("{keyspace}-etcd")
@@ -24,9 +31,7 @@ pub fn name_for(keyspace: &str) -> String {
 
 /// The names that resolve to its Service, the shortest first.
 pub fn host_names(keyspace: &Keyspace, cluster_domain: &str) -> [String; 4] {
-    let (name, namespace) = (name_for(&keyspace.name_any()), keyspace.namespace().unwrap_or_default());
-    let whole = format!("{name}.{namespace}.svc");
-    [name.clone(), format!("{name}.{namespace}"), whole.clone(), format!("{whole}.{cluster_domain}")]
+    owner::host_names(&keyspace.namespace().unwrap_or_default(), &name_for(&keyspace.name_any()), cluster_domain)
 }
 
 pub fn endpoint(keyspace: &Keyspace) -> String {
@@ -42,11 +47,7 @@ pub fn secrets(keyspace: &Keyspace) -> Vec<(String, &str)> {
     [(name.clone(), ROOT)].into_iter().chain(of_users).collect()
 }
 
-pub fn owner(object: &impl Resource<DynamicType = ()>) -> OwnerReference {
-    object.owner_ref(&()).expect("an object of the API server has a name and an identifier")
-}
-
-pub fn claim(keyspace: &Keyspace, volume_bytes: u64) -> Object {
+pub fn claim(keyspace: &Keyspace, volume_bytes: u64) -> Claim<'_, Keyspace> {
     let source = keyspace.spec.source.as_ref().map(|KeyspaceSource { kind, name }| match kind {
         KeyspaceSourceKind::Keyspace => json!({ "kind": "PersistentVolumeClaim", "name": name_for(name) }),
         KeyspaceSourceKind::VolumeSnapshot => {
@@ -54,14 +55,17 @@ pub fn claim(keyspace: &Keyspace, volume_bytes: u64) -> Object {
         }
         KeyspaceSourceKind::VolumeBackup => json!({ "apiGroup": GROUP, "kind": kind, "name": name }),
     });
-    let spec = json!({
-        "accessModes": ["ReadWriteOnce"],
-        "volumeMode": "Block",
-        "storageClassName": keyspace.spec.storage_class_name,
-        "resources": { "requests": { "storage": quantity::exact(volume_bytes) } },
-        "dataSourceRef": source,
-    });
-    owned(keyspace, "PersistentVolumeClaim", &name_for(&keyspace.name_any())).with("spec", spec)
+    Claim {
+        owner: keyspace,
+        namespace: keyspace.namespace().unwrap_or_default(),
+        name: name_for(&keyspace.name_any()),
+        label: None,
+        class: &keyspace.spec.storage_class_name,
+        bytes: volume_bytes,
+        source,
+        former_disk: None,
+        had_volume: keyspace.status.as_ref().is_some_and(|status| status.volume.is_some()),
+    }
 }
 
 /// The Service that selects the servers, in their namespace. It ends with the Volume, since a later keyspace may get the port.
@@ -74,7 +78,7 @@ pub fn target(volume: &Volume, volume_id: &str, port: u16) -> Object {
             "name": format!("keyspace-{volume_id}"),
             "namespace": cluster.namespace,
             "labels": { "app.kubernetes.io/managed-by": "holdfast-operator" },
-            "ownerReferences": [owner(volume)],
+            "ownerReferences": [reference_to(volume)],
         },
         "spec": {
             "selector": { "app.kubernetes.io/component": KEYSPACES, LABEL_CLUSTER: cluster.name },
@@ -103,11 +107,5 @@ pub fn secret(keyspace: &Keyspace, name: &str, credentials: v1::Credentials) -> 
 }
 
 fn owned(keyspace: &Keyspace, kind: &str, name: &str) -> Object {
-    let metadata = json!({
-        "name": name,
-        "namespace": keyspace.namespace(),
-        "labels": { "app.kubernetes.io/managed-by": "holdfast-operator", LABEL_KEYSPACE: keyspace.name_any() },
-        "ownerReferences": [owner(keyspace)],
-    });
-    Object(json!({ "apiVersion": "v1", "kind": kind, "metadata": metadata }))
+    keyspace.owned(kind, &keyspace.namespace().unwrap_or_default(), name)
 }

@@ -1,9 +1,9 @@
 //! Executes the step that a plan chose, and reads the volume again afterwards. I/O.
 
-use holdfast_crds::names::{VOLUME_FINALIZER, VOLUME_ID};
+use holdfast_crds::names::{S3_PART, VOLUME_FINALIZER, VOLUME_ID};
 use holdfast_crds::{Service, Volume, VolumeStatus};
 use holdfast_types::reason::Reason;
-use holdfast_types::service::{KEYSPACE_POOL, PORT_LABEL, SHARE_POOL, service_label};
+use holdfast_types::service::{KEYSPACE_POOL, PORT_LABEL, S3_POOL, SERVICE_LABEL, SHARE_POOL, service_label};
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};
 use holdfast_wire_api::v1;
 use kube::api::{Api, PostParams};
@@ -51,7 +51,8 @@ async fn change(
             if seen.obstacle.is_some() {
                 return Ok(());
             }
-            if desired.service == Some(Service::Keyspace) {
+            if desired.service == Some(Service::Keyspace) || s3_label(object).is_some_and(|label| label.ends_with("/0"))
+            {
                 let port = ports::reserve(context, &object.spec.cluster_ref, client, &desired.name).await?;
                 request.labels.insert(PORT_LABEL.to_owned(), port.to_string());
             }
@@ -127,11 +128,12 @@ fn create_request(desired: &DesiredVolume, running: &Running, object: &Volume) -
     let labels = annotations
         .filter(|(key, value)| key.starts_with("holdfast.dev/pv") && !value.is_empty() && value.len() <= 256)
         .map(|(key, value)| (key.clone(), value.clone()));
-    let pool = desired.service.map(|service| match service {
-        Service::Share => SHARE_POOL,
-        Service::Keyspace => KEYSPACE_POOL,
+    let service = desired.service.map(|service| match service {
+        Service::Share => service_label(SHARE_POOL, &desired.name),
+        Service::Keyspace => service_label(KEYSPACE_POOL, &desired.name),
+        Service::S3 => (SERVICE_LABEL.to_owned(), s3_label(object).unwrap_or_default()),
     });
-    let labels = labels.chain(pool.map(|pool| service_label(pool, &desired.name)));
+    let labels = labels.chain(service);
     let source = desired.source.clone().unwrap_or_default();
     v1::CreateVolumeRequest {
         name: desired.name.clone(),
@@ -146,6 +148,12 @@ fn create_request(desired: &DesiredVolume, running: &Running, object: &Volume) -
         from_volume: source.volume.unwrap_or_default(),
         wrapped_key: String::new(),
     }
+}
+
+/// Without the annotation, the volume is the index of a store with its own name.
+fn s3_label(object: &Volume) -> Option<String> {
+    let part = object.annotations().get(S3_PART).cloned().unwrap_or_else(|| format!("{}/0", object.name_any()));
+    (object.spec.service == Some(Service::S3)).then(|| format!("{S3_POOL}/{part}"))
 }
 
 async fn create(client: &Client, request: &v1::CreateVolumeRequest) -> Result<(), CallError> {

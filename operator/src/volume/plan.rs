@@ -397,7 +397,11 @@ fn kept(desired: &DesiredVolume, volume: &v1::Volume) -> Option<(Reason, String)
 }
 
 pub fn service_of(volume: &v1::Volume) -> Option<Service> {
-    volume.is_share().then_some(Service::Share).or(volume.is_keyspace().then_some(Service::Keyspace))
+    volume
+        .is_share()
+        .then_some(Service::Share)
+        .or(volume.is_keyspace().then_some(Service::Keyspace))
+        .or(volume.s3_part().map(|_| Service::S3))
 }
 
 fn exists(desired: &DesiredVolume, volume: &v1::Volume) -> Step {
@@ -422,11 +426,14 @@ fn exists(desired: &DesiredVolume, volume: &v1::Volume) -> Step {
     if desired.is_encrypted && volume.wrapped_key.is_empty() {
         differences.push("no encryption".to_owned());
     }
+    let noun = |service| match service {
+        Service::Share => "share",
+        Service::Keyspace => "keyspace",
+        Service::S3 => "part of an S3 store",
+    };
     match (service_of(volume), desired.service) {
-        (Some(Service::Share), None | Some(Service::Keyspace)) => differences.push("a share".to_owned()),
-        (Some(Service::Keyspace), None | Some(Service::Share)) => differences.push("a keyspace".to_owned()),
-        (None, Some(Service::Share)) => differences.push("no share".to_owned()),
-        (None, Some(Service::Keyspace)) => differences.push("no keyspace".to_owned()),
+        (Some(present), other) if other != Some(present) => differences.push(format!("a {}", noun(present))),
+        (None, Some(service)) => differences.push(format!("no {}", noun(service))),
         _ => {}
     }
     let replicas_differ = volume.replicas_wanted != desired.replicas && desired.sets_replicas;

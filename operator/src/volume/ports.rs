@@ -1,10 +1,10 @@
-//! Gives the volume of a new keyspace a port that no other keyspace of its cluster has.
+//! Gives the volume of a new keyspace or S3 store a port that no other one of its cluster has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_crds::ClusterRef;
 use holdfast_types::reason::Reason;
-use holdfast_types::service::{KEYSPACE_PORTS, free_port, port_of};
+use holdfast_types::service::{CLIENT_PORTS, free_port, port_of};
 use holdfast_wire_api::cluster_client::{CallError, Client};
 use kube::runtime::reflector::ObjectRef;
 use tonic::Code;
@@ -24,7 +24,10 @@ pub async fn reserve(context: &Context, cluster: &ClusterRef, client: &Client, n
     choose(name, &stored, reserved).ok_or_else(|| CallError::Refused {
         code: Code::ResourceExhausted,
         reason: Some(Reason::LimitReached.into()),
-        message: format!("the storage cluster has {} keyspaces, which is the maximum", KEYSPACE_PORTS.len()),
+        message: format!(
+            "the storage cluster has {} keyspaces and S3 stores, which is the maximum",
+            CLIENT_PORTS.len()
+        ),
     })
 }
 
@@ -42,7 +45,7 @@ mod tests {
 
     #[test]
     fn keyspaces_that_are_created_at_once_get_different_ports_and_keep_them() {
-        let stored: BTreeMap<String, u16> = KEYSPACE_PORTS.skip(2).map(|port| (format!("old-{port}"), port)).collect();
+        let stored: BTreeMap<String, u16> = CLIENT_PORTS.skip(2).map(|port| (format!("old-{port}"), port)).collect();
         let mut reserved = BTreeMap::new();
         let mut port = |name| choose(name, &stored, &mut reserved);
         let (first, second) = (port("a").unwrap(), port("b").unwrap());

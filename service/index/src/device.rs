@@ -18,6 +18,11 @@ pub trait Device: Send + Sync + 'static {
     fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, Result<(), Error>>;
     fn discard(&self, offset: u64, length: u64) -> BoxFuture<'_, Result<(), Error>>;
     fn confirm(&self) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// A write that does not wait for space.
+    fn try_write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, Result<(), Error>> {
+        self.write(offset, data)
+    }
 }
 
 impl Device for Handle {
@@ -47,6 +52,10 @@ impl Device for Handle {
 
     fn confirm(&self) -> BoxFuture<'_, Result<(), Error>> {
         Handle::confirm(self).boxed()
+    }
+
+    fn try_write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, Result<(), Error>> {
+        Handle::write(self, offset, data).boxed()
     }
 }
 

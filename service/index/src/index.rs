@@ -24,6 +24,10 @@ use crate::tree::Database;
 const UNFINISHED_OPENINGS_MAX: u32 = 3;
 const OPENING_PAUSE_MAX: Duration = Duration::from_secs(600);
 const LOCK_ATTEMPTS_MAX: u32 = 100;
+/// An index that has had no transaction for this long takes a checkpoint, which frees memory and shortens the next opening.
+const IDLE_AFTER: Duration = Duration::from_secs(5);
+/// A shorter journal takes less memory than redb.
+const IDLE_JOURNAL_BYTES_MIN: u64 = 1 << 20;
 
 /// Its waits end only while [`Index::run`] is polled. Whatever uses it has to end with that.
 pub struct Index {
@@ -57,6 +61,9 @@ impl Index {
         let opening = Arc::clone(&database);
         let (tree, position) =
             spawn_blocking(move || opening.open(header.tree_bytes > 0)).await.map_err(|_| Error::Stopped)??;
+        if database.needed_repair() {
+            tracing::warn!("the whole tree of an index had to be read to open it");
+        }
         let mut replay = Replay::new(header, position);
         while let Some(reads) = replay.next_reads() {
             let results = try_join_all(reads.into_iter().map(|(offset, length)| device.read(offset, length))).await?;
@@ -93,12 +100,6 @@ impl Index {
         ticket
     }
 
-    /// Frees the memory of the changes since the last checkpoint.
-    pub fn request_checkpoint(&self) {
-        self.journal().request_checkpoint();
-        self.has_work.notify_one();
-    }
-
     /// Afterwards [`Index::durable_view`] has everything that any holder had acknowledged before the call.
     pub async fn confirm(&self) {
         let ticket = self.journal().confirm();
@@ -125,6 +126,7 @@ impl Index {
     /// The index is useless from then on. What was not acknowledged may be there at the next opening, or not.
     pub async fn run(&self) -> Result<Infallible, Error> {
         let (mut requests, mut checkpoints) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut idle_checks = std::pin::pin!(self.checkpoint_when_idle());
         loop {
             {
                 let mut journal = self.journal();
@@ -135,6 +137,7 @@ impl Index {
                 () = self.has_work.notified() => continue,
                 Some(round) = requests.next() => Done::Request(round?),
                 Some(tree) = checkpoints.next() => Done::Checkpoint(tree?),
+                never = &mut idle_checks => match never {},
             };
             match done {
                 Done::Request(round) => self.journal().on_done(round),
@@ -146,6 +149,18 @@ impl Index {
                 }
             }
             self.has_advanced.notify_waiters();
+        }
+    }
+
+    async fn checkpoint_when_idle(&self) -> Infallible {
+        loop {
+            let sequence = self.durable_sequence();
+            tokio::time::sleep(IDLE_AFTER).await;
+            let mut journal = self.journal();
+            if sequence == journal.durable_sequence() && journal.active_bytes() >= IDLE_JOURNAL_BYTES_MIN {
+                journal.request_checkpoint();
+                self.has_work.notify_one();
+            }
         }
     }
 

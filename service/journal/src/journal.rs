@@ -140,6 +140,11 @@ impl Journal {
         self.durable
     }
 
+    /// The length of the journal since the last checkpoint began.
+    pub fn active_bytes(&self) -> u64 {
+        self.head.offset - self.active_from
+    }
+
     /// Whether [`Journal::commit`] takes changes now.
     pub fn has_room(&self) -> bool {
         let tail = if planted::is(Bug::JournalReusesRingEarly) { self.active_from } else { self.tail };
@@ -196,7 +201,7 @@ impl Journal {
 
     /// Makes a checkpoint due if anything has changed since the last one.
     pub fn request_checkpoint(&mut self) {
-        self.is_checkpoint_requested = self.head.offset > self.active_from;
+        self.is_checkpoint_requested = self.active_bytes() > 0;
     }
 
     pub fn take_request(&mut self) -> Option<Request> {
@@ -233,7 +238,7 @@ impl Journal {
     /// A table is frozen only between two records.
     fn maybe_freeze(&mut self) {
         let is_due = self.is_checkpoint_requested
-            || self.head.offset - self.active_from >= self.limits.checkpoint_bytes
+            || self.active_bytes() >= self.limits.checkpoint_bytes
             || self.layers.active.len() as u64 >= self.limits.checkpoint_rows;
         if is_due && self.unwritten.is_empty() && self.layers.frozen.is_none() {
             let (frozen, tree) = (Some(Arc::clone(&self.layers.active)), Arc::clone(&self.layers.tree));

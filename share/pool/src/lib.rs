@@ -72,6 +72,7 @@ async fn serve(config: Config) -> Result<()> {
         address: config.listen,
         seeds: config.api.clone(),
         patience: PATIENCE,
+        takes_volumes: true,
         tls: Box::new(move || of_heartbeats.tls()),
     })?;
     tracing::info!(holder = standby.holder(), "standing by for shares");

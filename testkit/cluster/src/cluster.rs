@@ -99,6 +99,29 @@ impl Cluster {
         Ok((urls, holder.context("its server has ended")?.pid))
     }
 
+    /// The endpoints of an S3 store, and the processes of the holders of its volumes. The first of each has the index.
+    pub fn s3_store(&self, name: &str) -> Result<(Vec<String>, Vec<Process>)> {
+        let (store, servers) = (self.json(&["s3", "get", name, "--json"])?, self.processes("serve"));
+        let mut urls: Vec<String> = serde_json::from_value(store["status"]["endpoints"].clone())?;
+        let volumes = store["volumes"].as_array().context("it has no volumes")?;
+        let hosts = volumes.iter().map(|volume| Some(volume["server"].as_str()?.rsplit_once(':')?.0));
+        let hosts: Vec<_> = hosts.collect::<Option<_>>().context("a volume has no server")?;
+        urls.sort_by_key(|url| !url.contains(&format!("/{}:", hosts[0])));
+        let holders =
+            hosts.iter().map(|host| servers.iter().find(|process| process.has_option("--address", host)).cloned());
+        Ok((urls, holders.collect::<Option<_>>().context("a server has ended")?))
+    }
+
+    /// The identifier and the secret of an access key, and the authority of its store.
+    pub fn s3_key(&self, store: &str, key: &str) -> Result<[String; 3]> {
+        let path = self.dir().join(format!("{store}-authority.crt"));
+        let exports =
+            self.json(&["s3", "key", "get", store, key, "--json", "--ca-file", path.to_str().context("UTF-8")?])?;
+        let [id, secret] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]
+            .map(|name| exports[name].as_str().unwrap_or_default().to_owned());
+        Ok([id, secret, fs::read_to_string(path)?])
+    }
+
     /// Runs `holdfast --cluster DIR …` to its end, whether it succeeds or not.
     pub fn output(&self, arguments: &[&str]) -> Result<Output> {
         let mut command = self.command();

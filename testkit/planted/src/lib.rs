@@ -136,6 +136,14 @@ bugs! {
     JournalGapAccepted,
     /// A part of the journal is written again when its checkpoint begins, and not when that is durable.
     JournalReusesRingEarly,
+    /// The index of an S3 store carries out a change again that its gateway has repeated.
+    S3ChangeRepeated,
+    /// An object is committed although its segments no longer belong to the session of its gateway.
+    S3GrantUnchecked,
+    /// A data volume accepts a write for a former generation of a segment.
+    S3GenerationUnchecked,
+    /// A gateway takes a piece for stored although its write has failed.
+    S3WriteFailureIgnored,
     /// A keyspace reports progress to a watcher that still lacks events.
     ProgressBeforeEvents,
     /// A compaction removes a deletion at the compacted revision itself.

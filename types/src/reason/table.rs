@@ -2,7 +2,9 @@
 //! order for conditions and sorts the others.
 
 use super::Meaning;
-use super::Place::{Backup, Cluster, Disk, Event, Explain, Health, Keyspace, Node, Refusal, Schedule, Store, Volume};
+use super::Place::{
+    Backup, Bucket, Cluster, Disk, Event, Explain, Health, Keyspace, Node, Refusal, S3, Schedule, Store, Volume,
+};
 
 reasons! {
     // Conditions of a StorageCluster.
@@ -126,6 +128,10 @@ reasons! {
             "Kubernetes refuses the claim, the Service or a Secret of the keyspace"
             => "correct the cause that the message gives, such as a quota; if the chart has `operator.namespaces`, add the \
                 namespace of the keyspace";
+        [S3("Stalled"), Bucket("Stalled")]
+            "Kubernetes refuses a claim or the Service of the store, or a Secret of the bucket"
+            => "correct the cause that the message gives, such as a quota; if the chart has `operator.namespaces`, add the \
+                namespace of the object";
     }
     OperatorRefused "OperatorRefused" {
         [Cluster("Stalled")]
@@ -243,7 +249,7 @@ reasons! {
         [Volume("Ready")] "all replicas are up to date" => "nothing";
     }
     Degraded "Degraded" {
-        [Volume("Ready"), Volume("Degraded"), Keyspace("Degraded")]
+        [Volume("Ready"), Volume("Degraded"), Keyspace("Degraded"), S3("Degraded")]
             "the volume works, but a replica is missing or behind; it is repaired without help"
             => "wait; if it stays, check the storage node that the message names";
     }
@@ -251,7 +257,7 @@ reasons! {
         [Volume("Reconciling")] "the replicas of the volume are being created" => "wait";
     }
     ClusterNotReady "ClusterNotReady" {
-        [Volume("Reconciling"), Volume("DeletionBlocked"), Keyspace("Reconciling")]
+        [Volume("Reconciling"), Volume("DeletionBlocked"), Keyspace("Reconciling"), S3("Reconciling")]
             "the StorageCluster of the volume does not exist or is not ready yet"
             => "check the StorageCluster, which has to create and delete the data";
     }
@@ -705,7 +711,7 @@ reasons! {
         [Refusal] "identifiers of planned replicas are missing or repeated" => "report this bug";
     }
     InvalidSpec "InvalidSpec" {
-        [Refusal, Volume("Stalled"), Keyspace("Stalled")]
+        [Refusal, Volume("Stalled"), Keyspace("Stalled"), S3("Stalled"), Bucket("Stalled")]
             "a name, size, block size, number of replicas, spread, limit, label, address or zone is invalid"
             => "change it as the message says";
     }
@@ -729,6 +735,9 @@ reasons! {
         [Keyspace("Stalled")]
             "a claim, a Service or a Secret that does not belong to the keyspace has a name that it needs"
             => "give the Keyspace another name, or delete that object";
+        [S3("Stalled"), Bucket("Stalled")]
+            "a claim, a Secret or a bucket that belongs to somebody else has a name that this object needs"
+            => "choose another name, or delete what has it";
     }
     NoAnswer "NoAnswer" {
         [Refusal]
@@ -814,13 +823,13 @@ reasons! {
             => "try again; the leader does so itself";
     }
     NoServer "NoServer" {
-        [Explain, Refusal, Health, Volume("Reconciling"), Keyspace("Reconciling")]
-            "no server serves the share or the keyspace, and its calls wait"
-            => "check the pods of the Deployment `NAME-shares` or `NAME-keyspaces`; without Kubernetes, start the cluster with `--serve share` or `--serve etcd`";
+        [Explain, Refusal, Health, Volume("Reconciling"), Keyspace("Reconciling"), S3("Reconciling")]
+            "no server serves the share, the keyspace or the volume of the S3 store, and its calls wait"
+            => "check the pods of the Deployment `NAME-shares`, `NAME-keyspaces` or `NAME-s3`; without Kubernetes, start the cluster with `--serve share`, `etcd` or `s3`";
     }
     ServerFailed "ServerFailed" {
-        [Explain, Volume("Reconciling"), Keyspace("Reconciling")]
-            "the server of the share or the keyspace has failed to serve it, and tries again"
+        [Explain, Volume("Reconciling"), Keyspace("Reconciling"), S3("Reconciling")]
+            "the server of the share, the keyspace or the S3 store has failed to serve it, and tries again"
             => "correct the cause that the message gives";
     }
     UnsuitableFileSystem "UnsuitableFileSystem" {
@@ -1101,14 +1110,17 @@ reasons! {
             => "repair the Secret or the KMS plugin of `spec.encryption` in the StorageCluster";
     }
 
-    // Conditions of a Keyspace.
+    // Conditions of a Keyspace, an S3Store and a BucketClaim.
     Serving "Serving" {
-        [Keyspace("Ready")] "clients can use the keyspace" => "nothing";
+        [Keyspace("Ready"), S3("Ready"), Bucket("Ready")] "clients can use it" => "nothing";
     }
     ClaimPending "ClaimPending" {
         [Keyspace("Reconciling")]
             "the volume of the keyspace is being created, restored or grown"
             => "wait; if it stays, run `kubectl holdfast explain pvc NAMESPACE/NAME-etcd`";
+        [S3("Reconciling")]
+            "a volume of the store is being created, restored or grown"
+            => "wait; if it stays, run `kubectl holdfast explain pvc` for the claim that the message names";
     }
     Importing "Importing" {
         [Keyspace("Reconciling")]
@@ -1124,5 +1136,36 @@ reasons! {
         [Keyspace("Stalled")]
             "the claim or the volume of the keyspace was deleted; it is not replaced by an empty one"
             => "delete the Keyspace, and create it again with a backup as its `spec.source`";
+        [S3("Stalled")]
+            "a claim or a volume of the store was deleted; it is not replaced by an empty one"
+            => "create another S3Store, with backups of this one as its `spec.source`";
+    }
+    StoreFull "StoreFull" {
+        [S3("Stalled")]
+            "the store or its index is full, so it refuses uploads; it still reads and deletes"
+            => "raise `spec.size` or `spec.maxSize`, or delete objects and their older versions";
+    }
+    WaitingForStore "WaitingForStore" {
+        [Bucket("Reconciling"), Bucket("DeletionBlocked")]
+            "the S3Store of the claim does not exist, or does not answer"
+            => "run `kubectl get s3stores`; create one if there is none, and delete one that has lost its index";
+    }
+    NamespaceForbidden "NamespaceForbidden" {
+        [Bucket("Stalled")]
+            "the S3Store does not admit claims of this namespace"
+            => "add the namespace to `spec.namespaces` of the store, or name another store";
+    }
+    BucketLost "BucketLost" {
+        [Bucket("Stalled")]
+            "the bucket was deleted in the store; it is not replaced by an empty one"
+            => "to get an empty one, delete the claim and create it again";
+    }
+    BucketsExist "BucketsExist" {
+        [S3("DeletionBlocked")]
+            "the store has buckets, or no server can say that it has none"
+            => "delete them with `kubectl holdfast s3 bucket delete`, or set `spec.deletionPolicy` to `Retain`";
+        [Bucket("DeletionBlocked")]
+            "the bucket has Object Lock and is not empty"
+            => "delete its versions when their locks have ended, or set `spec.deletionPolicy` to `Retain`";
     }
 }

@@ -282,6 +282,27 @@ pub fn incoming_of_admins(
     listener: TcpListener,
     tls: impl Fn() -> Option<TlsConfigs> + Send + Sync + 'static,
 ) -> ReceiverStream<io::Result<Accepted<Bearer>>> {
+    incoming_judged(listener, tls, |certificates| bearer_among(certificates, &[PeerRole::Admin]))
+}
+
+/// Like [`incoming_of_admins`], also for servers of any pool. Each service has to check the [`Bearer`] of its requests.
+pub fn incoming_of_admins_and_servers(
+    listener: TcpListener,
+    tls: impl Fn() -> Option<TlsConfigs> + Send + Sync + 'static,
+) -> ReceiverStream<io::Result<Accepted<Bearer>>> {
+    incoming_judged(listener, tls, |certificates| bearer_among(certificates, &[PeerRole::Admin, PeerRole::Service]))
+}
+
+fn bearer_among(certificates: Certificates<'_>, roles: &[PeerRole]) -> io::Result<Bearer> {
+    let bearer = Some(bearer(certificates)?).filter(|bearer| roles.contains(&bearer.peer.role));
+    bearer.ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, "this role does not use this service"))
+}
+
+fn incoming_judged(
+    listener: TcpListener,
+    tls: impl Fn() -> Option<TlsConfigs> + Send + Sync + 'static,
+    judge: fn(Certificates<'_>) -> io::Result<Bearer>,
+) -> ReceiverStream<io::Result<Accepted<Bearer>>> {
     let tls = Arc::new(tls);
     let trust = Arc::clone(&tls);
     let distrusted = move |certificate: CertificateDer<'static>| {
@@ -295,15 +316,7 @@ pub fn incoming_of_admins(
             }
         }
     };
-    accept(
-        listener,
-        distrusted,
-        move || Some(tls()?.server()),
-        |certificates| {
-            let peer = Some(bearer(certificates)?).filter(|bearer| bearer.peer.role == PeerRole::Admin);
-            peer.ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, "only the role admin uses this service"))
-        },
-    )
+    accept(listener, distrusted, move || Some(tls()?.server()), judge)
 }
 
 /// Like [`incoming`], for callers that have no certificate and must prove their identity in another way. `tls` comes

@@ -14,6 +14,7 @@ pub mod http;
 mod keyspaces;
 pub mod labels;
 pub mod refusal;
+mod s3;
 mod services;
 mod shares;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use holdfast_types::reason::Reason;
-use holdfast_types::service::{KEYSPACE_POOL, SHARE_POOL, pool_of, server_address};
+use holdfast_types::service::{SHARE_POOL, pool_of, server_address};
 use holdfast_wire_transport::PeerRole;
 use tonic::transport::Channel;
 
@@ -24,9 +24,10 @@ impl v1::Volume {
 
 impl Client {
     /// Replaces the server of a share, as its holder, by the hosts that it has admitted. If those are unknown, there are
-    /// none, and `unserved` says why. A keyspace has no hosts. Other volumes stay as they are.
+    /// none, and `unserved` says why. Other services have no hosts. Other volumes stay as they are.
     pub async fn with_hosts(&self, mut volume: v1::Volume) -> v1::Volume {
-        if volume.is_keyspace() && server_address(KEYSPACE_POOL, &volume.attached_to).is_some() {
+        let server = pool_of(&volume.labels).and_then(|pool| server_address(pool, &volume.attached_to));
+        if volume.is_only_for_servers() && server.is_some() {
             return v1::Volume { attached_to: String::new(), attachments: Vec::new(), ..volume };
         }
         let is_of_server = volume.attached_to.is_empty() || server_address(SHARE_POOL, &volume.attached_to).is_some();

@@ -2,11 +2,14 @@
 //! certificates name a user. Each service has an authority of its own, which the cluster does not trust.
 
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyUsagePurpose, SanType};
 use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 
 use crate::crypto::provider;
 use crate::pki::{self, Authority, PkiError, Roots, Validity};
@@ -23,31 +26,59 @@ pub fn is_server_name(name: &str) -> bool {
     ServerName::try_from(name).is_ok()
 }
 
-/// With a new key, for HTTP/2 and HTTP/1.1.
+/// With a new key, for HTTP/2 and HTTP/1.1. It asks clients for a certificate.
 pub fn server(authority: &Authority, names: &[String], needs_certificate: bool) -> Result<Arc<ServerConfig>, PkiError> {
-    let failed = |error: &dyn std::error::Error| PkiError::Issue { detail: error.to_string() };
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(Roots::from_pem(authority.certificate_pem())?.store(), provider());
+    let verifier = if needs_certificate { verifier } else { verifier.allow_unauthenticated() };
+    configure(verifier.build().map_err(failed)?, &issue_to_server(authority, names)?, &[b"h2", b"http/1.1"])
+}
+
+/// For HTTP/1.1, whose clients prove who they are in another way. `files`: a certificate with its chain, and its key, as PEM.
+pub fn http_server(files: &(String, String)) -> Result<Arc<ServerConfig>, PkiError> {
+    configure(WebPkiClientVerifier::no_client_auth(), files, &[b"http/1.1"])
+}
+
+/// Returns the certificate and its key, as PEM.
+pub fn issue_to_server(authority: &Authority, names: &[String]) -> Result<(String, String), PkiError> {
     let alternative_name = |name: &String| match name.parse() {
         Ok(address) => Ok(SanType::IpAddress(address)),
-        Err(_) => name.as_str().try_into().map(SanType::DnsName).map_err(|error| failed(&error)),
+        Err(_) => name.as_str().try_into().map(SanType::DnsName).map_err(failed),
     };
     let mut params = params("holdfast", authority.validity(), ExtendedKeyUsagePurpose::ServerAuth);
     params.subject_alt_names = names.iter().map(alternative_name).collect::<Result<_, _>>()?;
     let (certificate, key) = authority.sign_new_key(&params)?;
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(Roots::from_pem(authority.certificate_pem())?.store(), provider());
-    let verifier = if needs_certificate { verifier } else { verifier.allow_unauthenticated() };
-    let mut config = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|error| failed(&error))?
-        .with_client_cert_verifier(verifier.build().map_err(|error| failed(&error))?)
-        .with_single_cert(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
-        .map_err(|error| failed(&error))?;
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(without_resumption(config)))
+    Ok((certificate.pem(), key.serialize_pem()))
+}
+
+/// From yesterday on, for hosts whose clocks are behind.
+pub fn validity(years: u32) -> Validity {
+    const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+    Validity { not_before: SystemTime::now() - DAY, not_after: SystemTime::now() + 365 * years * DAY }
 }
 
 pub fn user_of(certificate: &CertificateDer<'_>) -> Option<String> {
     Some(pki::parse(certificate).ok()?.subject().iter_common_name().next()?.as_str().ok()?.to_owned())
+}
+
+fn configure(
+    verifier: Arc<dyn ClientCertVerifier>,
+    (chain, key): &(String, String),
+    protocols: &[&[u8]],
+) -> Result<Arc<ServerConfig>, PkiError> {
+    let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<_, _>>().map_err(failed)?;
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .map_err(failed)?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(failed)?)
+        .map_err(failed)?;
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+    Ok(Arc::new(without_resumption(config)))
+}
+
+fn failed(error: impl ToString) -> PkiError {
+    PkiError::Issue { detail: error.to_string() }
 }
 
 fn params(name: &str, validity: Validity, purpose: ExtendedKeyUsagePurpose) -> CertificateParams {

@@ -2,12 +2,12 @@
 //! format. Both are installed beside the other tools.
 
 use std::fs;
-use std::process::Command;
+use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Context, Result};
 
 use crate::run::{self, Step};
-use crate::tasks::packages;
+use crate::tasks::python;
 use crate::tasks::tools::{self, utf8};
 use crate::workspace::Workspace;
 
@@ -45,21 +45,10 @@ pub fn install_s3_server(workspace: &Workspace) -> Result<()> {
 
 /// Installs the libraries, if Python is installed or can be.
 pub fn install_python(workspace: &Workspace) -> Result<()> {
-    let environment = run::tools_directory(workspace).join("reader");
-    let requirements = fs::read_to_string(workspace.root.join(REQUIREMENTS))?;
-    let installed = environment.join("requirements.txt");
-    if fs::read_to_string(&installed).is_ok_and(|installed| installed == requirements) {
-        return Ok(());
+    if python::provide(workspace, "reader", REQUIREMENTS)?.is_some() {
+        let path = tools::programs_directory(workspace)?.join(PYTHON);
+        fs::write(&path, "#!/bin/sh\nexec \"$(dirname \"$0\")/../reader/bin/python\" \"$@\"\n")?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
     }
-    // Debian's python3 cannot create an environment without the package python3-venv.
-    let probe = Command::new("python3").args(["-c", "import ensurepip"]).output();
-    if !probe.is_ok_and(|probe| probe.status.success()) && !packages::install_named(workspace, &["python3-venv"])? {
-        return Ok(());
-    }
-    let script = r#"python3 -m venv --clear "$0" && "$0/bin/pip" install --quiet --disable-pip-version-check -r "$1" &&
-        printf '#!/bin/sh\nexec "$(dirname "$0")/../reader/bin/python" "$@"\n' > "$2" && chmod +x "$2""#;
-    let python = tools::programs_directory(workspace)?.join(PYTHON);
-    let arguments = ["-c", script, utf8(&environment)?, REQUIREMENTS, utf8(&python)?];
-    Step::program(workspace, "install the libraries of the reader in Python", "sh", &arguments).run()?;
-    fs::write(&installed, requirements).with_context(|| installed.display().to_string())
+    Ok(())
 }

@@ -9,15 +9,16 @@ use anyhow::{Result, ensure};
 use crate::checks::{RULES, Rule, layers};
 use crate::run::{self, Step};
 use crate::tasks::cluster::{Cluster, Options};
-use crate::tasks::{alerts, chart, e2e, packages, test, tools};
+use crate::tasks::{alerts, chart, e2e, packages, s3_clients, test, tools};
 use crate::workspace::Workspace;
 
 /// The lanes that every change must pass. The others take too long, and run with `cargo xtask e2e`.
-const LANES: [&str; 5] = ["smoke", "sanity", "kills", "shares", "keyspaces"];
+const LANES: [&str; 6] = ["smoke", "sanity", "kills", "shares", "keyspaces", "buckets"];
 /// Number of seeds for the simulator. They take two to four minutes on two idle processors.
 const SEEDS: &str = "300";
 /// Checks the scripts that run the checks and tests.
-const SHELLCHECK: &str = "shellcheck --external-sources test .ci/run e2e/etcd/*.sh e2e/etcd/*/*.sh";
+const SHELLCHECK: &str =
+    "shellcheck --external-sources test .ci/run e2e/*.sh e2e/s3/*.sh e2e/etcd/*.sh e2e/etcd/*/*.sh";
 /// The other files are vetted when their suites are built.
 const GO_CHECKS: &str = "! gofmt -l e2e/etcd | grep . && go vet e2e/etcd/shim/main.go";
 
@@ -28,6 +29,7 @@ pub fn run(workspace: &Workspace, is_after_test: bool, options: &Options) -> Res
         test::run_for_newcomers(workspace)?;
     }
     test::run_the_rest(workspace)?;
+    s3_clients::run_short_ones(workspace)?;
     let mut steps = slow_checks(workspace)?;
     let simulator = workspace.target.join("debug/holdfast-sim");
     let title = format!("{SEEDS} seeds of the simulator");
@@ -94,6 +96,7 @@ fn quick_checks(workspace: &Workspace) -> Result<()> {
     } else {
         run::skip("the checks of Go", "go is not installed")?;
     }
+    s3_clients::check(workspace)?;
     chart::check(workspace)?;
     alerts::check(workspace)?;
     tools::provide(workspace, &tools::DENY)?;

@@ -20,6 +20,7 @@ spec:
       - scopeName: PriorityClass
         operator: In
         values: [system-cluster-critical]
+
 ---
 # Source: holdfast/templates/operator/disruption.yaml
 apiVersion: policy/v1
@@ -51,6 +52,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: holdfast-0.1.0
+
 ---
 # Source: holdfast/templates/storageclass.yaml
 apiVersion: storage.k8s.io/v1
@@ -153,6 +155,7 @@ rules:
   - apiGroups: [groupsnapshot.storage.k8s.io]
     resources: [volumegroupsnapshotcontents/status]
     verbs: [patch, update]
+
 ---
 # Source: holdfast/templates/csi-rbac.yaml
 # Bound only in the namespace of the StorageCluster: the driver publishes free capacity there, owned by the Deployment, and
@@ -210,17 +213,17 @@ rules:
     resources: [storageclusters/finalizers, volumes/finalizers, storagenodes/finalizers, storagedisks/finalizers]
     verbs: [update]
   - apiGroups: [holdfast.dev]
-    resources: [volumebackupschedules, keyspaces]
+    resources: [volumebackupschedules]
     verbs: [get, list, watch]
-  # Stores and backups get their identifiers as annotations.
+  # Stores of backups, and backups, get their identifiers as annotations. The other three get a finalizer.
   - apiGroups: [holdfast.dev]
-    resources: [backupstores]
+    resources: [backupstores, keyspaces, s3stores, bucketclaims]
     verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.dev]
     resources: [volumebackups]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.dev]
-    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, keyspaces/status]
+    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, keyspaces/status, s3stores/status, bucketclaims/status]
     verbs: [patch]
   # To find the snapshot that a VolumeBackup names.
   - apiGroups: [snapshot.storage.k8s.io]
@@ -283,9 +286,10 @@ rules:
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
-# Permissions for the objects of a StorageCluster or of a Keyspace, in its namespace.
+# Permissions for the objects of a StorageCluster, a Keyspace or a BucketClaim, in its namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -314,7 +318,8 @@ rules:
     resources: [poddisruptionbudgets]
     verbs: [get, create, patch, delete]
   # The operator restarts storage nodes and agents one by one by deleting their pods. It deletes claims with
-  # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces.
+  # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces
+  # and S3Stores.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch, delete]
@@ -324,6 +329,7 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [rolebindings]
     verbs: [get, create, patch, delete]
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -344,6 +350,7 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # Binds the role in all namespaces, because operator.namespaces does not restrict the namespaces of StorageClusters.
@@ -365,6 +372,7 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # For leader election among several operators.
@@ -382,6 +390,7 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch, create, patch, update]
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # To notice when the kubelet of a Kubernetes node falls silent.
@@ -400,6 +409,7 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch]
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -420,6 +430,7 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -608,6 +619,7 @@ spec:
         (params.metadata.name != object.spec.?storageClassName.orValue('') &&
         params.metadata.name != object.metadata.?annotations[?'volume.beta.kubernetes.io/storage-class'].orValue(''))
       message: this StorageClass has the disks of Holdfast's storage nodes; choose a class of the driver csi.holdfast.dev
+
 ---
 # Source: holdfast/templates/local-disks.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -652,6 +664,7 @@ spec:
   resources:
     requests:
       storage: 64Mi
+
 ---
 # Source: holdfast/templates/tests/volume.yaml
 apiVersion: v1

@@ -43,6 +43,7 @@ spec:
       - scopeName: PriorityClass
         operator: In
         values: [system-cluster-critical]
+
 ---
 # Source: holdfast/templates/operator/disruption.yaml
 apiVersion: policy/v1
@@ -74,6 +75,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: holdfast-0.1.0
+
 ---
 # Source: holdfast/templates/snapshot-controller/controller.yaml
 apiVersion: v1
@@ -86,6 +88,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: holdfast-0.1.0
+
 ---
 # Source: holdfast/templates/default-cluster.yaml
 # The StorageCluster is not an object of the release: Helm cannot install an object together with its CRD, and
@@ -235,6 +238,7 @@ rules:
   - apiGroups: [groupsnapshot.storage.k8s.io]
     resources: [volumegroupsnapshotcontents/status]
     verbs: [patch, update]
+
 ---
 # Source: holdfast/templates/csi-rbac.yaml
 # Bound only in the namespace of the StorageCluster: the driver publishes free capacity there, owned by the Deployment, and
@@ -292,17 +296,17 @@ rules:
     resources: [storageclusters/finalizers, volumes/finalizers, storagenodes/finalizers, storagedisks/finalizers]
     verbs: [update]
   - apiGroups: [holdfast.dev]
-    resources: [volumebackupschedules, keyspaces]
+    resources: [volumebackupschedules]
     verbs: [get, list, watch]
-  # Stores and backups get their identifiers as annotations.
+  # Stores of backups, and backups, get their identifiers as annotations. The other three get a finalizer.
   - apiGroups: [holdfast.dev]
-    resources: [backupstores]
+    resources: [backupstores, keyspaces, s3stores, bucketclaims]
     verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.dev]
     resources: [volumebackups]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.dev]
-    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, keyspaces/status]
+    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, keyspaces/status, s3stores/status, bucketclaims/status]
     verbs: [patch]
   # To find the snapshot that a VolumeBackup names.
   - apiGroups: [snapshot.storage.k8s.io]
@@ -365,9 +369,10 @@ rules:
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
-# Permissions for the objects of a StorageCluster or of a Keyspace, in its namespace.
+# Permissions for the objects of a StorageCluster, a Keyspace or a BucketClaim, in its namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -396,7 +401,8 @@ rules:
     resources: [poddisruptionbudgets]
     verbs: [get, create, patch, delete]
   # The operator restarts storage nodes and agents one by one by deleting their pods. It deletes claims with
-  # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces.
+  # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces
+  # and S3Stores.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch, delete]
@@ -406,6 +412,7 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [rolebindings]
     verbs: [get, create, patch, delete]
+
 ---
 # Source: holdfast/templates/snapshot-controller/controller.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -446,6 +453,7 @@ rules:
   - apiGroups: [groupsnapshot.storage.k8s.io]
     resources: [volumegroupsnapshots/status, volumegroupsnapshotcontents/status]
     verbs: [update, patch]
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -466,6 +474,7 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
+
 ---
 # Source: holdfast/templates/snapshot-controller/controller.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -486,6 +495,7 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
   name: holdfast-snapshot-controller
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # For leader election among several operators.
@@ -503,6 +513,7 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch, create, patch, update]
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # To notice when the kubelet of a Kubernetes node falls silent.
@@ -521,6 +532,7 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch]
+
 ---
 # Source: holdfast/templates/openshift.yaml
 # OpenShift admits a pod only if its service account may use a SecurityContextConstraints that allows what the pod asks
@@ -547,6 +559,7 @@ subjects:
   - kind: ServiceAccount
     name: snapshot-controller
     namespace: holdfast-system
+
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -575,6 +588,7 @@ subjects:
   - kind: ServiceAccount
     name: default
     namespace: holdfast-system
+
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -611,6 +625,10 @@ subjects:
   - kind: ServiceAccount
     name: main-keyspaces
     namespace: holdfast-system
+  - kind: ServiceAccount
+    name: main-s3
+    namespace: holdfast-system
+
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -639,6 +657,7 @@ subjects:
   - kind: ServiceAccount
     name: default
     namespace: databases
+
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -675,6 +694,9 @@ subjects:
   - kind: ServiceAccount
     name: fast-keyspaces
     namespace: databases
+  - kind: ServiceAccount
+    name: fast-s3
+    namespace: databases
 
 ---
 # Source: holdfast/templates/operator/rbac.yaml
@@ -697,6 +719,7 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -718,6 +741,7 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -738,6 +762,7 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
+
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -971,6 +996,7 @@ spec:
 ---
 # Source: holdfast/templates/snapshot-controller/crds.yaml
 # The definitions of external-snapshotter 8.6.0 (Apache-2.0), kept when the release goes: deleting them deletes every snapshot.
+
 ---
 # Source: holdfast/templates/monitoring/scrape.yaml
 # Selects pods by label, because the processes that run on every Kubernetes node have no Service.
@@ -994,7 +1020,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: In
-        values: [agent, keeper, csi-node, csi-controller, mover, shares, keyspaces]
+        values: [agent, keeper, csi-node, csi-controller, mover, shares, keyspaces, s3, s3-cache]
   podMetricsEndpoints:
     - port: http
       interval: 30s
@@ -1043,7 +1069,7 @@ spec:
           annotations:
             runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastshareunserved
             runbook: docs/operations/monitoring.md#holdfastshareunserved
-            summary: No server serves the share or keyspace {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }}
+            summary: No server serves the share, keyspace or S3 volume {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }}
             description: Its clients wait. Run holdfast explain volume to see the cause.
         - alert: HoldfastShareFull
           expr: max by (volume) (1 - holdfast_share_available_bytes / holdfast_share_capacity_bytes) > 0.9
@@ -1063,6 +1089,26 @@ spec:
             runbook: docs/operations/monitoring.md#holdfastkeyspacefull
             summary: The keyspace {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }} is {{ $value | humanizePercentage }} full
             description: Raise the size of its Keyspace, or compact its history.
+        - alert: HoldfastS3StoreFull
+          expr: >-
+            max by (store) (holdfast_s3_used_bytes / holdfast_s3_size_bytes) > 0.85
+            or max by (store) (holdfast_s3_index_used_bytes / holdfast_s3_index_quota_bytes) > 0.85
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfasts3storefull
+            runbook: docs/operations/monitoring.md#holdfasts3storefull
+            summary: The S3 store {{ $labels.store }} is {{ $value | humanizePercentage }} full
+            description: Raise the size of its S3Store, or delete objects and their older versions.
+        - alert: HoldfastS3Errors
+          expr: sum by (store) (rate(holdfast_s3_requests_total{status=~"500|503"}[5m])) / sum by (store) (rate(holdfast_s3_requests_total[5m])) > 0.01
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfasts3errors
+            runbook: docs/operations/monitoring.md#holdfasts3errors
+            summary: The S3 store {{ $labels.store }} fails {{ $value | humanizePercentage }} of its requests
+            description: Run holdfast explain, and read the logs of its servers.
         - alert: HoldfastVolumeDegraded
           expr: holdfast_volume_replicas_healthy < holdfast_volume_replicas_wanted
           for: 15m
@@ -1200,6 +1246,7 @@ spec:
   endpoints:
     - port: http
       interval: 30s
+
 ---
 # Source: holdfast/templates/local-disks.yaml
 # The operator offers the disks of Kubernetes nodes to storage nodes as PersistentVolumes. A claim of any other namespace
@@ -1235,6 +1282,7 @@ spec:
         (params.metadata.name != object.spec.?storageClassName.orValue('') &&
         params.metadata.name != object.metadata.?annotations[?'volume.beta.kubernetes.io/storage-class'].orValue(''))
       message: this StorageClass has the disks of Holdfast's storage nodes; choose a class of the driver csi.holdfast.dev
+
 ---
 # Source: holdfast/templates/local-disks.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1295,6 +1343,7 @@ spec:
   resources:
     requests:
       storage: 64Mi
+
 ---
 # Source: holdfast/templates/tests/volume.yaml
 apiVersion: v1

@@ -41,7 +41,7 @@ spec:
           labels: { severity: critical }
           annotations:
             {{- include "holdfast.runbook" (list . "holdfastshareunserved") | nindent 12 }}
-            summary: No server serves the share or keyspace {{ $volume }}
+            summary: No server serves the share, keyspace or S3 volume {{ $volume }}
             description: Its clients wait. Run holdfast explain volume to see the cause.
         - alert: HoldfastShareFull
           expr: max by (volume) (1 - holdfast_share_available_bytes / holdfast_share_capacity_bytes) > 0.9
@@ -59,6 +59,24 @@ spec:
             {{- include "holdfast.runbook" (list . "holdfastkeyspacefull") | nindent 12 }}
             summary: The keyspace {{ $volume }} is {{ `{{ $value | humanizePercentage }}` }} full
             description: Raise the size of its Keyspace, or compact its history.
+        - alert: HoldfastS3StoreFull
+          expr: >-
+            max by (store) (holdfast_s3_used_bytes / holdfast_s3_size_bytes) > 0.85
+            or max by (store) (holdfast_s3_index_used_bytes / holdfast_s3_index_quota_bytes) > 0.85
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfasts3storefull") | nindent 12 }}
+            summary: The S3 store {{ `{{ $labels.store }}` }} is {{ `{{ $value | humanizePercentage }}` }} full
+            description: Raise the size of its S3Store, or delete objects and their older versions.
+        - alert: HoldfastS3Errors
+          expr: sum by (store) (rate(holdfast_s3_requests_total{status=~"500|503"}[5m])) / sum by (store) (rate(holdfast_s3_requests_total[5m])) > 0.01
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfasts3errors") | nindent 12 }}
+            summary: The S3 store {{ `{{ $labels.store }}` }} fails {{ `{{ $value | humanizePercentage }}` }} of its requests
+            description: Run holdfast explain, and read the logs of its servers.
         - alert: HoldfastVolumeDegraded
           expr: holdfast_volume_replicas_healthy < holdfast_volume_replicas_wanted
           for: 15m

@@ -25,17 +25,17 @@ rules:
     resources: [storageclusters/finalizers, volumes/finalizers, storagenodes/finalizers, storagedisks/finalizers]
     verbs: [update]
   - apiGroups: [holdfast.dev]
-    resources: [volumebackupschedules, keyspaces]
+    resources: [volumebackupschedules]
     verbs: [get, list, watch]
-  # Stores and backups get their identifiers as annotations.
+  # Stores of backups, and backups, get their identifiers as annotations. The other three get a finalizer.
   - apiGroups: [holdfast.dev]
-    resources: [backupstores]
+    resources: [backupstores, keyspaces, s3stores, bucketclaims]
     verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.dev]
     resources: [volumebackups]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.dev]
-    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, keyspaces/status]
+    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, keyspaces/status, s3stores/status, bucketclaims/status]
     verbs: [patch]
   # To find the snapshot that a VolumeBackup names.
   - apiGroups: [snapshot.storage.k8s.io]
@@ -114,7 +114,7 @@ subjects:
     name: holdfast-operator
     namespace: {{ .Release.Namespace }}
 ---
-# Permissions for the objects of a StorageCluster or of a Keyspace, in its namespace.
+# Permissions for the objects of a StorageCluster, a Keyspace or a BucketClaim, in its namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -139,7 +139,8 @@ rules:
     resources: [poddisruptionbudgets]
     verbs: [get, create, patch, delete]
   # The operator restarts storage nodes and agents one by one by deleting their pods. It deletes claims with
-  # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces.
+  # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces
+  # and S3Stores.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch, delete]

@@ -29,14 +29,14 @@ fn kube_nodes() -> Vec<KubeNode> {
 }
 
 fn built(cluster: &ValidCluster, with_csi: bool) -> Vec<Object> {
-    built_with(cluster, with_csi, Snapshots::Unknown, [Demand::None; 2])
+    built_with(cluster, with_csi, Snapshots::Unknown, [Demand::None; 3])
 }
 
 fn built_with(
     cluster: &ValidCluster,
     with_csi: bool,
     snapshots: Snapshots,
-    [shares, keyspaces]: [Demand; 2],
+    [shares, keyspaces, s3]: [Demand; 3],
 ) -> Vec<Object> {
     let settings = settings();
     let replicas = BTreeMap::new();
@@ -50,6 +50,8 @@ fn built_with(
         snapshots,
         shares,
         keyspaces,
+        s3,
+        has_s3_caches: s3 == Demand::NoneAnyMore,
         trust_pem: "PEM\n",
         hosts: "10.0.0.1 main-main-0\n",
         may_drain: true,
@@ -81,9 +83,24 @@ fn a_small_cluster_with_csi() {
 #[test]
 fn snapshots_if_kubernetes_supports_them() {
     let before = built(&three(), true);
-    let objects = built_with(&three(), true, Snapshots::OfVolumesAndGroups, [Demand::None; 2]);
+    let objects = built_with(&three(), true, Snapshots::OfVolumesAndGroups, [Demand::None; 3]);
     let added: Vec<Object> = objects.into_iter().filter(|object| !before.contains(object)).collect();
     golden("snapshots.yaml", &added);
+}
+
+#[test]
+fn gateways_of_s3_run_on_every_node_only_while_they_are_asked_for() {
+    let mut cluster = three();
+    cluster.s3_cache.per_node = true;
+    let added = |s3| {
+        let mut objects = built_with(&cluster, true, Snapshots::Unknown, [Demand::None, Demand::None, s3]);
+        objects.retain(|object| !built(&three(), true).contains(object));
+        objects
+    };
+    golden("s3.yaml", &added(Demand::Some));
+    assert_eq!(added(Demand::None), []);
+    let ending = added(Demand::NoneAnyMore).pop().unwrap();
+    assert_eq!(ending.0["spec"]["template"]["spec"]["nodeSelector"]["holdfast.dev/no-node"], "true");
 }
 
 #[test]
@@ -93,9 +110,9 @@ fn the_servers_of_a_pool_run_only_while_it_has_a_volume() {
         objects.retain(|object| !built(&three(), true).contains(object));
         objects
     };
-    golden("shares.yaml", &added([Demand::Some, Demand::None]));
-    golden("keyspaces.yaml", &added([Demand::None, Demand::Some]));
-    assert_eq!(added([Demand::NoneAnyMore, Demand::None]).last().unwrap().0["spec"]["replicas"], 0);
+    golden("shares.yaml", &added([Demand::Some, Demand::None, Demand::None]));
+    golden("keyspaces.yaml", &added([Demand::None, Demand::Some, Demand::None]));
+    assert_eq!(added([Demand::NoneAnyMore, Demand::None, Demand::None]).last().unwrap().0["spec"]["replicas"], 0);
 }
 
 fn with_groups() -> ValidCluster {
@@ -148,7 +165,7 @@ fn objects_of_released_versions_can_be_updated_in_place() {
     let mut names = holdfast_testkit_released::Names::default();
     let clusters = [
         ("three", built(&three(), true)),
-        ("snapshots", built_with(&three(), true, Snapshots::OfVolumesAndGroups, [Demand::None; 2])),
+        ("snapshots", built_with(&three(), true, Snapshots::OfVolumesAndGroups, [Demand::None; 3])),
         ("groups", built(&with_groups(), false)),
         ("kube-nodes", built(&on_kube_nodes(), false)),
     ];

@@ -9,7 +9,7 @@ use holdfast_storage_node_pool::{Heartbeat, Pool, Refusal, SERVERS_MAX};
 use holdfast_storage_node_shard::{AdminReply, VolumeReport};
 use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_types::reason::Reason;
-use holdfast_types::service::{pool_of, port_of, server_address};
+use holdfast_types::service::{SERVICE_LABEL, pool_of, port_of, server_address};
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
@@ -175,6 +175,7 @@ fn pool_volume(
         epoch: report.epoch.0,
         size_bytes: report.size_bytes,
         port: port_of(&description.labels).map_or(0, u32::from),
+        service: description.labels.get(SERVICE_LABEL).cloned().unwrap_or_default(),
         wrapped_key: description.key.map(String::from).unwrap_or_default(),
         replicas: replicas.collect(),
     }

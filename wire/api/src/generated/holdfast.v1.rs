@@ -6692,6 +6692,9 @@ pub struct PoolVolume {
     /// The port in its label `holdfast.dev/port`; zero: it has none.
     #[prost(uint32, tag = "9")]
     pub port: u32,
+    /// The value of its label `holdfast.dev/service`.
+    #[prost(string, tag = "10")]
+    pub service: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod pools_client {
@@ -8158,6 +8161,1446 @@ pub mod keyspaces_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "holdfast.v1.Keyspaces";
     impl<T> tonic::server::NamedService for KeyspacesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// A call between servers, or its answer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct S3Message {
+    /// Identifier of the volume, in a call.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub volume_id: ::prost::bytes::Bytes,
+    /// The version of `content`, in a call: 1.
+    #[prost(uint32, tag = "2")]
+    pub version: u32,
+    /// As `s3/engine` encodes it for an index, and `s3/data` for a data volume.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub content: ::prost::bytes::Bytes,
+    /// What is to be written, or was read.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub data: ::prost::bytes::Bytes,
+}
+/// A store, or something in it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct S3StoreRequest {
+    /// Identifier of the volume with its index.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// The name of a bucket or of an access key, if the call takes one.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+/// The settings of a store. They are in its index. A clone or a restore begins with the defaults.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct S3Settings {
+    /// Clients may also connect without TLS.
+    #[prost(bool, tag = "1")]
+    pub plain_http: bool,
+    /// Names and addresses for the certificate of the servers, beside their own addresses and `localhost`. At most 16.
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A request for the host `BUCKET.DOMAIN` concerns that bucket; empty: only the path names buckets.
+    #[prost(string, tag = "3")]
+    pub domain: ::prost::alloc::string::String,
+    /// A certificate with its chain, as PEM; empty: the authority of the store issues one.
+    #[prost(string, tag = "4")]
+    pub certificate: ::prost::alloc::string::String,
+    /// Its private key, as PEM. A status never has it.
+    #[prost(string, tag = "5")]
+    pub certificate_key: ::prost::alloc::string::String,
+    /// For tests: the seconds of a day, which also shortens other waits; zero: 86,400.
+    #[prost(uint32, tag = "6")]
+    pub day_seconds: u32,
+}
+/// The new settings.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfigureS3StoreRequest {
+    /// Identifier of the volume with the index.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// All settings.
+    #[prost(message, optional, tag = "2")]
+    pub settings: ::core::option::Option<S3Settings>,
+}
+/// The state of a store.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct S3StoreStatus {
+    /// Its settings.
+    #[prost(message, optional, tag = "1")]
+    pub settings: ::core::option::Option<S3Settings>,
+    /// The certificate of its authority, as PEM.
+    #[prost(string, tag = "2")]
+    pub authority: ::prost::alloc::string::String,
+    /// The URL of each server of the pool.
+    #[prost(string, repeated, tag = "3")]
+    pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What objects can take in the data volumes that it uses.
+    #[prost(uint64, tag = "4")]
+    pub size_bytes: u64,
+    /// The part of that which is not free: also padding, uploads under way, and what was deleted lately.
+    #[prost(uint64, tag = "5")]
+    pub used_bytes: u64,
+    /// Bytes of the rows of its index.
+    #[prost(uint64, tag = "6")]
+    pub index_bytes: u64,
+    /// From this many on, it refuses what adds rows.
+    #[prost(uint64, tag = "7")]
+    pub index_quota_bytes: u64,
+    /// Number of buckets.
+    #[prost(uint64, tag = "8")]
+    pub buckets: u64,
+    /// Number of data volumes that it uses.
+    #[prost(uint32, tag = "9")]
+    pub data_volumes: u32,
+}
+/// What to check.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckS3StoreRequest {
+    /// Identifier of the volume with the index.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Also read every version of every object, and compare it with its checksums.
+    #[prost(bool, tag = "2")]
+    pub reads_data: bool,
+}
+/// The result of a check.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct S3Check {
+    /// The first 1,000 of them, each as a sentence. None: the store is intact.
+    #[prost(string, repeated, tag = "1")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of objects, with their older versions.
+    #[prost(uint64, tag = "2")]
+    pub objects: u64,
+    /// Bytes of objects and parts, also of those that wait to be freed.
+    #[prost(uint64, tag = "3")]
+    pub live_bytes: u64,
+    /// Segments that are not free.
+    #[prost(uint64, tag = "4")]
+    pub used_segments: u64,
+    /// All segments.
+    #[prost(uint64, tag = "5")]
+    pub segments: u64,
+    /// What was deleted, and waits to be freed.
+    #[prost(uint64, tag = "6")]
+    pub trash: u64,
+    /// Bytes that were read from the data volumes.
+    #[prost(uint64, tag = "7")]
+    pub read_bytes: u64,
+}
+/// What an administrator sets for a bucket.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BucketSettings {
+    /// Limit of the bytes of its versions and parts; zero: none.
+    #[prost(uint64, tag = "1")]
+    pub quota_bytes: u64,
+    /// Limit of the number of its versions; zero: none.
+    #[prost(uint64, tag = "2")]
+    pub quota_objects: u64,
+    /// Whether it keeps older versions; absent: as before. False suspends versioning if it was ever enabled.
+    #[prost(bool, optional, tag = "3")]
+    pub versioning: ::core::option::Option<bool>,
+    /// Anybody may read objects whose keys they know.
+    #[prost(bool, tag = "4")]
+    pub public_read: bool,
+    /// Its versions can be locked. That needs versioning, and cannot be undone.
+    #[prost(bool, tag = "5")]
+    pub object_lock: bool,
+    /// The namespace whose claims may take it; empty: none. It cannot be changed.
+    #[prost(string, tag = "6")]
+    pub namespace: ::prost::alloc::string::String,
+}
+/// A bucket.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Bucket {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Its settings.
+    #[prost(message, optional, tag = "2")]
+    pub settings: ::core::option::Option<BucketSettings>,
+    /// Bytes of its versions and parts.
+    #[prost(uint64, tag = "3")]
+    pub used_bytes: u64,
+    /// Number of its versions, without delete markers.
+    #[prost(uint64, tag = "4")]
+    pub objects: u64,
+    /// When it was created, in milliseconds since 1970.
+    #[prost(uint64, tag = "5")]
+    pub created_ms: u64,
+}
+/// Buckets.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Buckets {
+    /// In the order of their names.
+    #[prost(message, repeated, tag = "1")]
+    pub buckets: ::prost::alloc::vec::Vec<Bucket>,
+}
+/// A bucket as it is to be. One of another namespace is refused with ALREADY_EXISTS.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutBucketRequest {
+    /// Identifier of the volume with the index.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// 3 to 63 of `a-z`, `0-9`, `.` and `-`.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Its settings.
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<BucketSettings>,
+    /// Refuse with NOT_FOUND instead of creating it.
+    #[prost(bool, tag = "4")]
+    pub must_exist: bool,
+}
+/// The bucket to delete.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteBucketRequest {
+    /// Identifier of the volume with the index.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Its name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Also delete its objects. Otherwise, and with Object Lock, one that is not empty is refused with FAILED_PRECONDITION.
+    #[prost(bool, tag = "3")]
+    pub with_objects: bool,
+    /// If present, a bucket of another namespace counts as not found.
+    #[prost(string, optional, tag = "4")]
+    pub namespace: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// It is deleted.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct S3Deletion {}
+/// An access key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AccessKey {
+    /// Its name for people: 1 to 400 of `A-Z`, `a-z`, `0-9`, `.`, `_`, `/` and `-`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// What clients take as `AWS_ACCESS_KEY_ID`; ignored in a request.
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    /// What clients take as `AWS_SECRET_ACCESS_KEY`; ignored in a request.
+    #[prost(string, tag = "3")]
+    pub secret: ::prost::alloc::string::String,
+    /// It may create buckets, and is the owner of those.
+    #[prost(bool, tag = "4")]
+    pub may_create_buckets: bool,
+    /// Its rights in other buckets, by their names. A later bucket of the same name is not included.
+    #[prost(map = "string, enumeration(BucketAccess)", tag = "5")]
+    pub buckets: ::std::collections::HashMap<::prost::alloc::string::String, i32>,
+}
+/// Access keys.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AccessKeys {
+    /// In the order of their names.
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<AccessKey>,
+}
+/// An access key as it is to be.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PutAccessKeyRequest {
+    /// Identifier of the volume with the index.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Its name and its rights.
+    #[prost(message, optional, tag = "2")]
+    pub key: ::core::option::Option<AccessKey>,
+}
+/// What an access key may do in a bucket. Each includes the former ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BucketAccess {
+    /// Read and list objects.
+    Read = 0,
+    /// Write and delete objects.
+    Write = 1,
+    /// Configure and delete the bucket, delete older versions, and bypass locks of the mode governance.
+    Owner = 2,
+}
+impl BucketAccess {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Read => "BUCKET_ACCESS_READ",
+            Self::Write => "BUCKET_ACCESS_WRITE",
+            Self::Owner => "BUCKET_ACCESS_OWNER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BUCKET_ACCESS_READ" => Some(Self::Read),
+            "BUCKET_ACCESS_WRITE" => Some(Self::Write),
+            "BUCKET_ACCESS_OWNER" => Some(Self::Owner),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod s3_stores_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// What a server of S3 does for the command line and the operator. Only for role admin. Each request names the volume with the
+    /// index of a store. A server that does not hold that now refuses with UNAVAILABLE and `NoServer`. All calls are safe to repeat.
+    #[derive(Debug, Clone)]
+    pub struct S3StoresClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl S3StoresClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> S3StoresClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> S3StoresClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            S3StoresClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the state of a store. Changes nothing.
+        pub async fn get_s3_store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::S3StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::S3StoreStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.S3Stores/GetS3Store",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.S3Stores", "GetS3Store"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces the settings. All servers have them within seconds.
+        pub async fn configure_s3_store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfigureS3StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::S3StoreStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.S3Stores/ConfigureS3Store",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.S3Stores", "ConfigureS3Store"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Compares the rows of the index with each other and with the data volumes. Changes nothing.
+        pub async fn check_s3_store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckS3StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::S3Check>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.S3Stores/CheckS3Store",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.S3Stores", "CheckS3Store"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists all buckets, or the one with the name.
+        pub async fn list_buckets(
+            &mut self,
+            request: impl tonic::IntoRequest<super::S3StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::Buckets>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.S3Stores/ListBuckets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.S3Stores", "ListBuckets"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates or changes a bucket.
+        pub async fn put_bucket(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PutBucketRequest>,
+        ) -> std::result::Result<tonic::Response<super::Bucket>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.S3Stores/PutBucket",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.S3Stores", "PutBucket"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a bucket. Refuses with NOT_FOUND if there is none.
+        pub async fn delete_bucket(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteBucketRequest>,
+        ) -> std::result::Result<tonic::Response<super::S3Deletion>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.S3Stores/DeleteBucket",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.S3Stores", "DeleteBucket"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists all access keys without their secrets, or those that begin with a name that ends with `/`. For any other name it
+        /// returns that key, with its secret.
+        pub async fn list_access_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::S3StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessKeys>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.S3Stores/ListAccessKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.S3Stores", "ListAccessKeys"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates an access key, or replaces the rights of the one with this name.
+        pub async fn put_access_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PutAccessKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessKey>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.S3Stores/PutAccessKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.S3Stores", "PutAccessKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes the access key with the name. No later request succeeds with it. Refuses with NOT_FOUND if there is none.
+        pub async fn delete_access_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::S3StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::S3Deletion>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.S3Stores/DeleteAccessKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.S3Stores", "DeleteAccessKey"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod s3_stores_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with S3StoresServer.
+    #[async_trait]
+    pub trait S3Stores: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the state of a store. Changes nothing.
+        async fn get_s3_store(
+            &self,
+            request: tonic::Request<super::S3StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::S3StoreStatus>, tonic::Status>;
+        /// Replaces the settings. All servers have them within seconds.
+        async fn configure_s3_store(
+            &self,
+            request: tonic::Request<super::ConfigureS3StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::S3StoreStatus>, tonic::Status>;
+        /// Compares the rows of the index with each other and with the data volumes. Changes nothing.
+        async fn check_s3_store(
+            &self,
+            request: tonic::Request<super::CheckS3StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::S3Check>, tonic::Status>;
+        /// Lists all buckets, or the one with the name.
+        async fn list_buckets(
+            &self,
+            request: tonic::Request<super::S3StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::Buckets>, tonic::Status>;
+        /// Creates or changes a bucket.
+        async fn put_bucket(
+            &self,
+            request: tonic::Request<super::PutBucketRequest>,
+        ) -> std::result::Result<tonic::Response<super::Bucket>, tonic::Status>;
+        /// Deletes a bucket. Refuses with NOT_FOUND if there is none.
+        async fn delete_bucket(
+            &self,
+            request: tonic::Request<super::DeleteBucketRequest>,
+        ) -> std::result::Result<tonic::Response<super::S3Deletion>, tonic::Status>;
+        /// Lists all access keys without their secrets, or those that begin with a name that ends with `/`. For any other name it
+        /// returns that key, with its secret.
+        async fn list_access_keys(
+            &self,
+            request: tonic::Request<super::S3StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessKeys>, tonic::Status>;
+        /// Creates an access key, or replaces the rights of the one with this name.
+        async fn put_access_key(
+            &self,
+            request: tonic::Request<super::PutAccessKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessKey>, tonic::Status>;
+        /// Deletes the access key with the name. No later request succeeds with it. Refuses with NOT_FOUND if there is none.
+        async fn delete_access_key(
+            &self,
+            request: tonic::Request<super::S3StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::S3Deletion>, tonic::Status>;
+    }
+    /// What a server of S3 does for the command line and the operator. Only for role admin. Each request names the volume with the
+    /// index of a store. A server that does not hold that now refuses with UNAVAILABLE and `NoServer`. All calls are safe to repeat.
+    #[derive(Debug)]
+    pub struct S3StoresServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> S3StoresServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for S3StoresServer<T>
+    where
+        T: S3Stores,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.S3Stores/GetS3Store" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetS3StoreSvc<T: S3Stores>(pub Arc<T>);
+                    impl<T: S3Stores> tonic::server::UnaryService<super::S3StoreRequest>
+                    for GetS3StoreSvc<T> {
+                        type Response = super::S3StoreStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::S3StoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as S3Stores>::get_s3_store(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetS3StoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.S3Stores/ConfigureS3Store" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfigureS3StoreSvc<T: S3Stores>(pub Arc<T>);
+                    impl<
+                        T: S3Stores,
+                    > tonic::server::UnaryService<super::ConfigureS3StoreRequest>
+                    for ConfigureS3StoreSvc<T> {
+                        type Response = super::S3StoreStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfigureS3StoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as S3Stores>::configure_s3_store(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfigureS3StoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.S3Stores/CheckS3Store" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckS3StoreSvc<T: S3Stores>(pub Arc<T>);
+                    impl<
+                        T: S3Stores,
+                    > tonic::server::UnaryService<super::CheckS3StoreRequest>
+                    for CheckS3StoreSvc<T> {
+                        type Response = super::S3Check;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckS3StoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as S3Stores>::check_s3_store(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckS3StoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.S3Stores/ListBuckets" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListBucketsSvc<T: S3Stores>(pub Arc<T>);
+                    impl<T: S3Stores> tonic::server::UnaryService<super::S3StoreRequest>
+                    for ListBucketsSvc<T> {
+                        type Response = super::Buckets;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::S3StoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as S3Stores>::list_buckets(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListBucketsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.S3Stores/PutBucket" => {
+                    #[allow(non_camel_case_types)]
+                    struct PutBucketSvc<T: S3Stores>(pub Arc<T>);
+                    impl<
+                        T: S3Stores,
+                    > tonic::server::UnaryService<super::PutBucketRequest>
+                    for PutBucketSvc<T> {
+                        type Response = super::Bucket;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PutBucketRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as S3Stores>::put_bucket(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PutBucketSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.S3Stores/DeleteBucket" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteBucketSvc<T: S3Stores>(pub Arc<T>);
+                    impl<
+                        T: S3Stores,
+                    > tonic::server::UnaryService<super::DeleteBucketRequest>
+                    for DeleteBucketSvc<T> {
+                        type Response = super::S3Deletion;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteBucketRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as S3Stores>::delete_bucket(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteBucketSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.S3Stores/ListAccessKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListAccessKeysSvc<T: S3Stores>(pub Arc<T>);
+                    impl<T: S3Stores> tonic::server::UnaryService<super::S3StoreRequest>
+                    for ListAccessKeysSvc<T> {
+                        type Response = super::AccessKeys;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::S3StoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as S3Stores>::list_access_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListAccessKeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.S3Stores/PutAccessKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct PutAccessKeySvc<T: S3Stores>(pub Arc<T>);
+                    impl<
+                        T: S3Stores,
+                    > tonic::server::UnaryService<super::PutAccessKeyRequest>
+                    for PutAccessKeySvc<T> {
+                        type Response = super::AccessKey;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PutAccessKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as S3Stores>::put_access_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PutAccessKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.S3Stores/DeleteAccessKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteAccessKeySvc<T: S3Stores>(pub Arc<T>);
+                    impl<T: S3Stores> tonic::server::UnaryService<super::S3StoreRequest>
+                    for DeleteAccessKeySvc<T> {
+                        type Response = super::S3Deletion;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::S3StoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as S3Stores>::delete_access_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteAccessKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for S3StoresServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.S3Stores";
+    impl<T> tonic::server::NamedService for S3StoresServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod s3_servers_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// What the servers of S3 do for each other. Only for role service, of the same pool.
+    #[derive(Debug, Clone)]
+    pub struct S3ServersClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl S3ServersClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> S3ServersClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> S3ServersClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            S3ServersClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// A call to the holder of a volume. UNAVAILABLE: this server does not hold it now, and the fate of the call is unknown.
+        pub async fn call(
+            &mut self,
+            request: impl tonic::IntoRequest<super::S3Message>,
+        ) -> std::result::Result<tonic::Response<super::S3Message>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.S3Servers/Call",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.S3Servers", "Call"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod s3_servers_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with S3ServersServer.
+    #[async_trait]
+    pub trait S3Servers: std::marker::Send + std::marker::Sync + 'static {
+        /// A call to the holder of a volume. UNAVAILABLE: this server does not hold it now, and the fate of the call is unknown.
+        async fn call(
+            &self,
+            request: tonic::Request<super::S3Message>,
+        ) -> std::result::Result<tonic::Response<super::S3Message>, tonic::Status>;
+    }
+    /// What the servers of S3 do for each other. Only for role service, of the same pool.
+    #[derive(Debug)]
+    pub struct S3ServersServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> S3ServersServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for S3ServersServer<T>
+    where
+        T: S3Servers,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.S3Servers/Call" => {
+                    #[allow(non_camel_case_types)]
+                    struct CallSvc<T: S3Servers>(pub Arc<T>);
+                    impl<T: S3Servers> tonic::server::UnaryService<super::S3Message>
+                    for CallSvc<T> {
+                        type Response = super::S3Message;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::S3Message>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as S3Servers>::call(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CallSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for S3ServersServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.S3Servers";
+    impl<T> tonic::server::NamedService for S3ServersServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
     "holdfast/v1/common.proto",
     "holdfast/v1/node.proto",
     "holdfast/v1/cluster.proto",
@@ -12,6 +12,7 @@ const FILES: [&str; 10] = [
     "holdfast/v1/pool.proto",
     "holdfast/v1/share.proto",
     "holdfast/v1/keyspace.proto",
+    "holdfast/v1/s3.proto",
     "kms/v2/api.proto",
 ];
 const GENERATED: [&str; 2] = ["holdfast.v1.rs", "v2.rs"];
@@ -22,6 +23,7 @@ fn generate(root: &Path, out: &Path) {
         .build_client(true)
         .build_server(true)
         .bytes(".holdfast.v1.ReadSnapshotResponse.data")
+        .bytes(".holdfast.v1.S3Message")
         .emit_rerun_if_changed(false)
         .out_dir(out)
         .compile_fds(descriptors)

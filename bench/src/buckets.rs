@@ -1,0 +1,291 @@
+//! `--buckets`: an S3 store with three replicas and three servers, beside three nodes of Garage and a bare volume. All have the
+//! same disk. Both stores have the same client, without TLS, which spreads its requests over all three endpoints.
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use bytes::Bytes;
+use futures::future::try_join_all;
+use holdfast_testkit_cluster::{Cluster, wait_for};
+use holdfast_testkit_random::Prng;
+use holdfast_testkit_s3::{Client, repeated};
+use tokio::runtime::Runtime;
+
+use crate::fio;
+use crate::garage::Garage;
+use crate::jobs::JOBS;
+use crate::processes::peak_mib;
+use crate::report::Must;
+use crate::turns::{Options, in_turn};
+use crate::volume::{Access, Volume, start_cluster};
+
+const STORE: &str = "default";
+const SERVE: [&str; 3] = ["--serve", "s3", "--sparse"];
+const MIB: usize = 1 << 20;
+const SMALL_BYTES: usize = 4096;
+/// The small objects that are read.
+const READ_KEYS: usize = 2000;
+const LISTED_KEYS: usize = 100_000;
+const PART_MIB: usize = 8;
+const CACHED_MIB: usize = 128;
+const VOLUME_MIB: u64 = 256;
+/// For a server without a cache: its buffers, its index and its connections.
+const SERVER_MIB_MAX: f64 = 1024.0;
+
+struct Bench<'a> {
+    options: &'a Options<'a>,
+    runtime: Runtime,
+    /// That of the store, and that of Garage.
+    clients: [Client; 2],
+    volume: Volume,
+    random: RefCell<Prng>,
+}
+
+/// `size_mib`: of the large object.
+pub fn run(options: &Options<'_>, size_mib: u64) -> Result<()> {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+    match options.only {
+        "memory" => memory(options, &runtime()?),
+        "million" => million(options, &runtime()?),
+        "" => {
+            compare(options, runtime()?, size_mib as usize)?;
+            memory(options, &runtime()?)?;
+            million(options, &runtime()?)
+        }
+        _ => compare(options, runtime()?, size_mib as usize),
+    }
+}
+
+fn compare(options: &Options<'_>, runtime: Runtime, size_mib: usize) -> Result<()> {
+    fio::require(&["fio", "garage"])?;
+    let ((mut cluster, client), garage) = (start_store(options, &runtime)?, Garage::start(options.dir)?);
+    wait_for("Garage creates a bucket", || runtime.block_on(garage.client.put("bench", "")))?;
+    let volume = Volume::start("volume", Access::Socket, options.dir, options.holdfast, VOLUME_MIB)?;
+    fio::fill(&volume, options.dir, VOLUME_MIB)?;
+    let bench = Bench {
+        options,
+        runtime,
+        clients: [client, garage.client.clone()],
+        volume,
+        random: RefCell::new(Prng::new(1)),
+    };
+    println!(
+        "{:36}{:>9}{:>9}{:>7}  {:22}{:>9}{:>7}  MUST",
+        "WORK", "STORE", "GARAGE", "RATIO", "MUST", "VOLUME", "RATIO"
+    );
+    bench.small_objects()?;
+    bench.large_objects(size_mib)?;
+    let work = "LIST keys/s";
+    bench.prepare(work, async |client| fill(client, "listed", 0..LISTED_KEYS, 0).await)?;
+    bench.row(work, 1.5, None, async |client| Ok(list(client, "listed").await? as f64))?;
+
+    cluster.environment.clear();
+    cluster.restart(&SERVE)?;
+    connect(&cluster)?;
+    let work = "GET MiB/s, 128 MiB, cached";
+    bench.prepare(work, async |client| {
+        client.upload("bench/cached", &bench.parts(CACHED_MIB)).await?;
+        client.download("bench/cached").await.map(drop)
+    })?;
+    bench.row(work, 3.0, None, async |client| Ok(client.download("bench/cached").await? as f64 / MIB as f64))
+}
+
+impl Bench<'_> {
+    fn small_objects(&self) -> Result<()> {
+        let (length, written) = (self.options.length, Cell::new(0));
+        let put = async |client: &Client, _| {
+            let data = self.random.borrow_mut().bytes(SMALL_BYTES);
+            client.put(&key("written", written.replace(written.get() + 1)), data).await.map(drop)
+        };
+        self.row("PUT/s, 4 KiB, 1 client", 1.0, Some((0, 0.25)), async |client| repeat(client, 1, length, put).await)?;
+        self.row("PUT/s, 4 KiB, 32 clients", 4.0, Some((1, 0.25)), async |client| {
+            repeat(client, 32, length, put).await
+        })?;
+        let work = "GET/s, 4 KiB, 32 clients, no cache";
+        self.prepare(work, async |client| fill(client, "read", 0..READ_KEYS, SMALL_BYTES).await)?;
+        let get = async |client: &Client, number| client.get(&key("read", number % READ_KEYS)).await.map(drop);
+        self.row(work, 1.0, Some((3, 0.14)), async |client| repeat(client, 32, length, get).await)
+    }
+
+    fn large_objects(&self, size_mib: usize) -> Result<()> {
+        let work = format!("PUT MiB/s, {size_mib} MiB in parts");
+        let put =
+            async |client: &Client| client.upload("bench/large", &self.parts(size_mib)).await.map(|()| size_mib as f64);
+        self.row(&work, 0.8, Some((4, 0.45)), put)?;
+        let reading = format!("GET MiB/s, {size_mib} MiB, no cache");
+        if !work.contains(self.options.only) {
+            self.prepare(&reading, async |client| put(client).await.map(drop))?;
+        }
+        self.row(&reading, 1.0, Some((5, 0.2)), async |client| {
+            Ok(client.download("bench/large").await? as f64 / MIB as f64)
+        })
+    }
+
+    /// They overlap in memory, and no two blocks are equal, since Garage would store those once.
+    fn parts(&self, size_mib: usize) -> Vec<Bytes> {
+        let noise = Bytes::from(self.random.borrow_mut().bytes((PART_MIB + 1) * MIB));
+        (0..size_mib / PART_MIB).map(|part| noise.slice(part..part + PART_MIB * MIB)).collect()
+    }
+
+    fn prepare(&self, work: &str, preparation: impl AsyncFn(&Client) -> Result<()>) -> Result<()> {
+        let clients = self.clients.iter().filter(|_| work.contains(self.options.only));
+        clients.into_iter().try_for_each(|client| self.runtime.block_on(preparation(client)))
+    }
+
+    /// `measure` returns how much it has done. `of_volume`: the number of the job that matches it, and the least ratio to that.
+    fn row(
+        &self,
+        work: &str,
+        must: f64,
+        of_volume: Option<(usize, f64)>,
+        measure: impl AsyncFn(&Client) -> Result<f64>,
+    ) -> Result<()> {
+        let Options { dir, turns, length, only, .. } = *self.options;
+        if !work.contains(only) {
+            return Ok(());
+        }
+        let run = |target: &usize| match (self.clients.get(*target), of_volume) {
+            (Some(client), _) => self.runtime.block_on(per_second(measure(client))),
+            (None, Some((job, _))) => Ok(fio::run(&self.volume, &JOBS[job], dir, VOLUME_MIB, length)?.rate),
+            (None, None) => Ok(0.0),
+        };
+        let rates = in_turn(&[0, 1, 2], turns, run, |rate| *rate)?;
+        let (own, garage, volume) = (rates[0], rates[1], rates[2]);
+        let beside_volume = of_volume
+            .map(|(_, must)| format!("{volume:9.0}{:7.2}  {}", own / volume, Must::AtLeast(must).judge(own / volume)));
+        let verdict = Must::AtLeast(must).judge(own / garage);
+        println!(
+            "{work:36}{own:9.0}{garage:9.0}{:7.2}  {verdict:22}{}",
+            own / garage,
+            beside_volume.unwrap_or_default()
+        );
+        Ok(())
+    }
+}
+
+/// The peaks of all servers, with all requests at one gateway.
+fn memory(options: &Options<'_>, runtime: &Runtime) -> Result<()> {
+    let ((cluster, client), data) = (start_store(options, runtime)?, Bytes::from(Prng::new(2).bytes(MIB)));
+    let put = async |number: usize, mib: usize| {
+        let (request, length) = (format!("PUT /bench/{number}"), (mib * MIB).to_string());
+        client.send(&request, &[("content-length", &length)], repeated(&data, mib, true)).await?.success()
+    };
+    let report = |work: &str| {
+        let peaks =
+            cluster.processes("serve").into_iter().map(|server| peak_mib(server.pid)).collect::<Result<Vec<_>>>()?;
+        let peak = peaks.into_iter().fold(0.0, f64::max);
+        println!("Peak memory of a server after {work}: {peak:.0} MiB; {}", Must::AtMost(SERVER_MIB_MAX).judge(peak));
+        anyhow::Ok(())
+    };
+    runtime.block_on(put(0, 5 << 10))?;
+    ensure!(runtime.block_on(client.download("bench/0"))? == 5 << 30, "the object has another size");
+    report("one PUT and one GET of 5 GiB")?;
+    runtime.block_on(try_join_all((1..=1000).map(|number| put(number, 2))))?;
+    report("1,000 uploads of 2 MiB at once")
+}
+
+/// Objects have one byte, so that the disk needs room only for the index.
+fn million(options: &Options<'_>, runtime: &Runtime) -> Result<()> {
+    let ((_cluster, client), random) = (start_store(options, runtime)?, RefCell::new(Prng::new(3)));
+    let measure = |keys: Range<usize>| {
+        runtime.block_on(fill(&client, "many", keys.clone(), 1))?;
+        let some_key = || key("many", random.borrow_mut().index(keys.end));
+        let request = async |work: usize, client: &Client| match work {
+            0 => client.put(&some_key(), "a").await.map(drop),
+            1 => client.get(&some_key()).await.map(drop),
+            _ => client
+                .get(&format!("bench?list-type=2&start-after={}", some_key().replace("bench/", "")))
+                .await
+                .map(drop),
+        };
+        let run = |work: &usize| {
+            runtime.block_on(per_second(repeat(&client, 1, options.length, async |client, _| {
+                request(*work, client).await
+            })))
+        };
+        in_turn(&[0, 1, 2], options.turns, run, |rate| *rate)
+    };
+    let (few, many) = (measure(0..LISTED_KEYS)?, measure(LISTED_KEYS..10 * LISTED_KEYS)?);
+    for ((work, few), many) in ["PUT", "GET", "page of a listing"].iter().zip(few).zip(many) {
+        let (few, many) = (1000.0 / few, 1000.0 / many);
+        println!(
+            "A {work}: {few:.2} ms with 100,000 objects, {many:.2} ms with 1,000,000; {:.2}, {}",
+            many / few,
+            Must::AtMost(1.5).judge(many / few)
+        );
+    }
+    Ok(())
+}
+
+/// Without a cache, and with the bucket `bench`.
+fn start_store(options: &Options<'_>, runtime: &Runtime) -> Result<(Cluster, Client)> {
+    let mut cluster = start_cluster(options.dir, options.holdfast, 64 << 10, &SERVE)?;
+    cluster.environment.push(("HOLDFAST_S3_CACHE", "0"));
+    cluster.restart(&SERVE)?;
+    let client = connect(&cluster)?;
+    runtime.block_on(client.put("bench", ""))?;
+    Ok((cluster, client))
+}
+
+fn connect(cluster: &Cluster) -> Result<Client> {
+    wait_for("all three endpoints serve", || {
+        let ((urls, _), [id, secret, _]) = (cluster.s3_store(STORE)?, cluster.s3_key(STORE, "admin")?);
+        ensure!(urls.len() == 3, "only {urls:?} do");
+        Client::new(urls, &id, &secret, "")
+    })
+}
+
+/// Consecutive numbers are far apart in the order of the keys.
+fn key(prefix: &str, number: usize) -> String {
+    format!("bench/{prefix}-{:08x}", (number as u32).wrapping_mul(0x9e37_79b1))
+}
+
+async fn per_second(work: impl Future<Output = Result<f64>>) -> Result<f64> {
+    let started = Instant::now();
+    Ok(work.await? / started.elapsed().as_secs_f64())
+}
+
+/// Each client has one request under way. Returns the number of requests.
+async fn repeat(
+    all: &Client,
+    clients: usize,
+    length: Duration,
+    request: impl AsyncFn(&Client, usize) -> Result<()>,
+) -> Result<f64> {
+    let (requests, started) = (Cell::new(0), Instant::now());
+    let client = async |number| {
+        let client = all.at(number);
+        while started.elapsed() < length {
+            request(&client, requests.replace(requests.get() + 1)).await?;
+        }
+        anyhow::Ok(())
+    };
+    try_join_all((0..clients).map(client)).await.map(|_| requests.get() as f64)
+}
+
+async fn fill(all: &Client, prefix: &str, numbers: Range<usize>, bytes: usize) -> Result<()> {
+    let numbers = RefCell::new(numbers);
+    let next = || numbers.borrow_mut().next();
+    let writer = async |endpoint| {
+        let client = all.at(endpoint);
+        while let Some(number) = next() {
+            client.put(&key(prefix, number), Prng::new(number as u64).bytes(bytes)).await?;
+        }
+        anyhow::Ok(())
+    };
+    try_join_all((0..64).map(writer)).await.map(drop)
+}
+
+/// Returns the number of keys.
+async fn list(client: &Client, prefix: &str) -> Result<usize> {
+    let (mut count, mut after) = (0, prefix.to_owned());
+    loop {
+        let request = format!("GET /bench?list-type=2&prefix={prefix}&start-after={after}");
+        let mut keys = client.send(&request, &[], "").await?.success()?.values("Key");
+        count += keys.len();
+        let Some(last) = keys.pop() else { return Ok(count) };
+        after = last;
+    }
+}

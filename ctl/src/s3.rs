@@ -1,0 +1,132 @@
+//! `holdfast s3 …`.
+
+mod buckets;
+mod keys;
+mod printing;
+mod store;
+mod volumes;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use holdfast_types::s3::STORE_BYTES;
+use holdfast_wire_api::v1;
+
+use self::store::Store;
+use crate::args::{ClusterOptions, CreateStore, S3, StoreSettings};
+use crate::client::{self, Cluster, block_on};
+use crate::output::print_line;
+use crate::{service, show, snapshot, volume};
+
+const SIZE_DEFAULT: u64 = 1 << 30;
+const FIRST_NAME: &str = "default";
+const FIRST_PORT: u16 = 9000;
+const FIRST_KEY: &str = "admin";
+
+pub fn run(cluster: ClusterOptions, verb: S3) -> Result<()> {
+    let cluster = &client::open(cluster)?;
+    let store = |name: &str| Store { cluster, name: name.to_owned() };
+    match verb {
+        S3::Create(options) => {
+            printing::print_store(&block_on(create(&store(&options.name), &options))?, options.format)
+        }
+        S3::List(format) => printing::print_stores(&block_on(list(cluster))?, format),
+        S3::Get { store: name, format } => printing::print_store(&block_on(store(&name).describe())?, format),
+        S3::Set { store: name, size, settings, keys, format } => {
+            if let Some(size) = size {
+                block_on(volumes::grow(&store(&name), size, &keys))?;
+            }
+            printing::print_store(&block_on(configure(&store(&name), &settings))?, format)
+        }
+        S3::Check { store: name, data, format } => {
+            let check =
+                block_on(store(&name).served(async |index| cluster.client().check_s3_store(index, data).await))?;
+            printing::print_check(&check, format)?;
+            ensure!(
+                check.problems.is_empty(),
+                "the store {name} is damaged: restore what is named above from a backup"
+            );
+            Ok(())
+        }
+        S3::Snapshot { store: name, name: snapshot, format } => {
+            let volumes = block_on(store(&name).volumes())?.into_iter().map(|volume| volume.volume_id).collect();
+            snapshot::create_group(cluster, v1::CreateGroupSnapshotRequest { volumes, name: snapshot }, format)
+        }
+        S3::Delete { store: name, force, format } => {
+            volume::print_deletion(block_on(volumes::delete(&store(&name), force))?, format)
+        }
+        S3::Bucket(verb) => buckets::run(cluster, verb),
+        S3::Key(verb) => keys::run(cluster, verb),
+        S3::Presign { store: name, object, key, put, expires, endpoint } => {
+            let method = if put { "PUT" } else { "GET" };
+            print_line!("{}", block_on(keys::presign(&store(&name), &key, (method, &object), expires, endpoint))?);
+            Ok(())
+        }
+    }
+}
+
+/// For `dev up`: creates a first store once, and returns the file with its exports. It takes about a third of a disk.
+pub async fn provide_first(cluster: &Cluster, dir: &Path, disk_bytes: u64) -> Result<PathBuf> {
+    let (path, store) = (dir.join("s3.env"), Store { cluster, name: FIRST_NAME.into() });
+    if !path.exists() {
+        let options = CreateStore {
+            name: FIRST_NAME.into(),
+            size: Some((disk_bytes / 4).clamp(*STORE_BYTES.start(), *STORE_BYTES.end())),
+            from_snapshot: None,
+            from_volumes: Vec::new(),
+            replicas: cluster.api().len().min(3) as u32,
+            index_replicas: None,
+            port: Some(FIRST_PORT),
+            // Its servers listen only on loopback.
+            settings: StoreSettings { plain_http: Some(true), ..StoreSettings::default() },
+            encrypt: false,
+            keys: Default::default(),
+            format: Default::default(),
+        };
+        create(&store, &options).await?;
+        let key = v1::AccessKey { name: FIRST_KEY.into(), may_create_buckets: true, ..Default::default() };
+        let exports = keys::exports(&store, &keys::put(&store, key).await?, Some(&dir.join("s3-ca.crt"))).await?;
+        holdfast_wire_transport::pki::write(&path, &keys::for_shell(&exports), 0o600)?;
+    }
+    Ok(path)
+}
+
+/// It can be repeated, like the creation of a volume.
+async fn create(store: &Store<'_>, options: &CreateStore) -> Result<store::Description> {
+    volumes::create(store, options).await?;
+    let configured = configure(store, &options.settings).await;
+    configured.with_context(|| {
+        format!("the store {} was created, but is not set up; repeat this command, or delete it", store.name)
+    })
+}
+
+async fn configure(store: &Store<'_>, changes: &StoreSettings) -> Result<store::Description> {
+    let former = store.status().await?.settings.unwrap_or_default();
+    let settings = v1::S3Settings {
+        plain_http: changes.plain_http.unwrap_or(former.plain_http),
+        names: changes.server_name.as_deref().map_or_else(|| former.names.clone(), service::server_names),
+        domain: changes.domain.as_deref().unwrap_or(&former.domain).trim().to_owned(),
+        day_seconds: changes.day_seconds.unwrap_or(former.day_seconds),
+        ..former.clone()
+    };
+    if settings != former {
+        let settings = &Some(settings);
+        store
+            .call(|mut server, volume_id| async move {
+                server.configure_s3_store(v1::ConfigureS3StoreRequest { volume_id, settings: settings.clone() }).await
+            })
+            .await?;
+    }
+    store.wait_for_volumes().await?;
+    store.describe().await
+}
+
+async fn list(cluster: &Cluster) -> Result<Vec<store::Description>> {
+    let volumes = show::all_volumes(cluster).await?;
+    let mut names: Vec<_> = volumes.iter().filter_map(|volume| Some(volume.s3_part()?.0)).collect();
+    names.sort_unstable();
+    names.dedup();
+    let descriptions =
+        names.into_iter().map(|name| Store { cluster, name: name.to_owned() }.describe_at_once(volumes.clone()));
+    Ok(futures::future::join_all(descriptions).await)
+}

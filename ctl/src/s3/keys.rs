@@ -1,0 +1,137 @@
+//! `holdfast s3 key …` and `holdfast s3 presign`.
+
+use std::path::Path;
+use std::time::SystemTime;
+
+use anyhow::{Context, Result, ensure};
+use holdfast_s3_signature::{Claim, Head, percent_encode};
+use holdfast_types::s3::REGION;
+use holdfast_wire_api::v1;
+use holdfast_wire_transport::pki;
+use serde_json::json;
+
+use super::printing::print_keys;
+use super::store::Store;
+use crate::args::{Access, Format, S3Key};
+use crate::client::{Cluster, block_on};
+use crate::output::{print_json, print_result, print_text};
+use crate::service;
+
+/// Variables of the environment, with their values.
+type Exports = Vec<(&'static str, String)>;
+
+pub fn run(cluster: &Cluster, verb: S3Key) -> Result<()> {
+    let store = |name| Store { cluster, name };
+    match verb {
+        S3Key::Create { store: of, name, create_buckets, ca_file, format } => {
+            let store = store(of);
+            let is_free = block_on(list(&store, &name))?.iter().all(|key| key.name != name);
+            ensure!(is_free, "the key {name} exists already: `holdfast s3 key get` prints its exports");
+            let key = block_on(put(
+                &store,
+                v1::AccessKey { name, may_create_buckets: create_buckets, ..Default::default() },
+            ))?;
+            print_exports(&block_on(exports(&store, &key, ca_file.as_deref()))?, format)
+        }
+        S3Key::Get { store: of, name, ca_file, format } => {
+            let store = store(of);
+            print_exports(&block_on(exports(&store, &block_on(get(&store, &name))?, ca_file.as_deref()))?, format)
+        }
+        S3Key::List { store: of, format } => print_keys(&block_on(list(&store(of), ""))?, format),
+        S3Key::Allow { store: of, name, bucket, access, format } => {
+            let store = store(of);
+            let mut key = block_on(get(&store, &name))?;
+            match access {
+                Access::None => key.buckets.remove(&bucket),
+                Access::Read => key.buckets.insert(bucket, v1::BucketAccess::Read.into()),
+                Access::Write => key.buckets.insert(bucket, v1::BucketAccess::Write.into()),
+                Access::Owner => key.buckets.insert(bucket, v1::BucketAccess::Owner.into()),
+            };
+            print_keys(&[block_on(put(&store, key))?], format)
+        }
+        S3Key::Delete { store: of, name, format } => {
+            let name = &name;
+            block_on(store(of).call(|mut server, volume_id| async move {
+                server.delete_access_key(v1::S3StoreRequest { volume_id, name: name.clone() }).await
+            }))?;
+            print_result(format, "deleted", &json!({ "deleted": name }))
+        }
+    }
+}
+
+pub async fn put(store: &Store<'_>, key: v1::AccessKey) -> Result<v1::AccessKey> {
+    let key = &Some(key);
+    store
+        .call(|mut server, volume_id| async move {
+            server.put_access_key(v1::PutAccessKeyRequest { volume_id, key: key.clone() }).await
+        })
+        .await
+}
+
+pub async fn exports(store: &Store<'_>, key: &v1::AccessKey, ca_file: Option<&Path>) -> Result<Exports> {
+    let status = store.status().await?;
+    let mut exports = vec![
+        ("AWS_ACCESS_KEY_ID", key.id.clone()),
+        ("AWS_SECRET_ACCESS_KEY", key.secret.clone()),
+        ("AWS_ENDPOINT_URL", status.urls.first().cloned().unwrap_or_default()),
+        ("AWS_REGION", REGION.into()),
+        ("AWS_DEFAULT_REGION", REGION.into()),
+    ];
+    if let Some(path) = ca_file {
+        pki::write(path, &status.authority, 0o644)?;
+        exports
+            .push(("AWS_CA_BUNDLE", path.canonicalize()?.to_str().context("--ca-file: its path is not UTF-8")?.into()));
+    }
+    Ok(exports)
+}
+
+pub fn for_shell(exports: &Exports) -> String {
+    exports.iter().map(|(variable, value)| service::export(variable, value)).collect()
+}
+
+/// `object`: `BUCKET/KEY`.
+pub async fn presign(
+    store: &Store<'_>,
+    key: &str,
+    (method, object): (&str, &str),
+    seconds: u32,
+    endpoint: Option<String>,
+) -> Result<String> {
+    let object = object.strip_prefix("s3://").unwrap_or(object);
+    let is_object = object.split_once('/').is_some_and(|(bucket, key)| !bucket.is_empty() && !key.is_empty());
+    ensure!(is_object, "{object:?} is not BUCKET/KEY");
+    let (key, own_endpoint) = (get(store, key).await?, store.status().await?.urls.into_iter().next());
+    let endpoint = endpoint.or(own_endpoint).unwrap_or_default().trim_end_matches('/').to_ascii_lowercase();
+    let (scheme, host) = endpoint.split_once("://").unwrap_or_default();
+    ensure!(
+        ["http", "https"].contains(&scheme) && !host.contains('/'),
+        "--endpoint: a URL without a path is expected, such as https://s3.example.com"
+    );
+    // Clients leave the usual port out of the header.
+    let host = host.strip_suffix(if scheme == "http" { ":80" } else { ":443" }).unwrap_or(host);
+    let (path, now) = (format!("/{}", percent_encode(object)), SystemTime::UNIX_EPOCH.elapsed()?.as_millis() as u64);
+    let head = Head { method, path: &path, query: &[], headers: vec![("host", host.as_bytes())] };
+    Ok(format!("{scheme}://{host}{path}?{}", Claim::presign(&head, (&key.id, &key.secret), now, seconds)))
+}
+
+async fn list(store: &Store<'_>, name: &str) -> Result<Vec<v1::AccessKey>> {
+    let listing = store.call(|mut server, volume_id| async move {
+        server.list_access_keys(v1::S3StoreRequest { volume_id, name: name.into() }).await
+    });
+    Ok(listing.await?.keys)
+}
+
+async fn get(store: &Store<'_>, name: &str) -> Result<v1::AccessKey> {
+    let key = list(store, name).await?.into_iter().find(|key| key.name == name);
+    key.with_context(|| {
+        format!("the store has no key {name}; `holdfast s3 key list {}` shows those that exist", store.name)
+    })
+}
+
+fn print_exports(exports: &Exports, format: Format) -> Result<()> {
+    if format.json {
+        return print_json(&exports.iter().map(|(variable, value)| (*variable, value.as_str())).collect());
+    }
+    print_text(format_args!("{}", for_shell(exports)));
+    Ok(())
+}

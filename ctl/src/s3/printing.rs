@@ -1,0 +1,184 @@
+//! Prints stores, buckets, keys and checks.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use holdfast_types::service::port_of;
+use holdfast_types::units::format_size;
+use holdfast_wire_api::v1;
+use serde_json::{Value, json};
+
+use super::store::{Description, is_index};
+use crate::args::Format;
+use crate::output::{print_json, print_line, print_table};
+
+pub fn print_stores(stores: &[Description], format: Format) -> Result<()> {
+    if format.json {
+        return print_json(&stores.iter().map(store_json).collect());
+    }
+    let row = |store: &Description| {
+        let known = |value: fn(&v1::S3StoreStatus) -> String| store.status.as_ref().map_or("-".to_owned(), value);
+        vec![
+            store.name.clone(),
+            known(|status| format_size(status.size_bytes)),
+            known(|status| format_size(status.used_bytes)),
+            known(|status| status.buckets.to_string()),
+            port(store).map_or("-".to_owned(), |port| port.to_string()),
+            state(store),
+        ]
+    };
+    print_table(&["NAME", "SIZE", "USED", "BUCKETS", "PORT", "STATE"], &stores.iter().map(row).collect::<Vec<_>>());
+    Ok(())
+}
+
+pub fn print_store(store: &Description, format: Format) -> Result<()> {
+    if format.json {
+        return print_json(&store_json(store));
+    }
+    print_stores(std::slice::from_ref(store), format)?;
+    let Ok(status) = &store.status else { return Ok(()) };
+    let settings = status.settings.clone().unwrap_or_default();
+    print_line!("\nendpoints:  {}", status.urls.join(","));
+    print_line!("tls:        {}", if settings.plain_http { "optional" } else { "required" });
+    if !settings.domain.is_empty() {
+        print_line!("domain:     {}", settings.domain);
+    }
+    print_line!("index:      {} of {}\n", format_size(status.index_bytes), format_size(status.index_quota_bytes));
+    let row = |volume: &v1::Volume| {
+        let content = if is_index(volume) { "index" } else { "data" };
+        vec![
+            volume.name.clone(),
+            content.into(),
+            format_size(volume.size_bytes),
+            volume.server().unwrap_or_else(|_| "-".into()),
+        ]
+    };
+    print_table(&["VOLUME", "CONTENT", "SIZE", "HOLDER"], &store.volumes.iter().map(row).collect::<Vec<_>>());
+    Ok(())
+}
+
+pub fn print_check(check: &v1::S3Check, format: Format) -> Result<()> {
+    if format.json {
+        return print_json(&json!({
+            "problems": check.problems,
+            "objects": check.objects,
+            "liveBytes": check.live_bytes,
+            "usedSegments": check.used_segments,
+            "segments": check.segments,
+            "trash": check.trash,
+            "readBytes": check.read_bytes,
+        }));
+    }
+    print_line!("objects:    {}, with older versions", check.objects);
+    print_line!(
+        "data:       {} in {} of {} segments",
+        format_size(check.live_bytes),
+        check.used_segments,
+        check.segments
+    );
+    print_line!("trash:      {} entries wait to be freed", check.trash);
+    if check.read_bytes > 0 {
+        print_line!("read:       {}", format_size(check.read_bytes));
+    }
+    print_line!(
+        "problems:   {}",
+        if check.problems.is_empty() { "none".to_owned() } else { check.problems.join("\n            ") }
+    );
+    Ok(())
+}
+
+pub fn print_buckets(buckets: &[v1::Bucket], format: Format) -> Result<()> {
+    let versioning = |settings: &v1::BucketSettings| {
+        settings.versioning.map_or("off", |is_on| if is_on { "enabled" } else { "suspended" })
+    };
+    let buckets = buckets.iter().map(|bucket| (bucket, bucket.settings.clone().unwrap_or_default()));
+    if format.json {
+        let as_json = |(bucket, settings): (&v1::Bucket, v1::BucketSettings)| {
+            json!({
+                "name": bucket.name,
+                "usedBytes": bucket.used_bytes,
+                "objects": bucket.objects,
+                "quotaBytes": settings.quota_bytes,
+                "quotaObjects": settings.quota_objects,
+                "versioning": versioning(&settings),
+                "objectLock": settings.object_lock,
+                "publicRead": settings.public_read,
+                "namespace": settings.namespace,
+            })
+        };
+        return print_json(&buckets.map(as_json).collect());
+    }
+    let row = |(bucket, settings): (&v1::Bucket, v1::BucketSettings)| {
+        let of = |used, quota, show: fn(u64) -> String| {
+            if quota == 0 { show(used) } else { format!("{} of {}", show(used), show(quota)) }
+        };
+        vec![
+            bucket.name.clone(),
+            of(bucket.used_bytes, settings.quota_bytes, format_size),
+            of(bucket.objects, settings.quota_objects, |count| count.to_string()),
+            if settings.object_lock { "with lock" } else { versioning(&settings) }.to_owned(),
+            if settings.public_read { "yes" } else { "no" }.to_owned(),
+            Some(settings.namespace).filter(|namespace| !namespace.is_empty()).unwrap_or_else(|| "-".into()),
+        ]
+    };
+    print_table(
+        &["NAME", "USED", "OBJECTS", "VERSIONING", "PUBLIC", "NAMESPACE"],
+        &buckets.map(row).collect::<Vec<_>>(),
+    );
+    Ok(())
+}
+
+pub fn print_keys(keys: &[v1::AccessKey], format: Format) -> Result<()> {
+    let rights = |key: &v1::AccessKey| -> BTreeMap<String, &str> {
+        let name = |access: i32| ["read", "write", "owner"].get(access as usize).copied().unwrap_or("unknown");
+        key.buckets.iter().map(|(bucket, access)| (bucket.clone(), name(*access))).collect()
+    };
+    if format.json {
+        let as_json = |key: &v1::AccessKey| json!({ "name": key.name, "id": key.id, "createsBuckets": key.may_create_buckets, "buckets": rights(key) });
+        return print_json(&keys.iter().map(as_json).collect());
+    }
+    let row = |key: &v1::AccessKey| {
+        let rights: Vec<_> = rights(key).iter().map(|(bucket, access)| format!("{bucket}={access}")).collect();
+        let rights = if rights.is_empty() { "-".to_owned() } else { rights.join(",") };
+        vec![key.name.clone(), key.id.clone(), if key.may_create_buckets { "yes" } else { "no" }.to_owned(), rights]
+    };
+    print_table(&["NAME", "ID", "CREATES BUCKETS", "OTHER BUCKETS"], &keys.iter().map(row).collect::<Vec<_>>());
+    Ok(())
+}
+
+fn store_json(store: &Description) -> Value {
+    let details = store.status.as_ref().ok().map(|status| {
+        let settings = status.settings.clone().unwrap_or_default();
+        json!({
+            "state": state(store),
+            "endpoints": status.urls,
+            "sizeBytes": status.size_bytes,
+            "usedBytes": status.used_bytes,
+            "indexBytes": status.index_bytes,
+            "indexQuotaBytes": status.index_quota_bytes,
+            "buckets": status.buckets,
+            "plainHttp": settings.plain_http,
+            "serverNames": settings.names,
+            "domain": settings.domain,
+        })
+    });
+    let volume = |it: &v1::Volume| json!({ "name": it.name, "id": it.volume_id, "sizeBytes": it.size_bytes, "server": it.server().ok() });
+    let volumes: Vec<_> = store.volumes.iter().map(volume).collect();
+    json!({ "name": store.name, "port": port(store), "volumes": volumes, "status": details, "error": store.status.as_ref().err() })
+}
+
+fn port(store: &Description) -> Option<u16> {
+    store.volumes.iter().find_map(|volume| port_of(&volume.labels))
+}
+
+fn state(store: &Description) -> String {
+    match (&store.status, store.volumes.iter().find_map(|volume| volume.server().err())) {
+        (Err(error), _) => error.clone(),
+        (_, Some(error)) => error.to_string(),
+        (Ok(status), _) if status.data_volumes as usize >= store.volumes.len() => "a data volume is missing".into(),
+        (Ok(status), _) if status.used_bytes >= status.size_bytes || status.index_bytes >= status.index_quota_bytes => {
+            "full".into()
+        }
+        _ => "ready".into(),
+    }
+}

@@ -1,0 +1,97 @@
+//! [`Store`]: finds the volumes of a store, and calls the server of its index, also while that changes.
+
+use anyhow::{Context, Result, ensure};
+use holdfast_types::s3::size_of_store;
+use holdfast_wire_api::cluster_client::CallError;
+use holdfast_wire_api::v1;
+use holdfast_wire_api::v1::s3_stores_client::S3StoresClient;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+use crate::client::Cluster;
+use crate::{service, show, volume};
+
+pub struct Store<'a> {
+    pub cluster: &'a Cluster,
+    pub name: String,
+}
+
+pub struct Description {
+    pub name: String,
+    /// In the order of their parts.
+    pub volumes: Vec<v1::Volume>,
+    /// Or why there is none.
+    pub status: Result<v1::S3StoreStatus, String>,
+}
+
+impl Store<'_> {
+    /// In the order of their parts. Some may be missing.
+    pub fn own(&self, mut volumes: Vec<v1::Volume>) -> Vec<v1::Volume> {
+        volumes.retain(|volume| volume.s3_part().is_some_and(|(store, _)| store == self.name));
+        volumes.sort_by_key(|volume| volume.s3_part().map(|(_, part)| part));
+        volumes
+    }
+
+    pub async fn volumes(&self) -> Result<Vec<v1::Volume>> {
+        let volumes = self.own(show::volumes(self.cluster, false).await?);
+        ensure!(!volumes.is_empty(), "there is no S3 store {}; `holdfast s3 list` shows those that exist", self.name);
+        Ok(volumes)
+    }
+
+    /// Repeats the call until the server of the index answers it.
+    pub async fn served<T>(&self, call: impl AsyncFn(&v1::Volume) -> Result<T, CallError>) -> Result<T> {
+        let index = self.volumes().await?.into_iter().find(is_index);
+        let index = index.with_context(|| {
+            format!("the store {} has no index: create it again, or delete it with --force", self.name)
+        })?;
+        Ok(service::served("s3", async || volume::get(self.cluster, &index.volume_id).await, call).await?.1)
+    }
+
+    /// `call` also gets the identifier of the volume with the index.
+    pub async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        call: impl Fn(S3StoresClient<Channel>, String) -> F,
+    ) -> Result<T> {
+        self.served(async |index| {
+            self.cluster.client().call_s3(index, |server| call(server, index.volume_id.clone())).await
+        })
+        .await
+    }
+
+    pub async fn status(&self) -> Result<v1::S3StoreStatus> {
+        self.served(async |index| self.cluster.client().s3_store(index).await).await
+    }
+
+    /// Waits until the index uses all that the data volumes have.
+    pub async fn wait_for_volumes(&self) -> Result<()> {
+        let sizes: Vec<_> =
+            self.volumes().await?.iter().filter(|volume| !is_index(volume)).map(|volume| volume.size_bytes).collect();
+        self.served(async |index| {
+            let has_all = self.cluster.client().s3_store(index).await?.size_bytes >= size_of_store(&sizes);
+            service::wait_unless(
+                has_all,
+                "the store does not use all its volumes yet; run `holdfast explain`, and see the logs of its servers",
+            )
+        })
+        .await
+    }
+
+    pub async fn describe(&self) -> Result<Description> {
+        let status = Ok(self.status().await?);
+        Ok(Description { name: self.name.clone(), volumes: self.own(show::all_volumes(self.cluster).await?), status })
+    }
+
+    /// Without waiting for a server. `volumes`: all of the cluster, with their holders.
+    pub async fn describe_at_once(self, volumes: Vec<v1::Volume>) -> Description {
+        let volumes = self.own(volumes);
+        let status = match volumes.iter().find(|volume| is_index(volume)) {
+            Some(index) => self.cluster.client().s3_store(index).await.map_err(|error| error.to_string()),
+            None => Err("the volume with its index is missing".into()),
+        };
+        Description { name: self.name, volumes, status }
+    }
+}
+
+pub fn is_index(volume: &v1::Volume) -> bool {
+    volume.s3_part().is_some_and(|(_, part)| part == 0)
+}

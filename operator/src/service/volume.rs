@@ -1,0 +1,80 @@
+//! [`ServiceVolume`]: the volume of a claim of a service, with the way to its storage cluster.
+
+use std::sync::Arc;
+
+use holdfast_crds::names::{CSI_DRIVER, condition};
+use holdfast_crds::{Service, Volume};
+use holdfast_types::reason::Reason;
+use holdfast_wire_api::cluster_client::{CallError, Client};
+use holdfast_wire_api::v1;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::Api;
+use kube::runtime::reflector::ObjectRef;
+use tonic::Code;
+
+use super::owner::Stop;
+use crate::calls;
+use crate::conditions::{Conditions, Obstacle};
+use crate::context::Context;
+
+pub struct ServiceVolume {
+    pub object: Arc<Volume>,
+    pub client: Client,
+    /// With its holder.
+    pub volume: v1::Volume,
+}
+
+impl ServiceVolume {
+    pub async fn of_disk(context: &Context, persistent_volume: &str, service: Service) -> Result<ServiceVolume, Stop> {
+        let disk = Api::<PersistentVolume>::all(context.client.clone()).get(persistent_volume).await?;
+        let unsuitable = || {
+            let message = "the volume of its claim is not made for it: delete this object and its claims, and give a \
+                           StorageClass of Holdfast, of the same StorageCluster";
+            Obstacle::new(Reason::InvalidSpec, message)
+        };
+        let source = disk.spec.and_then(|spec| spec.csi).filter(|source| source.driver == CSI_DRIVER);
+        let found = ServiceVolume::named(context, &source.ok_or_else(unsuitable)?.volume_handle).await?;
+        if crate::volume::plan::service_of(&found.volume) == Some(service) {
+            Ok(found)
+        } else {
+            Err(unsuitable().into())
+        }
+    }
+
+    /// `name`: that of its Volume.
+    pub async fn named(context: &Context, name: &str) -> Result<ServiceVolume, Obstacle> {
+        let not_ready =
+            |cause: &dyn std::fmt::Display| Obstacle::new(Reason::ClusterNotReady, format!("volume {name}: {cause}"));
+        let object = context.volumes.get().and_then(|volumes| volumes.get(&ObjectRef::new(name)));
+        let object = object.ok_or_else(|| not_ready(&"its Volume object does not exist"))?;
+        let running = context.running(&object.spec.cluster_ref).filter(|running| !running.paused);
+        let client = running.ok_or_else(|| not_ready(&"its StorageCluster is not ready, or is paused"))?.client;
+        let id = object.status.as_ref().and_then(|status| status.volume_id.as_deref()).unwrap_or(name);
+        let volume = calls::volume(&client, id).await.map_err(|error| not_ready(&error))?;
+        let lost = || Obstacle::new(Reason::ClaimLost, format!("the storage cluster no longer has volume {name}"));
+        Ok(ServiceVolume { volume: volume.ok_or_else(lost)?, object, client })
+    }
+
+    pub fn note_health(&self, conditions: &mut Conditions) {
+        if self.volume.health() == v1::VolumeHealth::Degraded {
+            let message =
+                format!("a replica is missing or behind; see: kubectl holdfast explain volume {}", self.volume.name);
+            conditions.set(condition::DEGRADED, true, Reason::Degraded, message);
+        }
+    }
+
+    pub fn port(&self) -> Result<u16, Obstacle> {
+        let no_port = || Obstacle::new(Reason::ServerFailed, format!("volume {} has no port", self.volume.name));
+        holdfast_types::service::port_of(&self.volume.labels).ok_or_else(no_port)
+    }
+
+    /// Why a call of its server has failed.
+    pub fn unserved(&self, error: &CallError) -> Obstacle {
+        if error.code() == Code::InvalidArgument {
+            return Obstacle::new(Reason::InvalidSpec, error);
+        }
+        let has_failed = self.volume.unserved.as_ref().is_some_and(|reason| reason.code == Reason::ServerFailed.code());
+        let reason = if has_failed { Reason::ServerFailed } else { Reason::NoServer };
+        Obstacle::new(reason, format!("{error}; see: kubectl holdfast explain volume {}", self.volume.name))
+    }
+}

@@ -1,0 +1,85 @@
+//! [`Link`]: calls to the holders of the volumes of one store, repeated until one answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use holdfast_s3_engine::access::Caller;
+use holdfast_s3_engine::sessions::Turn;
+use holdfast_s3_engine::{Call, Code, Error, Request, Result, decode, encode};
+use serde::de::DeserializeOwned;
+
+use crate::message::{Message, Unanswered};
+use crate::volume::{DataError, DataRequest, Operation};
+
+/// It outlasts every take-over.
+pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(20);
+
+pub trait Holders: Send + Sync + 'static {
+    /// One attempt. Part 0 is the index. It ends when the volume gets another holder, and may wait for ever otherwise.
+    fn call(&self, part: u8, message: Message) -> BoxFuture<'_, std::result::Result<Message, Unanswered>>;
+
+    /// The parts that exist now, with their sizes in bytes.
+    fn data_volumes(&self) -> Vec<(u8, u64)>;
+}
+
+#[derive(Clone)]
+pub(crate) struct Link {
+    pub holders: Arc<dyn Holders>,
+    pub store_id: u128,
+}
+
+impl Link {
+    /// For a read, or a change that can be repeated.
+    pub async fn ask<C: Call>(&self, caller: &Caller, call: C) -> Result<C::Answer> {
+        self.call_index(caller, None, call, ANSWER_WITHIN).await
+    }
+
+    pub async fn call_index<C: Call>(
+        &self,
+        caller: &Caller,
+        turn: Option<Turn>,
+        call: C,
+        within: Duration,
+    ) -> Result<C::Answer> {
+        let content = encode(&Request { caller: caller.clone(), turn, call: call.into() }).into();
+        let answer = self.repeat(0, Message { content, data: Bytes::new() }, within).await?;
+        decode(&answer.content).ok_or_else(unreadable)?
+    }
+
+    pub async fn call_data<A: DeserializeOwned>(
+        &self,
+        part: u8,
+        (operation, data): (Operation, Bytes),
+        within: Duration,
+    ) -> std::result::Result<(A, Bytes), DataError> {
+        let content = encode(&DataRequest { store_id: self.store_id, part, operation }).into();
+        let answer = self.repeat(part, Message { content, data }, within).await.map_err(DataError::Failed)?;
+        let result: std::result::Result<A, DataError> =
+            decode(&answer.content).ok_or_else(|| DataError::Failed(unreadable()))?;
+        Ok((result?, answer.data))
+    }
+
+    async fn repeat(&self, part: u8, message: Message, within: Duration) -> Result<Message> {
+        let mut cause = String::from("its holder is silent");
+        let attempts = async {
+            loop {
+                match self.holders.call(part, message.clone()).await {
+                    Ok(answer) => return answer,
+                    Err(Unanswered(latest)) => cause = latest,
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        };
+        tokio::time::timeout(within, attempts).await.map_err(|_| {
+            let volume = if part == 0 { "the index".to_owned() } else { format!("data volume {part}") };
+            Code::ServiceUnavailable.with(format!("{volume} of the store does not answer: {cause}"))
+        })
+    }
+}
+
+fn unreadable() -> Error {
+    Code::InternalError.with("another server has given an answer of an unknown format")
+}

@@ -1,0 +1,153 @@
+//! Writes pieces. Those that fill no segment of their own go end to end into a pack, which many bodies share.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_s3_engine::bodies::{PIECE_BYTES_MAX, Piece};
+use holdfast_s3_engine::{Code, Result};
+use holdfast_testkit_planted::{self as planted, Bug};
+use holdfast_types::s3::SEGMENT_BYTES;
+use tokio::sync::{Semaphore, oneshot};
+use twox_hash::XxHash3_64;
+
+use crate::link::ANSWER_WITHIN;
+use crate::lock;
+use crate::session::{Lease, Use, no_space_in_time};
+use crate::volume::{BLOCK_BYTES, DataError, Operation};
+
+/// After each of these times without an answer, the data goes to another place. They rise, so that slow disks get no more work.
+const WRITTEN_WITHIN: [Duration; 4] =
+    [Duration::from_secs(2), Duration::from_secs(4), Duration::from_secs(8), Duration::from_secs(16)];
+const WRITES_IN_FLIGHT_MAX: usize = 24;
+/// Pieces up to this length wait for a batch while this many batches are being written.
+const BATCHED_BYTES_MAX: usize = 64 << 10;
+const BATCHES_IN_FLIGHT_MAX: usize = 2;
+
+pub(crate) struct Packs {
+    /// The open pack, and its first free byte.
+    open: tokio::sync::Mutex<Option<Place>>,
+    queue: Mutex<Queue>,
+    writes: Semaphore,
+}
+
+#[derive(Default)]
+struct Queue {
+    pieces: VecDeque<(Bytes, Reply)>,
+    writers: usize,
+}
+
+type Reply = oneshot::Sender<Result<Placed>>;
+
+/// A segment and an offset.
+pub(crate) type Place = (Arc<Lease>, u32);
+
+/// A durable piece, whose segment stays with the session for as long as this lives.
+pub(crate) type Placed = (Piece, Arc<Lease>);
+
+impl Default for Packs {
+    fn default() -> Packs {
+        Packs { open: Default::default(), queue: Mutex::default(), writes: Semaphore::new(WRITES_IN_FLIGHT_MAX) }
+    }
+}
+
+impl Use {
+    /// `place`: in a segment of the caller.
+    pub async fn write_piece(&self, data: Bytes, place: Option<Place>) -> Result<Placed> {
+        if data.len() > BATCHED_BYTES_MAX || place.is_some() {
+            return self.write_together(&[data], place).await.map(|mut placed| placed.remove(0));
+        }
+        let (sender, receiver) = oneshot::channel();
+        {
+            let mut queue = lock(&self.packs.queue);
+            queue.pieces.push_back((data, sender));
+            if queue.writers < BATCHES_IN_FLIGHT_MAX {
+                queue.writers += 1;
+                tokio::spawn(self.clone().write_batches());
+            }
+        }
+        receiver.await.unwrap_or_else(|_| Err(Code::ServiceUnavailable.with("the server is ending")))
+    }
+
+    /// In one write, which is padded to whole blocks. Together the pieces have at most [`PIECE_BYTES_MAX`].
+    pub async fn write_together(&self, pieces: &[Bytes], mut own_place: Option<Place>) -> Result<Vec<Placed>> {
+        let data = match pieces {
+            [piece] if piece.len().is_multiple_of(BLOCK_BYTES) => piece.clone(),
+            _ => {
+                let length = pieces.iter().map(Bytes::len).sum::<usize>().next_multiple_of(BLOCK_BYTES);
+                let mut data = Vec::with_capacity(length);
+                pieces.iter().for_each(|piece| data.extend_from_slice(piece));
+                data.resize(length, 0);
+                data.into()
+            }
+        };
+        let mut failure = DataError::OtherGeneration;
+        for within in WRITTEN_WITHIN {
+            let (lease, offset) = match own_place.take() {
+                Some(place) => place,
+                None => self.place_in_pack(data.len() as u32).await?,
+            };
+            let (part, turn) = (lease.grant.segment.part, self.packs.writes.acquire().await);
+            match self.link.call_data::<()>(part, (Operation::Write(lease.grant, offset), data.clone()), within).await {
+                Err(error) if !planted::is(Bug::S3WriteFailureIgnored) => failure = error,
+                _ => return Ok(describe(pieces, &lease, offset)),
+            }
+            drop(turn);
+            self.avoid(part);
+            self.packs.open.lock().await.take_if(|(open, _)| open.grant.segment.part == part);
+        }
+        Err(failure.into())
+    }
+
+    pub async fn close_pack(&self) {
+        self.packs.open.lock().await.take();
+    }
+
+    async fn place_in_pack(&self, length: u32) -> Result<Place> {
+        let placing = async {
+            let mut open = self.packs.open.lock().await;
+            let (lease, offset) = match open.take().filter(|(_, used)| u64::from(used + length) <= SEGMENT_BYTES) {
+                Some(place) => place,
+                None => (Arc::new(self.lease().await?), 0),
+            };
+            *open = Some((Arc::clone(&lease), offset + length));
+            Ok((lease, offset))
+        };
+        // Otherwise each writer in the queue would wait for a segment as long again.
+        tokio::time::timeout(ANSWER_WITHIN, placing).await.map_err(|_| no_space_in_time())?
+    }
+
+    async fn write_batches(self) {
+        while let Some((pieces, senders)) = self.take_batch() {
+            match self.write_together(&pieces, None).await {
+                Ok(placed) => senders.into_iter().zip(placed).for_each(|(sender, placed)| _ = sender.send(Ok(placed))),
+                Err(error) => senders.into_iter().for_each(|sender| _ = sender.send(Err(error.clone()))),
+            }
+        }
+    }
+
+    fn take_batch(&self) -> Option<(Vec<Bytes>, Vec<Reply>)> {
+        let (mut queue, mut bytes) = (lock(&self.packs.queue), 0);
+        let count = queue.pieces.iter().take_while(|(piece, _)| {
+            bytes += piece.len();
+            bytes <= PIECE_BYTES_MAX
+        });
+        let count = count.count();
+        queue.writers -= usize::from(count == 0);
+        (count > 0).then(|| queue.pieces.drain(..count).unzip())
+    }
+}
+
+pub(crate) fn hash(data: &[u8]) -> [u8; 8] {
+    XxHash3_64::oneshot(data).to_le_bytes()
+}
+
+fn describe(pieces: &[Bytes], lease: &Arc<Lease>, mut offset: u32) -> Vec<Placed> {
+    let describe = |data: &Bytes| {
+        let piece = Piece { grant: lease.grant, offset, length: data.len() as u32, hash: hash(data) };
+        offset += piece.length;
+        (piece, Arc::clone(lease))
+    };
+    pieces.iter().map(describe).collect()
+}

@@ -1,0 +1,139 @@
+//! What the holder of an index does by itself. Each step is one transaction, so a successor continues wherever it has stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use holdfast_s3_engine::Result;
+use holdfast_s3_engine::access::Caller;
+use holdfast_s3_engine::lifecycle::ApplyLifecycle;
+use holdfast_s3_engine::segments::{FreeSegments, Grant, ListDead, SetDataVolume};
+use holdfast_s3_engine::sessions::{EndSession, ListSessions};
+use holdfast_s3_engine::state::{GetStatus, SaveDate};
+use holdfast_s3_engine::trash::EmptyTrash;
+use holdfast_types::s3::segments_of;
+use tokio::time::sleep;
+
+use crate::client::Client;
+use crate::compaction::compact;
+use crate::link::{Holders, Link};
+use crate::lock;
+use crate::volume::Operation;
+
+const TICK: Duration = Duration::from_millis(500);
+/// The pause after a failure doubles up to this.
+const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// After a take-over, the date of an idle store is behind by at most this.
+const DATE_SAVED_EVERY: Duration = Duration::from_secs(60);
+const RESETS_AT_ONCE: usize = 32;
+/// Short, so that a volume without a holder delays the others little.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// For how many ticks each session has been silent. Time would also pass while the holder itself is paused or cut off.
+#[derive(Default)]
+pub struct Presence(Mutex<BTreeMap<u64, u64>>);
+
+impl Presence {
+    pub fn on_heard(&self, session: u64) {
+        lock(&self.0).remove(&session);
+    }
+
+    fn on_tick(&self, sessions: impl Iterator<Item = u64>) -> BTreeMap<u64, u64> {
+        let mut silences = lock(&self.0);
+        *silences = sessions.map(|session| (session, silences.get(&session).map_or(1, |ticks| ticks + 1))).collect();
+        silences.clone()
+    }
+}
+
+/// Runs for as long as this server holds the index. `holders` reaches only this opening of it.
+pub async fn keep_up(holders: Arc<dyn Holders>, store_id: u128, presence: &Presence) -> Infallible {
+    let client = &Client::for_compaction(holders, store_id);
+    let (link, skipped) = (&client.reader.link, &Mutex::new(BTreeSet::new()));
+    tokio::select! {
+        biased;
+        never = repeat("add data volumes", || adopt_volumes(link)) => never,
+        never = repeat("end sessions", || end_sessions(link, presence)) => never,
+        never = repeat("empty the trash", || link.ask(&Caller::Server, EmptyTrash)) => never,
+        never = repeat("reset segments", || reset_segments(link)) => never,
+        never = repeat("apply lifecycle rules", || link.ask(&Caller::Server, ApplyLifecycle)) => never,
+        never = repeat("compact", || compact(client, skipped)) => never,
+        never = repeat("save the date", || save_date(link)) => never,
+    }
+}
+
+/// `step` returns whether there is more to do at once.
+async fn repeat<F: Future<Output = Result<bool>>>(job: &str, step: impl Fn() -> F) -> Infallible {
+    let mut pause = TICK;
+    loop {
+        match step().await {
+            Ok(true) => {
+                pause = TICK;
+                tokio::task::yield_now().await;
+                continue;
+            }
+            Ok(false) => pause = TICK,
+            Err(error) => {
+                if pause < PAUSE_MAX {
+                    tracing::warn!("cannot {job}; trying again: {error}");
+                }
+                pause = PAUSE_MAX.min(2 * pause);
+            }
+        }
+        sleep(pause).await;
+    }
+}
+
+async fn adopt_volumes(link: &Link) -> Result<bool> {
+    let spaces = link.ask(&Caller::Server, GetStatus).await?.state.data_volumes;
+    let adopt = async |(part, bytes): (u8, u64)| {
+        let known = spaces.get(usize::from(part) - 1).map_or(0, |space| space.segments);
+        if segments_of(bytes) > u64::from(known) {
+            let (segments, _) =
+                link.call_data(part, (Operation::Adopt { is_new: known == 0 }, Bytes::new()), ANSWER_WITHIN).await?;
+            link.ask(&Caller::Server, SetDataVolume { part, segments }).await?;
+        }
+        Ok(())
+    };
+    join_all(link.holders.data_volumes().into_iter().map(adopt))
+        .await
+        .into_iter()
+        .collect::<Result<()>>()
+        .map(|()| false)
+}
+
+async fn end_sessions(link: &Link, presence: &Presence) -> Result<bool> {
+    let sessions = link.ask(&Caller::Server, ListSessions).await?;
+    let silences = presence.on_tick(sessions.iter().map(|(session, _)| *session));
+    if !sessions.is_empty() {
+        let ticks_max = link.ask(&Caller::Server, GetStatus).await?.state.session_timeout() / TICK.as_millis() as u64;
+        for (session, _) in sessions.iter().filter(|(session, has_ended)| *has_ended || silences[session] > ticks_max) {
+            while !link.ask(&Caller::Server, EndSession(*session)).await? {}
+        }
+    }
+    Ok(false)
+}
+
+async fn reset_segments(link: &Link) -> Result<bool> {
+    let dead = link.ask(&Caller::Server, ListDead { limit_of_each: RESETS_AT_ONCE }).await?;
+    let resets = dead.chunk_by(|a, b| a.segment.part == b.segment.part).map(|grants| reset(link, grants.to_vec()));
+    let outcomes = join_all(resets.collect::<Vec<_>>()).await;
+    if outcomes.iter().any(Result::is_ok) {
+        Ok(true)
+    } else {
+        outcomes.into_iter().collect::<Result<()>>().map(|()| false)
+    }
+}
+
+async fn reset(link: &Link, grants: Vec<Grant>) -> Result<()> {
+    link.call_data::<()>(grants[0].segment.part, (Operation::Reset(grants.clone()), Bytes::new()), ANSWER_WITHIN)
+        .await?;
+    link.ask(&Caller::Server, FreeSegments(grants)).await
+}
+
+async fn save_date(link: &Link) -> Result<bool> {
+    sleep(DATE_SAVED_EVERY).await;
+    link.ask(&Caller::Server, SaveDate).await.map(|()| true)
+}

@@ -1,0 +1,67 @@
+//! The tables of an index of the kind `s3store1`.
+//!
+//! The key of a row is the byte of its table and then its parts, as `row_key` encodes them. `stored` has the values.
+//!
+//! Identifiers of buckets, bodies, uploads and sessions, and the sequences of versions, come from one counter.
+
+use crate::stored::{
+    AccessKey, Bucket, Configuration, Part, Piece, Scan, Segment, SegmentId, State, StoredAnswer, Summary, Trash,
+    Upload, Version,
+};
+use std::cmp::Reverse;
+use std::marker::PhantomData;
+
+pub(crate) struct Table<K, V>(pub u8, PhantomData<(K, V)>);
+
+/// The bucket, the key, and the sequence of a version, the newest first.
+pub(crate) type VersionKey = (u64, String, Reverse<u64>);
+
+pub(crate) const STATE: Table<(), State> = table(1);
+/// They are the matter of the servers.
+pub(crate) const SETTINGS: Table<(), Vec<u8>> = table(2);
+pub(crate) const SCAN: Table<(), Scan> = table(3);
+
+/// By their identifiers.
+pub(crate) const ACCESS_KEYS: Table<String, AccessKey> = table(10);
+/// The identifier of each key, by its name.
+pub(crate) const KEY_NAMES: Table<String, String> = table(11);
+pub(crate) const BUCKETS: Table<String, Bucket> = table(12);
+/// By the bucket and the kind.
+pub(crate) const CONFIGURATIONS: Table<(u64, u8), Configuration> = table(13);
+
+/// By the bucket and the key. A listing reads only these, so delete markers cost it nothing.
+pub(crate) const CURRENT: Table<(u64, String), Version> = table(20);
+pub(crate) const CURRENT_SUMMARIES: Table<(u64, String), Summary> = table(CURRENT.0);
+/// Older versions, and all delete markers.
+pub(crate) const FORMER: Table<VersionKey, Version> = table(21);
+pub(crate) const FORMER_SUMMARIES: Table<VersionKey, Summary> = table(FORMER.0);
+/// The sequence of the version `null`, if that is among the former ones.
+pub(crate) const FORMER_NULL: Table<(u64, String), u64> = table(22);
+/// By the bucket, the key and the identifier.
+pub(crate) const UPLOADS: Table<(u64, String, u64), Upload> = table(23);
+/// By the upload and the number. They stay when the upload becomes an object.
+pub(crate) const PARTS: Table<(u64, u16), Part> = table(24);
+
+/// The data of one PUT or part.
+pub(crate) const BODIES: Table<u64, Vec<Piece>> = table(30);
+/// The bodies with pieces in each segment.
+pub(crate) const OWNERS: Table<(SegmentId, u64), ()> = table(31);
+pub(crate) const TRASH: Table<u64, Trash> = table(32);
+
+/// Those that were ever granted. The following tables list them by their states.
+pub(crate) const SEGMENTS: Table<SegmentId, Segment> = table(40);
+pub(crate) const FREE: Table<SegmentId, ()> = table(41);
+/// By the session.
+pub(crate) const GRANTED: Table<(u64, SegmentId), ()> = table(42);
+/// The sealed ones that are worth compacting, by their weight.
+pub(crate) const SPARSE: Table<(u32, SegmentId), ()> = table(43);
+pub(crate) const DEAD: Table<SegmentId, ()> = table(44);
+
+/// Whether it has ended.
+pub(crate) const SESSIONS: Table<u64, bool> = table(50);
+/// By the session and the slot.
+pub(crate) const ANSWERS: Table<(u64, u16), StoredAnswer> = table(51);
+
+const fn table<K, V>(byte: u8) -> Table<K, V> {
+    Table(byte, PhantomData)
+}

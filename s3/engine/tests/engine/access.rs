@@ -1,0 +1,101 @@
+//! Rights and locks.
+
+use holdfast_s3_engine::Code::{
+    AccessDenied, BucketAlreadyExists, BucketNotEmpty, InvalidAccessKeyId, InvalidBucketState,
+};
+use holdfast_s3_engine::access::{Access, Caller, DeleteKey, GetSecret};
+use holdfast_s3_engine::buckets::{CreateBucket, DeleteBucket, DropBucket, ListBuckets, PutBucket, SetVersioning};
+use holdfast_s3_engine::listing::{ListObjects, Query};
+use holdfast_s3_engine::locks::{Mode, ObjectLock, Retention, SetObjectLock};
+use holdfast_s3_engine::objects::{Change, ChangeObject};
+use holdfast_s3_engine::state::DAY;
+use holdfast_s3_engine::versions::Attributes;
+
+use crate::index::{BUCKET, Index, code, name};
+
+fn list() -> ListObjects {
+    ListObjects(Query { bucket: BUCKET.into(), limit: 1, ..Query::default() })
+}
+
+#[test]
+fn each_access_allows_what_it_names_and_no_more() {
+    for (access, allowed) in [(None, 0), (Some(Access::Read), 2), (Some(Access::Write), 4), (Some(Access::Owner), 6)] {
+        let mut index = Index::versioned();
+        let version = index.put("a", 1).unwrap().version;
+        index.caller = index.add_key("other", access);
+        let outcomes = [
+            code(index.get("a")),
+            code(index.call(list())),
+            code(index.put("a", 2)),
+            code(index.delete("a", None, false)),
+            code(index.delete("a", version, false)),
+            code(index.call(SetVersioning { bucket: BUCKET.into(), is_enabled: false })),
+            code(index.call(GetSecret { id: "owner".into() })),
+        ];
+        assert_eq!(outcomes, std::array::from_fn(|call| (call >= allowed).then_some(AccessDenied)), "{access:?}");
+        assert_eq!(index.call(ListBuckets::default()).unwrap().len(), usize::from(access.is_some()));
+        index.serve(DeleteKey { name: "other".into() }).unwrap();
+        assert_eq!(code(index.get("a")), Some(InvalidAccessKeyId));
+    }
+}
+
+#[test]
+fn a_bucket_with_a_former_name_has_neither_the_rights_nor_the_namespace_of_the_former_one() {
+    let mut index = Index::new();
+    let other = index.add_key("other", Some(Access::Owner));
+    index.call(DeleteBucket { name: BUCKET.into() }).unwrap();
+    let claim =
+        |namespace: &str| PutBucket { name: BUCKET.into(), namespace: namespace.into(), ..PutBucket::default() };
+    index.serve(claim("shop")).unwrap();
+    assert_eq!(code(index.serve(claim("blog"))), Some(BucketAlreadyExists));
+    assert_eq!(code(index.call(CreateBucket { name: BUCKET.into(), has_lock: false })), Some(BucketAlreadyExists));
+    assert_eq!(code(index.call(list())), Some(AccessDenied));
+    assert_eq!(code(index.request(other, None, list())), Some(AccessDenied));
+}
+
+#[test]
+fn strangers_only_read_the_objects_of_a_public_bucket() {
+    let mut index = Index::new();
+    index.put("a", 1).unwrap();
+    index.caller = Caller::Anonymous;
+    assert_eq!(code(index.get("a")), Some(AccessDenied));
+    index.serve(PutBucket { name: BUCKET.into(), is_public: true, ..PutBucket::default() }).unwrap();
+    assert_eq!(index.size("a"), Some(1));
+    assert_eq!(
+        [code(index.call(list())), code(index.put("a", 2)), code(index.delete("a", None, false))],
+        [Some(AccessDenied); 3]
+    );
+}
+
+#[test]
+fn nothing_removes_a_version_in_compliance_mode_before_its_time() {
+    let mut index = Index::versioned();
+    index.call(SetObjectLock { bucket: BUCKET.into(), lock: ObjectLock::default() }).unwrap();
+    let until = index.context.now + 3 * DAY;
+    let [governed, locked] = [Mode::Governance, Mode::Compliance].map(|mode| {
+        let attributes = Attributes { retention: Some(Retention { mode, until }), ..Attributes::default() };
+        index.put_with("a", 1, attributes).unwrap().version
+    });
+    assert_eq!(code(index.delete("a", governed, false)), Some(AccessDenied));
+    index.delete("a", governed, true).unwrap();
+
+    for retention in [
+        None,
+        Some(Retention { mode: Mode::Compliance, until: until - 1 }),
+        Some(Retention { mode: Mode::Governance, until }),
+    ] {
+        let change = Change::Retention { retention, bypasses_governance: true };
+        assert_eq!(code(index.call(ChangeObject { name: name("a"), version: locked, change })), Some(AccessDenied));
+    }
+    assert_eq!(code(index.call(SetVersioning { bucket: BUCKET.into(), is_enabled: false })), Some(InvalidBucketState));
+    assert_eq!(
+        code(index.serve(DropBucket { name: BUCKET.into(), with_objects: true, namespace: None })),
+        Some(BucketNotEmpty)
+    );
+    // A clock that jumps ends no lock.
+    index.context.now += 100 * DAY;
+    index.pass_days(2);
+    assert_eq!(code(index.delete("a", locked, true)), Some(AccessDenied));
+    index.pass_days(1);
+    index.delete("a", locked, false).unwrap();
+}

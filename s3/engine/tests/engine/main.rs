@@ -1,0 +1,11 @@
+//! The calls of an index, on rows in memory. The invariants are checked after every change.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod access;
+mod expiry;
+mod formats;
+mod index;
+mod listing;
+mod space;
+mod uploads;

@@ -1,0 +1,265 @@
+//! The service `S3Stores`.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_s3_data::{Client, verify_data, verify_generations};
+use holdfast_s3_engine::access::{Access, Caller, DeleteKey, KeyDescription, ListKeys, PutKey};
+use holdfast_s3_engine::buckets::{Bucket, DropBucket, GetBucket, ListBuckets, PutBucket, Usage, Versioning};
+use holdfast_s3_engine::state::GetStatus;
+use holdfast_s3_engine::{self as engine, Call};
+use holdfast_types::id::VolumeId;
+use holdfast_types::reason::Reason;
+use holdfast_types::service::{S3_POOL, part_in, server_address};
+use holdfast_wire_api::refusal::refuse;
+use holdfast_wire_api::v1;
+use holdfast_wire_api::v1::s3_stores_server::{S3Stores, S3StoresServer};
+use holdfast_wire_transport::{Bearer, PeerRole};
+use tonic::service::interceptor::InterceptedService;
+use tonic::{Code, Request, Response, Status};
+
+use crate::Route;
+use crate::held::Held;
+use crate::holders::StoreHolders;
+use crate::process::Process;
+use crate::settings::Stored;
+
+/// Time for an index that is being opened.
+const OPEN_WITHIN: Duration = Duration::from_secs(3);
+const KEYS_AT_ONCE: usize = 500;
+const ACCESS: [(v1::BucketAccess, Access); 3] = [
+    (v1::BucketAccess::Read, Access::Read),
+    (v1::BucketAccess::Write, Access::Write),
+    (v1::BucketAccess::Owner, Access::Owner),
+];
+
+type Answer<T> = Result<Response<T>, Status>;
+type Guard = fn(Request<()>) -> Result<Request<()>, Status>;
+
+pub(crate) struct Admin(Arc<Process>);
+
+/// A store whose index this server has open.
+pub(crate) struct OpenStore {
+    route: Arc<Route>,
+    held: Arc<Held>,
+    client: Client,
+}
+
+pub(crate) fn service(process: Arc<Process>) -> InterceptedService<S3StoresServer<Admin>, Guard> {
+    S3StoresServer::with_interceptor(Admin(process), |request| match request.extensions().get::<Bearer>() {
+        Some(bearer) if bearer.peer.role == PeerRole::Admin => Ok(request),
+        _ => Err(refuse(Code::PermissionDenied, Reason::NotAllowed, "only the role admin uses this service")),
+    })
+}
+
+#[tonic::async_trait]
+impl S3Stores for Admin {
+    async fn get_s3_store(&self, request: Request<v1::S3StoreRequest>) -> Answer<v1::S3StoreStatus> {
+        self.open(&request.get_ref().volume_id).await?.status(&self.0).await.map(Response::new)
+    }
+
+    async fn configure_s3_store(&self, request: Request<v1::ConfigureS3StoreRequest>) -> Answer<v1::S3StoreStatus> {
+        let v1::ConfigureS3StoreRequest { volume_id, settings } = request.into_inner();
+        let store = self.open(&volume_id).await?;
+        let stored = stored(&store.ask(GetStatus).await?)?.with_values(settings.unwrap_or_default());
+        let stored = stored.map_err(|error| invalid(&format!("{error:#}")))?;
+        stored.save(&store.client).await.map_err(unavailable)?;
+        store.status(&self.0).await.map(Response::new)
+    }
+
+    async fn check_s3_store(&self, request: Request<v1::CheckS3StoreRequest>) -> Answer<v1::S3Check> {
+        let store = self.open(&request.get_ref().volume_id).await?;
+        tokio::select! {
+            check = store.check(request.get_ref().reads_data) => check.map(Response::new),
+            () = store.route.wait_for_closing_of(&store.held) => Err(unavailable("the index has moved to another server")),
+        }
+    }
+
+    async fn list_buckets(&self, request: Request<v1::S3StoreRequest>) -> Answer<v1::Buckets> {
+        let v1::S3StoreRequest { volume_id, name } = request.into_inner();
+        let store = self.open(&volume_id).await?;
+        let buckets = match name.as_str() {
+            "" => store.buckets().await?,
+            _ => vec![bucket((name.clone(), store.ask(GetBucket { name, access: Access::Read }).await?))],
+        };
+        Ok(Response::new(v1::Buckets { buckets }))
+    }
+
+    async fn put_bucket(&self, request: Request<v1::PutBucketRequest>) -> Answer<v1::Bucket> {
+        let v1::PutBucketRequest { volume_id, name, settings, must_exist } = request.into_inner();
+        let settings = settings.unwrap_or_default();
+        let put = PutBucket {
+            name: name.clone(),
+            must_exist,
+            namespace: settings.namespace,
+            quota: Usage { bytes: settings.quota_bytes, objects: settings.quota_objects },
+            is_public: settings.public_read,
+            is_versioned: settings.versioning,
+            has_lock: settings.object_lock,
+        };
+        Ok(Response::new(bucket((name, self.open(&volume_id).await?.ask(put).await?))))
+    }
+
+    async fn delete_bucket(&self, request: Request<v1::DeleteBucketRequest>) -> Answer<v1::S3Deletion> {
+        let v1::DeleteBucketRequest { volume_id, name, with_objects, namespace } = request.into_inner();
+        self.open(&volume_id).await?.ask(DropBucket { name, with_objects, namespace }).await?;
+        Ok(Response::new(v1::S3Deletion {}))
+    }
+
+    async fn list_access_keys(&self, request: Request<v1::S3StoreRequest>) -> Answer<v1::AccessKeys> {
+        let v1::S3StoreRequest { volume_id, name } = request.into_inner();
+        let (store, mut keys) = (self.open(&volume_id).await?, Vec::<v1::AccessKey>::new());
+        if !name.is_empty() && !name.ends_with('/') {
+            let found =
+                store.ask(ListKeys { from: name.clone(), limit: 1 }).await?.into_iter().filter(|key| key.name == name);
+            return Ok(Response::new(v1::AccessKeys { keys: found.map(access_key).collect() }));
+        }
+        loop {
+            let from = keys.last().map_or_else(|| name.clone(), |last| format!("{}\0", last.name));
+            let page = store.ask(ListKeys { from, limit: if keys.is_empty() { 16 } else { KEYS_AT_ONCE } }).await?;
+            let (count, page) = (keys.len(), page.into_iter().take_while(|key| key.name.starts_with(&name)));
+            keys.extend(page.map(|key| v1::AccessKey { secret: String::new(), ..access_key(key) }));
+            if keys.len() == count {
+                return Ok(Response::new(v1::AccessKeys { keys }));
+            }
+        }
+    }
+
+    async fn put_access_key(&self, request: Request<v1::PutAccessKeyRequest>) -> Answer<v1::AccessKey> {
+        let v1::PutAccessKeyRequest { volume_id, key } = request.into_inner();
+        let (key, mut random) = (key.unwrap_or_default(), [0; 29]);
+        getrandom::fill(&mut random).map_err(unavailable)?;
+        let (id, secret) = (format!("HF{}", hex::encode_upper(&random[..9])), hex::encode(&random[9..]));
+        let known = |(bucket, access)| Some((bucket, ACCESS.iter().find(|(known, _)| *known as i32 == access)?.1));
+        let buckets =
+            key.buckets.into_iter().map(known).collect::<Option<_>>().ok_or_else(|| invalid("an access is unknown"))?;
+        let key = KeyDescription { name: key.name, id, secret, may_create_buckets: key.may_create_buckets, buckets };
+        Ok(Response::new(access_key(self.open(&volume_id).await?.ask(PutKey(key)).await?)))
+    }
+
+    async fn delete_access_key(&self, request: Request<v1::S3StoreRequest>) -> Answer<v1::S3Deletion> {
+        let v1::S3StoreRequest { volume_id, name } = request.into_inner();
+        self.open(&volume_id).await?.ask(DeleteKey { name }).await?;
+        Ok(Response::new(v1::S3Deletion {}))
+    }
+}
+
+impl Admin {
+    async fn open(&self, volume_id: &str) -> Result<OpenStore, Status> {
+        let id: VolumeId = volume_id.parse().map_err(|_| invalid("volume_id: it is no identifier"))?;
+        let route = self.0.server.routes().get(&id).cloned();
+        let store =
+            tokio::time::timeout(OPEN_WITHIN, async { OpenStore::of(&self.0, route?).await }).await.ok().flatten();
+        store.ok_or_else(|| {
+            unavailable(format_args!("the server at {} does not serve the index yet", self.0.server.config.listen))
+        })
+    }
+}
+
+impl OpenStore {
+    /// Waits until the volume is open. `None`: it is no index, or does not answer.
+    pub async fn of(process: &Arc<Process>, route: Arc<Route>) -> Option<OpenStore> {
+        let (store, _) = part_in(S3_POOL, &route.volume()?.service)
+            .filter(|(_, part)| *part == 0)
+            .map(|(store, part)| (store.to_owned(), part))?;
+        let held = route.opened().await;
+        let holders = Arc::new(StoreHolders {
+            process: Arc::clone(process),
+            store,
+            index: route.id,
+            opening: Some(Arc::clone(&held)),
+        });
+        let store_id = Client::status(Arc::clone(&holders) as _).await.ok()?.state.store_id;
+        Some(OpenStore { route, held, client: Client::new(holders, store_id, None) })
+    }
+
+    pub async fn status(&self, process: &Process) -> Result<v1::S3StoreStatus, Status> {
+        let status = self.ask(GetStatus).await?;
+        let (Stored { values, authority_certificate, .. }, state) = (stored(&status)?, status.state);
+        let (port, scheme) = (
+            self.route.volume().map_or(0, |volume| volume.port as u16),
+            if values.plain_http { "http" } else { "https" },
+        );
+        let servers = process.server.standby.view().borrow().servers.clone();
+        let addresses =
+            servers.iter().filter_map(|holder| server_address(S3_POOL, holder)).chain([process.server.config.listen]);
+        let addresses: std::collections::BTreeSet<_> = addresses.map(|api| SocketAddr::new(api.ip(), port)).collect();
+        Ok(v1::S3StoreStatus {
+            settings: Some(v1::S3Settings { certificate_key: String::new(), ..values }),
+            authority: authority_certificate,
+            urls: addresses.iter().map(|address| format!("{scheme}://{address}")).collect(),
+            size_bytes: state.size_bytes(),
+            used_bytes: state.size_bytes() - state.free_bytes(),
+            index_bytes: state.index_bytes,
+            index_quota_bytes: status.index_quota_bytes,
+            buckets: state.buckets,
+            data_volumes: state.data_volumes.iter().filter(|space| space.segments > 0).count() as u32,
+        })
+    }
+
+    pub async fn buckets(&self) -> Result<Vec<v1::Bucket>, Status> {
+        Ok(self.ask(ListBuckets::default()).await?.into_iter().map(bucket).collect())
+    }
+
+    async fn ask<C: Call>(&self, call: C) -> Result<C::Answer, Status> {
+        self.client.ask(&Caller::Server, call).await.map_err(status)
+    }
+
+    async fn check(&self, reads_data: bool) -> Result<v1::S3Check, Status> {
+        let Held::Index(index) = &*self.held else { return Err(invalid("the volume has no index")) };
+        let mut report = index.check().await.map_err(unavailable)?;
+        verify_generations(&self.client, &mut report).await.map_err(status)?;
+        let read_bytes = if reads_data { verify_data(&self.client, &mut report).await.map_err(status)? } else { 0 };
+        let engine::Report { problems, objects, live_bytes, used_segments, segments, trash } = report;
+        Ok(v1::S3Check { problems, objects, live_bytes, used_segments, segments, trash, read_bytes })
+    }
+}
+
+fn stored(status: &engine::state::Status) -> Result<Stored, Status> {
+    Stored::of(status).map_err(unavailable)?.ok_or_else(|| unavailable("the store has no settings yet"))
+}
+
+fn bucket((name, bucket): (String, Bucket)) -> v1::Bucket {
+    let settings = v1::BucketSettings {
+        quota_bytes: bucket.quota.bytes,
+        quota_objects: bucket.quota.objects,
+        versioning: (bucket.versioning != Versioning::Never).then_some(bucket.versioning == Versioning::Enabled),
+        public_read: bucket.is_public,
+        object_lock: bucket.lock.is_some(),
+        namespace: bucket.namespace,
+    };
+    v1::Bucket {
+        name,
+        settings: Some(settings),
+        used_bytes: bucket.usage.bytes,
+        objects: bucket.usage.objects,
+        created_ms: bucket.created,
+    }
+}
+
+fn access_key(KeyDescription { name, id, secret, may_create_buckets, buckets }: KeyDescription) -> v1::AccessKey {
+    let known = |(bucket, access)| Some((bucket, ACCESS.iter().find(|(_, known)| *known == access)?.0.into()));
+    v1::AccessKey { name, id, secret, may_create_buckets, buckets: buckets.into_iter().filter_map(known).collect() }
+}
+
+fn status(error: engine::Error) -> Status {
+    use engine::Code::{BucketAlreadyExists, BucketNotEmpty, InternalError, InvalidAccessKeyId, NoSuchBucket};
+    let (code, reason) = match error.code {
+        NoSuchBucket | InvalidAccessKeyId => (Code::NotFound, Reason::InvalidArgument),
+        BucketAlreadyExists => (Code::AlreadyExists, Reason::NameTaken),
+        BucketNotEmpty => (Code::FailedPrecondition, Reason::InvalidArgument),
+        InternalError => (Code::Internal, Reason::ServerFailed),
+        code if code.status() >= 500 => (Code::Unavailable, Reason::NoServer),
+        _ => (Code::InvalidArgument, Reason::InvalidArgument),
+    };
+    refuse(code, reason, &error.message)
+}
+
+fn invalid(message: &str) -> Status {
+    refuse(Code::InvalidArgument, Reason::InvalidArgument, message)
+}
+
+fn unavailable(cause: impl ToString) -> Status {
+    refuse(Code::Unavailable, Reason::NoServer, &cause.to_string())
+}

@@ -1,0 +1,102 @@
+//! One connection of a client: HTTP/1.1, with TLS or without.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use futures::FutureExt as _;
+use holdfast_s3_engine::Code;
+use holdfast_s3_gateway::{Gateway, Site, refuse};
+use holdfast_service_server::prepare_connection;
+use holdfast_wire_api::channel::accept_tls;
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+
+use crate::settings::Stored;
+
+/// For the first answer of the index and the handshake together.
+const OPENED_WITHIN: Duration = Duration::from_secs(10);
+/// For the head of a request. It is also how long a connection may be idle, which has to be longer than clients keep theirs.
+const HEAD_WITHIN: Duration = Duration::from_secs(120);
+/// A client that takes nothing of a response for this long is cut off.
+const READ_WITHIN_MS: u32 = 60_000;
+/// Also the longest head.
+const BUFFER_BYTES_MAX: usize = 128 << 10;
+const HEADERS_MAX: usize = 600;
+/// A request without TLS may come right after that was allowed, and before this server has read the settings again.
+const SETTINGS_KNOWN_WITHIN: Duration = Duration::from_secs(2);
+const TLS_HANDSHAKE: u8 = 22;
+
+/// What a connection needs. It is replaced when the settings change.
+pub(crate) struct Entrance {
+    pub gateway: Arc<Gateway>,
+    pub site: Site,
+    pub tls: Arc<ServerConfig>,
+    pub allows_plain_http: bool,
+    pub stored: Stored,
+}
+
+/// `None` until the index has answered. It is closed when the store is gone.
+pub(crate) type Entrances = watch::Receiver<Option<Arc<Entrance>>>;
+
+pub(crate) async fn serve(
+    stream: TcpStream,
+    mut entrances: Entrances,
+    is_stopping: watch::Receiver<bool>,
+) -> Result<()> {
+    prepare_connection(&stream)?;
+    rustix::net::sockopt::set_tcp_user_timeout(&stream, READ_WITHIN_MS)?;
+    let (deadline, mut first) = (tokio::time::Instant::now() + OPENED_WITHIN, [0]);
+    let entrance = tokio::time::timeout_at(deadline, entrances.wait_for(Option::is_some)).await??.clone();
+    let tls = TlsAcceptor::from(Arc::clone(&entrance.context("there is one")?.tls));
+    tokio::time::timeout_at(deadline, stream.peek(&mut first)).await??;
+    if first[0] != TLS_HANDSHAKE {
+        return serve_http(stream, false, entrances, is_stopping).await;
+    }
+    serve_http(timeout(OPENED_WITHIN, accept_tls(tls, stream)).await??, true, entrances, is_stopping).await
+}
+
+async fn serve_http(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    has_tls: bool,
+    entrances: Entrances,
+    mut is_stopping: watch::Receiver<bool>,
+) -> Result<()> {
+    let mut of_store = entrances.clone();
+    let service = service_fn(move |request| {
+        let mut entrances = entrances.clone();
+        async move {
+            if !has_tls {
+                let allows = |it: &Option<Arc<Entrance>>| it.as_ref().is_some_and(|it| it.allows_plain_http);
+                let _ = timeout(SETTINGS_KNOWN_WITHIN, entrances.wait_for(allows).map(drop)).await;
+            }
+            let entrance = entrances.borrow().clone().expect("the connection has waited for it");
+            if !has_tls && !entrance.allows_plain_http {
+                return Ok(refuse(Code::InvalidRequest.with("this store needs TLS: use https, and its ca.crt")));
+            }
+            Ok::<_, Infallible>(entrance.gateway.answer(&entrance.site, request).await)
+        }
+    });
+    let mut builder = Builder::new();
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_WITHIN)
+        .max_buf_size(BUFFER_BYTES_MAX)
+        .max_headers(HEADERS_MAX);
+    let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
+    tokio::select! {
+        ended = &mut connection => return Ok(ended?),
+        () = is_stopping.wait_for(|is_stopping| *is_stopping).map(drop) => {}
+        () = of_store.wait_for(|_| false).map(drop) => {}
+    }
+    connection.as_mut().graceful_shutdown();
+    Ok(connection.await?)
+}

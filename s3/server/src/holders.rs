@@ -1,0 +1,78 @@
+//! [`StoreHolders`]: brings a call to the holder of a volume of one store, which may be this server.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use holdfast_s3_data::{Holders, Message, Unanswered};
+use holdfast_types::id::VolumeId;
+
+use crate::Route;
+use crate::held::Held;
+use crate::process::Process;
+
+pub(crate) struct StoreHolders {
+    pub process: Arc<Process>,
+    pub store: String,
+    /// The volume with its index. Another store may get the same name later.
+    pub index: VolumeId,
+    /// If there is one, calls of the index go only to this opening.
+    pub opening: Option<Arc<Held>>,
+}
+
+impl StoreHolders {
+    fn route(&self, part: u8) -> Result<Arc<Route>, Unanswered> {
+        let routes = self.process.routes_of(&self.store);
+        if routes.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+            return Err(Unanswered(format!("two stores are named {}; delete the volumes of one", self.store)));
+        }
+        let is_present = routes.first().is_some_and(|(_, route)| route.id == self.index);
+        let route = routes.into_iter().find(|(number, _)| is_present && *number == part);
+        route.map(|(_, route)| route).ok_or_else(missing)
+    }
+
+    async fn attempt(&self, part: u8, message: Message) -> Result<Message, Unanswered> {
+        if let Some(opening) = self.opening.as_ref().filter(|_| part == 0) {
+            return opening.serve(message).await;
+        }
+        let route = self.route(part)?;
+        let volume = route.volume().ok_or_else(missing)?;
+        let calling = async {
+            if volume.holder == self.process.server.standby.holder() {
+                serve_here(&route, message).await
+            } else {
+                self.process.peers.call(&self.process.server, &volume.holder, route.id, message).await
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = calling => answer,
+            // A holder that is paused or cut off closes nothing.
+            () = route.wait_for_end_of(volume.epoch) => Err(Unanswered("it has got another holder".into())),
+        }
+    }
+}
+
+impl Holders for StoreHolders {
+    fn call(&self, part: u8, message: Message) -> BoxFuture<'_, Result<Message, Unanswered>> {
+        Box::pin(self.attempt(part, message))
+    }
+
+    fn data_volumes(&self) -> Vec<(u8, u64)> {
+        let routes = self.process.routes_of(&self.store).into_iter().filter(|(part, _)| *part > 0);
+        routes.filter_map(|(part, route)| Some((part, route.volume()?.size_bytes))).collect()
+    }
+}
+
+/// Waits until this server has the volume open.
+pub(crate) async fn serve_here(route: &Route, message: Message) -> Result<Message, Unanswered> {
+    let held = route.opened().await;
+    tokio::select! {
+        biased;
+        answer = held.serve(message) => answer,
+        () = route.wait_for_closing_of(&held) => Err(Unanswered("its holder has closed it".into())),
+    }
+}
+
+fn missing() -> Unanswered {
+    Unanswered("its volume has no quorum, or was deleted; run `holdfast explain`".into())
+}

@@ -1,0 +1,148 @@
+//! [`HeldIndex`]: runs calls on the index of a store, and withholds each answer until it may be given.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::anyhow;
+use holdfast_attach_handle::Handle;
+use holdfast_daemon_standby::View as Pool;
+use holdfast_s3_data::{Message, Presence, Unanswered};
+use holdfast_s3_engine::access::Caller;
+use holdfast_s3_engine::lifecycle::advance_date;
+use holdfast_s3_engine::state::{GetStatus, Status};
+use holdfast_s3_engine::{CHANGES_BYTES_MAX, Context, Millis, Report, Request, decode, execute};
+use holdfast_service_index::{Config, Index};
+use holdfast_service_journal::{Changes, Limits, View};
+use holdfast_service_server::Attached;
+use holdfast_types::id::VolumeId;
+use holdfast_types::s3::index_quota_bytes;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::{block_in_place, spawn_blocking};
+
+const INDEX: Config = Config {
+    kind: *b"s3store1",
+    ring_bytes: 48 << 20,
+    limits: Limits { checkpoint_bytes: 8 << 20, checkpoint_rows: 25_000, transaction_bytes_max: CHANGES_BYTES_MAX },
+    cache_bytes: 64 << 20,
+};
+/// Each blocks a thread while it waits for a page.
+const READS_MAX: usize = 16;
+/// A longer call, such as the completion of many parts, runs where it delays no other store.
+const SHORT_BYTES_MAX: usize = 16 << 10;
+
+pub(crate) struct HeldIndex {
+    id: VolumeId,
+    index: Index,
+    handle: Arc<Handle>,
+    pool: watch::Receiver<Pool>,
+    pub presence: Presence,
+    /// Locked by the one transaction that runs.
+    writer: tokio::sync::Mutex<()>,
+    reads: Semaphore,
+    checks: Arc<Semaphore>,
+    /// See [`Context::date`]; with the instant that it belongs to.
+    date: Mutex<(Millis, Instant)>,
+    failure: watch::Sender<Option<String>>,
+}
+
+impl HeldIndex {
+    pub async fn open<H>(attached: &Attached<'_, H>) -> anyhow::Result<HeldIndex> {
+        let index = Index::open(Arc::clone(&attached.handle) as _, INDEX).await?;
+        let request = Request { caller: Caller::Server, turn: None, call: GetStatus.into() };
+        let status = decode::<holdfast_s3_engine::Result<Status>>(
+            &execute(&index.durable_view(), Context::default(), &request)?.0,
+        );
+        let date = status.ok_or_else(|| anyhow!("its state cannot be read"))??.state.date;
+        Ok(HeldIndex {
+            id: attached.route.id,
+            index,
+            handle: Arc::clone(&attached.handle),
+            pool: attached.server.standby.view(),
+            presence: Presence::default(),
+            writer: Default::default(),
+            reads: Semaphore::new(READS_MAX),
+            checks: Arc::new(Semaphore::new(1)),
+            date: Mutex::new((date, Instant::now())),
+            failure: watch::Sender::new(None),
+        })
+    }
+
+    /// Writes the journal, until the index has to be opened again.
+    pub async fn run(&self) -> anyhow::Result<Infallible> {
+        let mut failure = self.failure.subscribe();
+        tokio::select! {
+            ended = self.index.run() => Ok(ended?),
+            cause = failure.wait_for(Option::is_some) => Err(anyhow!(cause?.clone().unwrap_or_default())),
+        }
+    }
+
+    pub async fn serve(&self, message: Message) -> Result<Message, Unanswered> {
+        let request: Request =
+            decode(&message.content).ok_or_else(|| Unanswered("the call has an unknown format".into()))?;
+        request.turn.iter().for_each(|turn| self.presence.on_heard(turn.session));
+        let run = |view: &View| match message.content.len() {
+            ..=SHORT_BYTES_MAX => self.execute(view, &request),
+            _ => block_in_place(|| self.execute(view, &request)),
+        };
+        let answer = if request.call.is_change() {
+            self.change(run, request.turn.is_some()).await?
+        } else {
+            self.index.confirm().await;
+            let _turn = self.reads.acquire().await;
+            run(&self.index.durable_view())?.0
+        };
+        Ok(Message { content: answer.into(), ..Message::default() })
+    }
+
+    /// One at a time, since its view keeps the tree from using pages again.
+    pub async fn check(&self) -> anyhow::Result<Report> {
+        let turn = Arc::clone(&self.checks).acquire_owned().await?;
+        self.index.confirm().await;
+        let view = self.index.durable_view();
+        Ok(spawn_blocking(move || holdfast_s3_engine::check(&view).inspect(|_| drop(turn))).await??)
+    }
+
+    async fn change(
+        &self,
+        run: impl Fn(&View) -> Result<(Vec<u8>, Changes), Unanswered>,
+        is_of_gateway: bool,
+    ) -> Result<Vec<u8>, Unanswered> {
+        // It would wait anyway. A trial reads its pages, so that the writer does not wait for the volume.
+        if is_of_gateway && self.writer.try_lock().is_err() {
+            let _turn = self.reads.acquire().await;
+            run(&self.index.latest_view())?;
+        }
+        let (answer, ticket) = {
+            let _writer = self.writer.lock().await;
+            loop {
+                let (answer, changes) = run(&self.index.latest_view())?;
+                match self.index.commit(changes) {
+                    Some(ticket) => break (answer, ticket),
+                    None => self.index.wait_for_room().await,
+                }
+            }
+        };
+        self.index.wait_for_ticket(ticket).await;
+        Ok(answer)
+    }
+
+    /// redb answers no further read after one has failed.
+    fn execute(&self, view: &View, request: &Request) -> Result<(Vec<u8>, Changes), Unanswered> {
+        execute(view, self.context(), request).map_err(|error| {
+            self.failure.send_replace(Some(error.to_string()));
+            Unanswered(error.to_string())
+        })
+    }
+
+    fn context(&self) -> Context {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as Millis;
+        let mut date = self.date.lock().unwrap_or_else(PoisonError::into_inner);
+        let elapsed = date.1.elapsed().as_millis() as Millis;
+        *date = (advance_date(date.0, now, elapsed), date.1 + Duration::from_millis(elapsed));
+        // An idle handle learns of a new size only with its next request.
+        let reported = self.pool.borrow().volumes.get(&self.id).map_or(0, |volume| volume.size_bytes);
+        let random = getrandom::u64().expect("the kernel gave random numbers when the process started");
+        Context { now, date: date.0, random, index_quota_bytes: index_quota_bytes(self.handle.size().max(reported)) }
+    }
+}

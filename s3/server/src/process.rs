@@ -1,0 +1,60 @@
+//! [`Process`]: what the tasks of this server have in common.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use holdfast_s3_data::Cache;
+use holdfast_s3_gateway::{Gateway, Resources};
+use holdfast_types::id::VolumeId;
+use tokio::sync::watch;
+
+use crate::peers::Peers;
+use crate::{Route, Server};
+
+pub(crate) struct Process {
+    pub server: Arc<Server>,
+    pub peers: Peers,
+    pub resources: Arc<Resources>,
+    pub cache: Option<Arc<Cache>>,
+    /// Each connection of a client has a receiver.
+    pub connections: watch::Sender<()>,
+    volumes: Mutex<BTreeMap<Part, Volume>>,
+}
+
+/// The name of a store, the number of a part, and the volume whose label says so.
+pub(crate) type Part = (String, u8, VolumeId);
+
+#[derive(Clone)]
+pub(crate) struct Volume {
+    pub route: Arc<Route>,
+    /// That of the store, if the volume has its index.
+    pub gateway: Option<Arc<Gateway>>,
+}
+
+impl Process {
+    pub fn new(server: Arc<Server>, cache_bytes: u64) -> Process {
+        let (peers, cache) = (Peers::default(), (cache_bytes > 0).then(|| Arc::new(Cache::new(cache_bytes))));
+        Process {
+            server,
+            peers,
+            resources: Arc::default(),
+            cache,
+            connections: watch::Sender::new(()),
+            volumes: Mutex::default(),
+        }
+    }
+
+    pub fn volumes(&self) -> MutexGuard<'_, BTreeMap<Part, Volume>> {
+        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// By their parts.
+    pub fn routes_of(&self, store: &str) -> Vec<(u8, Arc<Route>)> {
+        let volumes = self.volumes();
+        let of_store = volumes
+            .iter()
+            .skip_while(|((name, ..), _)| name.as_str() < store)
+            .take_while(|((name, ..), _)| name == store);
+        of_store.map(|((_, part, _), volume)| (*part, Arc::clone(&volume.route))).collect()
+    }
+}

@@ -1,0 +1,52 @@
+//! Calls the server that holds the index of an S3 store.
+
+use std::time::Duration;
+
+use holdfast_types::service::{S3_POOL, SERVICE_LABEL, part_in};
+use holdfast_wire_transport::PeerRole;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+use crate::cluster_client::{CallError, Client};
+use crate::services::answer;
+use crate::v1;
+use crate::v1::s3_stores_client::S3StoresClient;
+
+/// Longer than a server waits for an index that is being opened, and then for its volume.
+const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+const CHECKED_WITHIN: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// The longest lists of buckets and of keys.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+impl v1::Volume {
+    /// The name of its S3 store, and its number in that. Part 0 has the index.
+    pub fn s3_part(&self) -> Option<(&str, u8)> {
+        part_in(S3_POOL, self.labels.get(SERVICE_LABEL)?)
+    }
+}
+
+impl Client {
+    /// `index` has to have its holder. This and the following calls fail if that is unreachable, or does not serve it now.
+    pub async fn call_s3<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        index: &v1::Volume,
+        call: impl FnOnce(S3StoresClient<Channel>) -> F,
+    ) -> Result<T, CallError> {
+        answer(call(self.s3_stores_at(index, ANSWER_WITHIN).await?).await)
+    }
+
+    pub async fn s3_store(&self, index: &v1::Volume) -> Result<v1::S3StoreStatus, CallError> {
+        let request = v1::S3StoreRequest { volume_id: index.volume_id.clone(), name: String::new() };
+        self.call_s3(index, |mut server| async move { server.get_s3_store(request).await }).await
+    }
+
+    pub async fn check_s3_store(&self, index: &v1::Volume, reads_data: bool) -> Result<v1::S3Check, CallError> {
+        let request = v1::CheckS3StoreRequest { volume_id: index.volume_id.clone(), reads_data };
+        answer(self.s3_stores_at(index, CHECKED_WITHIN).await?.check_s3_store(request).await)
+    }
+
+    async fn s3_stores_at(&self, index: &v1::Volume, within: Duration) -> Result<S3StoresClient<Channel>, CallError> {
+        let channel = self.process(&index.server()?, PeerRole::Service, within).await?;
+        Ok(S3StoresClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX))
+    }
+}

@@ -122,21 +122,27 @@ use_registry() {
     cmp new.tar.gz "pulled/$(sha256sum new.tar.gz | cut --characters -64)"
 }
 
+# start_other_cluster NAME DISK_SIZE
+start_other_cluster() {
+    export HOLDFAST_CLUSTER=$PWD/$1
+    holdfast dev up --dir "$1" --sparse --disk-size "$2" --serve s3 >"$1.log" 2>&1 &
+    cluster_pids+=($!)
+    trap 'kill "${cluster_pids[@]}"' EXIT
+    wait_for "the cluster $1" test -s "$1/s3.env"
+}
+
 at_other_cluster() (
     eval "$(holdfast s3 key get "$1" admin --ca-file "$1.crt")"
     aws s3 "${@:2}"
 )
 
-# Another cluster backs up a store of its own to this one, and restores it.
+# Another cluster backs up a store of its own to this one, and a third one restores it.
 use_backup() {
-    local part backup
-    export HOLDFAST_CLUSTER=$PWD/other HOLDFAST_BACKUP_STORE=s3://$BUCKET_NAME/$PREFIX HOLDFAST_BACKUP_KEY_FILE=$PWD/key
+    local part
+    export HOLDFAST_BACKUP_STORE=s3://$BUCKET_NAME/$PREFIX HOLDFAST_BACKUP_KEY_FILE=$PWD/key
     holdfast s3 bucket set default "$BUCKET_NAME" --object-lock --cluster "$WORK/cluster"
     export HOLDFAST_BACKUP_LOCK_DAYS=1 AWS_ALLOW_HTTP=true
-    holdfast dev up --dir other --sparse --disk-size 2GiB --serve s3 >other.log 2>&1 &
-    # shellcheck disable=SC2064 # The process is known now.
-    trap "kill $!" EXIT
-    wait_for "the other cluster" test -s other/s3.env
+    start_other_cluster other 2GiB
     make_files 10 40
     at_other_cluster default mb s3://files
     at_other_cluster default sync --only-show-errors files s3://files
@@ -145,11 +151,10 @@ use_backup() {
     holdfast s3 snapshot default now
     for part in 0 1 2; do
         holdfast volume create "part-$part" --from-snapshot "default-s3-$part@now"
-        backup=$(holdfast backup create "part-$part" --json | jq -er .backup)
-        holdfast volume delete "part-$part"
-        echo "$backup" >"backup-$part"
+        holdfast backup create "part-$part" --json | jq -er .backup >"backup-$part"
     done
     holdfast backup verify
+    start_other_cluster successor 4GiB
     for part in 0 1 2; do holdfast backup restore "$(<"backup-$part")" --volume "restored-$part"; done
     holdfast s3 create restored --from-volumes restored-0,restored-1,restored-2
     at_other_cluster restored sync --only-show-errors s3://files copy

@@ -103,7 +103,10 @@ impl Pool {
     }
 
     /// The server that the volume has to be attached to now, if any. A holder from outside of the pool keeps it.
-    pub fn successor(&mut self, volume: VolumeId, holder: Option<&str>) -> Option<String> {
+    ///
+    /// `part`: the number of the volume among those of its service. It chooses among equal servers, since the leaders of the
+    /// other parts decide at the same time, and would all take the same one.
+    pub fn successor(&mut self, volume: VolumeId, part: u8, holder: Option<&str>) -> Option<String> {
         if holder.is_some_and(|holder| server_address(&self.name, holder).is_none()) {
             return None;
         }
@@ -124,11 +127,11 @@ impl Pool {
             let has_cause = missed >= u64::from(server.last.patience) || holder_has_failed && !has_failed(server);
             is_present && has_cause && Some(server.last.holder.as_str()) != holder
         };
-        let successor = self
-            .servers
-            .values_mut()
-            .filter(may_replace)
-            .min_by_key(|server| (has_failed(server), server.last.held))?;
+        let rank = |server: &Server| (has_failed(server), server.last.held);
+        let mut candidates: Vec<_> = self.servers.values_mut().filter(may_replace).collect();
+        let best = candidates.iter().map(|server| rank(server)).min()?;
+        candidates.retain(|server| rank(server) == best);
+        let successor = candidates.swap_remove(usize::from(part) % candidates.len());
         // Until its next heartbeat, so that the volumes of a lost server are spread.
         successor.last.held = successor.last.held.saturating_add(1);
         Some(successor.last.holder.clone())

@@ -39,7 +39,7 @@ impl World {
 
     fn decide(&mut self) {
         for (number, holder) in self.holders.iter_mut().enumerate() {
-            if let Some(successor) = self.pool.successor(volume(number), holder.as_deref()) {
+            if let Some(successor) = self.pool.successor(volume(number), 0, holder.as_deref()) {
                 self.take_overs += usize::from(holder.replace(successor).is_some());
             }
         }
@@ -65,6 +65,17 @@ fn the_volumes_of_a_silent_server_are_spread_after_the_patience_and_not_before()
     assert_eq!([&a, &b, &c].map(|server| world.held_by(server)), [0, 6, 6]);
     world.run(100, &[&a, &b, &c]);
     assert_eq!(world.take_overs, 4, "a server that returns takes nothing back");
+}
+
+#[test]
+fn storage_nodes_that_decide_at_once_give_the_parts_of_a_service_to_different_servers() {
+    let servers = [1, 2, 3].map(|port| server(port, 0));
+    let successor = |part: u8| {
+        let mut leader = World::new(0);
+        leader.run(1, &servers.each_ref());
+        leader.pool.successor(volume(part.into()), part, None).unwrap()
+    };
+    assert_eq!((1..=3).map(successor).collect::<BTreeSet<_>>().len(), 3);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use holdfast_storage_node_pool::{Heartbeat, Pool, Refusal, SERVERS_MAX};
 use holdfast_storage_node_shard::{AdminReply, VolumeReport};
 use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_types::reason::Reason;
-use holdfast_types::service::{SERVICE_LABEL, pool_of, port_of, server_address};
+use holdfast_types::service::{SERVICE_LABEL, part_in, pool_of, port_of, server_address};
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
@@ -100,7 +100,8 @@ impl Table {
         if has_ticked || leaving {
             for (id, volume) in own().filter(|(id, _)| !self.attaching.contains(id)) {
                 let holder = Some(volume.holder.as_str()).filter(|holder| !holder.is_empty());
-                successors.extend(pool.successor(*id, holder).map(|successor| (*id, successor)));
+                let part = part_in(pool_name, &volume.service).map_or(0, |(_, part)| part);
+                successors.extend(pool.successor(*id, part, holder).map(|successor| (*id, successor)));
             }
         }
         self.attaching.extend(successors.iter().map(|(id, _)| *id));

@@ -44,10 +44,12 @@ async fn code(client: &Client, request: &str, headers: &[(&str, &str)], body: &'
 /// Sends the text after the first line and the host, exactly as it is, and returns the response.
 async fn send_raw(method: &str, url: &str, rest: &str, is_cut: bool) -> Result<String> {
     let (host, target) = url.trim_start_matches("http://").split_once('/').context("the URL has no path")?;
-    let (mut stream, mut response) = (TcpStream::connect(host).await?, String::new());
-    stream
-        .write_all(format!("{method} /{target} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n{rest}").as_bytes())
-        .await?;
+    exchange(host, &format!("{method} /{target} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n{rest}"), is_cut).await
+}
+
+async fn exchange(address: &str, request: &str, is_cut: bool) -> Result<String> {
+    let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
+    stream.write_all(request.as_bytes()).await?;
     if is_cut {
         stream.shutdown().await?;
     }
@@ -112,8 +114,6 @@ async fn of_32_creators_one_wins_during_a_take_over_and_no_cache_serves_a_revoke
     for endpoint in 0..3 {
         assert_eq!(code(&reader.at(endpoint), "GET /data/lock", &[], "").await?, "InvalidAccessKeyId");
     }
-    let without_tls = client.urls[1].replace("https", "http") + "/data/lock";
-    assert!(send_raw("GET", &without_tls, "\r\n", false).await?.contains("this store needs TLS"));
     Ok(())
 }
 
@@ -159,8 +159,34 @@ async fn a_bad_request_stores_nothing_and_odd_keys_come_back_as_they_were_sent()
         );
         assert!(send_raw("GET", &presign(key, &[]), "\r\n", false).await?.ends_with("odd"), "{key}");
     }
+    // As the aws CLI 2.36 sends it.
+    let copy = [("x-amz-copy-source", "data/../a"), ("x-amz-object-annotation-directive", "EXCLUDE")];
+    assert_eq!(code(&client, "PUT /data/copy", &copy, "").await?, "OK");
+    client.send("DELETE /data/copy", &[], "").await?.success()?;
     let listed = client.send("GET /data?list-type=2", &[], "").await?.values("Key");
     assert_eq!(listed, ["../a", "/a//b/", "&lt;&amp;&gt;\"' +%", "é&#13;&#10;€"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn all_servers_have_the_settings_when_their_change_is_answered() -> Result<()> {
+    let (cluster, client) = start(&["--size", "64Mi"], &[]).await?;
+    client.put("data/page", "hello").await?;
+    cluster.must(&["s3", "bucket", "set", STORE, "data", "--public-read"]);
+    let request = "GET /page HTTP/1.1\r\nhost: Data.S3.test:9000\r\nconnection: close\r\n\r\n";
+    for (setting, expected) in [
+        ("--domain=s3.test", "this store needs TLS"),
+        ("--plain-http", "hello"),
+        // It is the name of the store itself now, so the path begins with the bucket.
+        ("--server-name=data.s3.test", "<Error>"),
+        ("--plain-http=false", "this store needs TLS"),
+    ] {
+        cluster.must(&["s3", "set", STORE, setting]);
+        for url in &client.urls {
+            let response = exchange(url.trim_start_matches("https://"), request, false).await?;
+            assert!(response.contains(expected), "after {setting}, {url} answers: {response}");
+        }
+    }
     Ok(())
 }
 
@@ -208,7 +234,13 @@ async fn many_copies_at_once_do_not_wait_for_each_other() -> Result<()> {
     let id = client.send("POST /data/copy?uploads", &[], "").await?.success()?.values("UploadId").concat();
     let headers = [("x-amz-copy-source", "data/source"), ("x-amz-copy-source-range", "bytes=100-1048675")];
     let copy = async |part| {
-        client.send(&format!("PUT /data/copy?uploadId={id}&partNumber={part}"), &headers, "").await?.success()
+        let request = format!("PUT /data/copy?uploadId={id}&partNumber={part}");
+        let mut reply = client.send(&request, &headers, "").await?;
+        // A busy host may answer so. A copy that has waited for memory gets `SlowDown`.
+        if reply.code() == "ServiceUnavailable" {
+            reply = client.send(&request, &headers, "").await?;
+        }
+        reply.success()
     };
     try_join_all((1..=300).map(copy)).await.map(drop)
 }

@@ -19,6 +19,7 @@ pub struct Buffers {
 pub struct Share {
     all: Arc<Semaphore>,
     own: Arc<Semaphore>,
+    own_bytes: usize,
     /// A key has one place in the queue for `all`.
     turn: Arc<Mutex<()>>,
 }
@@ -34,7 +35,8 @@ impl Buffers {
     }
 
     pub fn share(&self) -> Share {
-        Share { all: Arc::clone(&self.all), own: Arc::new(Semaphore::new(self.bytes / 2)), turn: Arc::default() }
+        let own_bytes = self.bytes / 2;
+        Share { all: Arc::clone(&self.all), own: Arc::new(Semaphore::new(own_bytes)), own_bytes, turn: Arc::default() }
     }
 
     pub fn used_bytes(&self) -> usize {
@@ -53,6 +55,11 @@ impl Share {
             Room { _permits: [own, all].map(|permit| permit.expect("the semaphores are never closed")) }
         };
         tokio::time::timeout(TAKEN_WITHIN, taking).await.map_err(|_| exhausted())
+    }
+
+    /// Whether the key has taken a quarter of its share, or all keys together leave it no more than that would.
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.own.available_permits().min(self.all.available_permits()) < self.own_bytes / 4 * 3
     }
 
     /// For what is in memory already.

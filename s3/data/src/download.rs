@@ -12,11 +12,14 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::buffers::{Room, Share};
-use crate::link::{ANSWER_WITHIN, Link};
+use crate::link::{ANSWER_WITHIN, Link, ending};
 use crate::session::packs::hash;
 use crate::volume::{DataError, Operation};
 
-const PIECES_AHEAD_MAX: usize = 4;
+/// Two segments, so two volumes.
+const PIECES_AHEAD_MAX: usize = 8;
+/// The read of a longer piece keeps its room if the client leaves, since the holder answers it anyway.
+const CANCELLED_BYTES_MAX: u32 = 16 << 10;
 /// How often a read follows a piece that compaction has moved.
 const MOVES_MAX: usize = 4;
 /// What an entry of the cache takes beside its data.
@@ -93,7 +96,11 @@ impl Reader {
         }
         let (offset, piece) = located.next().ok_or_else(gone)?;
         let room = share.take(piece.length as usize).await?;
-        let first = Some(self.clone().read_part(content, (offset, piece), range.clone(), room).await?);
+        let reading = self.clone().read_part(content, (offset, piece), range.clone(), room);
+        let first = Some(match piece.length {
+            ..=CANCELLED_BYTES_MAX => reading.await?,
+            _ => tokio::spawn(reading).await.map_err(|_| ending())??,
+        });
         range.start = offset + u64::from(piece.length);
         if range.is_empty() {
             return Ok(Download { first, rest: None });
@@ -121,8 +128,10 @@ impl Reader {
         mut located: std::vec::IntoIter<Located>,
         reads: &mpsc::Sender<JoinHandle<Result<Bytes>>>,
     ) -> Result<()> {
+        // While memory is scarce, one piece ahead has to do, so that slow clients leave some to the others.
+        let free_places = || if share.is_scarce() { PIECES_AHEAD_MAX } else { 1 };
         while !range.is_empty()
-            && let Ok(turn) = reads.reserve().await
+            && let Some(turn) = reads.reserve_many(free_places()).await.ok().and_then(|mut turns| turns.next())
         {
             if located.len() == 0 {
                 located = self.link.ask(&Caller::Server, Locate { content, range: range.clone() }).await?.into_iter();
@@ -195,7 +204,7 @@ impl Download {
         }
         let Some(reads) = &mut self.rest else { return Ok(None) };
         let Some(read) = reads.recv().await else { return Ok(None) };
-        read.await.map_err(|_| Code::ServiceUnavailable.with("the server is ending"))?.map(Some)
+        read.await.map_err(|_| ending())?.map(Some)
     }
 }
 

@@ -19,10 +19,19 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 pub trait Holders: Send + Sync + 'static {
     /// One attempt. Part 0 is the index. It ends when the volume gets another holder, and may wait for ever otherwise.
-    fn call(&self, part: u8, message: Message) -> BoxFuture<'_, std::result::Result<Message, Unanswered>>;
+    /// `answer_bytes`: the data that the answer will have.
+    fn call(
+        &self,
+        part: u8,
+        message: Message,
+        answer_bytes: usize,
+    ) -> BoxFuture<'_, std::result::Result<Message, Unanswered>>;
 
     /// The parts that exist now, with their sizes in bytes.
     fn data_volumes(&self) -> Vec<(u8, u64)>;
+
+    /// The parts with data that this server holds itself.
+    fn own_parts(&self) -> Vec<u8>;
 }
 
 #[derive(Clone)]
@@ -45,7 +54,7 @@ impl Link {
         within: Duration,
     ) -> Result<C::Answer> {
         let content = encode(&Request { caller: caller.clone(), turn, call: call.into() }).into();
-        let answer = self.repeat(0, Message { content, data: Bytes::new() }, within).await?;
+        let answer = self.repeat(0, Message { content, data: Bytes::new() }, 0, within).await?;
         decode(&answer.content).ok_or_else(unreadable)?
     }
 
@@ -55,18 +64,20 @@ impl Link {
         (operation, data): (Operation, Bytes),
         within: Duration,
     ) -> std::result::Result<(A, Bytes), DataError> {
+        let answer_bytes = if let Operation::Read(_, _, length) = operation { length as usize } else { 0 };
         let content = encode(&DataRequest { store_id: self.store_id, part, operation }).into();
-        let answer = self.repeat(part, Message { content, data }, within).await.map_err(DataError::Failed)?;
+        let answer =
+            self.repeat(part, Message { content, data }, answer_bytes, within).await.map_err(DataError::Failed)?;
         let result: std::result::Result<A, DataError> =
             decode(&answer.content).ok_or_else(|| DataError::Failed(unreadable()))?;
         Ok((result?, answer.data))
     }
 
-    async fn repeat(&self, part: u8, message: Message, within: Duration) -> Result<Message> {
+    async fn repeat(&self, part: u8, message: Message, answer_bytes: usize, within: Duration) -> Result<Message> {
         let mut cause = String::from("its holder is silent");
         let attempts = async {
             loop {
-                match self.holders.call(part, message.clone()).await {
+                match self.holders.call(part, message.clone(), answer_bytes).await {
                     Ok(answer) => return answer,
                     Err(Unanswered(latest)) => cause = latest,
                 }
@@ -78,6 +89,11 @@ impl Link {
             Code::ServiceUnavailable.with(format!("{volume} of the store does not answer: {cause}"))
         })
     }
+}
+
+/// For a task that has ended without its result.
+pub(crate) fn ending() -> Error {
+    Code::ServiceUnavailable.with("the server is ending")
 }
 
 fn unreadable() -> Error {

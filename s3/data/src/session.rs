@@ -46,7 +46,10 @@ struct State {
     last_slot: u16,
     free_slots: Vec<u16>,
     ready: VecDeque<Lease>,
-    waiting: VecDeque<oneshot::Sender<Result<Lease>>>,
+    /// Each with the parts that it prefers.
+    waiting: VecDeque<(oneshot::Sender<Result<Lease>>, Vec<u8>)>,
+    /// Those that the last pack has preferred.
+    preferred: Vec<u8>,
     /// By the part, until when.
     avoided: BTreeMap<u8, Instant>,
     users: usize,
@@ -75,6 +78,7 @@ impl Session {
             free_slots: Vec::new(),
             ready: VecDeque::new(),
             waiting: VecDeque::new(),
+            preferred: Vec::new(),
             avoided: BTreeMap::new(),
             users: 0,
             used_at: Instant::now(),
@@ -109,16 +113,28 @@ impl Session {
     }
 
     pub async fn lease(&self) -> Result<Lease> {
+        self.lease_preferring(Vec::new()).await
+    }
+
+    /// Of a volume that this server holds, if one is at hand. That saves small writes the way to another server.
+    pub async fn lease_for_pack(&self) -> Result<Lease> {
+        let own_parts = if self.may_use_reserve { Vec::new() } else { self.link.holders.own_parts() };
+        self.state().preferred.clone_from(&own_parts);
+        self.lease_preferring(own_parts).await
+    }
+
+    async fn lease_preferring(&self, parts: Vec<u8>) -> Result<Lease> {
         let (sender, receiver) = oneshot::channel();
         {
             let mut state = self.state();
             if state.has_ended {
                 return Err(ended());
             }
-            state.waiting.push_back(sender);
+            state.waiting.push_back((sender, parts));
             state.leased_at = Instant::now();
             state.hand_out();
-            if !state.waiting.is_empty() || !self.may_use_reserve && state.ready.len() < SPARE_SEGMENTS / 2 {
+            let is_short = state.ready.len() < SPARE_SEGMENTS / 2 || state.lacks_preferred();
+            if !state.waiting.is_empty() || !self.may_use_reserve && is_short {
                 self.needs_segments.notify_one();
             }
         }
@@ -185,13 +201,14 @@ impl Session {
         if state.leased_at.elapsed() >= interval {
             state.ready.clear();
         }
-        state.waiting.retain(|waiter| !waiter.is_closed());
+        state.waiting.retain(|(waiter, _)| !waiter.is_closed());
         state.avoided.retain(|_, until| *until > Instant::now());
         (!state.has_ended).then(|| RenewSession {
             released: std::mem::take(&mut lock(&self.released)),
             needed: state.waiting.len(),
             spare: if self.may_use_reserve { 0 } else { SPARE_SEGMENTS.saturating_sub(state.ready.len()) },
             avoided: state.avoided.keys().copied().collect(),
+            preferred: if state.lacks_preferred() { state.preferred.clone() } else { Vec::new() },
             may_use_reserve: self.may_use_reserve,
         })
     }
@@ -202,7 +219,7 @@ impl Session {
         state.ready.extend(grants.into_iter().map(|grant| Lease { grant, released: Arc::clone(&self.released) }));
         state.hand_out();
         if is_full {
-            state.waiting.drain(..).for_each(|waiter| _ = waiter.send(Err(full())));
+            state.waiting.drain(..).for_each(|(waiter, _)| _ = waiter.send(Err(full())));
         }
         is_short && !is_full
     }
@@ -211,10 +228,19 @@ impl Session {
 impl State {
     fn hand_out(&mut self) {
         while !self.ready.is_empty()
-            && let Some(waiter) = self.waiting.pop_front()
+            && let Some((waiter, parts)) = self.waiting.pop_front()
         {
-            let _ = waiter.send(Ok(self.ready.pop_front().expect("there is one")));
+            let position = self.position_in(&parts).unwrap_or(0);
+            let _ = waiter.send(Ok(self.ready.remove(position).expect("there is one")));
         }
+    }
+
+    fn lacks_preferred(&self) -> bool {
+        !self.preferred.is_empty() && self.position_in(&self.preferred).is_none()
+    }
+
+    fn position_in(&self, parts: &[u8]) -> Option<usize> {
+        self.ready.iter().position(|lease| parts.contains(&lease.grant.segment.part))
     }
 
     fn end(&mut self) {

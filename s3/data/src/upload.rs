@@ -11,6 +11,7 @@ use holdfast_types::s3::SEGMENT_BYTES;
 use tokio::task::JoinHandle;
 
 use crate::buffers::{Room, Share};
+use crate::link::ending;
 use crate::session::Use;
 use crate::session::packs::{Place, Placed};
 
@@ -118,7 +119,7 @@ impl Upload {
         while self.writing.len() > in_flight
             && let Some(write) = self.writing.pop_front()
         {
-            self.placed.push(write.await.map_err(|_| Code::ServiceUnavailable.with("the server is ending"))??);
+            self.placed.push(write.await.map_err(|_| ending())??);
         }
         Ok(())
     }

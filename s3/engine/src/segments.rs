@@ -17,6 +17,8 @@ use crate::stored::{Segment, Space, Stage};
 pub(crate) const SPARSE_WEIGHT: u32 = (SEGMENT_BYTES * 7 / 10) as u32;
 /// What gateways may have in segments that they were granted and have not filled.
 const GRANTED_BYTES_MAX: u64 = 128 << 20;
+/// How much fuller than the others a preferred data volume may get.
+const PREFERENCE_PER_MILLION: u64 = 100_000;
 
 /// The table that lists a segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,11 +45,18 @@ impl Segment {
 impl Store<'_> {
     /// Takes a segment of the emptiest data volume that is not avoided, or else of any. `taken`: the parts of the former ones
     /// of this call, which come last, so that one upload uses all volumes.
-    pub(crate) fn grant(&mut self, session: u64, avoided: &[u8], taken: &[u8]) -> Result<Option<Grant>> {
+    pub(crate) fn grant(
+        &mut self,
+        session: u64,
+        avoided: &[u8],
+        preferred: &[u8],
+        taken: &[u8],
+    ) -> Result<Option<Grant>> {
         let spaces = (1..).zip(&self.state.data_volumes).filter(|(_, space)| space.free > 0);
         let rank = |(part, space): &(u8, &Space)| {
             let used_per_million = u64::from(space.segments - space.free) * 1_000_000 / u64::from(space.segments);
-            (avoided.contains(part), taken.iter().filter(|other| *other == part).count(), used_per_million)
+            let handicap = if preferred.contains(part) { 0 } else { PREFERENCE_PER_MILLION };
+            (avoided.contains(part), taken.iter().filter(|other| *other == part).count(), used_per_million + handicap)
         };
         let Some((part, space)) = spaces.min_by_key(rank).map(|(part, space)| (part, *space)) else { return Ok(None) };
         let reused = self.first(FREE, &Span::within(&part))?.map(|(segment, ())| segment);

@@ -65,6 +65,8 @@ pub struct RenewSession {
     pub spare: usize,
     /// The parts whose holders do not answer.
     pub avoided: Vec<u8>,
+    /// The first segment is to be of one of these parts, unless that would fill them much sooner than the others.
+    pub preferred: Vec<u8>,
     pub may_use_reserve: bool,
 }
 
@@ -89,7 +91,10 @@ impl Run for RenewSession {
         let count = (self.needed + self.spare.min((available / SPARE_DIVISOR) as usize)).min(available as usize);
         let (mut grants, mut parts) = (Vec::new(), Vec::new());
         for _ in 0..count.min(GRANTS_MAX) {
-            grants.extend(store.grant(session, &self.avoided, &parts)?.inspect(|grant| parts.push(grant.segment.part)));
+            let preferred = if parts.is_empty() { &self.preferred[..] } else { &[] };
+            grants.extend(
+                store.grant(session, &self.avoided, preferred, &parts)?.inspect(|grant| parts.push(grant.segment.part)),
+            );
         }
         let is_full = count < self.needed && store.state.segments() > 0 && !store.is_freeing()?;
         Ok(Renewed { grants, is_full })

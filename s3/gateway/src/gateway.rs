@@ -1,15 +1,15 @@
 //! [`Gateway`]: authenticates a request, admits it, and runs its operation.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use bytes::Bytes;
-use holdfast_s3_data::{Client, Room};
+use holdfast_s3_data::{Client, Room, lock};
 use holdfast_s3_engine::access::{Caller, GetSecret};
 use holdfast_s3_engine::objects::Name;
 use holdfast_s3_engine::{Code, Result};
-use holdfast_s3_signature::{Claim, Head, split_query};
+use holdfast_s3_signature::{Claim, Head, Secret, split_query};
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use hyper::body::Body as _;
@@ -29,8 +29,8 @@ pub struct Gateway {
     client: Client,
     resources: Arc<Resources>,
     /// By their identifiers, with their secrets, which never change. The index checks in each call that a key still exists.
-    keys: Mutex<HashMap<String, Arc<(String, Limits)>>>,
-    anonymous: Arc<(String, Limits)>,
+    keys: Mutex<HashMap<String, Arc<(Secret, Limits)>>>,
+    anonymous: Arc<(Secret, Limits)>,
     /// Requests that wait for the secret of their key.
     lookups: Arc<Semaphore>,
     counts: Mutex<Counts>,
@@ -69,7 +69,7 @@ impl AsRef<[u8]> for Unsent {
 impl Gateway {
     pub fn new(client: Client, resources: Arc<Resources>) -> Gateway {
         let (anonymous, lookups) =
-            (Arc::new((String::new(), resources.limits())), Arc::new(Semaphore::new(REQUESTS_OF_KEY_MAX)));
+            (Arc::new((Secret::default(), resources.limits())), Arc::new(Semaphore::new(REQUESTS_OF_KEY_MAX)));
         Gateway { client, resources, keys: Mutex::default(), anonymous, lookups, counts: Mutex::default() }
     }
 
@@ -109,7 +109,7 @@ impl Gateway {
     }
 
     async fn run(&self, site: &Site, head: &Parts, body: &mut Incoming, progress: &mut Progress) -> Answer {
-        let (name, query) = (name_of(head, &site.domain)?, split_query(head.uri.query().unwrap_or_default())?);
+        let (name, query) = (name_of(head, site)?, split_query(head.uri.query().unwrap_or_default())?);
         progress.bucket.clone_from(&name.bucket);
         let headers = head.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
         let signed = Head { method: head.method.as_str(), path: head.uri.path(), query: &query, headers };
@@ -137,7 +137,7 @@ impl Gateway {
         Ok(response)
     }
 
-    async fn key(&self, id: &str) -> Result<Arc<(String, Limits)>> {
+    async fn key(&self, id: &str) -> Result<Arc<(Secret, Limits)>> {
         if let Some(key) = lock(&self.keys).get(id) {
             return Ok(Arc::clone(key));
         }
@@ -145,7 +145,9 @@ impl Gateway {
         let _turn = admit(&self.lookups)?;
         let secret = self.client.ask(&Caller::Server, GetSecret { id: id.to_owned() }).await?;
         Ok(Arc::clone(
-            lock(&self.keys).entry(id.to_owned()).or_insert_with(|| Arc::new((secret, self.resources.limits()))),
+            lock(&self.keys)
+                .entry(id.to_owned())
+                .or_insert_with(|| Arc::new((Secret::new(secret), self.resources.limits()))),
         ))
     }
 
@@ -169,12 +171,9 @@ impl Gateway {
     }
 }
 
-fn name_of(head: &Parts, domain: &str) -> Result<Name> {
+fn name_of(head: &Parts, Site { domain, host_names, .. }: &Site) -> Result<Name> {
     let host = head.headers.get("host").and_then(|host| host.to_str().ok()).filter(|_| !domain.is_empty());
     let host = host.unwrap_or_default().split(':').next().unwrap_or_default().to_ascii_lowercase();
-    name_in(head.uri.path(), host.strip_suffix(domain).and_then(|bucket| bucket.strip_suffix('.')))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    let bucket = host.strip_suffix(domain).and_then(|bucket| bucket.strip_suffix('.'));
+    name_in(head.uri.path(), bucket.filter(|_| !host_names.iter().any(|own| own.eq_ignore_ascii_case(&host))))
 }

@@ -11,7 +11,8 @@ const REQUESTS_MAX: usize = 4096;
 const UPLOAD_BUFFER_BYTES: usize = 256 << 20;
 const DOWNLOAD_BUFFER_BYTES: usize = 256 << 20;
 const LISTING_BUFFER_BYTES: usize = 128 << 20;
-/// A copy keeps memory of uploads while it waits for that of downloads, and the other way round. So few cannot take all of either.
+/// A copy keeps memory of uploads while it waits for that of downloads, and the other way round. So few cannot take all of
+/// the former.
 const COPIES_MAX: usize = 32;
 /// Requests without a signature count as one key.
 pub(crate) const REQUESTS_OF_KEY_MAX: usize = 1024;

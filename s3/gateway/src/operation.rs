@@ -16,6 +16,7 @@ const OF_NEW_OBJECTS: &str = "meta- tagging acl storage-class server-side-encryp
                               object-lock-retain-until-date object-lock-legal-hold if-match if-none-match";
 const OF_SOURCES: &str = "copy-source copy-source-if-match copy-source-if-none-match copy-source-if-modified-since \
                           copy-source-if-unmodified-since";
+const DIRECTIVES: &str = "metadata-directive tagging-directive object-annotation-directive";
 /// Those without `x-amz-` that a change must not ignore.
 const STANDARD_HEADERS: [&str; 5] =
     ["if-match", "if-none-match", "if-modified-since", "if-unmodified-since", "content-range"];
@@ -125,7 +126,7 @@ operations! {
     GetObject: GET Object "" [OVERRIDES, "versionId partNumber"] ["checksum-mode te"] => reading::get,
     HeadObject: HEAD Object "" [OVERRIDES, "versionId partNumber"] ["checksum-mode"] => reading::get,
     PutObject: PUT Object "" [] [OF_NEW_OBJECTS] => writing::put,
-    CopyObject: PUT Copy "" [] [OF_NEW_OBJECTS, OF_SOURCES, "metadata-directive tagging-directive checksum-algorithm"] => writing::copy,
+    CopyObject: PUT Copy "" [] [OF_NEW_OBJECTS, OF_SOURCES, DIRECTIVES, "checksum-algorithm"] => writing::copy,
     DeleteObject: DELETE Object "" ["versionId"] ["bypass-governance-retention if-match if-match-size if-match-last-modified-time"] => deleting::delete,
 }
 

@@ -27,6 +27,8 @@ const OF_SIGNATURE: [&str; 7] =
 pub struct Site {
     /// Empty: none.
     pub domain: String,
+    /// Those of the store itself. They name no bucket, also if they are in the domain.
+    pub host_names: Vec<String>,
     pub is_encrypted: bool,
 }
 
@@ -122,12 +124,14 @@ impl Request<'_> {
         self.client.ask(&self.caller, call)
     }
 
-    pub fn change<C: Call>(&self, call: C) -> impl Future<Output = Result<C::Answer>> {
-        let (client, caller) = (self.client, &self.caller);
-        async move {
-            Code::AccessDenied.unless(*caller != Caller::Anonymous, "a request without a signature changes nothing")?;
-            client.change(caller, call).await
-        }
+    pub async fn change<C: Call>(&self, call: C) -> Result<C::Answer> {
+        self.require_signature()?;
+        self.client.change(&self.caller, call).await
+    }
+
+    /// The index would refuse the change too, but only after it has taken memory and space.
+    pub fn require_signature(&self) -> Result<()> {
+        Code::AccessDenied.unless(self.caller != Caller::Anonymous, "a request without a signature changes nothing")
     }
 }
 

@@ -1,7 +1,6 @@
 //! Writes objects and parts, from the body of a request or from another object.
 
 use holdfast_s3_data::Stored;
-use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::bodies::{BODY_BYTES_MAX, NewBody};
 use holdfast_s3_engine::checksum::{Algorithm, Checksum, ETag};
 use holdfast_s3_engine::conditions::Conditions;
@@ -48,7 +47,7 @@ impl Request<'_> {
     }
 
     async fn receive(&mut self, conditions: &Conditions, part: Option<(Id, u16)>) -> Result<Received> {
-        Code::AccessDenied.unless(self.caller != Caller::Anonymous, "a request without a signature changes nothing")?;
+        self.require_signature()?;
         let (size, expected, mut of_upload) = (self.size()?, self.expected()?, None);
         if part.is_some() || size.is_none_or(|size| size > UNPREPARED_BYTES_MAX) {
             of_upload = self.prepare(size.unwrap_or(0), conditions, part).await?;
@@ -94,7 +93,7 @@ impl Request<'_> {
     }
 
     async fn open_source(&self, source: GetObject) -> std::result::Result<Opened, Refusal> {
-        Code::AccessDenied.unless(self.caller != Caller::Anonymous, "a request without a signature changes nothing")?;
+        self.require_signature()?;
         let opened = self.open(source, &self.conditions("x-amz-copy-source-")?).await;
         opened.map_err(|Refusal(error, _)| match error.code {
             Code::NotModified => Code::PreconditionFailed.with("the source is one that the condition excludes").into(),
@@ -155,6 +154,8 @@ pub async fn copy(request: &mut Request<'_>) -> Answer {
         (request.source(Selection::All)?, request.parsed_header("x-amz-checksum-algorithm", named_algorithm)?);
     let (replaces_headers, replaces_tags) =
         (request.replaces("x-amz-metadata-directive")?, request.replaces("x-amz-tagging-directive")?);
+    // No object has annotations. The aws CLI excludes them in every copy.
+    request.accept_only("x-amz-object-annotation-directive", &["COPY", "EXCLUDE"])?;
     let is_same = (&source.name.bucket, &source.name.key, source.version) == (&name.bucket, &name.key, None);
     let changes =
         replaces_headers || replaces_tags || algorithm.is_some() || request.headers.contains_key("x-amz-storage-class");

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join;
 use holdfast_s3_data::{Client, verify_data, verify_generations};
 use holdfast_s3_engine::access::{Access, Caller, DeleteKey, KeyDescription, ListKeys, PutKey};
 use holdfast_s3_engine::buckets::{Bucket, DropBucket, GetBucket, ListBuckets, PutBucket, Usage, Versioning};
@@ -27,6 +28,8 @@ use crate::settings::Stored;
 
 /// Time for an index that is being opened.
 const OPEN_WITHIN: Duration = Duration::from_secs(3);
+/// A server that is silent for longer does not keep a change from being answered.
+const SETTINGS_READ_WITHIN: Duration = Duration::from_secs(2);
 const KEYS_AT_ONCE: usize = 500;
 const ACCESS: [(v1::BucketAccess, Access); 3] = [
     (v1::BucketAccess::Read, Access::Read),
@@ -65,6 +68,9 @@ impl S3Stores for Admin {
         let stored = stored(&store.ask(GetStatus).await?)?.with_values(settings.unwrap_or_default());
         let stored = stored.map_err(|error| invalid(&format!("{error:#}")))?;
         stored.save(&store.client).await.map_err(unavailable)?;
+        let (process, index) = (&self.0, store.route.id);
+        let readings = join(process.read_settings(index), process.peers.announce_settings(&process.server, index));
+        let _ = tokio::time::timeout(SETTINGS_READ_WITHIN, readings).await;
         store.status(&self.0).await.map(Response::new)
     }
 

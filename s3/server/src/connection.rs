@@ -31,8 +31,6 @@ const READ_WITHIN_MS: u32 = 60_000;
 /// Also the longest head.
 const BUFFER_BYTES_MAX: usize = 128 << 10;
 const HEADERS_MAX: usize = 600;
-/// A request without TLS may come right after that was allowed, and before this server has read the settings again.
-const SETTINGS_KNOWN_WITHIN: Duration = Duration::from_secs(2);
 const TLS_HANDSHAKE: u8 = 22;
 
 /// What a connection needs. It is replaced when the settings change.
@@ -40,7 +38,6 @@ pub(crate) struct Entrance {
     pub gateway: Arc<Gateway>,
     pub site: Site,
     pub tls: Arc<ServerConfig>,
-    pub allows_plain_http: bool,
     pub stored: Stored,
 }
 
@@ -72,14 +69,9 @@ async fn serve_http(
 ) -> Result<()> {
     let mut of_store = entrances.clone();
     let service = service_fn(move |request| {
-        let mut entrances = entrances.clone();
+        let entrance = entrances.borrow().clone().expect("the connection has waited for it");
         async move {
-            if !has_tls {
-                let allows = |it: &Option<Arc<Entrance>>| it.as_ref().is_some_and(|it| it.allows_plain_http);
-                let _ = timeout(SETTINGS_KNOWN_WITHIN, entrances.wait_for(allows).map(drop)).await;
-            }
-            let entrance = entrances.borrow().clone().expect("the connection has waited for it");
-            if !has_tls && !entrance.allows_plain_http {
+            if !has_tls && !entrance.stored.values.plain_http {
                 return Ok(refuse(Code::InvalidRequest.with("this store needs TLS: use https, and its ca.crt")));
             }
             Ok::<_, Infallible>(entrance.gateway.answer(&entrance.site, request).await)

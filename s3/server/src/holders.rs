@@ -30,36 +30,43 @@ impl StoreHolders {
         route.map(|(_, route)| route).ok_or_else(missing)
     }
 
-    async fn attempt(&self, part: u8, message: Message) -> Result<Message, Unanswered> {
+    async fn attempt(&self, part: u8, message: Message, answer_bytes: usize) -> Result<Message, Unanswered> {
         if let Some(opening) = self.opening.as_ref().filter(|_| part == 0) {
             return opening.serve(message).await;
         }
         let route = self.route(part)?;
-        let volume = route.volume().ok_or_else(missing)?;
+        let (holder, epoch) = route.holder().ok_or_else(missing)?;
         let calling = async {
-            if volume.holder == self.process.server.standby.holder() {
+            if holder == self.process.server.standby.holder() {
                 serve_here(&route, message).await
             } else {
-                self.process.peers.call(&self.process.server, &volume.holder, route.id, message).await
+                self.process.peers.call(&self.process.server, &holder, route.id, message, answer_bytes).await
             }
         };
         tokio::select! {
             biased;
             answer = calling => answer,
             // A holder that is paused or cut off closes nothing.
-            () = route.wait_for_end_of(volume.epoch) => Err(Unanswered("it has got another holder".into())),
+            () = route.wait_for_end_of(epoch) => Err(Unanswered("it has got another holder".into())),
         }
     }
 }
 
 impl Holders for StoreHolders {
-    fn call(&self, part: u8, message: Message) -> BoxFuture<'_, Result<Message, Unanswered>> {
-        Box::pin(self.attempt(part, message))
+    fn call(&self, part: u8, message: Message, answer_bytes: usize) -> BoxFuture<'_, Result<Message, Unanswered>> {
+        Box::pin(self.attempt(part, message, answer_bytes))
     }
 
     fn data_volumes(&self) -> Vec<(u8, u64)> {
         let routes = self.process.routes_of(&self.store).into_iter().filter(|(part, _)| *part > 0);
         routes.filter_map(|(part, route)| Some((part, route.volume()?.size_bytes))).collect()
+    }
+
+    fn own_parts(&self) -> Vec<u8> {
+        let is_own =
+            |route: &Route| route.holder().is_some_and(|(holder, _)| holder == self.process.server.standby.holder());
+        let routes = self.process.routes_of(&self.store).into_iter();
+        routes.filter(|(part, route)| *part > 0 && is_own(route)).map(|(part, _)| part).collect()
     }
 }
 

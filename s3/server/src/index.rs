@@ -1,13 +1,13 @@
 //! [`HeldIndex`]: runs calls on the index of a store, and withholds each answer until it may be given.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::anyhow;
 use holdfast_attach_handle::Handle;
 use holdfast_daemon_standby::View as Pool;
-use holdfast_s3_data::{Message, Presence, Unanswered};
+use holdfast_s3_data::{Message, Presence, Unanswered, lock};
 use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::lifecycle::advance_date;
 use holdfast_s3_engine::state::{GetStatus, Status};
@@ -20,12 +20,11 @@ use holdfast_types::s3::index_quota_bytes;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{block_in_place, spawn_blocking};
 
-const INDEX: Config = Config {
-    kind: *b"s3store1",
-    ring_bytes: 48 << 20,
-    limits: Limits { checkpoint_bytes: 8 << 20, checkpoint_rows: 25_000, transaction_bytes_max: CHANGES_BYTES_MAX },
-    cache_bytes: 64 << 20,
-};
+const LIMITS: Limits =
+    Limits { checkpoint_bytes: 8 << 20, checkpoint_rows: 25_000, transaction_bytes_max: CHANGES_BYTES_MAX };
+/// For the pages of one index, as far as it has so many. A million small objects take about 300 MiB.
+const CACHE_BYTES: usize = 384 << 20;
+const INDEX: Config = Config { kind: *b"s3store1", ring_bytes: 48 << 20, limits: LIMITS, cache_bytes: CACHE_BYTES };
 /// Each blocks a thread while it waits for a page.
 const READS_MAX: usize = 16;
 /// A longer call, such as the completion of many parts, runs where it delays no other store.
@@ -137,7 +136,7 @@ impl HeldIndex {
 
     fn context(&self) -> Context {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as Millis;
-        let mut date = self.date.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut date = lock(&self.date);
         let elapsed = date.1.elapsed().as_millis() as Millis;
         *date = (advance_date(date.0, now, elapsed), date.1 + Duration::from_millis(elapsed));
         // An idle handle learns of a new size only with its next request.

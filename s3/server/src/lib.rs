@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod admin;
+mod call_stream;
 mod connection;
 mod held;
 mod holders;
@@ -31,12 +32,9 @@ use crate::process::Process;
 
 /// How long a server that ends goes on with the requests that it has.
 const DRAINED_WITHIN: Duration = Duration::from_secs(10);
-/// What a gateway may send ahead, for one call and for all.
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// What a gateway may send ahead on a connection.
+const WINDOW_BYTES: u32 = 16 << 20;
 const FRAME_BYTES: u32 = 256 << 10;
-/// After a take-over, a gateway gives up all its calls at once.
-const ABANDONED_CALLS_MAX: usize = 16_384;
 
 type Server = holdfast_service_server::Server<Held>;
 type Route = holdfast_service_server::Route<Held>;
@@ -54,10 +52,9 @@ pub fn run(config: Config, cache_bytes: u64) -> Result<()> {
 async fn serve(process: Arc<Process>, Listeners { api, probes }: Listeners) -> Result<()> {
     let (stop, config) = (holdfast_daemon_process::signals::termination()?, process.server.config.clone());
     let api = tonic::transport::Server::builder()
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES)
-        .http2_max_pending_accept_reset_streams(Some(ABANDONED_CALLS_MAX))
         .add_service(admin::service(Arc::clone(&process)))
         .add_service(peer_service::service(Arc::clone(&process)))
         .serve_with_incoming(channel::incoming_of_admins_and_servers(api, move || config.tls().ok()));

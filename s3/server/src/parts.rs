@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use holdfast_types::service::{S3_POOL, part_in};
+use tokio::sync::mpsc;
 
 use crate::process::{Part, Process, Volume};
 use crate::{Route, holding, site};
@@ -28,13 +29,15 @@ impl Process {
             return std::future::pending().await;
         };
         let listing = Listing(self, (store.to_owned(), part, route.id));
-        self.volumes().insert(listing.1.clone(), Volume { route: Arc::clone(route), gateway: None });
+        let (readings, requested_readings) = mpsc::unbounded_channel();
+        self.volumes().insert(listing.1.clone(), Volume { route: Arc::clone(route), gateway: None, readings });
         if part > 0 {
+            drop(requested_readings);
             return self.server.hold(route, holding::hold_data).await;
         }
         tokio::join!(
             self.server.hold(route, |attached| holding::hold_index(self, store, attached)),
-            site::serve(self, store, route)
+            site::serve(self, store, route, requested_readings)
         );
     }
 }

@@ -1,30 +1,30 @@
 //! [`Peers`]: calls the other servers of the pool.
 
 use std::collections::BTreeMap;
-use std::error::Error as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_s3_data::{Message, Unanswered};
+use futures::future::join_all;
+use holdfast_s3_data::{Message, Unanswered, lock};
 use holdfast_types::id::VolumeId;
 use holdfast_types::service::{S3_POOL, server_address};
 use holdfast_wire_api::v1::s3_servers_client::S3ServersClient;
 use holdfast_wire_api::{channel, v1};
 use holdfast_wire_transport::PeerRole;
 use tokio::sync::OnceCell;
-use tonic::transport::Channel;
 
 use crate::Server;
+use crate::call_stream::CallStream;
 
 pub(crate) const VERSION: u32 = 1;
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Longer than any caller waits.
-const ANSWER_WITHIN: Duration = Duration::from_secs(150);
-/// Longer data has a connection of its own, so that it delays no short call.
+/// For the opening of a stream, and for settings. The calls in a stream have no limit of their own.
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// Longer data, in either direction, has a connection of its own, so that it delays no short call.
 const SHORT_BYTES_MAX: usize = 128 << 10;
 
-type Connection = Arc<OnceCell<S3ServersClient<Channel>>>;
+type Connection = Arc<OnceCell<CallStream>>;
 
 /// By the name of the holder, and whether it is for long data.
 #[derive(Default)]
@@ -37,40 +37,56 @@ impl Peers {
         holder: &str,
         volume: VolumeId,
         message: Message,
+        answer_bytes: usize,
     ) -> Result<Message, Unanswered> {
-        let key = (holder.to_owned(), message.data.len() > SHORT_BYTES_MAX);
-        let connection = Arc::clone(self.connections().entry(key.clone()).or_default());
-        let mut client = connection.get_or_try_init(|| self.connect(server, holder)).await?.clone();
-        let volume_id = Bytes::copy_from_slice(&volume.to_bytes());
-        match client
-            .call(v1::S3Message { volume_id, version: VERSION, content: message.content, data: message.data })
-            .await
-        {
-            Ok(answer) => {
-                let v1::S3Message { content, data, .. } = answer.into_inner();
-                Ok(Message { content, data })
+        let connection = self.connection(holder, message.data.len().max(answer_bytes) > SHORT_BYTES_MAX);
+        // Boxed, since the future of every call would otherwise have room for a handshake.
+        let stream = connection.get_or_try_init(|| Box::pin(self.connect(server, holder))).await?;
+        let cause = match stream.call(request(volume, message)).await {
+            Ok(v1::S3Message { content, data, failure, .. }) if failure.is_empty() => {
+                return Ok(Message { content, data });
             }
-            Err(status) => {
-                // The connection has failed. The next one gets the certificate that is valid then.
-                if status.source().is_some() {
-                    self.connections().retain(|_, known| !Arc::ptr_eq(known, &connection));
-                }
-                Err(Unanswered(format!("{holder}: {}", status.message())))
+            Ok(answer) => answer.failure,
+            Err(cause) => {
+                // The next connection gets the certificate that is valid then.
+                lock(&self.0).retain(|_, known| !Arc::ptr_eq(known, &connection));
+                cause
             }
+        };
+        Err(Unanswered(format!("{holder}: {cause}")))
+    }
+
+    /// Has the other servers read the settings of a store again. One that this does not reach reads them by itself.
+    pub async fn announce_settings(&self, server: &Server, index: VolumeId) {
+        let servers = server.standby.view().borrow().servers.clone();
+        let others = servers.iter().filter(|other| *other != server.standby.holder());
+        join_all(others.map(|other| self.announce_to(server, other, index))).await;
+    }
+
+    async fn announce_to(&self, server: &Server, other: &str, index: VolumeId) {
+        let connection = self.connection(other, false);
+        if let Ok(stream) = connection.get_or_try_init(|| self.connect(server, other)).await {
+            let _ = stream.client.clone().read_settings(request(index, Message::default())).await;
         }
     }
 
-    fn connections(&self) -> MutexGuard<'_, BTreeMap<(String, bool), Connection>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn connection(&self, holder: &str, is_long: bool) -> Connection {
+        Arc::clone(lock(&self.0).entry((holder.to_owned(), is_long)).or_default())
     }
 
-    async fn connect(&self, server: &Server, holder: &str) -> Result<S3ServersClient<Channel>, Unanswered> {
+    async fn connect(&self, server: &Server, holder: &str) -> Result<CallStream, Unanswered> {
         let servers = server.standby.view().borrow().servers.clone();
-        self.connections().retain(|(known, _), _| known == holder || servers.contains(known));
+        lock(&self.0).retain(|(known, _), _| known == holder || servers.contains(known));
         let address = server_address(S3_POOL, holder).ok_or_else(|| Unanswered("no server holds it".into()))?;
         let (address, tls) = (address.to_string(), server.config.tls().map_err(Unanswered)?);
         let channel = channel::connect_to_role(&address, PeerRole::Service, &tls, ANSWER_WITHIN).await;
         let channel = channel.map_err(|error| Unanswered(error.to_string()))?;
-        Ok(S3ServersClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX))
+        let stream = CallStream::open(S3ServersClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)).await;
+        stream.map_err(|status| Unanswered(format!("{holder}: {}", status.message())))
     }
+}
+
+fn request(volume: VolumeId, Message { content, data }: Message) -> v1::S3Message {
+    let volume_id = Bytes::copy_from_slice(&volume.to_bytes());
+    v1::S3Message { volume_id, version: VERSION, content, data, ..v1::S3Message::default() }
 }

@@ -1,12 +1,12 @@
 //! [`Process`]: what the tasks of this server have in common.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
-use holdfast_s3_data::Cache;
+use holdfast_s3_data::{Cache, lock};
 use holdfast_s3_gateway::{Gateway, Resources};
 use holdfast_types::id::VolumeId;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::peers::Peers;
 use crate::{Route, Server};
@@ -29,6 +29,8 @@ pub(crate) struct Volume {
     pub route: Arc<Route>,
     /// That of the store, if the volume has its index.
     pub gateway: Option<Arc<Gateway>>,
+    /// Has that gateway read the settings again. It drops what it gets once it has them.
+    pub readings: mpsc::UnboundedSender<oneshot::Sender<()>>,
 }
 
 impl Process {
@@ -45,7 +47,16 @@ impl Process {
     }
 
     pub fn volumes(&self) -> MutexGuard<'_, BTreeMap<Part, Volume>> {
-        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.volumes)
+    }
+
+    /// Returns when the gateway of the store has read the settings again, or at once if there is none.
+    pub async fn read_settings(&self, index: VolumeId) {
+        let (sender, receiver) = oneshot::channel();
+        let readings = self.volumes().values().find(|volume| volume.route.id == index).map(|it| it.readings.clone());
+        if readings.is_some_and(|readings| readings.send(sender).is_ok()) {
+            let _ = receiver.await;
+        }
     }
 
     /// By their parts.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use holdfast_s3_data::{Client, Holders};
 use holdfast_s3_gateway::{Gateway, Site};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::Route;
 use crate::connection::{self, Entrance};
@@ -14,11 +14,17 @@ use crate::holders::StoreHolders;
 use crate::process::Process;
 use crate::settings::Stored;
 
+/// For a server that has missed the call after a change.
 const SETTINGS_READ_EVERY: Duration = Duration::from_secs(1);
 /// For one store on one server.
 const CONNECTIONS_MAX: usize = 8192;
 
-pub(crate) async fn serve(process: &Arc<Process>, store: &str, route: &Route) {
+pub(crate) async fn serve(
+    process: &Arc<Process>,
+    store: &str,
+    route: &Route,
+    mut requested_readings: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
+) {
     let (entrance, listener) = (watch::Sender::new(None), process.server.bind(route).await);
     let accepting = async {
         let (listener, connections) = (listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)));
@@ -37,12 +43,14 @@ pub(crate) async fn serve(process: &Arc<Process>, store: &str, route: &Route) {
     let following = async {
         let holders =
             StoreHolders { process: Arc::clone(process), store: store.to_owned(), index: route.id, opening: None };
-        let holders = Arc::new(holders);
+        let (holders, mut waiting) = (Arc::new(holders), Vec::new());
         loop {
             if let Err(error) = update(&holders, &entrance).await {
                 tracing::warn!(store, "cannot read the settings of a store; trying again: {error:#}");
             }
-            tokio::time::sleep(SETTINGS_READ_EVERY).await;
+            waiting.clear();
+            let _ =
+                tokio::time::timeout(SETTINGS_READ_EVERY, requested_readings.recv_many(&mut waiting, usize::MAX)).await;
         }
     };
     tokio::join!(accepting, following);
@@ -70,9 +78,12 @@ async fn update(holders: &Arc<StoreHolders>, entrance: &watch::Sender<Option<Arc
     if let Some(volume) = process.volumes().get_mut(&(store.clone(), 0, *index)) {
         volume.gateway = Some(Arc::clone(&gateway));
     }
-    let (site, allows_plain_http) =
-        (Site { domain: stored.values.domain.to_ascii_lowercase(), is_encrypted }, stored.values.plain_http);
+    let site = Site {
+        domain: stored.values.domain.to_ascii_lowercase(),
+        host_names: stored.values.names.clone(),
+        is_encrypted,
+    };
     let tls = stored.tls(process.server.config.listen.ip())?;
-    entrance.send_replace(Some(Arc::new(Entrance { gateway, site, tls, allows_plain_http, stored })));
+    entrance.send_replace(Some(Arc::new(Entrance { gateway, site, tls, stored })));
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! [`Claim`]: who a request says that it is from, and the proof of that.
 
+use std::sync::Mutex;
+
 use chrono::{DateTime, NaiveDateTime};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use holdfast_s3_engine::{Code, Error, Millis, Result};
@@ -22,6 +24,14 @@ pub struct Claim {
     signed_headers: String,
     signature: String,
     payload: String,
+}
+
+/// The secret of an access key.
+#[derive(Default)]
+pub struct Secret {
+    text: String,
+    /// With its scope. Deriving it takes longer than the rest of a verification, and most requests of a day have the same.
+    last_key: Mutex<Option<(String, Hmac<Sha256>)>>,
 }
 
 /// How the body is protected.
@@ -68,8 +78,8 @@ impl Claim {
 
     /// # Errors
     /// The signature is not that of this request and this secret.
-    pub fn verify(&self, head: &Head<'_>, secret: &str) -> Result<Signer> {
-        let key = signing_key(secret, &self.scope);
+    pub fn verify(&self, head: &Head<'_>, secret: &Secret) -> Result<Signer> {
+        let key = secret.key(&self.scope);
         let signer =
             Signer { key, context: format!("{}\n{}", self.time, self.scope), previous: self.signature.clone() };
         let is_valid = head.canonical_paths().any(|path| {
@@ -185,6 +195,18 @@ impl Claim {
         let signature = hex::encode(signing_key(secret, &scope).chain_update(text).finalize().into_bytes());
         let query = canonical.split(|byte| *byte == b'\n').nth(2).unwrap_or_default();
         format!("{}&X-Amz-Signature={signature}", String::from_utf8_lossy(query))
+    }
+}
+
+impl Secret {
+    pub fn new(text: impl Into<String>) -> Secret {
+        Secret { text: text.into(), last_key: Mutex::default() }
+    }
+
+    fn key(&self, scope: &str) -> Hmac<Sha256> {
+        let mut last_key = self.last_key.lock().expect("nothing panics while it is locked");
+        last_key.take_if(|(last_scope, _)| last_scope != scope);
+        last_key.get_or_insert_with(|| (scope.to_owned(), signing_key(&self.text, scope))).1.clone()
     }
 }
 

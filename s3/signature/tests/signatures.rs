@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use holdfast_s3_engine::{Code, Result};
-use holdfast_s3_signature::{ChunkDecoder, Claim, Head, Signer, Trailer, split_query};
+use holdfast_s3_signature::{ChunkDecoder, Claim, Head, Secret, Signer, Trailer, split_query};
 use proptest::prelude::*;
 
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
@@ -18,7 +18,7 @@ fn verify(method: &str, target: &str, headers: &[(&str, &str)], now: u64) -> Res
     let (query, headers) =
         (split_query(query)?, headers.iter().map(|(name, value)| (*name, value.as_bytes())).collect());
     let head = Head { method, path, query: &query, headers };
-    Claim::of(&head, now)?.map(|claim| claim.payload().and(claim.verify(&head, SECRET))).transpose()
+    Claim::of(&head, now)?.map(|claim| claim.payload().and(claim.verify(&head, &Secret::new(SECRET)))).transpose()
 }
 
 fn authorization(headers: &[(&str, &str)], signature: &str) -> String {
@@ -33,6 +33,17 @@ fn presigned() -> String {
         CREDENTIAL.replace('/', "%2F"),
         DATE.1
     )
+}
+
+#[test]
+fn one_secret_verifies_the_requests_of_different_days() {
+    let secret = Secret::new(SECRET);
+    for now in [NOW, NOW + 86_400_000, NOW] {
+        let unsigned = Head { method: "GET", path: "/a", query: &[], headers: vec![(HOST.0, HOST.1.as_bytes())] };
+        let query = split_query(&Claim::presign(&unsigned, ("ID", SECRET), now, 60)).unwrap();
+        let head = Head { query: &query, ..unsigned };
+        assert_eq!(code(Claim::of(&head, now).unwrap().unwrap().verify(&head, &secret)), None);
+    }
 }
 
 fn code<T>(result: Result<T>) -> Option<Code> {

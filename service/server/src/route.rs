@@ -24,6 +24,11 @@ impl<T> Route<T> {
         self.assignment.borrow().clone()
     }
 
+    /// With its epoch.
+    pub fn holder(&self) -> Option<(String, u64)> {
+        self.assignment.borrow().as_ref().map(|volume| (volume.holder.clone(), volume.epoch))
+    }
+
     pub async fn wait_until(&self, condition: impl Fn(Option<&v1::PoolVolume>) -> bool) {
         let _ = self.assignment.clone().wait_for(|volume| condition(volume.as_ref())).await;
     }
@@ -35,6 +40,9 @@ impl<T> Route<T> {
 
     /// Waits until this server has the volume open.
     pub async fn opened(&self) -> Arc<T> {
+        if let Some(open) = &*self.open.borrow() {
+            return Arc::clone(open);
+        }
         let open = self.open.subscribe().wait_for(Option::is_some).await.ok().and_then(|open| open.clone());
         open.expect("the route has the sender")
     }

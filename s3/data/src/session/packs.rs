@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_s3_engine::Result;
 use holdfast_s3_engine::bodies::{PIECE_BYTES_MAX, Piece};
-use holdfast_s3_engine::{Code, Result};
 use holdfast_testkit_planted::{self as planted, Bug};
 use holdfast_types::s3::SEGMENT_BYTES;
 use tokio::sync::{Semaphore, oneshot};
 use twox_hash::XxHash3_64;
 
-use crate::link::ANSWER_WITHIN;
+use crate::link::{ANSWER_WITHIN, ending};
 use crate::lock;
 use crate::session::{Lease, Use, no_space_in_time};
 use crate::volume::{BLOCK_BYTES, DataError, Operation};
@@ -21,9 +21,11 @@ use crate::volume::{BLOCK_BYTES, DataError, Operation};
 const WRITTEN_WITHIN: [Duration; 4] =
     [Duration::from_secs(2), Duration::from_secs(4), Duration::from_secs(8), Duration::from_secs(16)];
 const WRITES_IN_FLIGHT_MAX: usize = 24;
-/// Pieces up to this length wait for a batch while this many batches are being written.
+/// Pieces up to this length wait for the next batch while one is being written.
 const BATCHED_BYTES_MAX: usize = 64 << 10;
-const BATCHES_IN_FLIGHT_MAX: usize = 2;
+/// A write costs far more than a piece in it, so a further batch is written at the same time only if it has this many.
+const FURTHER_BATCH_PIECES_MIN: usize = 16;
+const BATCHES_IN_FLIGHT_MAX: usize = 4;
 
 pub(crate) struct Packs {
     /// The open pack, and its first free byte.
@@ -52,6 +54,12 @@ impl Default for Packs {
     }
 }
 
+impl Queue {
+    fn has_batch_beside(&self, other_writers: usize) -> bool {
+        other_writers == 0 || other_writers < BATCHES_IN_FLIGHT_MAX && self.pieces.len() >= FURTHER_BATCH_PIECES_MIN
+    }
+}
+
 impl Use {
     /// `place`: in a segment of the caller.
     pub async fn write_piece(&self, data: Bytes, place: Option<Place>) -> Result<Placed> {
@@ -62,12 +70,12 @@ impl Use {
         {
             let mut queue = lock(&self.packs.queue);
             queue.pieces.push_back((data, sender));
-            if queue.writers < BATCHES_IN_FLIGHT_MAX {
+            if queue.has_batch_beside(queue.writers) {
                 queue.writers += 1;
                 tokio::spawn(self.clone().write_batches());
             }
         }
-        receiver.await.unwrap_or_else(|_| Err(Code::ServiceUnavailable.with("the server is ending")))
+        receiver.await.unwrap_or_else(|_| Err(ending()))
     }
 
     /// In one write, which is padded to whole blocks. Together the pieces have at most [`PIECE_BYTES_MAX`].
@@ -109,7 +117,7 @@ impl Use {
             let mut open = self.packs.open.lock().await;
             let (lease, offset) = match open.take().filter(|(_, used)| u64::from(used + length) <= SEGMENT_BYTES) {
                 Some(place) => place,
-                None => (Arc::new(self.lease().await?), 0),
+                None => (Arc::new(self.lease_for_pack().await?), 0),
             };
             *open = Some((Arc::clone(&lease), offset + length));
             Ok((lease, offset))
@@ -133,7 +141,7 @@ impl Use {
             bytes += piece.len();
             bytes <= PIECE_BYTES_MAX
         });
-        let count = count.count();
+        let count = if queue.has_batch_beside(queue.writers - 1) { count.count() } else { 0 };
         queue.writers -= usize::from(count == 0);
         (count > 0).then(|| queue.pieces.drain(..count).unzip())
     }

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod slow_readers;
 mod world;
 mod writer;
 
@@ -34,6 +35,11 @@ const WRITERS: u64 = 8;
 fn gateway(world: &Arc<World>, has_cache: bool) -> (Arc<Server>, Arc<Client>) {
     let (server, cache) = (world.server(), has_cache.then(|| (Arc::new(Cache::new(8 << 20)), STORE_ID)));
     (Arc::clone(&server), Arc::new(Client::new(server, STORE_ID, cache)))
+}
+
+async fn create_store(admin: &Client) {
+    admin.ask(&Caller::Server, Configure { store_id: STORE_ID, settings: Vec::new(), day: 10_000 }).await.unwrap();
+    admin.ask(&Caller::Server, PutBucket { name: BUCKET.into(), ..PutBucket::default() }).await.unwrap();
 }
 
 fn start_upkeep(world: &Arc<World>) -> (Arc<Server>, JoinHandle<()>) {
@@ -80,8 +86,7 @@ async fn simulate(seed: u64) -> u64 {
     let world = World::new(random.split("world", 0)).await;
     let (gateways, (_, admin)) =
         (Gateways::new((0..3).map(|number| gateway(&world, number == 0)).collect()), gateway(&world, false));
-    admin.ask(&Caller::Server, Configure { store_id: STORE_ID, settings: Vec::new(), day: 10_000 }).await.unwrap();
-    admin.ask(&Caller::Server, PutBucket { name: BUCKET.into(), ..PutBucket::default() }).await.unwrap();
+    create_store(&admin).await;
     let mut writers: Vec<_> = (0..WRITERS).map(|number| Writer::new(number, random.split("writer", number))).collect();
     let writing = join_all(writers.iter_mut().map(|writer| writer.run(&gateways, Instant::now() + FAULTS_FOR)));
     tokio::join!(biased; writing, cause_faults(&world, &gateways, &mut random));

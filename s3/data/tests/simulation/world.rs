@@ -47,6 +47,8 @@ pub struct Volume {
 pub struct Server {
     world: Arc<World>,
     pub cut_off_until: Mutex<Instant>,
+    /// It prefers them for its packs. Their calls meet the same faults as others.
+    pub own_parts: Vec<u8>,
 }
 
 struct Attachment {
@@ -70,7 +72,8 @@ impl World {
     }
 
     pub fn server(self: &Arc<Self>) -> Arc<Server> {
-        Arc::new(Server { world: Arc::clone(self), cut_off_until: Mutex::new(Instant::now()) })
+        let own_parts = vec![self.state().random.between(1, DATA_VOLUMES.into()) as u8];
+        Arc::new(Server { world: Arc::clone(self), cut_off_until: Mutex::new(Instant::now()), own_parts })
     }
 
     /// The former holder gets the calls until its successor has opened the volume.
@@ -116,7 +119,7 @@ impl World {
 }
 
 impl Holders for Server {
-    fn call(&self, part: u8, message: Message) -> BoxFuture<'_, Result<Message, Unanswered>> {
+    fn call(&self, part: u8, message: Message, _: usize) -> BoxFuture<'_, Result<Message, Unanswered>> {
         Box::pin(async move {
             let (world, cut_off_until) = (&self.world, *self.cut_off_until.lock().unwrap());
             sleep_until(cut_off_until).await;
@@ -135,6 +138,10 @@ impl Holders for Server {
 
     fn data_volumes(&self) -> Vec<(u8, u64)> {
         (1..=DATA_VOLUMES).map(|part| (part, VOLUME_BYTES)).collect()
+    }
+
+    fn own_parts(&self) -> Vec<u8> {
+        self.own_parts.clone()
     }
 }
 

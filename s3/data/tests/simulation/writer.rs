@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use holdfast_s3_data::{Buffers, Client, Share};
+use holdfast_s3_data::{Buffers, Client, Share, Stored};
 use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::bodies::NewBody;
 use holdfast_s3_engine::checksum::{Algorithm, Hasher};
@@ -75,11 +75,8 @@ impl Writer {
         let data = &NOISE[self.random.index(1 << 20)..][..self.random.index(length_max)];
         let mut upload = client.upload(&self.share, self.random.percent(80).then_some(data.len() as u64)).await?;
         upload.write(data).await?;
-        let (stored, name, checksum) = (upload.finish().await?, self.name(key), Hasher::new(Algorithm::Crc32).finish());
-        let (attributes, conditions) = Default::default();
-        let put = |pieces| PutObject { name, body: NewBody { pieces, md5: [0; 16], checksum }, attributes, conditions };
-        let outcome = stored.commit(&Caller::Server, put).await;
-        self.note_change(key, Some(data), outcome.map(drop))
+        let outcome = put(upload.finish().await?, self.name(key)).await;
+        self.note_change(key, Some(data), outcome)
     }
 
     async fn delete(&mut self, client: &Client, key: usize) -> Result<()> {
@@ -131,4 +128,10 @@ impl Writer {
     fn name(&self, key: usize) -> Name {
         Name { bucket: BUCKET.into(), key: format!("{}/{key}", self.number) }
     }
+}
+
+pub async fn put(stored: Stored, name: Name) -> Result<()> {
+    let (checksum, (attributes, conditions)) = (Hasher::new(Algorithm::Crc32).finish(), Default::default());
+    let put = |pieces| PutObject { name, body: NewBody { pieces, md5: [0; 16], checksum }, attributes, conditions };
+    stored.commit(&Caller::Server, put).await.map(drop)
 }

@@ -145,7 +145,7 @@ impl Index {
         }
     }
 
-    fn renew(&mut self, renewal: RenewSession) -> Vec<Grant> {
+    pub fn renew(&mut self, renewal: RenewSession) -> Vec<Grant> {
         self.turn.number += 1;
         self.request(Caller::Server, Some(self.turn), renewal).unwrap().grants
     }

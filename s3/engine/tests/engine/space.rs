@@ -6,7 +6,8 @@ use holdfast_s3_engine::Code::{
 use holdfast_s3_engine::buckets::{DropBucket, PutBucket, Usage};
 use holdfast_s3_engine::conditions::Conditions;
 use holdfast_s3_engine::objects::PutObject;
-use holdfast_s3_engine::sessions::EndSession;
+use holdfast_s3_engine::segments::SetDataVolume;
+use holdfast_s3_engine::sessions::{EndSession, RenewSession};
 
 use crate::index::{BUCKET, Index, code, name};
 
@@ -86,4 +87,14 @@ fn a_deleted_bucket_leaves_nothing() {
     index.pass_days(2);
     let report = index.report();
     assert_eq!([report.objects, report.live_bytes, report.used_segments, report.trash], [0; 4]);
+}
+
+#[test]
+fn a_preferred_volume_gets_the_packs_until_it_is_fuller_by_a_tenth() {
+    let mut index = Index::new();
+    index.serve(SetDataVolume { part: 2, segments: 64 }).unwrap();
+    let renewal = || RenewSession { needed: 1, preferred: vec![2], ..RenewSession::default() };
+    let parts: Vec<_> = (0..10).map(|_| index.renew(renewal())[0].segment.part).collect();
+    assert_eq!(parts, [2, 2, 2, 2, 2, 2, 2, 1, 2, 1]);
+    assert_eq!(index.renew(RenewSession { avoided: vec![2], ..renewal() })[0].segment.part, 1);
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::checksum::{Algorithm, Checksum, Hasher};
 use holdfast_s3_engine::{Code, Error, Result};
 use holdfast_s3_signature::{ChunkDecoder, Payload, Signer};
@@ -224,7 +223,7 @@ impl Request<'_> {
 
     /// `None`: the body is empty.
     pub async fn optional_xml(&mut self, expected: &Expected) -> Result<Option<Element>> {
-        Code::AccessDenied.unless(self.caller != Caller::Anonymous, "a request without a signature changes nothing")?;
+        self.require_signature()?;
         let declared = self.parsed_header("content-length", text::number)?.unwrap_or(XML_BYTES_MAX);
         let too_long = || Code::MalformedXML.with("the XML of a request has at most 4 MiB");
         if declared > XML_BYTES_MAX {

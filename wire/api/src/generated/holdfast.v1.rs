@@ -8179,6 +8179,12 @@ pub struct S3Message {
     /// What is to be written, or was read.
     #[prost(bytes = "bytes", tag = "4")]
     pub data: ::prost::bytes::Bytes,
+    /// Unique among the calls of a stream. An answer has that of its call.
+    #[prost(uint64, tag = "5")]
+    pub number: u64,
+    /// In place of an answer: why this server has none, such as that it does not hold the volume. The fate of the call is unknown.
+    #[prost(string, tag = "6")]
+    pub failure: ::prost::alloc::string::String,
 }
 /// A store, or something in it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8555,7 +8561,8 @@ pub mod s3_stores_client {
                 .insert(GrpcMethod::new("holdfast.v1.S3Stores", "GetS3Store"));
             self.inner.unary(req, path, codec).await
         }
-        /// Replaces the settings. All servers have them within seconds.
+        /// Replaces the settings. It returns when the servers of the pool have them. Those that do not answer, and those that are
+        /// only gateways, get them within seconds.
         pub async fn configure_s3_store(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfigureS3StoreRequest>,
@@ -8752,7 +8759,8 @@ pub mod s3_stores_server {
             &self,
             request: tonic::Request<super::S3StoreRequest>,
         ) -> std::result::Result<tonic::Response<super::S3StoreStatus>, tonic::Status>;
-        /// Replaces the settings. All servers have them within seconds.
+        /// Replaces the settings. It returns when the servers of the pool have them. Those that do not answer, and those that are
+        /// only gateways, get them within seconds.
         async fn configure_s3_store(
             &self,
             request: tonic::Request<super::ConfigureS3StoreRequest>,
@@ -9401,8 +9409,34 @@ pub mod s3_servers_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// A call to the holder of a volume. UNAVAILABLE: this server does not hold it now, and the fate of the call is unknown.
+        /// Calls to the holders of volumes, and their answers in any order. When the stream fails, the fate of those without an answer
+        /// is unknown.
         pub async fn call(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::S3Message>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::S3Message>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.S3Servers/Call",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.S3Servers", "Call"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Returns when this server has read the settings of the store again whose index is on the volume.
+        pub async fn read_settings(
             &mut self,
             request: impl tonic::IntoRequest<super::S3Message>,
         ) -> std::result::Result<tonic::Response<super::S3Message>, tonic::Status> {
@@ -9416,11 +9450,11 @@ pub mod s3_servers_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.S3Servers/Call",
+                "/holdfast.v1.S3Servers/ReadSettings",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.S3Servers", "Call"));
+                .insert(GrpcMethod::new("holdfast.v1.S3Servers", "ReadSettings"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -9438,8 +9472,20 @@ pub mod s3_servers_server {
     /// Generated trait containing gRPC methods that should be implemented for use with S3ServersServer.
     #[async_trait]
     pub trait S3Servers: std::marker::Send + std::marker::Sync + 'static {
-        /// A call to the holder of a volume. UNAVAILABLE: this server does not hold it now, and the fate of the call is unknown.
+        /// Server streaming response type for the Call method.
+        type CallStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::S3Message, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Calls to the holders of volumes, and their answers in any order. When the stream fails, the fate of those without an answer
+        /// is unknown.
         async fn call(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::S3Message>>,
+        ) -> std::result::Result<tonic::Response<Self::CallStream>, tonic::Status>;
+        /// Returns when this server has read the settings of the store again whose index is on the volume.
+        async fn read_settings(
             &self,
             request: tonic::Request<super::S3Message>,
         ) -> std::result::Result<tonic::Response<super::S3Message>, tonic::Status>;
@@ -9524,16 +9570,17 @@ pub mod s3_servers_server {
                 "/holdfast.v1.S3Servers/Call" => {
                     #[allow(non_camel_case_types)]
                     struct CallSvc<T: S3Servers>(pub Arc<T>);
-                    impl<T: S3Servers> tonic::server::UnaryService<super::S3Message>
+                    impl<T: S3Servers> tonic::server::StreamingService<super::S3Message>
                     for CallSvc<T> {
                         type Response = super::S3Message;
+                        type ResponseStream = T::CallStream;
                         type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
+                            tonic::Response<Self::ResponseStream>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::S3Message>,
+                            request: tonic::Request<tonic::Streaming<super::S3Message>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
@@ -9549,6 +9596,49 @@ pub mod s3_servers_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CallSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.S3Servers/ReadSettings" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadSettingsSvc<T: S3Servers>(pub Arc<T>);
+                    impl<T: S3Servers> tonic::server::UnaryService<super::S3Message>
+                    for ReadSettingsSvc<T> {
+                        type Response = super::S3Message;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::S3Message>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as S3Servers>::read_settings(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadSettingsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -35,6 +35,7 @@ mod kind;
 mod lease;
 mod metrics;
 mod object;
+mod persistent_volumes;
 mod reconciler;
 mod recorded;
 mod s3;

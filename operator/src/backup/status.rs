@@ -76,6 +76,7 @@ pub fn found(status: &mut VolumeBackupStatus, stored: v1::Backup, now: Timestamp
     status.encrypted = stored.encrypted;
     status.claim = named(claim.name);
     status.volume_mode = named(claim.volume_mode);
+    status.snapshot_id = named(stored.snapshot_id);
     status.snapshot_time = time(stored.snapshot_unix_ms);
     status.size = Some(quantity::exact(stored.size_bytes));
     status.completion_time.get_or_insert(Time(now));
@@ -84,4 +85,17 @@ pub fn found(status: &mut VolumeBackupStatus, stored: v1::Backup, now: Timestamp
 /// In whole seconds, as the API server stores it.
 pub fn time(unix_ms: u64) -> Option<Time> {
     Timestamp::from_second((unix_ms / 1000).cast_signed()).ok().map(Time)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The restore of an S3Store recognises the backups of one instant by it.
+    #[test]
+    fn a_backup_that_is_found_in_its_store_names_its_snapshot() {
+        let mut status = VolumeBackupStatus::default();
+        found(&mut status, v1::Backup { snapshot_id: "volume@1".into(), ..Default::default() }, Timestamp::UNIX_EPOCH);
+        assert_eq!(status.snapshot_id.as_deref(), Some("volume@1"));
+    }
 }

@@ -18,6 +18,7 @@ use super::{observed, record, storage, update};
 use crate::apply::{self, ignore_missing};
 use crate::context::Context;
 use crate::object::{LABEL_CLUSTER_NAMESPACE, Object};
+use crate::persistent_volumes::{free_disk, patch_disk};
 
 /// Executes the plan of one reconcile.
 pub struct Actor<'a> {
@@ -60,10 +61,7 @@ impl Actor<'_> {
         match action {
             Action::Claim { claim } => create_claim(&claims, claim).await?,
             Action::ClaimAgain { claim, .. } => create_claim(&claims, claim).await?,
-            Action::FreeDisk { disk, .. } => {
-                let free = json!({ "spec": { "claimRef": { "uid": null, "resourceVersion": null } } });
-                patch_disk(context, disk, free).await?;
-            }
+            Action::FreeDisk { disk, .. } => free_disk(context, disk, None).await?,
             Action::KeepDisk { disk, node, policy, .. } => {
                 let labels = json!({ LABEL_CLUSTER: layout.name, LABEL_CLUSTER_NAMESPACE: layout.namespace });
                 let annotations = json!({ NODE_ANNOTATION: node.to_string(), POLICY_ANNOTATION: policy });
@@ -195,11 +193,6 @@ pub async fn return_disk(context: &Context, disk: &str, policy: &str) -> Result<
     let metadata = json!({ "labels": labels, "annotations": annotations });
     let spec = json!({ "persistentVolumeReclaimPolicy": policy });
     patch_disk(context, disk, json!({ "metadata": metadata, "spec": spec })).await
-}
-
-async fn patch_disk(context: &Context, disk: &str, patch: Value) -> Result<(), kube::Error> {
-    let volumes: Api<PersistentVolume> = Api::all(context.client.clone());
-    ignore_missing(volumes.patch(disk, &PatchParams::default(), &Patch::Merge(patch)).await.map(|_| ()))
 }
 
 /// Patch that detaches a pod from its DaemonSet, which then creates another pod on that node.

@@ -141,15 +141,8 @@ impl Run<'_> {
                     .await?;
             }
         }
-        let names: Vec<String> = desired.into_iter().map(|(name, _)| name).collect();
-        for former in self.status.secrets.iter().filter(|former| !names.contains(former)) {
-            let is_own = |secret: Secret| self.keyspace.check_label(&secret).is_ok();
-            if secrets.get_opt(former).await?.is_some_and(is_own) {
-                apply::ignore_missing(secrets.delete(former, &DeleteParams::default()).await.map(drop))?;
-            }
-        }
-        self.status.secrets = names;
-        Ok(())
+        let names = desired.into_iter().map(|(name, _)| name).collect();
+        Ok(self.keyspace.replace_secrets(&secrets, &mut self.status.secrets, names).await?)
     }
 
     fn api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(&self) -> Api<K> {

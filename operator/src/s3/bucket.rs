@@ -10,7 +10,7 @@ use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::s3_stores_client::S3StoresClient;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
-use kube::api::{Api, DeleteParams, Patch};
+use kube::api::{Api, Patch};
 use kube::runtime::controller::{Config, Controller};
 use kube::runtime::reflector::Store;
 use kube::runtime::watcher;
@@ -144,14 +144,8 @@ impl<'a> Run<'a> {
         for (name, key) in &keys {
             self.provide_secret(&secrets, name, key).await?;
         }
-        let names: Vec<String> = keys.into_iter().map(|(name, _)| name).collect();
-        for former in status.secrets.iter().filter(|former| !names.contains(former)) {
-            if secrets.get_opt(former).await?.is_some_and(|secret| self.claim.check_label(&secret).is_ok()) {
-                apply::ignore_missing(secrets.delete(former, &DeleteParams::default()).await.map(drop))?;
-            }
-        }
-        status.secrets = names;
-        Ok(())
+        let names = keys.into_iter().map(|(name, _)| name).collect();
+        Ok(self.claim.replace_secrets(&secrets, &mut status.secrets, names).await?)
     }
 
     async fn provide_secret(&self, secrets: &Api<Secret>, name: &str, key: &v1::AccessKey) -> Result<(), Stop> {

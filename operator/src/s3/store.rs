@@ -10,7 +10,7 @@ use holdfast_types::s3::{DATA_VOLUMES_MAX, size_of_store};
 use holdfast_wire_api::v1;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret, Service};
 use kube::ResourceExt as _;
-use kube::api::{Api, DeleteParams, ListParams, Patch};
+use kube::api::{Api, DeleteParams, Patch};
 use kube::runtime::controller::{Config, Controller};
 use kube::runtime::watcher;
 
@@ -83,12 +83,14 @@ impl Run<'_> {
             (self.sources(&cluster).await?, disks::unclaimed(self.context, self.store, &cluster).await?);
         let sizes = self.plan_claims(&cluster, &sources, &former_disks).await?;
         let (volumes, pending) = self.provide_claims(&cluster, &sizes, &sources, &former_disks).await;
-        let Some(index) = volumes.first().filter(|_| volumes.len() >= self.status.volumes.len().max(2)) else {
+        // A restore waits for all its volumes, since the sources are forgotten once it is served.
+        let needed = self.status.volumes.len().max(sources.len()).max(2);
+        let Some(index) = volumes.first().filter(|_| volumes.len() >= needed) else {
             return pending;
         };
         self.status.volumes = volumes.iter().map(|found| found.object.name_any()).collect();
         volumes.iter().for_each(|found| found.note_health(&mut self.conditions));
-        let served = self.configure(&cluster, index).await?;
+        let served = index.client.s3_store(&index.volume).await.map_err(|error| index.unserved(&error))?;
         if served.data_volumes as usize >= sizes.len() {
             let cause = format_args!(
                 "its index has {} data volumes, and there are claims for {}",
@@ -97,13 +99,15 @@ impl Run<'_> {
             );
             return Err(S3Store::obstacle(Reason::ClaimLost, cause).into());
         }
+        // First, so that it still grows while its settings are refused.
+        (self.status.size, self.status.buckets) =
+            (Some(quantity::exact(served.size_bytes)), Some(served.buckets as i32));
+        self.status.used_percent = Some(plan::used_percent(&served));
+        self.configure(&cluster, index, &served).await?;
         if self.status.endpoint.is_none() {
             self.delete_keys_without_claims(index).await?;
         }
         self.status.endpoint = Some(plan::endpoint(self.store, &cluster.namespace));
-        (self.status.size, self.status.buckets) =
-            (Some(quantity::exact(served.size_bytes)), Some(served.buckets as i32));
-        self.status.used_percent = Some(plan::used_percent(&served));
         pending?;
         volumes.iter().try_for_each(|found| found.volume.server().map(drop).map_err(|error| found.unserved(&error)))?;
         let size = quantity::bytes(&self.store.spec.size).unwrap_or(0).max(size_of_store(&sizes[1..]));
@@ -196,7 +200,12 @@ impl Run<'_> {
         (volumes, pending)
     }
 
-    async fn configure(&mut self, cluster: &ClusterRef, index: &ServiceVolume) -> Result<v1::S3StoreStatus, Stop> {
+    async fn configure(
+        &mut self,
+        cluster: &ClusterRef,
+        index: &ServiceVolume,
+        served: &v1::S3StoreStatus,
+    ) -> Result<(), Stop> {
         let per_node = self
             .context
             .cluster(cluster)
@@ -212,18 +221,17 @@ impl Run<'_> {
         let mut settings = plan::settings(self.store, &cluster.namespace, self.cluster_domain, address);
         let [certificate, certificate_key, authority] = self.own_certificate(&cluster.namespace).await?;
         settings.certificate = certificate;
-        let mut served = index.client.s3_store(&index.volume).await.map_err(|error| index.unserved(&error))?;
         if served.settings.as_ref() != Some(&settings) {
             let settings = Some(v1::S3Settings { certificate_key, ..settings });
             let request = v1::ConfigureS3StoreRequest { volume_id: index.volume.volume_id.clone(), settings };
             let call = index
                 .client
                 .call_s3(&index.volume, |mut server| async move { server.configure_s3_store(request).await });
-            served = call.await.map_err(|error| index.unserved(&error))?;
+            call.await.map_err(|error| index.unserved(&error))?;
         }
         let authority = if self.store.spec.tls_secret.is_some() { authority } else { served.authority.clone() };
         self.status.ca_certificate = Some(authority).filter(|authority| !authority.is_empty());
-        Ok(served)
+        Ok(())
     }
 
     /// Those of claims that were deleted while no object had this store, or that belong to the original of a restored one.
@@ -269,8 +277,7 @@ async fn own_claims(
     store: &S3Store,
     cluster: &ClusterRef,
 ) -> Result<Vec<PersistentVolumeClaim>, kube::Error> {
-    let own = ListParams::default().labels(&format!("{}={}", S3Store::LABEL, store.name_any()));
-    Ok(Api::namespaced(context.client.clone(), &cluster.namespace).list(&own).await?.items)
+    Ok(Api::namespaced(context.client.clone(), &cluster.namespace).list(&store.selection()).await?.items)
 }
 
 async fn delete_claims(context: &Context, store: &S3Store) -> Result<(), Stop> {
@@ -302,7 +309,7 @@ async fn delete_claims(context: &Context, store: &S3Store) -> Result<(), Stop> {
     let api = Api::<PersistentVolumeClaim>::namespaced(context.client.clone(), &cluster.namespace);
     for claim in claims {
         if let Some(disk) = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref()) {
-            apply::ignore_missing(disks::set_policy(context, store, disk, DataPolicy::Delete).await)?;
+            disks::set_policy(context, store, disk, DataPolicy::Delete).await?;
         }
         apply::ignore_missing(api.delete(&claim.name_any(), &DeleteParams::default()).await.map(drop))?;
     }

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use holdfast_crds::names::condition;
 use holdfast_types::reason::{Place, Reason};
+use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::SignedDuration;
+use kube::api::{Api, DeleteParams, ListParams};
 use kube::runtime::controller::Action;
 use kube::{Resource, ResourceExt as _};
 use serde_json::json;
@@ -60,6 +62,27 @@ pub trait Owner: Kind {
         }
         let (kind, name, own_kind) = (K::kind(&()), object.name_any(), Self::kind(&()));
         Err(Self::obstacle(Reason::NameTaken, format_args!("the {kind} {name} does not belong to this {own_kind}")))
+    }
+
+    /// Selects what was created for it.
+    fn selection(&self) -> ListParams {
+        ListParams::default().labels(&format!("{}={}", Self::LABEL, self.name_any()))
+    }
+
+    /// Makes `desired` the `listed` Secrets of its status, and deletes those that leave the list and belong to it.
+    async fn replace_secrets(
+        &self,
+        secrets: &Api<Secret>,
+        listed: &mut Vec<String>,
+        desired: Vec<String>,
+    ) -> Result<(), kube::Error> {
+        for former in listed.iter().filter(|former| !desired.contains(former)) {
+            if secrets.get_opt(former).await?.is_some_and(|secret| self.check_label(&secret).is_ok()) {
+                apply::ignore_missing(secrets.delete(former, &DeleteParams::default()).await.map(drop))?;
+            }
+        }
+        *listed = desired;
+        Ok(())
     }
 
     /// The status after a reconcile with this result, and when the next one is due.

@@ -3,18 +3,16 @@
 
 use anyhow::{Context, Result, ensure};
 use holdfast_crds::{BucketClaim, S3Store};
-use k8s_openapi::api::core::v1::{Pod, Secret};
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
-use kube::core::object::HasStatus;
-use kube::{Api, Resource, ResourceExt as _};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use k8s_openapi::api::core::v1::Secret;
+use kube::Api;
+use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
 use crate::command::kubectl;
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::Cases;
 use crate::lanes::secret_client::SecretClient;
+use crate::lanes::services::{apply, delete_pod_of, wait_for_reason};
 use crate::objects::SYSTEM;
 use crate::wait::{Seen, until};
 
@@ -46,14 +44,10 @@ async fn server_ends(environment: &Environment<'_>) -> Result<()> {
                 serde_json::from_str(&environment.holdfast(&["s3", "bucket", "list", STORE, "--json"]).await?)?;
             let store: Value = serde_json::from_str(&environment.holdfast(&["s3", "get", STORE, "--json"]).await?)?;
             let is_due = buckets[0]["objects"].as_u64() > Some(1) && store["status"]["endpoints"][2].is_string();
-            let host =
-                store["volumes"][0]["server"].as_str().and_then(|server| server.rsplit_once(':')).filter(|_| is_due);
-            Ok(host.map_or_else(|| Seen::Not(store.to_string()), |(host, _)| Seen::Done(host.to_owned())))
+            let server = &store["volumes"][0]["server"];
+            Ok(if is_due && server.is_string() { Seen::Done(server.clone()) } else { Seen::Not(store.to_string()) })
         });
-        let pods: Api<Pod> = environment.system();
-        let holders = pods.list(&ListParams::default().fields(&format!("status.podIP={}", holder.await?))).await?;
-        pods.delete(&holders.items.first().context("no pod has the index")?.name_any(), &DeleteParams::default())
-            .await?;
+        delete_pod_of(environment, &holder.await?).await?;
         let status =
             apply(&stores(environment), STORE, &json!({ "size": "512Mi", "deletionPolicy": "Delete" }), "Serving")
                 .await?;
@@ -121,34 +115,4 @@ fn stores(environment: &Environment<'_>) -> Api<S3Store> {
 
 fn client<'a>(environment: &'a Environment<'a>, pod: &'a str) -> SecretClient<'a> {
     SecretClient { environment, pod, verb: "bucket" }
-}
-
-/// Returns the status, once its condition `Ready` has this reason.
-async fn apply<K>(api: &Api<K>, name: &str, spec: &Value, reason: &str) -> Result<Value>
-where
-    K: Resource<DynamicType = ()> + HasStatus<Status: Serialize> + Clone + DeserializeOwned + std::fmt::Debug,
-{
-    let object =
-        json!({ "apiVersion": K::api_version(&()), "kind": K::kind(&()), "metadata": { "name": name }, "spec": spec });
-    api.patch(name, &PatchParams::apply("holdfast-e2e"), &Patch::Apply(object)).await?;
-    wait_for_reason(api, name, reason).await
-}
-
-async fn wait_for_reason<K>(api: &Api<K>, name: &str, reason: &str) -> Result<Value>
-where
-    K: Resource<DynamicType = ()> + HasStatus<Status: Serialize> + Clone + DeserializeOwned + std::fmt::Debug,
-{
-    let (started, what) = (std::time::Instant::now(), format!("the {} {name} is {reason}", K::kind(&())));
-    let status = until(&what, STEP_TIMEOUT, async || {
-        let object = api.get(name).await?;
-        let status = serde_json::to_value(object.status())?;
-        let has_reason = status["conditions"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(|it| it["type"] == "Ready" && it["reason"] == reason);
-        let is_current = status["observedGeneration"].as_i64() == object.meta().generation;
-        Ok(if has_reason && is_current { Seen::Done(status) } else { Seen::Not(status["conditions"].to_string()) })
-    });
-    status.await.inspect(|_| println!("{what} after {:.1} s", started.elapsed().as_secs_f64()))
 }

@@ -1,17 +1,16 @@
 //! A pod uses a Keyspace through its Service and its Secret, while the pod of its server is deleted and the keyspace grows.
 //! The pause of the client is printed, but not asserted.
 
-use anyhow::{Context, Result, ensure};
-use holdfast_crds::names::{KEYSPACES, condition};
-use holdfast_crds::{Keyspace, KeyspaceStatus};
-use k8s_openapi::api::core::v1::{Pod, Secret};
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
+use anyhow::{Result, ensure};
+use holdfast_crds::Keyspace;
+use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
 use crate::command::kubectl;
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::secret_client::SecretClient;
+use crate::lanes::services::{self, delete_pod_of};
 use crate::lanes::{Cases, snapshots};
 use crate::wait::{Seen, until};
 
@@ -29,28 +28,25 @@ pub async fn run(cases: &Cases<'_>) {
 }
 
 async fn begin(environment: &Environment<'_>) -> Result<()> {
-    create(environment, NAME, &json!({ "size": "16Mi", "users": ["web"] })).await?;
+    apply(environment, NAME, &json!({ "size": "16Mi", "users": ["web"] })).await?;
     client(environment, NAME).start("config-etcd-web").await?;
     client(environment, NAME).succeeds(&["put", "colour", "blue"]).await.map(drop)
 }
 
 async fn server_ends(environment: &Environment<'_>) -> Result<()> {
     let faults = async {
-        let (pods, volume): (Api<Pod>, _) = (environment.system(), environment.volume_of(CLAIM).await?.name_any());
+        let volume = environment.volume_of(CLAIM).await?.name_any();
         let holder = until("the client writes, and there are three servers", STEP_TIMEOUT, async || {
             let keyspace: Value =
                 serde_json::from_str(&environment.holdfast(&["keyspace", "get", &volume, "--json"]).await?)?;
             let status = &keyspace["status"];
             let is_due = status["revision"].as_i64() > Some(100) && status["endpoints"][2].is_string();
-            let host = status["server"].as_str().and_then(|server| server.rsplit_once(':')).filter(|_| is_due);
-            Ok(host.map_or_else(|| Seen::Not(status.to_string()), |(host, _)| Seen::Done(host.to_owned())))
+            let server = &status["server"];
+            Ok(if is_due && server.is_string() { Seen::Done(server.clone()) } else { Seen::Not(status.to_string()) })
         });
-        let selection = ListParams::default().labels(&format!("app.kubernetes.io/component={KEYSPACES}"));
-        let holders = pods.list(&selection.fields(&format!("status.podIP={}", holder.await?))).await?;
-        pods.delete(&holders.items.first().context("no pod has the keyspace")?.name_any(), &DeleteParams::default())
-            .await?;
-        let status = change(environment, NAME, &json!({ "size": "32Mi" })).await?;
-        ensure!(status.size.as_ref().is_some_and(|size| size.0 == "32Mi"), "it has not grown: {status:?}");
+        delete_pod_of(environment, &holder.await?).await?;
+        let status = apply(environment, NAME, &json!({ "size": "32Mi", "users": ["web"] })).await?;
+        ensure!(status["size"] == "32Mi", "it has not grown: {status}");
         Ok(())
     };
     client(environment, NAME).check_during(faults).await
@@ -60,17 +56,17 @@ async fn restore(environment: &Environment<'_>) -> Result<()> {
     snapshots::taken(environment, CLAIM).await?;
     client(environment, NAME).run(&["put", "colour", "green"]).await?;
     let source = json!({ "kind": "VolumeSnapshot", "name": CLAIM });
-    create(environment, COPY, &json!({ "size": "32Mi", "source": source, "deletionPolicy": "Delete" })).await?;
+    apply(environment, COPY, &json!({ "size": "32Mi", "source": source, "deletionPolicy": "Delete" })).await?;
     client(environment, COPY).start("copy-etcd").await?;
     ensure!(client(environment, COPY).succeeds(&["get", "colour"]).await? == "blue", "the copy has another value");
 
     kubectl(&["delete", "keyspace", NAME, "--namespace", environment.namespace, "--cascade=foreground"]).await?;
-    create(environment, NAME, &json!({ "size": "32Mi", "users": ["web"] })).await?;
+    apply(environment, NAME, &json!({ "size": "32Mi", "users": ["web"] })).await?;
     ensure!(client(environment, NAME).succeeds(&["get", "colour"]).await? == "green", "the keyspace has another value");
 
     let secrets: Api<Secret> = environment.work();
     let former = secrets.get(CLAIM).await?.data;
-    change(environment, NAME, &json!({ "users": [], "credentialsGeneration": 1 })).await?;
+    apply(environment, NAME, &json!({ "size": "32Mi", "users": [], "credentialsGeneration": 1 })).await?;
     ensure!(secrets.get(CLAIM).await?.data != former, "the Secret has the former credentials");
     ensure!(secrets.get_opt("config-etcd-web").await?.is_none(), "the Secret of a former user is left");
     ensure!(client(environment, NAME).run(&["get", "colour"]).await.is_err(), "the former credentials still work");
@@ -85,32 +81,8 @@ async fn end(environment: &Environment<'_>) -> Result<()> {
     environment.delete_claims(&[CLAIM]).await
 }
 
-async fn create(environment: &Environment<'_>, name: &str, spec: &Value) -> Result<KeyspaceStatus> {
-    let keyspace = Keyspace::new(name, serde_json::from_value(spec.clone())?);
-    environment.work::<Keyspace>().create(&PostParams::default(), &keyspace).await?;
-    ready(environment, name).await
-}
-
-async fn change(environment: &Environment<'_>, name: &str, spec: &Value) -> Result<KeyspaceStatus> {
-    environment.work::<Keyspace>().patch(name, &PatchParams::default(), &Patch::Merge(json!({ "spec": spec }))).await?;
-    ready(environment, name).await
-}
-
-async fn ready(environment: &Environment<'_>, name: &str) -> Result<KeyspaceStatus> {
-    let started = std::time::Instant::now();
-    let what = format!("the keyspace {name} is ready");
-    let status = until(&what, STEP_TIMEOUT, async || {
-        let keyspace = environment.work::<Keyspace>().get(name).await?;
-        let status = keyspace.status.unwrap_or_default();
-        let is_ready = condition::holding(&status.conditions, condition::READY).is_some();
-        let is_current = status.observed_generation == keyspace.metadata.generation;
-        Ok(if is_ready && is_current {
-            Seen::Done(status)
-        } else {
-            Seen::Not(format!("{:?}", status.conditions.first()))
-        })
-    });
-    status.await.inspect(|_| println!("{name}: ready after {:.1} s", started.elapsed().as_secs_f64()))
+async fn apply(environment: &Environment<'_>, name: &str, spec: &Value) -> Result<Value> {
+    services::apply(&environment.work::<Keyspace>(), name, spec, "Serving").await
 }
 
 /// The pod is named like the keyspace.

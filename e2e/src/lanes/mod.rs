@@ -15,6 +15,7 @@ mod recovery;
 mod sanity;
 mod scale;
 mod secret_client;
+mod services;
 mod shards;
 mod shares;
 mod smoke;

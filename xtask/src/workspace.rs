@@ -158,8 +158,9 @@ impl Workspace {
 }
 
 impl Crates {
-    /// Returns the shortest chain of normal dependencies from one crate to another, including both.
-    pub fn chain(&self, from: &str, to: &str) -> Option<Vec<String>> {
+    /// Returns the shortest chain of normal dependencies from one crate to another, including both. It passes none of
+    /// `unfollowed`.
+    pub fn chain(&self, from: &str, to: &str, unfollowed: &[&str]) -> Option<Vec<String>> {
         let mut queue = std::collections::VecDeque::from([vec![from.to_owned()]]);
         let mut seen = BTreeSet::from([from.to_owned()]);
         while let Some(chain) = queue.pop_front() {
@@ -167,8 +168,7 @@ impl Crates {
             if last == to {
                 return Some(chain);
             }
-            // Hash functions use it. Its only call asks the kernel which instructions the processor has.
-            for next in self.normal.get(last).filter(|_| last != "cpufeatures").into_iter().flatten() {
+            for next in self.normal.get(last).filter(|_| !unfollowed.contains(&last.as_str())).into_iter().flatten() {
                 if seen.insert(next.clone()) {
                     let mut longer = chain.clone();
                     longer.push(next.clone());
@@ -223,7 +223,8 @@ mod tests {
     #[test]
     fn a_chain_follows_normal_dependencies_only() {
         let workspace = Workspace::from_metadata(serde_json::from_str(METADATA).unwrap(), Path::new("/cache"));
-        assert_eq!(workspace.crates.chain("a", "c"), Some(vec!["a".into(), "b".into(), "c".into()]));
-        assert_eq!(workspace.crates.chain("a", "d"), None);
+        assert_eq!(workspace.crates.chain("a", "c", &[]), Some(vec!["a".into(), "b".into(), "c".into()]));
+        assert_eq!(workspace.crates.chain("a", "d", &[]), None);
+        assert_eq!(workspace.crates.chain("a", "c", &["b"]), None);
     }
 }

@@ -40,6 +40,8 @@ const IMPURE: [&str; 13] = [
     "tokio",
     "tonic",
 ];
+/// A pure crate may reach those through these. Hash functions ask `cpufeatures` which instructions the processor has.
+const HARMLESS: [&str; 1] = ["cpufeatures"];
 
 /// A row of the code map. Crates are named by their paths.
 #[derive(Debug, PartialEq, Eq)]
@@ -124,7 +126,7 @@ fn compare(rows: &[Row<'_>], paths: &BTreeMap<String, String>, crates: &Crates) 
                 .extend(others.map(|name| format!("{path} must not use {name}: its list of outside crates is closed")));
         }
         if row.is_pure {
-            let chains = IMPURE.iter().filter_map(|impure| crates.chain(package, impure));
+            let chains = IMPURE.iter().filter_map(|impure| crates.chain(package, impure, &HARMLESS));
             violations.extend(chains.map(|chain| format!("{path} is pure, but reaches: {}", chain.join(" -> "))));
         }
     }

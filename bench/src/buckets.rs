@@ -16,7 +16,7 @@ use tokio::runtime::Runtime;
 use crate::fio;
 use crate::garage::Garage;
 use crate::jobs::JOBS;
-use crate::processes::peak_mib;
+use crate::processes::{peak_mib, wait_until_quiet};
 use crate::report::Must;
 use crate::turns::{Options, in_turn};
 use crate::volume::{Access, Volume, start_cluster};
@@ -60,11 +60,10 @@ pub fn run(options: &Options<'_>, size_mib: u64) -> Result<()> {
 
 fn compare(options: &Options<'_>, runtime: Runtime, size_mib: usize) -> Result<()> {
     fio::require(&["fio", "garage"])?;
-    let ((mut cluster, client), garage) = (start_store(options, &runtime)?, Garage::start(options.dir)?);
-    wait_for("Garage creates a bucket", || runtime.block_on(garage.client.put("bench", "")))?;
+    let ((mut cluster, client), garage) = (start_store(options, &runtime)?, start_garage(options, &runtime, true)?);
     let volume = Volume::start("volume", Access::Socket, options.dir, options.holdfast, VOLUME_MIB)?;
     fio::fill(&volume, options.dir, VOLUME_MIB)?;
-    let bench = Bench {
+    let mut bench = Bench {
         options,
         runtime,
         clients: [client, garage.client.clone()],
@@ -77,13 +76,17 @@ fn compare(options: &Options<'_>, runtime: Runtime, size_mib: usize) -> Result<(
     );
     bench.small_objects()?;
     bench.large_objects(size_mib)?;
+
+    drop(garage);
+    let garage = start_garage(options, &bench.runtime, false)?;
+    bench.clients[1] = garage.client.clone();
     let work = "LIST keys/s";
     bench.prepare(work, async |client| fill(client, "listed", 0..LISTED_KEYS, 0).await)?;
     bench.row(work, 1.5, None, async |client| Ok(list(client, "listed").await? as f64))?;
 
     cluster.environment.clear();
     cluster.restart(&SERVE)?;
-    connect(&cluster)?;
+    bench.clients[0] = connect(&cluster)?;
     let work = "GET MiB/s, 128 MiB, cached";
     bench.prepare(work, async |client| {
         client.upload("bench/cached", &bench.parts(CACHED_MIB)).await?;
@@ -146,10 +149,13 @@ impl Bench<'_> {
         if !work.contains(only) {
             return Ok(());
         }
-        let run = |target: &usize| match (self.clients.get(*target), of_volume) {
-            (Some(client), _) => self.runtime.block_on(per_second(measure(client))),
-            (None, Some((job, _))) => Ok(fio::run(&self.volume, &JOBS[job], dir, VOLUME_MIB, length)?.rate),
-            (None, None) => Ok(0.0),
+        let run = |target: &usize| {
+            wait_until_quiet()?;
+            match (self.clients.get(*target), of_volume) {
+                (Some(client), _) => self.runtime.block_on(per_second(measure(client))),
+                (None, Some((job, _))) => Ok(fio::run(&self.volume, &JOBS[job], dir, VOLUME_MIB, length)?.rate),
+                (None, None) => Ok(0.0),
+            }
         };
         let rates = in_turn(&[0, 1, 2], turns, run, |rate| *rate)?;
         let (own, garage, volume) = (rates[0], rates[1], rates[2]);
@@ -191,6 +197,7 @@ fn million(options: &Options<'_>, runtime: &Runtime) -> Result<()> {
     let ((_cluster, client), random) = (start_store(options, runtime)?, RefCell::new(Prng::new(3)));
     let measure = |keys: Range<usize>| {
         runtime.block_on(fill(&client, "many", keys.clone(), 1))?;
+        wait_until_quiet()?;
         let some_key = || key("many", random.borrow_mut().index(keys.end));
         let request = async |work: usize, client: &Client| match work {
             0 => client.put(&some_key(), "a").await.map(drop),
@@ -229,6 +236,12 @@ fn start_store(options: &Options<'_>, runtime: &Runtime) -> Result<(Cluster, Cli
     Ok((cluster, client))
 }
 
+fn start_garage(options: &Options<'_>, runtime: &Runtime, has_flushes: bool) -> Result<Garage> {
+    let garage = Garage::start(options.dir, has_flushes)?;
+    wait_for("Garage creates a bucket", || runtime.block_on(garage.client.put("bench", "")))?;
+    Ok(garage)
+}
+
 fn connect(cluster: &Cluster) -> Result<Client> {
     wait_for("all three endpoints serve", || {
         let ((urls, _), [id, secret, _]) = (cluster.s3_store(STORE)?, cluster.s3_key(STORE, "admin")?);
@@ -247,7 +260,7 @@ async fn per_second(work: impl Future<Output = Result<f64>>) -> Result<f64> {
     Ok(work.await? / started.elapsed().as_secs_f64())
 }
 
-/// Each client has one request under way. Returns the number of requests.
+/// Each client has one request under way, and the requests go to the endpoints in turn. Returns the number of requests.
 async fn repeat(
     all: &Client,
     clients: usize,
@@ -255,10 +268,11 @@ async fn repeat(
     request: impl AsyncFn(&Client, usize) -> Result<()>,
 ) -> Result<f64> {
     let (requests, started) = (Cell::new(0), Instant::now());
-    let client = async |number| {
-        let client = all.at(number);
+    let endpoints: Vec<_> = (0..all.urls.len()).map(|number| all.at(number)).collect();
+    let client = async |_| {
         while started.elapsed() < length {
-            request(&client, requests.replace(requests.get() + 1)).await?;
+            let number = requests.replace(requests.get() + 1);
+            request(&endpoints[number % endpoints.len()], number).await?;
         }
         anyhow::Ok(())
     };

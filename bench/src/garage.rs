@@ -1,4 +1,4 @@
-//! Three nodes of Garage on loopback, with three copies, flushes of data and metadata, and no compression.
+//! Three nodes of Garage on loopback, with three copies and no compression.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -8,6 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use holdfast_testkit_cluster::wait_for;
 use holdfast_testkit_s3::Client;
+use tempfile::TempDir;
 
 use crate::processes::{Server, output};
 
@@ -16,10 +17,14 @@ const NODES: usize = 3;
 pub struct Garage {
     pub client: Client,
     _nodes: Vec<Server>,
+    _files: TempDir,
 }
 
 impl Garage {
-    pub fn start(dir: &Path) -> Result<Garage> {
+    /// Without flushes it is only for reads, and is filled many times faster.
+    pub fn start(dir: &Path, has_flushes: bool) -> Result<Garage> {
+        let files = tempfile::tempdir_in(dir)?;
+        let dir = files.path();
         let sockets = (0..2 * NODES).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
         let addresses = sockets.into_iter().map(|socket| socket.local_addr()).collect::<Result<Vec<_>, _>>()?;
         let command = |node: usize, words: &str| {
@@ -35,8 +40,8 @@ impl Garage {
         for (node, [rpc, api]) in addresses.as_chunks().0.iter().enumerate() {
             let home = dir.join(format!("garage-{node}"));
             let settings = format!(
-                "metadata_dir = {:?}\ndata_dir = {:?}\nreplication_factor = {NODES}\nmetadata_fsync = true\ndata_fsync = true\n\
-                 compression_level = 'none'\nrpc_bind_addr = '{rpc}'\nrpc_public_addr = '{rpc}'\nrpc_secret = '{secret}'\n\
+                "metadata_dir = {:?}\ndata_dir = {:?}\nreplication_factor = {NODES}\nmetadata_fsync = {has_flushes}\n\
+                 data_fsync = {has_flushes}\ncompression_level = 'none'\nrpc_bind_addr = '{rpc}'\nrpc_public_addr = '{rpc}'\nrpc_secret = '{secret}'\n\
                  [s3_api]\napi_bind_addr = '{api}'\ns3_region = 'holdfast'\n",
                 home.join("metadata"),
                 home.join("data"),
@@ -64,6 +69,6 @@ impl Garage {
         ] {
             run(0, words)?;
         }
-        Ok(Garage { client: Client::new(urls, &id, &secret, "")?, _nodes: nodes })
+        Ok(Garage { client: Client::new(urls, &id, &secret, "")?, _nodes: nodes, _files: files })
     }
 }

@@ -100,7 +100,7 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares"])]
     keyspaces: bool,
     /// Instead measure an S3 store beside three nodes of Garage and a volume; needs the program garage
-    #[arg(long, hide = true, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares", "keyspaces"])]
+    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares", "keyspaces"])]
     buckets: bool,
 }
 

@@ -4,12 +4,17 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_testkit_cluster::{Cluster, processes_naming, signal};
 
 /// Unit of processor time in `/proc`, on every architecture that Linux runs on.
 const TICKS_PER_SECOND: f64 = 100.0;
+/// A quiet host uses less than this many processors for this long. The heartbeats of idle clusters stay below it.
+const QUIET_PROCESSORS_MAX: f64 = 0.25;
+const QUIET_FOR: Duration = Duration::from_millis(500);
+const QUIET_WITHIN: Duration = Duration::from_secs(60);
 
 /// A process of a target.
 #[derive(Clone, Debug)]
@@ -49,6 +54,20 @@ impl Usage {
         let wake_ups = self.wake_ups.saturating_sub(before.wake_ups);
         Usage { own: self.own - before.own, host: self.host - before.host, wake_ups }
     }
+}
+
+/// Waits until the work that a target does after its answers has ended, so that it does not slow the next one.
+pub fn wait_until_quiet() -> Result<()> {
+    let started = Instant::now();
+    while started.elapsed() < QUIET_WITHIN {
+        let before = Usage::now(&[])?;
+        std::thread::sleep(QUIET_FOR);
+        if Usage::now(&[])?.since(&before).host < QUIET_PROCESSORS_MAX * QUIET_FOR.as_secs_f64() {
+            return Ok(());
+        }
+    }
+    eprintln!("warning: the host is still busy after {} s; measuring anyway", QUIET_WITHIN.as_secs());
+    Ok(())
 }
 
 /// Processor time of each thread of these processes, by its directory.

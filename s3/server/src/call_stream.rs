@@ -1,4 +1,4 @@
-//! [`CallStream`]: many calls to one server in one call of gRPC, which costs several times less than one for each.
+//! [`CallStream`]: many calls to one server in one call of gRPC, which saves each its own stream and headers.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -22,7 +22,7 @@ use tokio::task::{block_in_place, spawn_blocking};
 
 const LIMITS: Limits =
     Limits { checkpoint_bytes: 8 << 20, checkpoint_rows: 25_000, transaction_bytes_max: CHANGES_BYTES_MAX };
-/// For the pages of one index, as far as it has so many. A million small objects take about 300 MiB.
+/// For the pages of one index, as far as it has so many. The pages of 300,000 small objects take about 110 MiB.
 const CACHE_BYTES: usize = 384 << 20;
 const INDEX: Config = Config { kind: *b"s3store1", ring_bytes: 48 << 20, limits: LIMITS, cache_bytes: CACHE_BYTES };
 /// Each blocks a thread while it waits for a page.

@@ -182,15 +182,17 @@ impl Journal {
     /// # Panics
     /// There are changes, and no room for them.
     pub fn commit(&mut self, changes: Changes) -> Ticket {
-        if !changes.is_empty() {
-            assert!(self.has_room() && changes.bytes <= self.limits.transaction_bytes_max, "the changes have room");
-            self.latest += 1;
+        if changes.is_empty() {
+            return Ticket { sequence: self.latest, ..self.confirm() };
         }
+        assert!(self.has_room() && changes.bytes <= self.limits.transaction_bytes_max, "the changes have room");
+        self.latest += 1;
         for (key, value) in changes.rows {
             record::append_change(&mut self.unwritten, &key, value.as_deref());
             self.layers.active.insert(self.latest, key, value);
         }
-        Ticket { sequence: self.latest, ..self.confirm() }
+        // Its record is sent after this call, so that write confirms the holder, and no further request has to.
+        Ticket { sequence: self.latest, round: Round::default() }
     }
 
     /// The ticket for a read of [`Journal::durable_view`]. It does not wait for transactions.

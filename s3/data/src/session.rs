@@ -46,9 +46,9 @@ struct State {
     last_slot: u16,
     free_slots: Vec<u16>,
     ready: VecDeque<Lease>,
-    /// Each with the parts that it prefers.
-    waiting: VecDeque<(oneshot::Sender<Result<Lease>>, Vec<u8>)>,
-    /// Those that the last pack has preferred.
+    /// Each with whether its segment is for a pack.
+    waiting: VecDeque<(oneshot::Sender<Result<Lease>>, bool)>,
+    /// The parts that packs prefer.
     preferred: Vec<u8>,
     /// By the part, until when.
     avoided: BTreeMap<u8, Instant>,
@@ -113,24 +113,24 @@ impl Session {
     }
 
     pub async fn lease(&self) -> Result<Lease> {
-        self.lease_preferring(Vec::new()).await
+        self.wait_for_lease(false).await
     }
 
     /// Of a volume that this server holds, if one is at hand. That saves small writes the way to another server.
     pub async fn lease_for_pack(&self) -> Result<Lease> {
         let own_parts = if self.may_use_reserve { Vec::new() } else { self.link.holders.own_parts() };
-        self.state().preferred.clone_from(&own_parts);
-        self.lease_preferring(own_parts).await
+        self.state().preferred = own_parts;
+        self.wait_for_lease(true).await
     }
 
-    async fn lease_preferring(&self, parts: Vec<u8>) -> Result<Lease> {
+    async fn wait_for_lease(&self, is_for_pack: bool) -> Result<Lease> {
         let (sender, receiver) = oneshot::channel();
         {
             let mut state = self.state();
             if state.has_ended {
                 return Err(ended());
             }
-            state.waiting.push_back((sender, parts));
+            state.waiting.push_back((sender, is_for_pack));
             state.leased_at = Instant::now();
             state.hand_out();
             let is_short = state.ready.len() < SPARE_SEGMENTS / 2 || state.lacks_preferred();
@@ -228,19 +228,19 @@ impl Session {
 impl State {
     fn hand_out(&mut self) {
         while !self.ready.is_empty()
-            && let Some((waiter, parts)) = self.waiting.pop_front()
+            && let Some((waiter, is_for_pack)) = self.waiting.pop_front()
         {
-            let position = self.position_in(&parts).unwrap_or(0);
+            let position = self.preferred_position().filter(|_| is_for_pack).unwrap_or(0);
             let _ = waiter.send(Ok(self.ready.remove(position).expect("there is one")));
         }
     }
 
     fn lacks_preferred(&self) -> bool {
-        !self.preferred.is_empty() && self.position_in(&self.preferred).is_none()
+        !self.preferred.is_empty() && self.preferred_position().is_none()
     }
 
-    fn position_in(&self, parts: &[u8]) -> Option<usize> {
-        self.ready.iter().position(|lease| parts.contains(&lease.grant.segment.part))
+    fn preferred_position(&self) -> Option<usize> {
+        self.ready.iter().position(|lease| self.preferred.contains(&lease.grant.segment.part))
     }
 
     fn end(&mut self) {

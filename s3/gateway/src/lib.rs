@@ -27,6 +27,6 @@ mod writing;
 mod xml;
 
 pub use gateway::{Counts, Gateway};
-pub use limits::Resources;
+pub use limits::{DOWNLOAD_BUFFER_BYTES, Resources};
 pub use request::Site;
 pub use response::{Body, refuse};

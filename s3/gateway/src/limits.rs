@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// On one server, for all stores.
 const REQUESTS_MAX: usize = 4096;
 const UPLOAD_BUFFER_BYTES: usize = 256 << 20;
-const DOWNLOAD_BUFFER_BYTES: usize = 256 << 20;
+pub const DOWNLOAD_BUFFER_BYTES: usize = 256 << 20;
 const LISTING_BUFFER_BYTES: usize = 128 << 20;
 /// A copy keeps memory of uploads while it waits for that of downloads, and the other way round. So few cannot take all of
 /// the former.

@@ -39,6 +39,10 @@ impl CallStream {
         Ok(CallStream { client, calls, callers, last_number: AtomicU64::new(0), reader })
     }
 
+    pub fn has_ended(&self) -> bool {
+        self.calls.is_closed() || lock(&self.callers).is_err()
+    }
+
     /// # Errors
     /// The stream has ended, and takes no further calls.
     pub async fn call(&self, message: S3Message) -> Result<S3Message, String> {

@@ -30,6 +30,10 @@ impl StoreHolders {
         route.map(|(_, route)| route).ok_or_else(missing)
     }
 
+    fn is_this_server(&self, holder: &str) -> bool {
+        holder == self.process.server.standby.holder()
+    }
+
     async fn attempt(&self, part: u8, message: Message, answer_bytes: usize) -> Result<Message, Unanswered> {
         if let Some(opening) = self.opening.as_ref().filter(|_| part == 0) {
             return opening.serve(message).await;
@@ -37,7 +41,7 @@ impl StoreHolders {
         let route = self.route(part)?;
         let (holder, epoch) = route.holder().ok_or_else(missing)?;
         let calling = async {
-            if holder == self.process.server.standby.holder() {
+            if self.is_this_server(&holder) {
                 serve_here(&route, message).await
             } else {
                 self.process.peers.call(&self.process.server, &holder, route.id, message, answer_bytes).await
@@ -63,8 +67,7 @@ impl Holders for StoreHolders {
     }
 
     fn own_parts(&self) -> Vec<u8> {
-        let is_own =
-            |route: &Route| route.holder().is_some_and(|(holder, _)| holder == self.process.server.standby.holder());
+        let is_own = |route: &Route| route.holder().is_some_and(|(holder, _)| self.is_this_server(&holder));
         let routes = self.process.routes_of(&self.store).into_iter();
         routes.filter(|(part, route)| *part > 0 && is_own(route)).map(|(part, _)| part).collect()
     }

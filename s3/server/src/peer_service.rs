@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use holdfast_s3_data::{Message, Unanswered};
+use holdfast_s3_gateway::DOWNLOAD_BUFFER_BYTES;
 use holdfast_types::id::VolumeId;
 use holdfast_types::service::S3_POOL;
 use holdfast_wire_api::v1;
@@ -22,7 +23,7 @@ use crate::process::Process;
 /// A caller that gives up does not say so. One that still waits sends its call again.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 /// Of one stream. It is what a gateway has for downloads, so only answers that nobody waits for can exceed it.
-const UNSENT_BYTES_MAX: usize = 256 << 20;
+const UNSENT_BYTES_MAX: usize = DOWNLOAD_BUFFER_BYTES;
 
 pub(crate) struct Service(Arc<Process>);
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use futures::future::join_all;
 use holdfast_s3_data::{Message, Unanswered, lock};
 use holdfast_types::id::VolumeId;
@@ -24,7 +25,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// Longer data, in either direction, has a connection of its own, so that it delays no short call.
 const SHORT_BYTES_MAX: usize = 128 << 10;
 
-type Connection = Arc<OnceCell<CallStream>>;
+type Connection = Arc<OnceCell<Arc<CallStream>>>;
 
 /// By the name of the holder, and whether it is for long data.
 #[derive(Default)]
@@ -39,19 +40,14 @@ impl Peers {
         message: Message,
         answer_bytes: usize,
     ) -> Result<Message, Unanswered> {
-        let connection = self.connection(holder, message.data.len().max(answer_bytes) > SHORT_BYTES_MAX);
-        // Boxed, since the future of every call would otherwise have room for a handshake.
-        let stream = connection.get_or_try_init(|| Box::pin(self.connect(server, holder))).await?;
+        let is_long = message.data.len().max(answer_bytes) > SHORT_BYTES_MAX;
+        let stream = self.stream(server, holder, is_long).await?;
         let cause = match stream.call(request(volume, message)).await {
             Ok(v1::S3Message { content, data, failure, .. }) if failure.is_empty() => {
                 return Ok(Message { content, data });
             }
             Ok(answer) => answer.failure,
-            Err(cause) => {
-                // The next connection gets the certificate that is valid then.
-                lock(&self.0).retain(|_, known| !Arc::ptr_eq(known, &connection));
-                cause
-            }
+            Err(cause) => cause,
         };
         Err(Unanswered(format!("{holder}: {cause}")))
     }
@@ -64,14 +60,23 @@ impl Peers {
     }
 
     async fn announce_to(&self, server: &Server, other: &str, index: VolumeId) {
-        let connection = self.connection(other, false);
-        if let Ok(stream) = connection.get_or_try_init(|| self.connect(server, other)).await {
+        if let Ok(stream) = self.stream(server, other, false).await {
             let _ = stream.client.clone().read_settings(request(index, Message::default())).await;
         }
     }
 
-    fn connection(&self, holder: &str, is_long: bool) -> Connection {
-        Arc::clone(lock(&self.0).entry((holder.to_owned(), is_long)).or_default())
+    /// One that has ended is replaced by a new connection, with the certificate that is valid then.
+    async fn stream(&self, server: &Server, holder: &str, is_long: bool) -> Result<Arc<CallStream>, Unanswered> {
+        let connection = {
+            let mut connections = lock(&self.0);
+            let connection = connections.entry((holder.to_owned(), is_long)).or_default();
+            if connection.get().is_some_and(|stream| stream.has_ended()) {
+                *connection = Connection::default();
+            }
+            Arc::clone(connection)
+        };
+        // Boxed, since the future of every call would otherwise have room for a handshake.
+        connection.get_or_try_init(|| Box::pin(self.connect(server, holder).map_ok(Arc::new))).await.cloned()
     }
 
     async fn connect(&self, server: &Server, holder: &str) -> Result<CallStream, Unanswered> {

@@ -3,6 +3,7 @@
 mod buckets;
 mod keys;
 mod printing;
+mod snapshots;
 mod store;
 mod volumes;
 
@@ -16,7 +17,7 @@ use self::store::Store;
 use crate::args::{ClusterOptions, CreateStore, S3, StoreSettings};
 use crate::client::{self, Cluster, block_on};
 use crate::output::print_line;
-use crate::{service, show, snapshot, volume};
+use crate::{service, show, volume};
 
 const SIZE_DEFAULT: u64 = 1 << 30;
 const FIRST_NAME: &str = "default";
@@ -48,9 +49,11 @@ pub fn run(cluster: ClusterOptions, verb: S3) -> Result<()> {
             );
             Ok(())
         }
-        S3::Snapshot { store: name, name: snapshot, format } => {
-            let volumes = block_on(store(&name).volumes())?.into_iter().map(|volume| volume.volume_id).collect();
-            snapshot::create_group(cluster, v1::CreateGroupSnapshotRequest { volumes, name: snapshot }, format)
+        S3::Snapshot { store: name, name: snapshot, delete: false, format } => {
+            snapshots::create(&store(&name), snapshot, format)
+        }
+        S3::Snapshot { store: name, name: snapshot, delete: true, format } => {
+            snapshots::delete(&store(&name), &snapshot, format)
         }
         S3::Delete { store: name, force, format } => {
             volume::print_deletion(block_on(volumes::delete(&store(&name), force))?, format)

@@ -45,12 +45,15 @@ pub enum S3 {
         #[command(flatten)]
         format: Format,
     },
-    /// Take snapshots of all volumes of a store at one instant
+    /// Take snapshots of all volumes of a store at one instant, or delete them
     Snapshot {
         /// Name of the store
         store: String,
         /// Name of the snapshots
         name: String,
+        /// Delete these snapshots instead; stores that were created from them keep their data
+        #[arg(long)]
+        delete: bool,
         #[command(flatten)]
         format: Format,
     },

@@ -17,7 +17,9 @@ pub fn run(cluster: &Cluster, verb: S3Bucket) -> Result<()> {
             let (store, settings) = (store(of), v1::BucketSettings { namespace, ..Default::default() });
             let is_free = block_on(list(&store, ""))?.iter().all(|bucket| bucket.name != name);
             ensure!(is_free, "the bucket {name} exists already: change it with `holdfast s3 bucket set`");
-            print_buckets(&[block_on(put(&store, &name, changed(settings, &options), false))?], format)
+            print_buckets(&[block_on(put(&store, &name, changed(settings, &options), false))?], format)?;
+            eprintln!("No key has access yet: `holdfast s3 key allow {} KEY {name} write` gives it.", store.name);
+            Ok(())
         }
         S3Bucket::List { store: of, format } => print_buckets(&block_on(list(&store(of), ""))?, format),
         S3Bucket::Set { store: of, name, options, format } => {

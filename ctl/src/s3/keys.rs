@@ -41,6 +41,11 @@ pub fn run(cluster: &Cluster, verb: S3Key) -> Result<()> {
         S3Key::Allow { store: of, name, bucket, access, format } => {
             let store = store(of);
             let mut key = block_on(get(&store, &name))?;
+            ensure!(
+                !matches!(access, Access::None) || !key.may_create_buckets || key.buckets.contains_key(&bucket),
+                "the key {name} was not given access to the bucket {bucket}; if it has created the bucket, it stays its \
+                 owner until the key is deleted"
+            );
             match access {
                 Access::None => key.buckets.remove(&bucket),
                 Access::Read => key.buckets.insert(bucket, v1::BucketAccess::Read.into()),

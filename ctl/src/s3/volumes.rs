@@ -8,9 +8,12 @@ use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 
 use super::SIZE_DEFAULT;
+use super::snapshots::volumes_with_snapshots;
 use super::store::Store;
 use crate::args::{CreateStore, WrappingKeys};
 use crate::{keys, service, show, volume};
+
+const OVERCOMMIT: &str = "if space is lacking, add disks or allow more with `holdfast cluster set --overcommit`";
 
 pub async fn create(store: &Store<'_>, options: &CreateStore) -> Result<()> {
     let (name, all) = (&store.name, show::volumes(store.cluster, false).await?);
@@ -40,10 +43,12 @@ pub async fn create(store: &Store<'_>, options: &CreateStore) -> Result<()> {
         };
         request.labels.extend((part == 0).then(|| (PORT_LABEL.to_owned(), port.to_string())));
         let created = create_part(store, part, v1::CreateVolumeRequest { size_bytes, replicas, ..request }).await;
-        let total = format_size(sizes.iter().sum());
-        let remedy = format!("`holdfast s3 delete {name} --force` removes those that were created");
         created.with_context(|| {
-            format!("create the volumes of the store, which are thin and have {total} together; {remedy}")
+            format!(
+                "cannot create all volumes of the store, which claim {} for each replica ({OVERCOMMIT}); \
+                 `holdfast s3 delete {name} --force` removes those that were created",
+                format_size(sizes.iter().sum())
+            )
         })?;
     }
     Ok(())
@@ -70,7 +75,10 @@ pub async fn grow(store: &Store<'_>, size: u64, keys: &WrappingKeys) -> Result<(
     for (part, size_bytes) in sizes.into_iter().enumerate() {
         match volumes.get(part) {
             Some(volume) if volume.size_bytes == size_bytes => {}
-            Some(volume) => drop(volume::resize(store.cluster, volume.volume_id.clone(), size_bytes).await?),
+            Some(volume) => {
+                let resized = volume::resize(store.cluster, volume.volume_id.clone(), size_bytes).await;
+                resized.with_context(|| format!("cannot grow the volume {} ({OVERCOMMIT})", volume.name))?;
+            }
             None => {
                 let request = empty_volume((!last.wrapped_key.is_empty()).then_some(keys)).await?;
                 create_part(
@@ -114,9 +122,7 @@ async fn sources(store: &Store<'_>, options: &CreateStore) -> Result<Vec<Source>
     if let Some(from) = &options.from_snapshot {
         let (origin, name) = from.split_once('@').context("--from-snapshot: STORE@SNAPSHOT is expected")?;
         let mut groups = Vec::new();
-        for volume in (Store { cluster: store.cluster, name: origin.to_owned() }).volumes().await? {
-            let volume = volume::get(store.cluster, &volume.volume_id).await?;
-            ensure!(!volume.leader_node_id.is_empty(), "volume {} has no quorum; run `holdfast explain`", volume.name);
+        for volume in volumes_with_snapshots(&Store { cluster: store.cluster, name: origin.to_owned() }).await? {
             // Volumes that the store has got later have none.
             let Some(snapshot) = volume.snapshots.iter().find(|snapshot| snapshot.name == name) else { break };
             groups.push(snapshot.snapshot_id.split_once('@').map(|(_, group)| group.to_owned()));

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use holdfast_testkit_s3::{Client, check_while, repeated};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::block_in_place;
@@ -163,6 +163,7 @@ async fn a_bad_request_stores_nothing_and_odd_keys_come_back_as_they_were_sent()
     let copy = [("x-amz-copy-source", "data/../a"), ("x-amz-object-annotation-directive", "EXCLUDE")];
     assert_eq!(code(&client, "PUT /data/copy", &copy, "").await?, "OK");
     client.send("DELETE /data/copy", &[], "").await?.success()?;
+    refused(&cluster.run(&["s3", "key", "allow", STORE, "owner", "data", "none"]), "stays its owner");
     let listed = client.send("GET /data?list-type=2", &[], "").await?.values("Key");
     assert_eq!(listed, ["../a", "/a//b/", "&lt;&amp;&gt;\"' +%", "é&#13;&#10;€"]);
     Ok(())
@@ -178,7 +179,7 @@ async fn all_servers_have_the_settings_when_their_change_is_answered() -> Result
         ("--domain=s3.test", "this store needs TLS"),
         ("--plain-http", "hello"),
         // It is the name of the store itself now, so the path begins with the bucket.
-        ("--server-name=data.s3.test", "<Error>"),
+        ("--server-name=data.s3.test", "the store has no bucket page"),
         ("--plain-http=false", "this store needs TLS"),
     ] {
         cluster.must(&["s3", "set", STORE, setting]);
@@ -199,7 +200,8 @@ async fn a_quota_is_exact_and_a_full_store_deletes_and_grows() -> Result<()> {
     };
     cluster.must(&["s3", "bucket", "set", STORE, "data", "--quota", "10Mi"]);
     let codes = try_join_all((0..32).map(put)).await?;
-    assert_eq!(["OK", "QuotaExceeded"].map(|expected| codes.iter().filter(|code| *code == expected).count()), [10, 22]);
+    let counts = ["OK", "QuotaExceeded"].map(|expected| codes.iter().filter(|code| *code == expected).count());
+    assert_eq!(counts, [10, 22], "{codes:?}");
 
     // It has no length, and never ends.
     assert_eq!(client.send("PUT /data/stream", &[], repeated(mebibyte, 20, false)).await?.code(), "QuotaExceeded");
@@ -235,12 +237,7 @@ async fn many_copies_at_once_do_not_wait_for_each_other() -> Result<()> {
     let headers = [("x-amz-copy-source", "data/source"), ("x-amz-copy-source-range", "bytes=100-1048675")];
     let copy = async |part| {
         let request = format!("PUT /data/copy?uploadId={id}&partNumber={part}");
-        let mut reply = client.send(&request, &headers, "").await?;
-        // A busy host may answer so. A copy that has waited for memory gets `SlowDown`.
-        if reply.code() == "ServiceUnavailable" {
-            reply = client.send(&request, &headers, "").await?;
-        }
-        reply.success()
+        client.send(&request, &headers, "").await?.success()
     };
     try_join_all((1..=300).map(copy)).await.map(drop)
 }
@@ -264,8 +261,11 @@ async fn an_encrypted_store_is_restored_from_snapshots_that_were_taken_under_wri
     };
     check_while(&client, "data", snapshot).await?;
     client.put("data/parts", "later").await?;
+    refused(&cluster.run(&["s3", "snapshot", STORE, "noon"]), "has a snapshot noon already");
 
     cluster.must(&["s3", "create", "copy", "--from-snapshot", &format!("{STORE}@noon")]);
+    cluster.must(&["s3", "snapshot", STORE, "noon", "--delete"]);
+    assert_eq!(cluster.json(&["snapshot", "list", "--json"]), json!([]));
     cluster.restart(&SERVE, None);
     let reads = [STORE, "copy"]
         .map(|store| cluster.s3_store(store, "owner").0)

@@ -48,7 +48,7 @@ impl Store<'_> {
     fn describe_key(&self, id: String, key: AccessKey) -> Result<KeyDescription> {
         let mut buckets = BTreeMap::new();
         for (name, (bucket_id, access)) in key.buckets {
-            if self.get(BUCKETS, &name)?.is_some_and(|bucket| bucket.id == bucket_id) {
+            if self.get(BUCKETS, &name)?.is_some_and(|it| it.id == bucket_id && it.creator.as_ref() != Some(&id)) {
                 buckets.insert(name, access);
             }
         }
@@ -123,9 +123,17 @@ impl Run for PutKey {
             "the name of a key has 1 to 400 letters, digits, dots, underscores, slashes and hyphens",
         )?;
         Code::InvalidArgument.unless(self.0.buckets.len() <= KEY_BUCKETS_MAX, "a key has at most 1,000 buckets")?;
-        let with_id = |(name, access): (&String, &Access)| Ok((name.clone(), (store.bucket(name)?.id, *access)));
+        let present_id = store.get(KEY_NAMES, &name)?;
+        let with_id = |(bucket_name, access): (&String, &Access)| {
+            let bucket = store.bucket(bucket_name)?;
+            Code::InvalidArgument.unless(
+                present_id.is_none() || bucket.creator != present_id,
+                &format!("the key has created the bucket {bucket_name}, and stays its owner until the key is deleted"),
+            )?;
+            Ok((bucket_name.clone(), (bucket.id, *access)))
+        };
         let buckets = self.0.buckets.iter().map(with_id).collect::<Result<_>>()?;
-        let (id, secret) = if let Some(id) = store.get(KEY_NAMES, &name)? {
+        let (id, secret) = if let Some(id) = present_id {
             let secret = store.get(ACCESS_KEYS, &id)?.ok_or_else(unknown_key)?.secret;
             (id, secret)
         } else {
@@ -149,7 +157,10 @@ impl Run for DeleteKey {
     type Answer = ();
 
     fn run(&self, store: &mut Store<'_>) -> Result<()> {
-        let missing = || Code::InvalidAccessKeyId.with(format!("the store has no key {:.400}", self.name));
+        let missing = || {
+            Code::InvalidAccessKeyId
+                .with(format!("the store has no key {:.400}; `holdfast s3 key list` shows those that exist", self.name))
+        };
         let id = store.get(KEY_NAMES, &self.name)?.ok_or_else(missing)?;
         store.state.access_keys -= 1;
         store.delete(KEY_NAMES, &self.name)?;

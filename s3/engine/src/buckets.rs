@@ -27,7 +27,8 @@ impl Bucket {
         ] {
             if exceeds(quota, now, later) {
                 return Err(Code::QuotaExceeded.with(format!(
-                    "the bucket has {now} of {quota} {unit}, with older versions and parts: delete some, or raise its quota"
+                    "the bucket has {now} {unit} with older versions and parts, and would have {later}, above its quota of \
+                     {quota}: raise the quota, or delete objects"
                 )));
             }
         }

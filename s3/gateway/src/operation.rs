@@ -152,7 +152,11 @@ impl Operation {
             let is_harmless = name == "x-id"
                 || matches!(form.operation, Operation::GetObject | Operation::HeadObject) && !value.is_empty();
             if name != form.selector && !is_harmless && !is_listed(form.parameters, name) {
-                return Err(unsupported(form, "parameter", name));
+                // It selects an operation, so the form that was found is not what the client means.
+                let is_subresource = value.is_empty() && form.selector.is_empty();
+                let of_subresource =
+                    || Code::NotImplemented.with(format!("{} ?{name:.80} is not supported", form.method));
+                return Err(if is_subresource { of_subresource() } else { unsupported(form, "parameter", name) });
             }
         }
         for name in request.headers.keys().map(|name| name.as_str()) {
@@ -177,5 +181,5 @@ fn is_listed(lists: &[&str], name: &str) -> bool {
 }
 
 fn unsupported(form: &Form, kind: &str, name: &str) -> Error {
-    Code::NotImplemented.with(format!("the {kind} {name:.80} is not supported, here with {}", form.operation.name()))
+    Code::NotImplemented.with(format!("the {kind} {name:.80} is not supported with {}", form.operation.name()))
 }

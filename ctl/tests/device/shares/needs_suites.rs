@@ -1,4 +1,4 @@
-//! The test suites pjdfstest and fsx, which `cargo xtask verify` installs.
+//! The test suites pjdfstest and fsx, which `cargo xtask verify --long` installs.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,9 +1,9 @@
 //! Rights and locks.
 
 use holdfast_s3_engine::Code::{
-    AccessDenied, BucketAlreadyExists, BucketNotEmpty, InvalidAccessKeyId, InvalidBucketState,
+    AccessDenied, BucketAlreadyExists, BucketNotEmpty, InvalidAccessKeyId, InvalidArgument, InvalidBucketState,
 };
-use holdfast_s3_engine::access::{Access, Caller, DeleteKey, GetSecret};
+use holdfast_s3_engine::access::{Access, Caller, DeleteKey, GetSecret, KeyDescription, PutKey};
 use holdfast_s3_engine::buckets::{CreateBucket, DeleteBucket, DropBucket, ListBuckets, PutBucket, SetVersioning};
 use holdfast_s3_engine::listing::{ListObjects, Query};
 use holdfast_s3_engine::locks::{Mode, ObjectLock, Retention, SetObjectLock};
@@ -51,6 +51,13 @@ fn a_bucket_with_a_former_name_has_neither_the_rights_nor_the_namespace_of_the_f
     assert_eq!(code(index.call(CreateBucket { name: BUCKET.into(), has_lock: false })), Some(BucketAlreadyExists));
     assert_eq!(code(index.call(list())), Some(AccessDenied));
     assert_eq!(code(index.request(other, None, list())), Some(AccessDenied));
+}
+
+#[test]
+fn an_access_that_would_not_limit_the_creator_of_a_bucket_is_refused() {
+    let buckets = [(BUCKET.into(), Access::Read)].into();
+    let limited = PutKey(KeyDescription { name: "owner".into(), buckets, ..KeyDescription::default() });
+    assert_eq!(code(Index::new().serve(limited)), Some(InvalidArgument));
 }
 
 #[test]

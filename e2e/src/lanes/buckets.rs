@@ -2,6 +2,7 @@
 //! the client is printed, but not asserted.
 
 use anyhow::{Context, Result, ensure};
+use holdfast_crds::names::S3;
 use holdfast_crds::{BucketClaim, S3Store};
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
@@ -47,7 +48,7 @@ async fn server_ends(environment: &Environment<'_>) -> Result<()> {
             let server = &store["volumes"][0]["server"];
             Ok(if is_due && server.is_string() { Seen::Done(server.clone()) } else { Seen::Not(store.to_string()) })
         });
-        delete_pod_of(environment, &holder.await?).await?;
+        delete_pod_of(environment, S3, &holder.await?).await?;
         let status =
             apply(&stores(environment), STORE, &json!({ "size": "512Mi", "deletionPolicy": "Delete" }), "Serving")
                 .await?;

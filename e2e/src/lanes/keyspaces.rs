@@ -3,6 +3,7 @@
 
 use anyhow::{Result, ensure};
 use holdfast_crds::Keyspace;
+use holdfast_crds::names::KEYSPACES;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
@@ -44,7 +45,7 @@ async fn server_ends(environment: &Environment<'_>) -> Result<()> {
             let server = &status["server"];
             Ok(if is_due && server.is_string() { Seen::Done(server.clone()) } else { Seen::Not(status.to_string()) })
         });
-        delete_pod_of(environment, &holder.await?).await?;
+        delete_pod_of(environment, KEYSPACES, &holder.await?).await?;
         let status = apply(environment, NAME, &json!({ "size": "32Mi", "users": ["web"] })).await?;
         ensure!(status["size"] == "32Mi", "it has not grown: {status}");
         Ok(())

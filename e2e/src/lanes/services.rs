@@ -43,10 +43,11 @@ where
 }
 
 /// `server`: its address with a port, as the command line shows it.
-pub async fn delete_pod_of(environment: &Environment<'_>, server: &Value) -> Result<()> {
+pub async fn delete_pod_of(environment: &Environment<'_>, component: &str, server: &Value) -> Result<()> {
     let (host, _) = server.as_str().and_then(|server| server.rsplit_once(':')).context("the volume has no server")?;
     let pods: Api<Pod> = environment.system();
-    let found = pods.list(&ListParams::default().fields(&format!("status.podIP={host}"))).await?;
+    let selection = ListParams::default().labels(&format!("app.kubernetes.io/component={component}"));
+    let found = pods.list(&selection.fields(&format!("status.podIP={host}"))).await?;
     let name = found.items.first().with_context(|| format!("no pod has the address {host}"))?.name_any();
     pods.delete(&name, &DeleteParams::default()).await?;
     Ok(())

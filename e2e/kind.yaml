@@ -11,6 +11,9 @@ kubeadmConfigPatches:
   nodeStatusUpdateFrequency: 2s
   nodeStatusReportFrequency: 5m
   syncFrequency: 10s
+  # It is on by default from Kubernetes 1.35 on.
+  featureGates:
+    KubeletCrashLoopBackOffMax: true
   crashLoopBackOff:
     maxContainerRestartPeriod: 5s
 nodes:

@@ -43,6 +43,12 @@ struct Bench<'a> {
     random: RefCell<Prng>,
 }
 
+enum Target<'a> {
+    Store(&'a Client),
+    /// With the number of a job.
+    Volume(usize),
+}
+
 /// `size_mib`: of the large object.
 pub fn run(options: &Options<'_>, size_mib: u64) -> Result<()> {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -77,22 +83,24 @@ fn compare(options: &Options<'_>, runtime: Runtime, size_mib: usize) -> Result<(
     bench.small_objects()?;
     bench.large_objects(size_mib)?;
 
+    let (listing, cached) = ("LIST keys/s", "GET MiB/s, 128 MiB, cached");
+    if !listing.contains(options.only) && !cached.contains(options.only) {
+        return Ok(());
+    }
     drop(garage);
     let garage = start_garage(options, &bench.runtime, false)?;
     bench.clients[1] = garage.client.clone();
-    let work = "LIST keys/s";
-    bench.prepare(work, async |client| fill(client, "listed", 0..LISTED_KEYS, 0).await)?;
-    bench.row(work, 1.5, None, async |client| Ok(list(client, "listed").await? as f64))?;
+    bench.prepare(listing, async |client| fill(client, "listed", 0..LISTED_KEYS, 0).await)?;
+    bench.row(listing, 1.5, None, async |client| Ok(list(client, "listed").await? as f64))?;
 
     cluster.environment.clear();
     cluster.restart(&SERVE)?;
     bench.clients[0] = connect(&cluster)?;
-    let work = "GET MiB/s, 128 MiB, cached";
-    bench.prepare(work, async |client| {
+    bench.prepare(cached, async |client| {
         client.upload("bench/cached", &bench.parts(CACHED_MIB)).await?;
         client.download("bench/cached").await.map(drop)
     })?;
-    bench.row(work, 3.0, None, async |client| Ok(client.download("bench/cached").await? as f64 / MIB as f64))
+    bench.row(cached, 3.0, None, async |client| Ok(client.download("bench/cached").await? as f64 / MIB as f64))
 }
 
 impl Bench<'_> {
@@ -149,18 +157,20 @@ impl Bench<'_> {
         if !work.contains(only) {
             return Ok(());
         }
-        let run = |target: &usize| {
+        let run = |target: &Target<'_>| {
             wait_until_quiet()?;
-            match (self.clients.get(*target), of_volume) {
-                (Some(client), _) => self.runtime.block_on(per_second(measure(client))),
-                (None, Some((job, _))) => Ok(fio::run(&self.volume, &JOBS[job], dir, VOLUME_MIB, length)?.rate),
-                (None, None) => Ok(0.0),
+            match *target {
+                Target::Store(client) => self.runtime.block_on(per_second(measure(client))),
+                Target::Volume(job) => Ok(fio::run(&self.volume, &JOBS[job], dir, VOLUME_MIB, length)?.rate),
             }
         };
-        let rates = in_turn(&[0, 1, 2], turns, run, |rate| *rate)?;
-        let (own, garage, volume) = (rates[0], rates[1], rates[2]);
-        let beside_volume = of_volume
-            .map(|(_, must)| format!("{volume:9.0}{:7.2}  {}", own / volume, Must::AtLeast(must).judge(own / volume)));
+        let stores = self.clients.iter().map(Target::Store);
+        let targets: Vec<_> = stores.chain(of_volume.map(|(job, _)| Target::Volume(job))).collect();
+        let rates = in_turn(&targets, turns, run, |rate| *rate)?;
+        let (own, garage) = (rates[0], rates[1]);
+        let beside_volume = of_volume.zip(rates.get(2)).map(|((_, must), volume)| {
+            format!("{volume:9.0}{:7.2}  {}", own / volume, Must::AtLeast(must).judge(own / volume))
+        });
         let verdict = Must::AtLeast(must).judge(own / garage);
         println!(
             "{work:36}{own:9.0}{garage:9.0}{:7.2}  {verdict:22}{}",
@@ -174,9 +184,17 @@ impl Bench<'_> {
 /// The peaks of all servers, with all requests at one gateway.
 fn memory(options: &Options<'_>, runtime: &Runtime) -> Result<()> {
     let ((cluster, client), data) = (start_store(options, runtime)?, Bytes::from(Prng::new(2).bytes(MIB)));
+    let repetitions = Cell::new(0);
     let put = async |number: usize, mib: usize| {
         let (request, length) = (format!("PUT /bench/{number}"), (mib * MIB).to_string());
-        client.send(&request, &[("content-length", &length)], repeated(&data, mib, true)).await?.success()
+        let send = async || client.send(&request, &[("content-length", &length)], repeated(&data, mib, true)).await;
+        let mut reply = send().await?;
+        // As every SDK does. With a slow disk, the last uploads wait for memory longer than a server lets them.
+        if reply.code() == "SlowDown" {
+            repetitions.set(repetitions.get() + 1);
+            reply = send().await?;
+        }
+        reply.success()
     };
     let report = |work: &str| {
         let peaks =
@@ -189,7 +207,7 @@ fn memory(options: &Options<'_>, runtime: &Runtime) -> Result<()> {
     ensure!(runtime.block_on(client.download("bench/0"))? == 5 << 30, "the object has another size");
     report("one PUT and one GET of 5 GiB")?;
     runtime.block_on(try_join_all((1..=1000).map(|number| put(number, 2))))?;
-    report("1,000 uploads of 2 MiB at once")
+    report(&format!("1,000 uploads of 2 MiB at once, {} of them repeated after SlowDown", repetitions.get()))
 }
 
 /// Objects have one byte, so that the disk needs room only for the index.

@@ -38,7 +38,9 @@ impl Client {
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authority.as_bytes()).flatten());
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let tls = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
-        let http = reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build()?;
+        // A gateway does not read a body while it waits for memory, which may take longer than reqwest's 30 s.
+        let http =
+            reqwest::Client::builder().no_proxy().tcp_user_timeout(None).tls_backend_preconfigured(tls).build()?;
         Ok(Client {
             urls,
             credential: Arc::new(AwsCredential { key_id: key_id.into(), secret_key: secret.into(), token: None }),

@@ -13,6 +13,10 @@ jobs:
   verify:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ["", --long]
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
@@ -23,7 +27,7 @@ jobs:
           go install "github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v$CSI_SANITY"
           echo "$(go env GOPATH)/bin" >>"$GITHUB_PATH"
       # As root, because no group of tests is skipped here.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run ${{ matrix.part }}
 
   # Too long for `verify` on two cores, so they get a host of their own.
   long-lanes:

@@ -43,6 +43,9 @@ enum Task {
         /// Run only what `cargo xtask test` leaves out
         #[arg(long, conflicts_with = "skip_tests")]
         after_test: bool,
+        /// Run only the long suites, which are left out otherwise
+        #[arg(long, conflicts_with_all = ["skip_tests", "after_test"])]
+        long: bool,
         #[command(flatten)]
         cluster: tasks::cluster::Options,
     },
@@ -135,6 +138,7 @@ fn run(arguments: Arguments) -> Result<ExitCode> {
     let workspace = Workspace::load()?;
     match arguments.task {
         Task::Verify { skip_tests: true, .. } => tasks::verify::checks(&workspace),
+        Task::Verify { long: true, cluster, .. } => tasks::verify::run_long(&workspace, &cluster),
         Task::Verify { after_test, cluster, .. } => tasks::verify::run(&workspace, after_test, &cluster),
         Task::Rules { name } => tasks::verify::rules(&workspace, name.as_deref()),
         Task::Alerts => tasks::alerts::check(&workspace),

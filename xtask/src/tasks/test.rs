@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use crate::offline::{self, path_with_programs};
 use crate::run::Step;
-use crate::tasks::tiers::{self, COMPILED, Obstacles, READY_MADE};
+use crate::tasks::tiers::{self, COMPILED, COMPILED_BY_LENGTH, Obstacles, READY_MADE};
 use crate::tasks::{backup_tools, packages, suites, tools};
 use crate::workspace::Workspace;
 
@@ -20,7 +20,7 @@ pub fn run(workspace: &Workspace, nextest: &[OsString]) -> Result<()> {
         eprintln!("== left out: the tests {tiers}, whose programs have to be compiled first");
         eprintln!("== left out: the tests that take minutes, such as the searches for planted bugs");
         eprintln!("== left out: the simulator's search, the lanes on Kubernetes, clippy and the other checks");
-        eprintln!("== to run everything: cargo xtask verify");
+        eprintln!("== to run these: cargo xtask verify --after-test, and cargo xtask verify --long");
         return Ok(());
     }
     tools::provide(workspace, &tools::NEXTEST)?;
@@ -42,17 +42,30 @@ pub fn run_for_newcomers(workspace: &Workspace) -> Result<()> {
     obstacles.report(&READY_MADE)
 }
 
-/// Runs all tests that [`run_for_newcomers`] leaves out.
-pub fn run_the_rest(workspace: &Workspace) -> Result<()> {
+/// Runs the tests that [`run_for_newcomers`] leaves out, and that every change must pass.
+pub fn run_after_newcomers(workspace: &Workspace) -> Result<()> {
     tools::provide(workspace, &tools::NEXTEST)?;
     build(workspace)?;
-    run_filtered(workspace, "long tests", &Obstacles::find(workspace).filter_for_long_tests())?;
-    backup_tools::install_s3_server(workspace)?;
-    suites::install(workspace)?;
     offline::build_programs(workspace)?;
     let obstacles = Obstacles::find(workspace);
-    run_filtered(workspace, "tests with an API server, an S3 server or a suite", &obstacles.filter(&COMPILED, &[]))?;
-    obstacles.report(&COMPILED)
+    let [filter, _] = obstacles.filters_for_the_rest();
+    run_filtered(workspace, "tests with an API server or the data of released versions", &filter)?;
+    obstacles.report(COMPILED_BY_LENGTH.0)
+}
+
+/// Runs all tests that neither of the two above runs.
+pub fn run_long_ones(workspace: &Workspace) -> Result<()> {
+    tools::provide(workspace, &tools::NEXTEST)?;
+    build(workspace)?;
+    packages::install(workspace)?;
+    backup_tools::install_python(workspace)?;
+    backup_tools::install_s3_server(workspace)?;
+    suites::install(workspace)?;
+    let obstacles = Obstacles::find(workspace);
+    let [_, filter] = obstacles.filters_for_the_rest();
+    run_filtered(workspace, "long tests, and those with an S3 server or a suite", &filter)?;
+    obstacles.report(&READY_MADE)?;
+    obstacles.report(COMPILED_BY_LENGTH.1)
 }
 
 /// Runs `cargo nextest run` with these arguments.

@@ -30,14 +30,20 @@ pub const READY_MADE: [Tier; 6] = [
 
 /// Tiers whose programs have to be compiled first.
 pub const COMPILED: [Tier; 3] = [
-    Tier { name: "needs_suites", obstacle: no_suites },
     Tier { name: "needs_apiserver", obstacle: no_apiserver },
+    Tier { name: "needs_suites", obstacle: no_suites },
     Tier { name: "needs_s3", obstacle: |workspace| not_installed(workspace, backup_tools::S3_SERVER, "Go") },
 ];
+
+/// Those of the compiled tiers that every change must pass, and the others.
+pub const COMPILED_BY_LENGTH: (&[Tier], &[Tier]) = COMPILED.split_at(1);
 
 /// Tests that take minutes: the searches for planted bugs, the longest random runs, and the longest tests of processes.
 const LONG_TESTS: &str = "(test(/planted|^chunk::tests::oracle::|the_largest_catalogue|events_in_any_order/) \
                           | (package(holdfast-ctl) & test(/^(stored|mixture|recover|killed_agents)::/)))";
+
+/// Those of the long tests that every change must pass: what released versions have stored still opens.
+const TESTS_OF_RELEASED_DATA: &str = "(package(holdfast-ctl) & test(/^stored::/))";
 
 /// One program of each package that creates or inspects file systems.
 const FILE_SYSTEM_TOOLS: [&str; 3] = ["mkfs.ext4", "mkfs.xfs", "blkid"];
@@ -65,9 +71,15 @@ impl Obstacles {
         format!("{} & not {}", any_of(names(requested)), any_of(names(excluded).chain(impossible)))
     }
 
-    /// Returns nextest's filter for the long tests that this host can run without compiled servers.
-    pub fn filter_for_long_tests(&self) -> String {
-        format!("{LONG_TESTS} & ({} | ({}))", in_no_tier(), self.filter(&READY_MADE, &COMPILED))
+    /// Returns nextest's filters for the tests that this host can run and that `./test` leaves out: those that every change
+    /// must pass, and the others.
+    pub fn filters_for_the_rest(&self) -> [String; 2] {
+        let long = format!("{LONG_TESTS} & ({} | ({}))", in_no_tier(), self.filter(&READY_MADE, &COMPILED));
+        let (short_tiers, long_tiers) = COMPILED_BY_LENGTH;
+        [
+            format!("({long} & {TESTS_OF_RELEASED_DATA}) | ({})", self.filter(short_tiers, long_tiers)),
+            format!("({long} & not {TESTS_OF_RELEASED_DATA}) | ({})", self.filter(long_tiers, &[])),
+        ]
     }
 
     /// Names those of the tiers that this host cannot run.

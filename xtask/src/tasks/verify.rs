@@ -3,6 +3,8 @@
 //! It never changes the source tree: every cargo command runs with `--locked`, and formatting is only compared. The checks
 //! that take seconds come first, and then the tests. Everything else that only computes runs beside the lanes on
 //! Kubernetes, in the time that they wait.
+//!
+//! It has to end within 90 minutes on two slow processors that begin with nothing. What does not fit is in [`run_long`].
 
 use anyhow::{Result, ensure};
 
@@ -12,10 +14,13 @@ use crate::tasks::cluster::{Cluster, Options};
 use crate::tasks::{alerts, chart, e2e, packages, s3_clients, test, tools};
 use crate::workspace::Workspace;
 
-/// The lanes that every change must pass. The others take too long, and run with `cargo xtask e2e`.
-const LANES: [&str; 6] = ["smoke", "sanity", "kills", "shares", "keyspaces", "buckets"];
-/// Number of seeds for the simulator. They take two to four minutes on two idle processors.
-const SEEDS: &str = "300";
+/// The lanes that every change must pass.
+const LANES: [&str; 5] = ["smoke", "kills", "shares", "keyspaces", "buckets"];
+/// The lanes of `--long`. The others take longer still, and run with `cargo xtask e2e`.
+const LONG_LANES: [&str; 1] = ["sanity"];
+/// The arguments of the simulator. A hundred seeds take about a minute on two idle processors.
+const SEEDS: [&str; 2] = ["--seeds", "60"];
+const LONG_SEEDS: [&str; 3] = ["--seeds", "300", "--complete"];
 /// Checks the scripts that run the checks and tests.
 const SHELLCHECK: &str =
     "shellcheck --external-sources test .ci/run e2e/*.sh e2e/s3/*.sh e2e/etcd/*.sh e2e/etcd/*/*.sh";
@@ -28,31 +33,42 @@ pub fn run(workspace: &Workspace, is_after_test: bool, options: &Options) -> Res
     if !is_after_test {
         test::run_for_newcomers(workspace)?;
     }
-    test::run_the_rest(workspace)?;
+    test::run_after_newcomers(workspace)?;
     s3_clients::run_short_ones(workspace)?;
     let mut steps = slow_checks(workspace)?;
-    let simulator = workspace.target.join("debug/holdfast-sim");
-    let title = format!("{SEEDS} seeds of the simulator");
-    steps.push(Step::program(workspace, &title, simulator, &["--seeds", SEEDS, "--complete"]));
-    // Without debug assertions the planted bugs are not compiled in, so this is other code than the tests have built.
-    steps.push(Step::cargo(workspace, "build the program for release", &["build", "--release", "--locked"]));
+    steps.push(simulator(workspace, &SEEDS));
+    run_beside_lanes(workspace, options, &LANES, steps)?;
+    eprintln!("== left out: the long suites, which `cargo xtask verify --long` runs");
+    Ok(())
+}
 
+/// Runs the suites that [`run`] leaves out.
+pub fn run_long(workspace: &Workspace, options: &Options) -> Result<()> {
+    test::run_long_ones(workspace)?;
+    let release = Step::cargo(workspace, "build the program for release", &["build", "--release", "--locked"]);
+    let steps = vec![documentation(workspace), simulator(workspace, &LONG_SEEDS), release];
+    run_beside_lanes(workspace, options, &LONG_LANES, steps)?;
+    // After the lanes, because they count loop devices.
+    Step::cargo(workspace, "the demo", &["run", "--release", "--locked", "--", "demo"]).run()?;
+    eprintln!("== left out: the long lanes on Kubernetes, which `cargo xtask e2e --tested` runs");
+    Ok(())
+}
+
+fn run_beside_lanes(workspace: &Workspace, options: &Options, lanes: &[&str], steps: Vec<Step>) -> Result<()> {
     let cluster = Cluster::find(workspace, options)?;
     if let Some(obstacle) = cluster.obstacle() {
         steps.into_iter().try_for_each(Step::run)?;
-        return run::skip(&format!("the lanes {}", LANES.join(", ")), &obstacle);
+        return run::skip(&format!("the lanes {}", lanes.join(", ")), &obstacle);
     }
-    let lanes = e2e::prepare(workspace, &cluster, &e2e::Arguments::with_tested_programs(&LANES), None)?;
+    let lanes = e2e::prepare(workspace, &cluster, &e2e::Arguments::with_tested_programs(lanes), None)?;
     // An idle cluster would take processor time from the steps that are left.
-    run::beside(steps, || lanes.run().and_then(|()| cluster.down()))?;
-    eprintln!("== left out: the long lanes on Kubernetes, which `cargo xtask e2e --tested` runs");
-    Ok(())
+    run::beside(steps, || lanes.run().and_then(|()| cluster.down()))
 }
 
 /// Runs all checks and no tests.
 pub fn checks(workspace: &Workspace) -> Result<()> {
     quick_checks(workspace)?;
-    slow_checks(workspace)?.into_iter().try_for_each(Step::run)
+    slow_checks(workspace)?.into_iter().chain([documentation(workspace)]).try_for_each(Step::run)
 }
 
 /// Checks for published vulnerabilities. This is not part of `verify`, which needs no network beyond the registry and
@@ -106,12 +122,30 @@ fn quick_checks(workspace: &Workspace) -> Result<()> {
 
 fn slow_checks(workspace: &Workspace) -> Result<Vec<Step>> {
     let clippy = ["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"];
-    let documentation = ["doc", "--workspace", "--no-deps", "--document-private-items", "--locked"];
     Ok(vec![
         Step::cargo(workspace, "clippy", &clippy),
         clippy_for_pure_crates(workspace)?,
-        Step::cargo(workspace, "documentation", &documentation).env("RUSTDOCFLAGS", "-D warnings"),
+        check_as_released(workspace),
     ])
+}
+
+/// Without debug assertions the planted bugs are not compiled in, so this is other code than the tests have built. The crates
+/// of others keep their assertions, and `--examples` gives them the features of the tests, so clippy has checked them already.
+fn check_as_released(workspace: &Workspace) -> Step {
+    let settings = ["profile.dev.debug-assertions=false", r#"profile.dev.package."*".debug-assertions=true"#];
+    let mut arguments = vec!["check", "--workspace", "--bins", "--examples", "--locked"];
+    arguments.extend(settings.into_iter().flat_map(|setting| ["--config", setting]));
+    Step::cargo(workspace, "check the programs without debug assertions", &arguments)
+}
+
+fn documentation(workspace: &Workspace) -> Step {
+    let arguments = ["doc", "--workspace", "--no-deps", "--document-private-items", "--locked"];
+    Step::cargo(workspace, "documentation", &arguments).env("RUSTDOCFLAGS", "-D warnings")
+}
+
+fn simulator(workspace: &Workspace, arguments: &[&str]) -> Step {
+    let title = format!("the simulator with {}", arguments.join(" "));
+    Step::program(workspace, &title, workspace.target.join("debug/holdfast-sim"), arguments)
 }
 
 /// Runs clippy on the pure crates again, with clocks, files, sockets, threads and unordered maps disallowed. Only the

@@ -79,7 +79,10 @@ fn compare(workspace: &Workspace, path: &OsStr, golden: &str, option: Option<&st
     let mut arguments = vec!["template", "holdfast", CHART, "--namespace", "holdfast-system"];
     arguments.extend(option);
     let rendered = helm(workspace, path, &arguments)?;
-    let objects: Vec<&str> = rendered.split("---\n").filter(|object| !object.contains(DEFINITION)).collect();
+    let objects = rendered.split("---\n").filter(|object| !object.contains(DEFINITION));
+    // Some versions of helm keep empty lines at the end of an object.
+    let without_empty_end = |object: &str| object.trim_end().lines().flat_map(|line| [line, "\n"]).collect::<String>();
+    let objects: Vec<String> = objects.map(without_empty_end).collect();
     let rendered = objects.join("---\n").replace(&embedded(workspace)?, LEFT_OUT);
     let file = workspace.root.join(golden);
     if env::var_os("REWRITE").is_some() {

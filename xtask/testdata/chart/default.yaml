@@ -20,7 +20,6 @@ spec:
       - scopeName: PriorityClass
         operator: In
         values: [system-cluster-critical]
-
 ---
 # Source: holdfast/templates/operator/disruption.yaml
 apiVersion: policy/v1
@@ -39,7 +38,6 @@ spec:
     matchLabels:
       app.kubernetes.io/name: holdfast
       app.kubernetes.io/component: operator
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: v1
@@ -52,7 +50,6 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: holdfast-0.1.0
-
 ---
 # Source: holdfast/templates/storageclass.yaml
 apiVersion: storage.k8s.io/v1
@@ -73,7 +70,6 @@ volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 parameters:
   csi.storage.k8s.io/fstype: ext4
-
 ---
 # Source: holdfast/templates/csi-rbac.yaml
 # Permissions of the CSI controller and its sidecars. They are kept when the release is uninstalled, because pods with
@@ -155,7 +151,6 @@ rules:
   - apiGroups: [groupsnapshot.storage.k8s.io]
     resources: [volumegroupsnapshotcontents/status]
     verbs: [patch, update]
-
 ---
 # Source: holdfast/templates/csi-rbac.yaml
 # Bound only in the namespace of the StorageCluster: the driver publishes free capacity there, owned by the Deployment, and
@@ -186,7 +181,6 @@ rules:
   - apiGroups: [apps]
     resources: [replicasets]
     verbs: [get]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -286,7 +280,6 @@ rules:
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # Permissions for the objects of a StorageCluster, a Keyspace or a BucketClaim, in its namespace.
@@ -329,7 +322,6 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [rolebindings]
     verbs: [get, create, patch, delete]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -350,7 +342,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # Binds the role in all namespaces, because operator.namespaces does not restrict the namespaces of StorageClusters.
@@ -372,7 +363,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # For leader election among several operators.
@@ -390,7 +380,6 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch, create, patch, update]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # To notice when the kubelet of a Kubernetes node falls silent.
@@ -409,7 +398,6 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -430,7 +418,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -452,7 +439,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/service.yaml
 # Agents and storage nodes enroll here: they send the token of their pod's service account, and receive a certificate.
@@ -478,7 +464,6 @@ spec:
     - name: enrollment
       port: 7723
       targetPort: enrollment
-
 ---
 # Source: holdfast/templates/operator/deployment.yaml
 apiVersion: apps/v1
@@ -583,7 +568,6 @@ spec:
                   matchLabels:
                     app.kubernetes.io/name: holdfast
                     app.kubernetes.io/component: operator
-
 ---
 # Source: holdfast/templates/local-disks.yaml
 # The operator offers the disks of Kubernetes nodes to storage nodes as PersistentVolumes. A claim of any other namespace
@@ -619,7 +603,6 @@ spec:
         (params.metadata.name != object.spec.?storageClassName.orValue('') &&
         params.metadata.name != object.metadata.?annotations[?'volume.beta.kubernetes.io/storage-class'].orValue(''))
       message: this StorageClass has the disks of Holdfast's storage nodes; choose a class of the driver csi.holdfast.dev
-
 ---
 # Source: holdfast/templates/local-disks.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -664,7 +647,6 @@ spec:
   resources:
     requests:
       storage: 64Mi
-
 ---
 # Source: holdfast/templates/tests/volume.yaml
 apiVersion: v1
@@ -718,4 +700,3 @@ spec:
         claimName: holdfast-test
     - name: tmp
       emptyDir: {}
-

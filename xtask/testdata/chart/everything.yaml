@@ -20,7 +20,6 @@ spec:
     - ports:
         - port: http
         - port: enrollment
-
 ---
 # Source: holdfast/templates/operator/deployment.yaml
 # Some Kubernetes clusters, such as those of GKE, admit pods with this priority class only in a namespace with a quota for
@@ -43,7 +42,6 @@ spec:
       - scopeName: PriorityClass
         operator: In
         values: [system-cluster-critical]
-
 ---
 # Source: holdfast/templates/operator/disruption.yaml
 apiVersion: policy/v1
@@ -62,7 +60,6 @@ spec:
     matchLabels:
       app.kubernetes.io/name: holdfast
       app.kubernetes.io/component: operator
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: v1
@@ -75,7 +72,6 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: holdfast-0.1.0
-
 ---
 # Source: holdfast/templates/snapshot-controller/controller.yaml
 apiVersion: v1
@@ -88,7 +84,6 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: holdfast-0.1.0
-
 ---
 # Source: holdfast/templates/default-cluster.yaml
 # The StorageCluster is not an object of the release: Helm cannot install an object together with its CRD, and
@@ -116,7 +111,6 @@ data:
       storage:
         volumeClaimTemplate:
           size: 100Gi
-
 ---
 # Source: holdfast/templates/monitoring/dashboard.yaml
 apiVersion: v1
@@ -135,7 +129,6 @@ metadata:
 data:
   holdfast.json: |
     (the dashboard)
-
 ---
 # Source: holdfast/templates/storageclass.yaml
 apiVersion: storage.k8s.io/v1
@@ -156,7 +149,6 @@ volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 parameters:
   csi.storage.k8s.io/fstype: ext4
-
 ---
 # Source: holdfast/templates/csi-rbac.yaml
 # Permissions of the CSI controller and its sidecars. They are kept when the release is uninstalled, because pods with
@@ -238,7 +230,6 @@ rules:
   - apiGroups: [groupsnapshot.storage.k8s.io]
     resources: [volumegroupsnapshotcontents/status]
     verbs: [patch, update]
-
 ---
 # Source: holdfast/templates/csi-rbac.yaml
 # Bound only in the namespace of the StorageCluster: the driver publishes free capacity there, owned by the Deployment, and
@@ -269,7 +260,6 @@ rules:
   - apiGroups: [apps]
     resources: [replicasets]
     verbs: [get]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -369,7 +359,6 @@ rules:
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # Permissions for the objects of a StorageCluster, a Keyspace or a BucketClaim, in its namespace.
@@ -412,7 +401,6 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [rolebindings]
     verbs: [get, create, patch, delete]
-
 ---
 # Source: holdfast/templates/snapshot-controller/controller.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -453,7 +441,6 @@ rules:
   - apiGroups: [groupsnapshot.storage.k8s.io]
     resources: [volumegroupsnapshots/status, volumegroupsnapshotcontents/status]
     verbs: [update, patch]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -474,7 +461,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/snapshot-controller/controller.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -495,7 +481,6 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
   name: holdfast-snapshot-controller
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # For leader election among several operators.
@@ -513,7 +498,6 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch, create, patch, update]
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 # To notice when the kubelet of a Kubernetes node falls silent.
@@ -532,7 +516,6 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch]
-
 ---
 # Source: holdfast/templates/openshift.yaml
 # OpenShift admits a pod only if its service account may use a SecurityContextConstraints that allows what the pod asks
@@ -559,7 +542,6 @@ subjects:
   - kind: ServiceAccount
     name: snapshot-controller
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -588,7 +570,6 @@ subjects:
   - kind: ServiceAccount
     name: default
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -628,7 +609,6 @@ subjects:
   - kind: ServiceAccount
     name: main-s3
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -657,7 +637,6 @@ subjects:
   - kind: ServiceAccount
     name: default
     namespace: databases
-
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -697,7 +676,6 @@ subjects:
   - kind: ServiceAccount
     name: fast-s3
     namespace: databases
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -719,7 +697,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -741,7 +718,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -762,7 +738,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -784,7 +759,6 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: holdfast-system
-
 ---
 # Source: holdfast/templates/operator/service.yaml
 # Agents and storage nodes enroll here: they send the token of their pod's service account, and receive a certificate.
@@ -810,7 +784,6 @@ spec:
     - name: enrollment
       port: 7723
       targetPort: enrollment
-
 ---
 # Source: holdfast/templates/operator/deployment.yaml
 apiVersion: apps/v1
@@ -936,7 +909,6 @@ spec:
                   matchLabels:
                     app.kubernetes.io/name: holdfast
                     app.kubernetes.io/component: operator
-
 ---
 # Source: holdfast/templates/snapshot-controller/controller.yaml
 # Exactly one replica, and never two at a time during updates, so it needs no leader election.
@@ -992,11 +964,9 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-
 ---
 # Source: holdfast/templates/snapshot-controller/crds.yaml
 # The definitions of external-snapshotter 8.6.0 (Apache-2.0), kept when the release goes: deleting them deletes every snapshot.
-
 ---
 # Source: holdfast/templates/monitoring/scrape.yaml
 # Selects pods by label, because the processes that run on every Kubernetes node have no Service.
@@ -1024,7 +994,6 @@ spec:
   podMetricsEndpoints:
     - port: http
       interval: 30s
-
 ---
 # Source: holdfast/templates/monitoring/rules.yaml
 apiVersion: monitoring.coreos.com/v1
@@ -1222,7 +1191,6 @@ spec:
             runbook: docs/operations/monitoring.md#holdfastoperatoraway
             summary: No operator is active
             description: Volumes stay available, but changes to clusters and volumes are not carried out. Check the pods of the Deployment holdfast-operator.
-
 ---
 # Source: holdfast/templates/monitoring/scrape.yaml
 # Selects the operator, and the storage nodes of every StorageCluster.
@@ -1246,7 +1214,6 @@ spec:
   endpoints:
     - port: http
       interval: 30s
-
 ---
 # Source: holdfast/templates/local-disks.yaml
 # The operator offers the disks of Kubernetes nodes to storage nodes as PersistentVolumes. A claim of any other namespace
@@ -1282,7 +1249,6 @@ spec:
         (params.metadata.name != object.spec.?storageClassName.orValue('') &&
         params.metadata.name != object.metadata.?annotations[?'volume.beta.kubernetes.io/storage-class'].orValue(''))
       message: this StorageClass has the disks of Holdfast's storage nodes; choose a class of the driver csi.holdfast.dev
-
 ---
 # Source: holdfast/templates/local-disks.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1304,7 +1270,6 @@ spec:
     parameterNotFoundAction: Allow
     selector:
       matchLabels: {app.kubernetes.io/managed-by: holdfast-operator, app.kubernetes.io/component: disk}
-
 ---
 # Source: holdfast/templates/volumeattributesclass.yaml
 apiVersion: storage.k8s.io/v1
@@ -1343,7 +1308,6 @@ spec:
   resources:
     requests:
       storage: 64Mi
-
 ---
 # Source: holdfast/templates/tests/volume.yaml
 apiVersion: v1
@@ -1394,4 +1358,3 @@ spec:
         claimName: holdfast-test
     - name: tmp
       emptyDir: {}
-

@@ -18,7 +18,7 @@ use crate::workspace::Workspace;
 const LANES: [&str; 5] = ["smoke", "kills", "shares", "keyspaces", "buckets"];
 /// The lanes of `--long`. The others take longer still, and run with `cargo xtask e2e`.
 const LONG_LANES: [&str; 1] = ["sanity"];
-/// The arguments of the simulator. A hundred seeds take about a minute on two idle processors.
+/// The arguments of the simulator. A seed takes about a second on two processors.
 const SEEDS: [&str; 2] = ["--seeds", "60"];
 const LONG_SEEDS: [&str; 3] = ["--seeds", "300", "--complete"];
 /// Checks the scripts that run the checks and tests.

@@ -20,14 +20,28 @@ use_boto3() {
     python3 "$HERE/objects.py"
 }
 
+# Repeats a command of `aws s3` until it has nothing left to do. Version 2.36 does not repeat a download whose connection breaks
+# within the body, and reports nothing at all about a file whose three attempts got no answer. Any other error fails the case, and so
+# does a transfer that was reported as done and is needed again.
+aws_until_done() {
+    : >reported
+    for _ in 1 2 3 4 5; do
+        if aws s3 "$@" >output 2>errors && [[ ! -s output ]]; then return; fi
+        if grep --invert-match 'Connection broken' errors; then return 1; fi
+        grep --only-matching '[a-z]*: .*' output | sed 's/ *$//' >>reported || true
+        if sort reported | uniq --repeated | grep .; then return 1; fi
+    done
+    return 1
+}
+
 use_aws() {
     make_files 1000 200
-    aws s3 sync --only-show-errors files "s3://$BUCKET_NAME/$PREFIX/first"
-    aws s3 mv --only-show-errors --recursive "s3://$BUCKET_NAME/$PREFIX/first" "s3://$BUCKET_NAME/$PREFIX/second"
-    aws s3 sync --only-show-errors "s3://$BUCKET_NAME/$PREFIX/second" copy
+    aws_until_done sync --no-progress files "s3://$BUCKET_NAME/$PREFIX/first"
+    aws_until_done mv --no-progress --recursive "s3://$BUCKET_NAME/$PREFIX/first" "s3://$BUCKET_NAME/$PREFIX/second"
+    aws_until_done sync --no-progress "s3://$BUCKET_NAME/$PREFIX/second" copy
     diff --recursive files copy
     curl --silent --fail --retry 3 --retry-all-errors "$(aws s3 presign "s3://$BUCKET_NAME/$PREFIX/second/small/aaaa")" | cmp - files/small/aaaa
-    aws s3 rm --only-show-errors --recursive "s3://$BUCKET_NAME/$PREFIX"
+    aws_until_done rm --recursive "s3://$BUCKET_NAME/$PREFIX"
     [[ -z $(aws s3 ls "s3://$BUCKET_NAME") ]]
 }
 

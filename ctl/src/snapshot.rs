@@ -111,7 +111,7 @@ async fn diff(cluster: &Cluster, volume: &str, base: &str, name: &str) -> Result
     }
 }
 
-fn id_of(volume: &v1::Volume, name: &str) -> Result<String> {
+pub fn id_of(volume: &v1::Volume, name: &str) -> Result<String> {
     let snapshot = volume.snapshots.iter().find(|snapshot| snapshot.name == name);
     let snapshot = snapshot.with_context(|| format!("volume {} has no snapshot {name}", volume.name))?;
     Ok(snapshot.snapshot_id.clone())

@@ -33,7 +33,7 @@ pub fn delete(store: &Store<'_>, name: &str, format: Format) -> Result<()> {
     );
     // The index is first, so that no store can be created from a part of them.
     for (volume_id, snapshot_id) in snapshots {
-        block_on(snapshot::delete_by_id(store.cluster, volume_id, snapshot_id.to_owned()))?;
+        block_on(snapshot::delete_by_id(store.cluster, volume_id, snapshot_id))?;
     }
     print_result(format, "deleted", &json!({ "deleted": name }))
 }
@@ -50,10 +50,6 @@ pub async fn volumes_with_snapshots(store: &Store<'_>) -> Result<Vec<v1::Volume>
 }
 
 /// Returns the identifiers of the volumes and of their snapshots with this name.
-fn named<'a>(volumes: &'a [v1::Volume], name: &str) -> Vec<(&'a str, &'a str)> {
-    let of_volume = |volume: &'a v1::Volume| {
-        let snapshot = volume.snapshots.iter().find(|snapshot| snapshot.name == name)?;
-        Some((volume.volume_id.as_str(), snapshot.snapshot_id.as_str()))
-    };
-    volumes.iter().filter_map(of_volume).collect()
+fn named<'a>(volumes: &'a [v1::Volume], name: &str) -> Vec<(&'a str, String)> {
+    volumes.iter().filter_map(|volume| Some((volume.volume_id.as_str(), snapshot::id_of(volume, name).ok()?))).collect()
 }

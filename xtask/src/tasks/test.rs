@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use crate::offline::{self, path_with_programs};
 use crate::run::Step;
-use crate::tasks::tiers::{self, COMPILED, COMPILED_BY_LENGTH, Obstacles, READY_MADE};
+use crate::tasks::tiers::{self, COMPILED, COMPILED_LONG, COMPILED_SHORT, Obstacles, READY_MADE};
 use crate::tasks::{backup_tools, packages, suites, tools};
 use crate::workspace::Workspace;
 
@@ -48,9 +48,9 @@ pub fn run_after_newcomers(workspace: &Workspace) -> Result<()> {
     build(workspace)?;
     offline::build_programs(workspace)?;
     let obstacles = Obstacles::find(workspace);
-    let [filter, _] = obstacles.filters_for_the_rest();
+    let filter = obstacles.filter_after_newcomers();
     run_filtered(workspace, "tests with an API server or the data of released versions", &filter)?;
-    obstacles.report(COMPILED_BY_LENGTH.0)
+    obstacles.report(COMPILED_SHORT)
 }
 
 /// Runs all tests that neither of the two above runs.
@@ -62,10 +62,10 @@ pub fn run_long_ones(workspace: &Workspace) -> Result<()> {
     backup_tools::install_s3_server(workspace)?;
     suites::install(workspace)?;
     let obstacles = Obstacles::find(workspace);
-    let [_, filter] = obstacles.filters_for_the_rest();
+    let filter = obstacles.filter_for_long_suites();
     run_filtered(workspace, "long tests, and those with an S3 server or a suite", &filter)?;
     obstacles.report(&READY_MADE)?;
-    obstacles.report(COMPILED_BY_LENGTH.1)
+    obstacles.report(COMPILED_LONG)
 }
 
 /// Runs `cargo nextest run` with these arguments.

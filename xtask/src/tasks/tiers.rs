@@ -35,8 +35,10 @@ pub const COMPILED: [Tier; 3] = [
     Tier { name: "needs_s3", obstacle: |workspace| not_installed(workspace, backup_tools::S3_SERVER, "Go") },
 ];
 
-/// Those of the compiled tiers that every change must pass, and the others.
-pub const COMPILED_BY_LENGTH: (&[Tier], &[Tier]) = COMPILED.split_at(1);
+/// The compiled tiers that every change must pass.
+pub const COMPILED_SHORT: &[Tier] = COMPILED.split_at(1).0;
+/// The other compiled tiers.
+pub const COMPILED_LONG: &[Tier] = COMPILED.split_at(1).1;
 
 /// Tests that take minutes: the searches for planted bugs, the longest random runs, and the longest tests of processes.
 const LONG_TESTS: &str = "(test(/planted|^chunk::tests::oracle::|the_largest_catalogue|events_in_any_order/) \
@@ -71,15 +73,19 @@ impl Obstacles {
         format!("{} & not {}", any_of(names(requested)), any_of(names(excluded).chain(impossible)))
     }
 
-    /// Returns nextest's filters for the tests that this host can run and that `./test` leaves out: those that every change
-    /// must pass, and the others.
-    pub fn filters_for_the_rest(&self) -> [String; 2] {
-        let long = format!("{LONG_TESTS} & ({} | ({}))", in_no_tier(), self.filter(&READY_MADE, &COMPILED));
-        let (short_tiers, long_tiers) = COMPILED_BY_LENGTH;
-        [
-            format!("({long} & {TESTS_OF_RELEASED_DATA}) | ({})", self.filter(short_tiers, long_tiers)),
-            format!("({long} & not {TESTS_OF_RELEASED_DATA}) | ({})", self.filter(long_tiers, &[])),
-        ]
+    /// Returns nextest's filter for the tests that `./test` leaves out, that every change must pass, and that this host can run.
+    pub fn filter_after_newcomers(&self) -> String {
+        format!("({} & {TESTS_OF_RELEASED_DATA}) | ({})", self.long_tests(), self.filter(COMPILED_SHORT, COMPILED_LONG))
+    }
+
+    /// Returns nextest's filter for all other tests that `./test` leaves out and that this host can run.
+    pub fn filter_for_long_suites(&self) -> String {
+        format!("({} & not {TESTS_OF_RELEASED_DATA}) | ({})", self.long_tests(), self.filter(COMPILED_LONG, &[]))
+    }
+
+    /// The long tests that this host can run without compiled servers.
+    fn long_tests(&self) -> String {
+        format!("{LONG_TESTS} & ({} | ({}))", in_no_tier(), self.filter(&READY_MADE, &COMPILED))
     }
 
     /// Names those of the tiers that this host cannot run.

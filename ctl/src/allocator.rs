@@ -1,24 +1,98 @@
-//! The allocator of the program.
+//! The allocator of the program, and when it gives free memory to the kernel.
+//!
+//! Free memory that the allocator keeps is the pool from which the buffers of the data path come. If it went to the kernel
+//! after a few seconds, a busy process would fault it in again and again, which costs a tenth of the rate of writes.
 
+use std::alloc::{GlobalAlloc, Layout};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Seldom, since a busy process has to fault some of the pages in again.
-const RETURNED_EVERY: Duration = Duration::from_secs(5);
+use mimalloc::MiMalloc;
+use mimalloc::sys::{mi_option_arena_purge_mult, mi_option_purge_delay};
+
+/// How long a busy process keeps memory that it does not use.
+const KEPT_WHILE_BUSY: Duration = Duration::from_secs(60);
+/// How often the process checks whether it is idle.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// An idle process uses less processor time than this between two checks.
+const IDLE_PROCESSOR_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The data path allocates buffers at page boundaries and frees them in another order, which glibc's allocator is slow at.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Counted = Counted;
+/// Set only while tests or benchmarks measure this process.
+static ALLOCATIONS: OnceLock<&AtomicU64> = OnceLock::new();
+
+/// mimalloc, with a count of its allocations.
+struct Counted;
+
+// SAFETY: every call is passed to mimalloc as it is.
+unsafe impl GlobalAlloc for Counted {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count();
+        // SAFETY: the caller keeps the contract of this method.
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count();
+        // SAFETY: as above.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        count();
+        // SAFETY: as above.
+        unsafe { MiMalloc.realloc(pointer, layout, size) }
+    }
+
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        // SAFETY: as above.
+        unsafe { MiMalloc.dealloc(pointer, layout) }
+    }
+}
+
+/// Counts allocations if the library of `testkit/cluster/examples/counter.rs` is preloaded. Unlike `memcpy`, the allocator is
+/// a part of this program, where a library cannot observe it.
+pub fn count_if_measured() {
+    // SAFETY: the name ends with a zero byte. Only that library defines it, as a function of this type.
+    let counter: Option<extern "C" fn() -> &'static AtomicU64> =
+        unsafe { std::mem::transmute(libc::dlsym(libc::RTLD_DEFAULT, c"holdfast_allocation_counter".as_ptr())) };
+    if let Some(counter) = counter {
+        ALLOCATIONS.get_or_init(|| counter());
+    }
+}
 
 /// By itself, mimalloc gives free memory to the kernel only while more is being freed. So a process that has become idle would
 /// keep what it needed at its peak.
-pub fn return_free_memory_regularly() {
+pub fn return_free_memory_when_idle() {
+    let delay_ms = KEPT_WHILE_BUSY.as_millis() as libc::c_long;
+    mimalloc::option_set(mi_option_purge_delay, delay_ms / mimalloc::option_get(mi_option_arena_purge_mult).max(1));
     let returning = std::thread::Builder::new().name("allocator".into()).spawn(|| {
         loop {
-            std::thread::sleep(RETURNED_EVERY);
-            mimalloc::collect(true);
+            let used_before = processor_time();
+            std::thread::sleep(CHECK_INTERVAL);
+            if processor_time() - used_before < IDLE_PROCESSOR_TIME_MAX {
+                mimalloc::collect(true);
+            }
         }
     });
     if let Err(error) = returning {
         tracing::warn!(%error, "cannot start the thread that returns free memory");
     }
+}
+
+fn count() {
+    if let Some(allocations) = ALLOCATIONS.get() {
+        allocations.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Of all threads of this process.
+fn processor_time() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` is a valid timespec to write to. If the call fails, it stays zero, and the process counts as idle.
+    unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }

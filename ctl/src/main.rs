@@ -37,6 +37,7 @@ use holdfast_daemon_process::logging::{self, Format};
 use crate::args::{Arguments, Serve, Verb};
 
 fn main() -> ExitCode {
+    allocator::count_if_measured();
     let arguments = Arguments::of_this_process();
     #[cfg(debug_assertions)]
     plant();
@@ -48,7 +49,7 @@ fn main() -> ExitCode {
     };
     logging::init(Format::Text, default_level, &[]);
     if matches!(arguments.verb, Verb::StorageNode(_) | Verb::Serve(Serve::Etcd(_) | Serve::S3(_))) {
-        allocator::return_free_memory_regularly();
+        allocator::return_free_memory_when_idle();
     }
     let result = match arguments.verb {
         Verb::Demo(options) => demo::run(options),

@@ -1,5 +1,6 @@
 //! Types that storage nodes, attach agents and control planes share: identifiers, requests to a volume, positions in a log,
-//! time, reason codes, and the reader of encoded fields. Values only: no I/O, clock or randomness.
+//! time, reason codes, the reader of encoded fields, and containers for the path of requests. Values only: no I/O, clock
+//! or randomness.
 
 #![forbid(unsafe_code)]
 
@@ -9,6 +10,7 @@ pub mod device_rule;
 pub mod fields;
 pub mod id;
 pub mod log;
+pub mod memory;
 pub mod paths;
 pub mod reason;
 pub mod s3;

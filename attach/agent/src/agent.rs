@@ -153,7 +153,7 @@ impl Agent {
             let now = clock::now();
             let wait =
                 if immediately { Some(Duration::ZERO) } else { self.deadline().map(|deadline| deadline.since(now)) };
-            match waiter.wait(&mut self.poll, &mut events, wait) {
+            match waiter.wait(&mut self.poll, &mut events, Some(self.peers.transport()), wait) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result.map_err(AgentError::Loop)?,
             }
@@ -285,7 +285,7 @@ impl Agent {
             self.take_peer_events(now);
         }
         self.peers.flush();
-        self.dirty = unfinished;
+        self.dirty.extend(unfinished);
     }
 
     fn pump_dirty(&mut self, now: Timestamp, unfinished: &mut BTreeSet<VolumeId>) {

@@ -14,6 +14,7 @@ use holdfast_attach_client::{Client, ClientEffect};
 use holdfast_attach_control::{Code, Failure, VolumeSpec};
 use holdfast_attach_kernel::loop_device::{DeviceError, Removal};
 use holdfast_types::block::Geometry;
+use holdfast_types::memory::recycle;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::session::{Epoch, Instance};
 use mio::{Registry, Token};
@@ -42,6 +43,8 @@ pub(crate) struct Volume {
     /// Size and block size. `None` until the first session opens or a device is adopted; changes when the volume is
     /// resized.
     geometry: Option<Geometry>,
+    /// Empty; the memory for the next effects of the client.
+    effects: Vec<ClientEffect>,
 }
 
 impl Volume {
@@ -60,6 +63,7 @@ impl Volume {
             nbd: NbdServer::new(id, is_read_only, token_base),
             device: DeviceSlot::new(id, Token(token_base)),
             geometry: None,
+            effects: Vec::new(),
         };
         if !volume.attachment.is_fenced() {
             if let Some(path) = &volume.attachment.spec.nbd_socket {
@@ -239,9 +243,9 @@ impl Volume {
     /// Executes what the client has decided. Returns whether there was anything.
     fn run_effects(&mut self, context: &mut Context<'_>) -> bool {
         let Some(client) = &mut self.attachment.client else { return false };
-        let effects = client.take_effects();
+        let mut effects = client.exchange_effects(std::mem::take(&mut self.effects));
         let any = !effects.is_empty();
-        for effect in effects {
+        for effect in effects.drain(..) {
             match effect {
                 ClientEffect::Send { to, request } => context.peers.send(context.now, to, &request),
                 ClientEffect::Complete(completion) => {
@@ -290,6 +294,8 @@ impl Volume {
                 }
             }
         }
+        recycle(&mut effects);
+        self.effects = effects;
         any
     }
 

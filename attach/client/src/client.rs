@@ -328,6 +328,12 @@ impl Client {
         std::mem::take(&mut self.effects)
     }
 
+    /// As [`Client::take_effects`], in exchange for an empty list whose memory the next effects use.
+    pub fn exchange_effects(&mut self, empty: Vec<ClientEffect>) -> Vec<ClientEffect> {
+        assert!(empty.is_empty(), "effects are carried out once");
+        std::mem::replace(&mut self.effects, empty)
+    }
+
     fn has_ended(&self) -> bool {
         match self.phase {
             Phase::Opening | Phase::Serving | Phase::Detaching => false,

@@ -1,8 +1,7 @@
 //! The requests that are not completed yet, in the order of their submission, with their sequence numbers.
 
-use std::collections::BTreeMap;
-
 use holdfast_types::block::{Operation, Request};
+use holdfast_types::memory::QueueMap;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::session::SESSION_WINDOW;
 
@@ -24,8 +23,8 @@ pub(crate) struct Pending {
 /// Invariant: `by_sequence` maps every pending request's sequence to its key in `by_order`, and nothing else.
 #[derive(Debug)]
 pub(crate) struct Outstanding {
-    by_order: BTreeMap<u64, Pending>,
-    by_sequence: BTreeMap<u64, u64>,
+    by_order: QueueMap<u64, Pending>,
+    by_sequence: QueueMap<u64, u64>,
     /// The next key of `by_order`; only rises.
     order_next: u64,
     /// The next sequence number of a mutation, from 1; only rises.
@@ -37,8 +36,8 @@ pub(crate) struct Outstanding {
 impl Outstanding {
     pub fn new() -> Outstanding {
         Outstanding {
-            by_order: BTreeMap::new(),
-            by_sequence: BTreeMap::new(),
+            by_order: QueueMap::new(),
+            by_sequence: QueueMap::new(),
             order_next: 0,
             mutation_next: 1,
             unrecorded_next: UNRECORDED,
@@ -107,7 +106,7 @@ impl Outstanding {
 
     /// Removes the request that was submitted first.
     pub fn remove_first(&mut self) -> Option<Pending> {
-        let (_, pending) = self.by_order.pop_first()?;
+        let (_, pending) = self.by_order.pop_first_if(|_, _| true)?;
         self.by_sequence.remove(&pending.sequence);
         Some(pending)
     }

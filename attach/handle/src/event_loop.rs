@@ -72,7 +72,7 @@ impl EventLoop {
         let mut events = Events::with_capacity(EVENTS_MAX);
         while self.has_callers || !self.attachments.is_empty() {
             let timeout = self.deadline().map(|deadline| deadline.since(clock::now()));
-            match self.waiter.wait(&mut self.poll, &mut events, timeout) {
+            match self.waiter.wait(&mut self.poll, &mut events, Some(self.peers.transport()), timeout) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result?,
             }

@@ -7,6 +7,9 @@ use bytes::{Buf, Bytes, BytesMut};
 
 /// Data of at least this length is queued by reference; to copy less is cheaper than a separate slice.
 const BY_REFERENCE_MIN: usize = 1024;
+/// The longest header of a successful reply, and the memory that is allocated for many of them at once.
+const HEADER_BYTES_MAX: usize = 32;
+const HEADERS_BYTES: usize = 4 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Output {
@@ -28,6 +31,9 @@ impl Output {
 
     /// Where headers are written.
     pub fn tail(&mut self) -> &mut BytesMut {
+        if self.tail.capacity() - self.tail.len() < HEADER_BYTES_MAX {
+            self.tail.reserve(HEADERS_BYTES);
+        }
         &mut self.tail
     }
 

@@ -1,10 +1,11 @@
 //! One connection, from the greeting through option negotiation and transmission to its end.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_types::block::{Completion, Error, Geometry, Operation, REQUEST_BYTES_MAX, Request, RequestId};
+use holdfast_types::memory::QueueMap;
 
 use crate::command::{self, Kind, Rejected};
 use crate::export::Export;
@@ -128,10 +129,10 @@ pub struct Session {
     input: BytesMut,
     output: Output,
     /// The accepted commands that are not answered.
-    commands: BTreeMap<u64, Command>,
+    commands: QueueMap<u64, Command>,
     command_next: u64,
     /// The requests to the volume that are not completed, including those in `ready`, by their identifier.
-    parts: BTreeMap<u64, Part>,
+    parts: QueueMap<u64, Part>,
     part_next: u64,
     /// Requests that the driver has not taken yet.
     ready: VecDeque<Request>,
@@ -151,9 +152,9 @@ impl Session {
             options: 0,
             input: BytesMut::new(),
             output,
-            commands: BTreeMap::new(),
+            commands: QueueMap::new(),
             command_next: 0,
-            parts: BTreeMap::new(),
+            parts: QueueMap::new(),
             part_next: 0,
             ready: VecDeque::new(),
             memory_bytes: 0,
@@ -381,7 +382,9 @@ impl Session {
     }
 
     fn parse_request_header(&mut self) -> bool {
-        let Some(header) = RequestHeader::decode(&self.input.split_to(wire::REQUEST_HEADER_BYTES)) else {
+        let header = RequestHeader::decode(&self.input[..wire::REQUEST_HEADER_BYTES]);
+        self.input.advance(wire::REQUEST_HEADER_BYTES);
+        let Some(header) = header else {
             self.violate(Violation::RequestMagic);
             return false;
         };

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use holdfast_attach_client::Client;
 use holdfast_types::id::NodeId;
+use holdfast_types::memory::Arena;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::session::{HOLDER_BYTES_MAX, Reply, Request};
 use holdfast_wire_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, socket_name};
@@ -115,6 +116,8 @@ pub struct Peers {
     by_connection: BTreeMap<ConnectionId, NodeId>,
     /// Connections that were established or lost, for the volumes.
     events: VecDeque<PeerEvent>,
+    /// For the metas of the requests.
+    metas: Arena,
 }
 
 fn since_boot(now: Timestamp) -> Duration {
@@ -154,6 +157,7 @@ impl Peers {
             peers: BTreeMap::new(),
             by_connection: BTreeMap::new(),
             events: VecDeque::new(),
+            metas: Arena::default(),
         })
     }
 
@@ -191,6 +195,11 @@ impl Peers {
         let retries = self.peers.values().filter_map(|peer| peer.retry_at);
         let sockets = self.peers.values().filter_map(|peer| peer.detour.as_ref()?.again_at);
         retries.chain(sockets).chain(transport).chain(now).min()
+    }
+
+    /// For the [`Waiter`](holdfast_wire_transport::Waiter) of the event loop, which has to watch it.
+    pub fn transport(&mut self) -> &mut Transport {
+        &mut self.transport
     }
 
     pub fn on_ready(&mut self, event: &mio::event::Event, now: Timestamp) {
@@ -259,7 +268,7 @@ impl Peers {
         let class = if matches!(request, Request::Io { .. }) { Class::Data } else { Class::Control };
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let Some(connection) = peer.connection.filter(|_| peer.connected_at.is_some()) else { return };
-        let Some(encoded) = request.encode_for(peer.version) else { return };
+        let Some(encoded) = request.encode_for(peer.version, &mut self.metas) else { return };
         let frame = Frame { kind: encoded.kind, meta: encoded.meta, payload: encoded.payload };
         if peer.waiting.is_empty() {
             match self.transport.send(connection, class, frame.clone()) {

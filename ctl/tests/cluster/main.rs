@@ -8,6 +8,7 @@ mod backups;
 mod buckets;
 mod certificates;
 mod copied_nodes;
+mod counts;
 mod demo;
 mod disks;
 mod failover;

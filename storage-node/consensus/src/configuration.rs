@@ -90,9 +90,7 @@ impl Configuration {
 
     /// The greatest value that `min_data` replicas with data have reached.
     pub(crate) fn copied<T: Ord + Copy>(&self, value: impl Fn(ReplicaId) -> T) -> T {
-        let mut values: Vec<T> = voters(&self.members).map(value).collect();
-        values.sort_unstable();
-        values[values.len() - usize::from(self.min_data)]
+        reached_by(&self.members, value, |_| usize::from(self.min_data)).expect("a configuration in use has a voter")
     }
 }
 
@@ -101,10 +99,23 @@ fn voters(members: &[Member]) -> impl Iterator<Item = ReplicaId> {
 }
 
 fn majority<T: Ord + Copy>(members: &[Member], value: impl Fn(ReplicaId) -> T) -> Option<T> {
-    let mut values: Vec<T> = voters(members).map(value).collect();
-    values.sort_unstable();
-    // With n values in rising order, floor(n/2)+1 of them are at or above the one at ceil(n/2)-1.
-    values.len().checked_sub(1).map(|top| values[top / 2])
+    reached_by(members, value, |voter_count| voter_count / 2 + 1)
+}
+
+/// The greatest value that so many of the voters have reached; `None` without voters.
+fn reached_by<T: Ord + Copy>(
+    members: &[Member],
+    value: impl Fn(ReplicaId) -> T,
+    how_many: impl FnOnce(usize) -> usize,
+) -> Option<T> {
+    let mut voters = voters(members).map(value);
+    let (mut values, mut voter_count) = ([voters.next()?; MEMBERS_MAX], 1);
+    for value in voters {
+        values[voter_count] = value;
+        voter_count += 1;
+    }
+    values[..voter_count].sort_unstable();
+    Some(values[voter_count - how_many(voter_count)])
 }
 
 fn validate_members(members: &[Member]) -> Result<(), ConfigurationError> {

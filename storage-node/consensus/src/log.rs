@@ -110,17 +110,15 @@ impl<C: Command> Log<C> {
     pub(crate) fn slice(&self, from: LogIndex, bytes_max: usize) -> (Vec<Entry<C>>, usize) {
         assert!(from > self.base.index, "entries below the base are no longer in memory");
         let skip = (from.0 - self.base.index.0 - 1) as usize;
-        let mut bytes = 0usize;
-        let mut taken = Vec::new();
-        for entry in self.entries.iter().skip(skip).take(APPEND_ENTRIES_MAX) {
-            let size = entry_bytes(entry);
-            if !taken.is_empty() && bytes.saturating_add(size) > bytes_max {
+        let following = self.entries.range(skip.min(self.entries.len())..);
+        let (mut count, mut bytes) = (0, 0usize);
+        for size in following.clone().take(APPEND_ENTRIES_MAX).map(entry_bytes) {
+            if count > 0 && bytes.saturating_add(size) > bytes_max {
                 break;
             }
-            bytes = bytes.saturating_add(size);
-            taken.push(entry.clone());
+            (count, bytes) = (count + 1, bytes.saturating_add(size));
         }
-        (taken, bytes)
+        (following.take(count).cloned().collect(), bytes)
     }
 
     pub(crate) fn bytes_between(&self, above: LogIndex, to: LogIndex) -> usize {
@@ -157,6 +155,14 @@ impl<C: Command> Log<C> {
     pub(crate) fn append(&mut self, entry: Entry<C>) {
         self.gather().entries.push(entry.clone());
         self.push(entry);
+    }
+
+    pub(crate) fn append_all(&mut self, entries: Vec<Entry<C>>) {
+        entries.iter().for_each(|entry| self.push(entry.clone()));
+        match &mut self.gather().entries {
+            gathered if gathered.is_empty() => *gathered = entries,
+            gathered => gathered.extend(entries),
+        }
     }
 
     /// Removes all entries at and above `from`.

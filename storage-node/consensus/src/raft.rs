@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use holdfast_testkit_planted::Bug;
 use holdfast_types::id::ReplicaId;
+use holdfast_types::memory::recycle;
 
 use crate::effect::{Effect, PersistSequence};
 use crate::entry::{Command, Configuration, Entry, HardState};
@@ -557,12 +558,17 @@ impl<C: Command> Raft<C> {
 
     /// Returns the effects since the last call, in order: at most one `Persist`, which is the first.
     pub fn take_effects(&mut self) -> Vec<Effect<C>> {
+        let mut effects = Vec::new();
+        self.take_effects_into(&mut effects);
+        effects
+    }
+
+    /// As [`Raft::take_effects`], into a list that the caller uses again.
+    pub fn take_effects_into(&mut self, effects: &mut Vec<Effect<C>>) {
         self.replicate();
-        let rest = std::mem::take(&mut self.effects);
-        match self.log.take_persist() {
-            Some(persist) => std::iter::once(Effect::Persist(persist)).chain(rest).collect(),
-            None => rest,
-        }
+        effects.extend(self.log.take_persist().map(Effect::Persist));
+        effects.append(&mut self.effects);
+        recycle(&mut self.effects);
     }
 
     /// Moves to `term` and follows `leader` if it is known; ends a leadership or candidacy of this replica.
@@ -632,7 +638,11 @@ impl<C: Command> Raft<C> {
 
     /// The message leaves once the current term and vote are durable.
     pub(crate) fn send_in_term(&mut self, to: ReplicaId, term: Term, body: MessageBody<C>) {
-        let after = (self.hard_state_sequence > self.log.persisted()).then_some(self.hard_state_sequence);
-        self.effects.push(Effect::Send { to, message: Message { term, body }, after });
+        self.effects.push(Effect::Send { to, message: Message { term, body }, after: self.unflushed_hard_state() });
+    }
+
+    /// The persist step that messages have to wait for.
+    pub(crate) fn unflushed_hard_state(&self) -> Option<PersistSequence> {
+        self.awaits_hard_state_flush().then_some(self.hard_state_sequence)
     }
 }

@@ -17,6 +17,8 @@ use crate::patience::{Attempt, PAUSE, retry_while_busy};
 
 /// The directory in which the system creates device nodes; no other program creates files there.
 const DEVICES: &str = "/dev";
+/// A tmpfs for files, and the only such place below [`DEVICES`].
+const SHARED_MEMORY: &str = "/dev/shm";
 /// How long to wait for a disk that is in use. A process that has just exited may have operations in flight, and `udev`
 /// opens each device after it was closed.
 const IN_USE_MAX: Duration = Duration::from_secs(1);
@@ -321,7 +323,8 @@ fn is_place_of_a_device(path: &Path) -> bool {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let directory = absolute.ancestors().skip(1).find_map(|directory| directory.canonicalize().ok());
     let is_link = fs::symlink_metadata(path).is_ok_and(|found| found.is_symlink());
-    absolute.starts_with(DEVICES) || directory.is_some_and(|directory| directory.starts_with(DEVICES)) || is_link
+    let is_of_devices = |path: &Path| path.starts_with(DEVICES) && !path.starts_with(SHARED_MEMORY);
+    is_of_devices(&absolute) || directory.is_some_and(|directory| is_of_devices(&directory)) || is_link
 }
 
 /// Opens without read-ahead: data that is read together is requested together.
@@ -390,6 +393,13 @@ mod tests {
         fs::write(directory.path().join("disk.new"), "a part").unwrap();
         assert_eq!(FileDevice::create(&path, 1 << 20).unwrap().len().unwrap(), 1 << 20);
         assert_eq!(names(), ["disk"]);
+    }
+
+    #[test]
+    fn a_file_is_created_in_shared_memory_but_not_beside_it() {
+        let directory = tempfile::tempdir_in(SHARED_MEMORY).unwrap();
+        assert_eq!(FileDevice::create(&directory.path().join("disk"), 1 << 20).unwrap().len().unwrap(), 1 << 20);
+        assert!(is_place_of_a_device(Path::new("/dev/shm/../holdfast-absent")));
     }
 
     #[test]

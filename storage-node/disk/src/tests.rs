@@ -17,7 +17,9 @@ fn wait(driver: &mut dyn Driver, count: usize) -> BTreeMap<OpId, Result<Bytes, D
         let mut poll = libc::pollfd { fd: driver.fd(), events: libc::POLLIN, revents: 0 };
         // SAFETY: one pollfd is passed with its count, and lives through the call.
         unsafe { libc::poll(&mut poll, 1, -1) };
-        for (id, result) in driver.completions() {
+        let mut completions = Vec::new();
+        driver.take_completions(&mut completions);
+        for (id, result) in completions {
             assert!(done.insert(id, result).is_none(), "{id:?} completed twice");
         }
     }
@@ -33,9 +35,9 @@ fn exercise(driver: &mut dyn Driver) {
         data: block(n as u8).into(),
         durable: n % 7 == 0,
     });
-    driver.submit(writes.collect());
+    driver.submit(&mut writes.collect());
     assert!(wait(driver, 200).values().all(|result| result.as_ref().is_ok_and(Bytes::is_empty)));
-    driver.submit(vec![
+    driver.submit(&mut vec![
         DeviceOp::Flush { id: OpId(1000) },
         DeviceOp::Read { id: OpId(1001), offset: 4096, length: 8192, cached: true },
         DeviceOp::Read { id: OpId(1002), offset: 4 << 20, length: 4096, cached: false },
@@ -46,13 +48,15 @@ fn exercise(driver: &mut dyn Driver) {
     assert!(matches!(done[&OpId(1002)], Err(DeviceError::Read { offset: 0x40_0000, length: 4096, .. })));
     // Cached reads see data that was written past the cache.
     let write = DeviceOp::Write { id: OpId(1003), offset: 8192, data: block(9).into(), durable: true };
-    driver.submit(vec![write]);
+    driver.submit(&mut vec![write]);
     wait(driver, 1);
-    driver.submit(vec![DeviceOp::Read { id: OpId(1004), offset: 4096, length: 8192, cached: true }]);
+    driver.submit(&mut vec![DeviceOp::Read { id: OpId(1004), offset: 4096, length: 8192, cached: true }]);
     assert_eq!(wait(driver, 1)[&OpId(1004)], Ok(Bytes::from([[1; 4096], [9; 4096]].concat())));
     // The caller drops the driver with operations in flight: it must not free memory that the kernel still uses.
     driver.submit(
-        (0..50).map(|n| DeviceOp::Read { id: OpId(n), offset: n * 4096, length: 4096, cached: n % 2 == 0 }).collect(),
+        &mut (0..50)
+            .map(|n| DeviceOp::Read { id: OpId(n), offset: n * 4096, length: 4096, cached: n % 2 == 0 })
+            .collect(),
     );
 }
 
@@ -91,7 +95,7 @@ fn a_driver_stays_within_its_part_and_keeps_the_disk_locked() {
         let mut driver =
             if uses_threads { Box::new(ThreadDriver::new(part).unwrap()) } else { driver_for(part).unwrap() };
         let data = AlignedBuffer::padded(&[7; 8192]).into();
-        driver.submit(vec![DeviceOp::Write { id: OpId(1), offset: (4 << 20) - 4096, data, durable: true }]);
+        driver.submit(&mut vec![DeviceOp::Write { id: OpId(1), offset: (4 << 20) - 4096, data, durable: true }]);
         assert!(matches!(wait(driver.as_mut(), 1)[&OpId(1)], Err(DeviceError::Write { .. })));
         exercise(driver.as_mut());
         assert!(FileDevice::open(&path).is_err());
@@ -126,7 +130,7 @@ fn a_write_refused_for_space_differs_from_one_accepted_and_lost() {
     let fails = |faults: &str, operation: DeviceOp| {
         let device = FaultDevice::new(Arc::new(MemoryDevice::new(1 << 20)), faults.parse().unwrap());
         let mut driver = ThreadDriver::new(Arc::new(device)).unwrap();
-        driver.submit(vec![operation]);
+        driver.submit(&mut vec![operation]);
         wait(&mut driver, 1).remove(&OpId(1)).unwrap().unwrap_err()
     };
     for durable in [false, true] {
@@ -148,7 +152,7 @@ fn a_device_that_has_lost_its_size_is_gone_and_neither_damaged_nor_full() {
     let full = device.explain(std::io::Error::from_raw_os_error(libc::ENOSPC));
     assert!(holdfast_storage_node_store::device::is_gone(&full), "{full}");
     for mut driver in [driver_for(device.clone()).unwrap(), Box::new(thread::ThreadDriver::new(device).unwrap())] {
-        driver.submit(vec![DeviceOp::Read { id: OpId(1), offset: 0, length: 4096, cached: false }]);
+        driver.submit(&mut vec![DeviceOp::Read { id: OpId(1), offset: 0, length: 4096, cached: false }]);
         let read = wait(driver.as_mut(), 1).remove(&OpId(1));
         assert!(matches!(&read, Some(Err(DeviceError::Gone { reason })) if reason.contains("has shrunk")), "{read:?}");
     }

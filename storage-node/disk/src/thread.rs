@@ -1,16 +1,15 @@
 //! A driver of a few threads over any [`Device`]: for kernels without io_uring, and for devices that inject faults.
 
 use std::collections::VecDeque;
+use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::{io, mem};
 
-use bytes::Bytes;
 use holdfast_storage_node_store::device::Device;
-use holdfast_storage_node_store::ops::{DeviceError, DeviceOp, OpId};
+use holdfast_storage_node_store::ops::DeviceOp;
 
-use crate::driver::{Driver, error_of};
+use crate::driver::{Completion, Driver, error_of};
 use crate::event_fd::EventFd;
 
 /// Operations in progress at a time. A durable WAL write occupies one thread; the others serve reads and write-back.
@@ -31,7 +30,7 @@ struct Shared {
 #[derive(Default)]
 struct State {
     queue: VecDeque<DeviceOp>,
-    completions: Vec<(OpId, Result<Bytes, DeviceError>)>,
+    completions: Vec<Completion>,
     stopping: bool,
 }
 
@@ -50,18 +49,18 @@ impl ThreadDriver {
 }
 
 impl Driver for ThreadDriver {
-    fn submit(&mut self, operations: Vec<DeviceOp>) {
+    fn submit(&mut self, operations: &mut Vec<DeviceOp>) {
         let count = operations.len();
-        self.shared.state().queue.extend(operations);
+        self.shared.state().queue.extend(operations.drain(..));
         for _ in 0..count.min(THREADS) {
             self.shared.submitted.notify_one();
         }
     }
 
-    fn completions(&mut self) -> Vec<(OpId, Result<Bytes, DeviceError>)> {
+    fn take_completions(&mut self, completions: &mut Vec<Completion>) {
         // Cleared before the completions are taken: a completion in between raises it again.
         self.shared.completed.clear();
-        mem::take(&mut self.shared.state().completions)
+        completions.append(&mut self.shared.state().completions);
     }
 
     fn is_ready(&mut self) -> bool {

@@ -21,10 +21,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use holdfast_storage_node_store::device::{failed_flush, is_out_of_space};
-use holdfast_storage_node_store::ops::{AlignedBuffer, DeviceError, DeviceOp, OpId};
-use io_uring::{IoUring, Probe, opcode, squeue, types};
+use holdfast_storage_node_store::ops::{AlignedBuffer, DeviceOp, OpId};
+use holdfast_wire_uring::{Uring, User};
+use io_uring::{opcode, squeue, types};
 
-use crate::driver::{Driver, error_of};
+use crate::driver::{Completion, Driver, error_of};
 use crate::event_fd::EventFd;
 use crate::file::FileDevice;
 use crate::patience::{Attempt, PAUSE, Patience};
@@ -36,16 +37,20 @@ static PAUSE_OF_KERNEL: types::Timespec = types::Timespec::new().nsec(PAUSE.subs
 const _: () = assert!(PAUSE.as_secs() == 0);
 
 pub struct UringDriver {
-    ring: IoUring,
+    ring: Uring,
+    /// The owner submits the entries and waits for their completions, together with those of its sockets.
+    is_shared: bool,
     device: Arc<FileDevice>,
     completed: EventFd,
+    /// This driver has raised `completed` itself since it last cleared it.
+    has_raised: bool,
     /// Operations in the kernel, indexed by their user data. A slot owns the memory that the kernel reads and writes.
     slots: Vec<Option<Slot>>,
     /// Indexes of the empty `slots`.
     free: Vec<usize>,
     /// Submitted operations for which no slot is free yet.
     queue: VecDeque<DeviceOp>,
-    completions: Vec<(OpId, Result<Bytes, DeviceError>)>,
+    completions: Vec<Completion>,
     /// How durable writes begin while no other write is unflushed.
     durability: Durability,
     unflushed: Unflushed,
@@ -109,20 +114,12 @@ struct Slot {
 impl UringDriver {
     /// Fails if the kernel has no io_uring, forbids it, or lacks an operation. The caller then uses threads.
     pub fn new(device: Arc<FileDevice>) -> io::Result<UringDriver> {
-        // With this flag the kernel sends no interrupt for a completion: the owner sees it at its next system call,
-        // unless it sleeps. Kernels before 5.19 do not support the flag.
-        let ring =
-            IoUring::builder().setup_coop_taskrun().build(DEPTH as u32).or_else(|_| IoUring::new(DEPTH as u32))?;
-        let mut probe = Probe::new();
-        ring.submitter().register_probe(&mut probe)?;
-        let needed = [opcode::Read::CODE, opcode::Write::CODE, opcode::Fsync::CODE, opcode::Timeout::CODE];
-        if !needed.iter().all(|code| probe.is_supported(*code)) {
-            return Err(io::Error::from(io::ErrorKind::Unsupported));
-        }
+        let ring = Uring::new(&[opcode::Read::CODE, opcode::Write::CODE, opcode::Fsync::CODE, opcode::Timeout::CODE])?;
         let completed = EventFd::new()?;
-        ring.submitter().register_eventfd(completed.as_raw_fd())?;
+        ring.notify(Some(completed.as_raw_fd()))?;
         Ok(UringDriver {
             ring,
+            is_shared: false,
             durability: if device.is_direct() && !device.is_shared() {
                 Durability::Combined
             } else {
@@ -131,6 +128,7 @@ impl UringDriver {
             device,
             unflushed: Unflushed::default(),
             completed,
+            has_raised: false,
             slots: (0..DEPTH).map(|_| None).collect(),
             free: (0..DEPTH).rev().collect(),
             queue: VecDeque::new(),
@@ -146,7 +144,7 @@ impl UringDriver {
                 Ok(position) => position,
                 Err(error) => {
                     self.completions.push((operation.id(), Err(error_of(&operation, &error))));
-                    self.completed.raise();
+                    self.raise();
                     continue;
                 }
             };
@@ -165,34 +163,30 @@ impl UringDriver {
             DeviceOp::Read { cached: true, .. } => self.device.cached_fd(),
             _ => self.device.as_raw_fd(),
         };
-        let entry = slot.entry(types::Fd(file)).user_data(number as u64);
+        let entry = slot.entry(types::Fd(file));
         // SAFETY: the entry's memory belongs to the slot, which is freed only when the kernel has completed it, and
         // the files stay open as long as `self.device`.
-        let pushed = unsafe { self.ring.submission().push(&entry) };
-        pushed.expect("the ring has an entry for every slot, and a slot has one entry at a time");
+        unsafe { self.ring.push(User::Disk, number as u32, entry) };
     }
 
     fn enter(&mut self) {
-        if self.ring.submission().is_empty() {
-            return;
+        // If the kernel is short of memory or was interrupted, the event makes the owner take completions soon, which tries
+        // again.
+        if !self.is_shared && !self.ring.submit().expect("the kernel accepts the operations of a valid ring") {
+            self.raise();
         }
-        match self.ring.submit() {
-            Ok(_) => {}
-            // The kernel is short of memory or was interrupted: the event makes the owner call `completions` soon,
-            // which tries again.
-            Err(error) if matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::EBUSY)) => {
-                self.completed.raise();
-            }
-            Err(error) => panic!("the kernel refuses to submit operations of a valid ring: {error}"),
-        }
+    }
+
+    fn raise(&mut self) {
+        self.has_raised = true;
+        self.completed.raise();
     }
 
     /// Takes completions out of the ring, and pushes the remaining steps of operations that are not finished.
     fn reap(&mut self) {
         let now = Instant::now();
-        loop {
-            let Some(entry) = self.ring.completion().next() else { return };
-            let (number, result) = (entry.user_data() as usize, entry.result());
+        while let Some(entry) = self.ring.take(User::Disk) {
+            let (number, result) = (entry.number as usize, entry.result);
             if lacks_space(result) {
                 self.durability = Durability::Separate;
             }
@@ -318,40 +312,43 @@ fn lacks_space(result: i32) -> bool {
 }
 
 impl Driver for UringDriver {
-    fn submit(&mut self, operations: Vec<DeviceOp>) {
-        self.queue.extend(operations);
+    fn submit(&mut self, operations: &mut Vec<DeviceOp>) {
+        self.queue.extend(operations.drain(..));
         self.pump();
     }
 
-    fn completions(&mut self) -> Vec<(OpId, Result<Bytes, DeviceError>)> {
+    fn take_completions(&mut self, completions: &mut Vec<Completion>) {
         // Cleared before taking: a completion that comes between raises it again.
-        self.completed.clear();
+        if std::mem::take(&mut self.has_raised) || !self.is_shared {
+            self.completed.clear();
+        }
         self.reap();
         self.pump();
-        std::mem::take(&mut self.completions)
+        completions.append(&mut self.completions);
     }
 
     fn is_ready(&mut self) -> bool {
-        !self.ring.completion().is_empty()
+        self.ring.has_completion(User::Disk)
     }
 
     fn fd(&self) -> RawFd {
         self.completed.as_raw_fd()
+    }
+
+    fn share_uring(&mut self) -> Option<Uring> {
+        self.is_shared = self.is_shared || self.ring.suits_sockets() && self.ring.notify(None).is_ok();
+        self.is_shared.then(|| self.ring.clone())
     }
 }
 
 impl Drop for UringDriver {
     fn drop(&mut self) {
         self.queue.clear();
+        self.reap();
         while self.free.len() < DEPTH {
-            match self.ring.submit_and_wait(1) {
-                Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => {
-                    // The kernel may still use the memory, so it is leaked rather than freed.
-                    std::mem::forget(std::mem::take(&mut self.slots));
-                    return;
-                }
+            if self.ring.wait(1, None).is_err() {
+                // The kernel may still use the memory, so it is leaked rather than freed.
+                return std::mem::forget(std::mem::take(&mut self.slots));
             }
             self.reap();
         }
@@ -416,10 +413,10 @@ mod tests {
         driver.slots[number] = Some(slot);
         driver.push(number);
         while driver.completions.is_empty() {
-            driver.ring.submit_and_wait(1).unwrap();
+            driver.ring.wait(1, None).unwrap();
             driver.reap();
         }
-        assert_eq!(driver.completions(), [(OpId(7), Ok(Bytes::new()))]);
+        assert_eq!(driver.completions, [(OpId(7), Ok(Bytes::new()))]);
     }
 
     #[test]

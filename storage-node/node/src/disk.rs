@@ -1,14 +1,12 @@
 //! [`Disk`]: a device of the node or one part of it, with its driver and the state of its contents.
 
-use std::collections::BTreeMap;
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
-use bytes::Bytes;
-use holdfast_storage_node_disk::driver::Driver;
+use holdfast_storage_node_disk::driver::{Completion, Driver};
 use holdfast_storage_node_disk::driver_for;
 use holdfast_storage_node_disk::fault::{FaultDevice, Faults};
 use holdfast_storage_node_disk::thread::ThreadDriver;
@@ -21,7 +19,9 @@ use holdfast_storage_node_store::store::Store;
 use holdfast_storage_node_store::superblock::{FormatOptions, Part, Superblock};
 use holdfast_types::block::Latencies;
 use holdfast_types::id::{ClusterId, DiskId, NodeId};
+use holdfast_types::memory::QueueMap;
 use holdfast_types::time::Timestamp;
+use holdfast_wire_uring::Uring;
 
 use crate::clock;
 use crate::config::Config;
@@ -40,8 +40,10 @@ pub(crate) struct Disk {
     /// Where this node records that a disk failed.
     records: PathBuf,
     /// Operations that make data durable, with the time at which they were submitted.
-    flushing: BTreeMap<OpId, Timestamp>,
+    flushing: QueueMap<OpId, Timestamp>,
     flushes: Latencies,
+    /// Empty between calls.
+    completions: Vec<Completion>,
     /// When the last warning was logged that the storage below the disk has no space left.
     no_space_warned: Option<Timestamp>,
     size_checked_at: Timestamp,
@@ -116,8 +118,9 @@ impl Disk {
             state,
             node,
             records: config.dir.clone(),
-            flushing: BTreeMap::new(),
+            flushing: QueueMap::new(),
             flushes: Latencies::default(),
+            completions: Vec::new(),
             no_space_warned: None,
             size_checked_at: clock::now(),
         };
@@ -126,6 +129,11 @@ impl Disk {
 
     pub(crate) fn fd(&self) -> RawFd {
         self.driver.fd()
+    }
+
+    /// See [`Driver::share_uring`].
+    pub(crate) fn share_uring(&mut self) -> Option<Uring> {
+        self.driver.share_uring()
     }
 
     pub(crate) fn state(&self) -> &DiskState {
@@ -196,7 +204,7 @@ impl Disk {
         Ok(Some(shard))
     }
 
-    pub(crate) fn submit(&mut self, operations: Vec<DeviceOp>) {
+    pub(crate) fn submit(&mut self, operations: &mut Vec<DeviceOp>) {
         if operations.is_empty() {
             return;
         }
@@ -221,10 +229,10 @@ impl Disk {
         self.driver.is_ready()
     }
 
-    pub(crate) fn completions(&mut self) -> Vec<(OpId, Result<Bytes, DeviceError>)> {
-        let mut completions = self.driver.completions();
+    pub(crate) fn take_completions(&mut self) -> impl Iterator<Item = Completion> {
+        self.driver.take_completions(&mut self.completions);
         let now = clock::now();
-        for (id, result) in &mut completions {
+        for (id, result) in &mut self.completions {
             if let Some(since) = self.flushing.remove(id) {
                 self.flushes.add(now.since(since));
                 if let Some(reason) = self.medium.failure.get() {
@@ -238,7 +246,7 @@ impl Disk {
                 tracing::warn!("{error}: writes wait or are refused until space is freed there");
             }
         }
-        completions
+        self.completions.drain(..)
     }
 
     /// Waits for the operations in flight, then records the clean shutdown on the disk.

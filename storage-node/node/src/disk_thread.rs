@@ -201,7 +201,7 @@ impl ShardLoop {
             let deadline = [self.served.shard().and_then(Shard::deadline), self.stop_at];
             let timeout = deadline.into_iter().flatten().min().map(|at| at.since(clock::now()));
             let timeout = if self.backlog.is_empty() { timeout } else { Some(Duration::ZERO) };
-            match waiter.wait(&mut poll, &mut readiness, timeout) {
+            match waiter.wait(&mut poll, &mut readiness, None, timeout) {
                 Err(error) if error.kind() != std::io::ErrorKind::Interrupted => return Err(error).context("epoll"),
                 _ => {}
             }
@@ -211,7 +211,9 @@ impl ShardLoop {
                 events.extend(self.served.completions());
             }
             // Read after the last event was received: an answer that waited in a queue must not appear fresh.
-            let effects = self.served.step(events, clock::now());
+            let mut effects = Effects::default();
+            self.served.step(&mut events, clock::now(), &mut effects);
+            self.served.disk.submit(&mut effects.device);
             let failed = effects.failed.clone();
             if !effects.is_empty() {
                 // The other thread has ended only if the process is about to.

@@ -1,9 +1,9 @@
 //! [`EventLoop`]: the event loop of the thread with the sockets and the first disk. It reads the clock, moves bytes
 //! between sockets, disks and shards, and makes no decisions.
 //!
-//! One `epoll` waits for everything: sockets (transport), the disk's completions (the driver's descriptor), and control
-//! calls and the threads of further disks (a waker). After each wake-up the loop collects the events, steps the shard,
-//! and carries out the effects.
+//! The thread waits in one place for everything: sockets (transport), the disk's completions, and control calls and the threads
+//! of further disks (a waker). That is the disk's io_uring if it has one, and otherwise an `epoll`. After each wake-up the loop
+//! collects the events, steps the shard, and carries out the effects.
 
 use std::os::unix::net::UnixListener;
 use std::path::Path;
@@ -138,7 +138,7 @@ impl EventLoop {
         let listener = crate::bind(listen)?;
         self.disks.open_shards(&self.config, cluster)?;
         let mut serving = self.disks.opened.extract_if(.., |served| served.shard().is_some());
-        let Some(first) = serving.next() else { return Ok(()) };
+        let Some(mut first) = serving.next() else { return Ok(()) };
         let mut others: Vec<_> = serving.collect();
         let (identity, roots) = self.config.credentials()?;
         // Not the boot epoch, which a copy of the disk has too.
@@ -170,6 +170,9 @@ impl EventLoop {
         let first = if first.disk.place().part == Part::WHOLE {
             let registry = self.poll.registry();
             registry.register(&mut SourceFd(&first.disk.fd()), DISK, Interest::READABLE).context("watch the disk")?;
+            if let Some(uring) = first.disk.share_uring() {
+                transport.use_uring(uring);
+            }
             Some(first)
         } else {
             others.insert(0, first);
@@ -194,7 +197,8 @@ impl EventLoop {
         while !self.is_done() {
             let deadline = [self.live.as_ref().and_then(Live::deadline), self.stop_at].into_iter().flatten().min();
             let timeout = deadline.map(|at| at.since(clock::now()));
-            match self.waiter.wait(&mut self.poll, &mut readiness, timeout) {
+            let transport = self.live.as_mut().map(|live| &mut live.sockets.transport);
+            match self.waiter.wait(&mut self.poll, &mut readiness, transport, timeout) {
                 Err(error) if error.kind() != std::io::ErrorKind::Interrupted => return Err(error).context("epoll"),
                 _ => {}
             }

@@ -9,6 +9,7 @@ use std::sync::mpsc::Receiver;
 use anyhow::{Context, Result, bail};
 use holdfast_storage_node_router::{Backlog, Router, SOCKET_BYTES};
 use holdfast_storage_node_shard::{AdminRequest, ClientRole, Effects, Event, Shard};
+use holdfast_storage_node_store::ops::DeviceOp;
 use holdfast_types::id::{ClusterId, NodeId};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::peer::disks::Disks;
@@ -36,6 +37,9 @@ pub(crate) struct Live {
     results: Receiver<Results>,
     /// Events for the first disk's shard, for its next steps.
     events: Backlog,
+    /// The events of one step and its effects, whose memory each step uses again.
+    step_events: Vec<Event>,
+    effects: Effects,
     router: Router<ConnectionId>,
     pub(crate) sockets: Sockets,
     /// Control calls that wait for an answer, by token.
@@ -54,8 +58,19 @@ impl Live {
     ) -> Live {
         let disks = Disks::of(first.iter().map(|first| first.number).chain(others.iter().map(|other| other.number)));
         let router = Router::new(node, cluster, disks, SOCKET_BYTES);
-        let (events, waiting) = (Backlog::default(), BTreeMap::new());
-        let mut live = Live { cluster, first, others, results, events, router, sockets, waiting, next_token: 0 };
+        let mut live = Live {
+            cluster,
+            first,
+            others,
+            results,
+            events: Backlog::default(),
+            step_events: Vec::new(),
+            effects: Effects::default(),
+            router,
+            sockets,
+            waiting: BTreeMap::new(),
+            next_token: 0,
+        };
         live.deliver();
         live
     }
@@ -96,34 +111,58 @@ impl Live {
     /// # Errors
     /// The address book cannot be written, or the thread of a disk has ended.
     pub(crate) fn turn(&mut self, readiness: &Events, disk_ready: bool, publisher: &ChangePublisher) -> Result<()> {
-        let mut completions = self.completions(disk_ready);
         self.receive_frames(readiness);
         self.take_results(publisher)?;
-        for round in 1.. {
-            let mut events = self.events.take();
-            events.append(&mut completions);
-            // Read after the last event was received: an answer that waited in a queue must not appear fresh.
-            let now = clock::now();
-            let mut failed = None;
-            if let Some(first) = &mut self.first {
-                let (number, effects) = (first.number, first.step(events, now));
-                failed.clone_from(&effects.failed);
-                self.carry_out(number, effects, publisher)?;
+        let mut effects = std::mem::take(&mut self.effects);
+        for round in 1..=ROUNDS_MAX {
+            let now = self.step(disk_ready && round == 1, &mut effects);
+            self.start_long_reads(&mut effects)?;
+            if let Some(number) = self.first.as_ref().map(|first| first.number) {
+                self.carry_out(number, &mut effects, publisher)?;
             }
             self.sockets.peers.connect_due(&mut self.sockets.transport, now);
             self.flush(now);
             self.deliver();
             let Some(first) = &mut self.first else { break };
+            // The followers come first: the way to their disks is longer than that to this one.
+            first.disk.submit(&mut effects.device);
             // After the other nodes were notified that this node leads no more: a broken disk may take long.
-            if let Some(reason) = failed {
+            if let Some(reason) = effects.failed.take() {
+                self.sockets.transport.send_now().context("io_uring")?;
                 first.disk.fail(reason);
             }
-            if round == ROUNDS_MAX || !first.disk.is_ready() {
+            if !first.disk.is_ready() {
                 break;
             }
-            completions = first.completions().collect();
         }
+        self.effects = effects;
         Ok(())
+    }
+
+    /// Steps the shard on this thread, if there is one. Returns the time of the step.
+    fn step(&mut self, disk_ready: bool, effects: &mut Effects) -> Timestamp {
+        self.events.take_into(&mut self.step_events);
+        let Some(first) = &mut self.first else {
+            self.step_events.clear();
+            return clock::now();
+        };
+        if disk_ready || first.disk.is_ready() {
+            self.step_events.extend(first.completions());
+        }
+        // Read after the last event was received: an answer that waited in a queue must not appear fresh.
+        let now = clock::now();
+        first.step(&mut self.step_events, now, effects);
+        now
+    }
+
+    /// The disk would be idle while the replies to earlier reads are copied or encrypted.
+    fn start_long_reads(&mut self, effects: &mut Effects) -> Result<()> {
+        let is_long_read = |operation: &DeviceOp| matches!(operation, DeviceOp::Read { cached: false, .. });
+        let Some(first) = self.first.as_mut().filter(|_| effects.device.iter().any(is_long_read)) else {
+            return Ok(());
+        };
+        first.disk.submit(&mut effects.device);
+        self.sockets.transport.submit().context("io_uring")
     }
 
     /// Writes to the sockets as long as they take more, and starts the reads for which that makes space.
@@ -147,14 +186,9 @@ impl Live {
         self.others.iter_mut().for_each(DiskThread::flush);
     }
 
-    fn completions(&mut self, disk_ready: bool) -> Vec<Event> {
-        let Some(first) = &mut self.first else { return Vec::new() };
-        if disk_ready || first.disk.is_ready() { first.completions().collect() } else { Vec::new() }
-    }
-
     fn take_results(&mut self, publisher: &ChangePublisher) -> Result<()> {
-        while let Ok((number, effects)) = self.results.try_recv() {
-            self.carry_out(number, effects, publisher)?;
+        while let Ok((number, mut effects)) = self.results.try_recv() {
+            self.carry_out(number, &mut effects, publisher)?;
         }
         self.deliver();
         Ok(())
@@ -180,7 +214,9 @@ impl Live {
     }
 
     /// Records the clean shutdown on all disks.
-    pub(crate) fn close(self) -> Result<()> {
+    pub(crate) fn close(mut self) -> Result<()> {
+        // The last messages leave before the disks are waited for. If that fails, the other nodes notice the end anyway.
+        let _ = self.sockets.transport.send_now();
         // Otherwise a thread would wait for this one to take its effects.
         drop(self.results);
         let first = self.first.map_or(Ok(()), Served::close);
@@ -253,9 +289,9 @@ impl Live {
     }
 
     /// Carries out what the shard of this disk returned.
-    fn carry_out(&mut self, number: u8, mut effects: Effects, publisher: &ChangePublisher) -> Result<()> {
+    fn carry_out(&mut self, number: u8, effects: &mut Effects, publisher: &ChangePublisher) -> Result<()> {
         publisher.publish(std::mem::take(&mut effects.changed));
-        self.router.on_effects(&mut self.sockets, number, &mut effects);
+        self.router.on_effects(&mut self.sockets, number, effects);
         // A device with several shards has none of them on this thread.
         if effects.set_back.is_some()
             && let Some(device) = self.others.iter().find(|other| other.number == number).map(|other| other.device)
@@ -263,7 +299,7 @@ impl Live {
             let same_device = self.others.iter_mut().filter(|other| other.device == device && other.number != number);
             same_device.for_each(|other| other.send(Event::DeviceSetBack));
         }
-        for (token, reply) in effects.admin {
+        for (token, reply) in effects.admin.drain(..) {
             // The caller may have stopped waiting.
             let _ = self.waiting.remove(&token).map(|answer| answer.send(Answer::Shard(reply)));
         }

@@ -222,10 +222,12 @@ impl Peers {
             }
         }
         let own = self.node;
-        let due = |(node, peer): (&NodeId, &Peer)| (own < *node && peer.retry_at <= now).then_some(*node);
+        let due = |(node, peer): (&NodeId, &Peer)| {
+            (own < *node && peer.is_unconnected() && peer.retry_at <= now).then_some(*node)
+        };
         for node in self.peers.iter().filter_map(due).collect::<Vec<_>>() {
             let peer = self.peers.get_mut(&node).expect("taken from this map above");
-            if !peer.is_unconnected() || self.resolver.is_under_way(node) {
+            if self.resolver.is_under_way(node) {
                 continue;
             }
             peer.retry_at = now + peer.retry_after;

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 use holdfast_storage_node_shard::{Effects, Event, ScrubOptions, SetBack, Shard, ShardOptions};
 use holdfast_types::id::{ClusterId, DiskId};
+use holdfast_types::memory::recycle;
 use holdfast_types::time::Timestamp;
 
 use crate::config::Config;
@@ -71,17 +72,17 @@ impl Served {
     }
 
     /// What the disk has completed, as events for the shard.
-    pub(crate) fn completions(&mut self) -> impl Iterator<Item = Event> + use<> {
-        self.disk.completions().into_iter().map(|(id, result)| Event::Device { id, result })
+    pub(crate) fn completions(&mut self) -> impl Iterator<Item = Event> {
+        self.disk.take_completions().map(|(id, result)| Event::Device { id, result })
     }
 
-    /// Lets the shard process these events, and starts the disk operations that follow. `now` was sampled after the last
-    /// event.
-    pub(crate) fn step(&mut self, mut events: Vec<Event>, now: Timestamp) -> Effects {
-        let Some(shard) = &mut self.shard else { return Effects::default() };
+    /// Lets the shard process the events, and replaces `effects`. The caller then submits their disk operations. `now` was
+    /// sampled after the last event.
+    pub(crate) fn step(&mut self, events: &mut Vec<Event>, now: Timestamp, effects: &mut Effects) {
+        let shard = self.shard.as_mut().expect("only a disk with a shard is served");
         events.extend(self.disk.poll_gone(now).map(|reason| Event::DeviceGone { reason }));
-        let mut effects = shard.step(events, now);
-        self.disk.submit(std::mem::take(&mut effects.device));
+        shard.step_into(events.drain(..), now, effects);
+        recycle(events);
         if let Some(SetBack { noticed_by, .. }) = effects.set_back {
             tracing::error!(
                 disk = %shard.superblock().disk,
@@ -90,7 +91,6 @@ impl Served {
                  do not vote and are rebuilt"
             );
         }
-        effects
     }
 
     /// Waits for the operations in flight, then records the clean shutdown on the disk.

@@ -16,6 +16,9 @@ const VERSION_WITH_ENTRIES: u8 = 2;
 /// The largest number of members that a decoder accepts; no valid configuration has as many.
 pub(crate) const MEMBERS_MAX: usize = 32;
 
+/// Layout version, kind and term, with which the header of each entry begins.
+pub(crate) const ENTRY_FIXED_BYTES: usize = 1 + 1 + 8;
+
 const KIND_NOOP: u8 = 0;
 const KIND_COMMAND: u8 = 1;
 const KIND_CONFIGURATION: u8 = 2;
@@ -129,7 +132,6 @@ pub(crate) fn put_entry_header(out: &mut BytesMut, entry: &Entry<LogCommand>) {
 
 /// Decodes an entry; `header` is shared, not copied.
 pub(crate) fn entry(index: LogIndex, header: &Bytes, payload: Bytes) -> Result<Entry<LogCommand>, DecodeError> {
-    const FIXED: usize = 1 + 1 + 8;
     let mut reader = Reader::new("log entry", header);
     read_version(&mut reader, "log entry")?;
     let kind = reader.u8("kind")?;
@@ -143,10 +145,11 @@ pub(crate) fn entry(index: LogIndex, header: &Bytes, payload: Bytes) -> Result<E
             Body::Noop
         }
         // An idle group keeps such an entry for days, and with a slice the whole buffer in which it arrived.
-        KIND_COMMAND if payload.is_empty() => {
-            Body::Command(LogCommand { header: Bytes::copy_from_slice(&header[FIXED..]), payload: Bytes::new() })
-        }
-        KIND_COMMAND => Body::Command(LogCommand { header: header.slice(FIXED..), payload }),
+        KIND_COMMAND if payload.is_empty() => Body::Command(LogCommand {
+            header: Bytes::copy_from_slice(&header[ENTRY_FIXED_BYTES..]),
+            payload: Bytes::new(),
+        }),
+        KIND_COMMAND => Body::Command(LogCommand { header: header.slice(ENTRY_FIXED_BYTES..), payload }),
         KIND_CONFIGURATION | KIND_VERSIONED_CONFIGURATION => {
             let configuration = configuration(&mut reader, kind == KIND_VERSIONED_CONFIGURATION)?;
             reader.end()?;

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. A message is sent only after the store has reported the write that it depends on as flushed.
-//! 2. Entries are applied in log order, once, and only when committed *and* durable here.
+//! 2. Entries are applied in log order, once, and only when committed *and* durable here. A leader may report the
+//!    outcome of a committed entry before that; see `lookahead`.
 //! 3. A checkpoint describes exactly the state at the last applied entry; the log is released only up to a durable
 //!    checkpoint.
 //! 4. A command that this build cannot read stops the replica; it is never skipped.
@@ -18,6 +19,7 @@ mod context;
 mod group_state;
 mod invariants;
 mod leadership;
+mod lookahead;
 mod membership;
 mod persistence;
 mod rebuilding;
@@ -35,19 +37,21 @@ use holdfast_storage_node_store::store::Store;
 use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{GroupId, NodeId, ReplicaId};
 use holdfast_types::log::{Position, Term};
+use holdfast_types::memory::recycle;
 use holdfast_types::time::Timestamp;
 
 use crate::codec::{DecodeError, Directory, LogCommand, Snapshot};
 use crate::replica::applying::AppliedState;
 use crate::replica::checkpoints::Checkpoints;
 use crate::replica::leadership::Leadership;
+use crate::replica::lookahead::Lookahead;
 use crate::replica::membership::{Membership, View};
 use crate::replica::persistence::PersistQueue;
 use crate::replica::rebuilding::Rebuilds;
 use crate::replica::recovered_log::{RecoveredLog, StoredLog};
 use crate::replica::slowness::Slowness;
 
-pub use crate::replica::context::{Answer, Context, Fetch, Output};
+pub use crate::replica::context::{Answer, Buffers, Context, Fetch, Output};
 pub use crate::replica::group_state::{
     checkpointed_state, cloned_state, initial_state, initial_state_at, snapshot_state,
 };
@@ -100,6 +104,8 @@ pub struct Replica<S> {
     queue: PersistQueue,
     /// The replicated state as of the last applied entry. Changed by committed entries, and by the end of an install.
     applied: AppliedState<S>,
+    /// Only while this replica leads, from the first time that other replicas commit an entry without it.
+    lookahead: Option<Box<Lookahead<S>>>,
     /// The last durable checkpoint and the next one. Never ahead of `applied`.
     checkpoints: Checkpoints,
     /// What this replica remembers while it leads; the default while it does not.
@@ -173,6 +179,7 @@ impl<S: StateMachine> Replica<S> {
                 configuration,
                 reads: Vec::new(),
             },
+            lookahead: None,
             checkpoints: Checkpoints { durable: checkpoint.index, ..Checkpoints::default() },
             leadership: Leadership::default(),
             slowness: Slowness::default(),
@@ -364,13 +371,18 @@ impl<S: StateMachine> Replica<S> {
         self.discard_log_if_space_is_needed(context);
         self.submit_appends(context.store, outputs);
         self.apply(context.store, outputs);
-        for effect in self.raft.take_effects() {
+        let mut effects = std::mem::take(&mut context.buffers.effects);
+        self.raft.take_effects_into(&mut effects);
+        for effect in effects.drain(..) {
             if self.stopped.is_some() {
                 return;
             }
             self.carry_out(context, effect, outputs);
         }
+        recycle(&mut effects);
+        context.buffers.effects = effects;
         self.send_flushed(outputs);
+        self.decide_committed(outputs);
         if self.membership.take_changed() {
             outputs.push(Output::DirectoryChanged);
         }
@@ -388,7 +400,7 @@ impl<S: StateMachine> Replica<S> {
         outputs: &mut Vec<Output<S::Outcome>>,
     ) {
         match effect {
-            Effect::Persist(persist) => self.persist(context.store, persist, outputs),
+            Effect::Persist(persist) => self.persist(context, persist, outputs),
             Effect::Send { to, message, after } => self.send_after(after, to, message, outputs),
             Effect::Committed(index) => {
                 self.applied.apply_to = self.applied.apply_to.max(index);

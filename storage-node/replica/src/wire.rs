@@ -2,15 +2,16 @@
 //!
 //! A frame has space for a short meta and a long payload. So the header of an append's only entry is part of meta, and
 //! its data is the payload, shared without a copy. Several entries have to be joined by a copy anyway: both their
-//! headers and their data are payload.
+//! headers and their data are payload. They are joined once for all followers.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_storage_node_consensus::{APPEND_ENTRIES_MAX, AppendResult, Body, Entry, Message, MessageBody, Shortage};
 use holdfast_types::fields::{Reader, put_position};
-use holdfast_types::log::{LogIndex, Term};
+use holdfast_types::log::{LogIndex, Position, Term};
+use holdfast_types::memory::Arena;
 use holdfast_types::support::SupportEpoch;
 
-use crate::codec::{DecodeError, LogCommand, entry, put_entry_header};
+use crate::codec::{DecodeError, ENTRY_FIXED_BYTES, LogCommand, entry, put_entry_header};
 
 const VOTE: u8 = 1;
 const VOTE_REPLY: u8 = 2;
@@ -58,14 +59,42 @@ fn payload_of(entry: &Entry<LogCommand>) -> &Bytes {
 }
 
 fn put_header(out: &mut BytesMut, entry: &Entry<LogCommand>) {
-    let mut header = BytesMut::with_capacity(64);
-    put_entry_header(&mut header, entry);
-    out.put_u32_le(header.len() as u32);
-    out.put_slice(&header);
+    let length_at = out.len();
+    out.put_u32_le(0);
+    put_entry_header(out, entry);
+    let length = (out.len() - length_at - 4) as u32;
+    out[length_at..][..4].copy_from_slice(&length.to_le_bytes());
 }
 
+/// Encodes the messages of the groups of one shard.
+#[derive(Debug, Default)]
+pub struct Encoder {
+    metas: Arena,
+    joined: Joined,
+}
+
+/// The payloads that were made of several entries of one group: the position of the last entry, and their number. Two logs
+/// with the same entry have the same ones before it.
+type Joined = Vec<((Position, usize), Bytes)>;
+
+impl Encoder {
+    /// Returns meta and payload.
+    pub fn encode(&mut self, message: &Message<LogCommand>) -> (Bytes, Bytes) {
+        encode_to(self.metas.take(128), message, &mut self.joined)
+    }
+
+    /// To be called after the messages of one group, before those of the next.
+    pub fn finish_group(&mut self) {
+        self.joined.clear();
+    }
+}
+
+/// Returns meta and payload of a single message.
 pub fn encode(message: &Message<LogCommand>) -> (Bytes, Bytes) {
-    let mut out = BytesMut::with_capacity(128);
+    Encoder::default().encode(message)
+}
+
+fn encode_to(mut out: BytesMut, message: &Message<LogCommand>, joined: &mut Joined) -> (Bytes, Bytes) {
     let mut payload = Bytes::new();
     let kind = match &message.body {
         MessageBody::Vote { .. } => VOTE,
@@ -94,7 +123,7 @@ pub fn encode(message: &Message<LogCommand>) -> (Bytes, Bytes) {
             put_position(&mut out, *previous);
             out.put_u64_le(commit.0);
             out.put_u64_le(*round);
-            payload = put_entries(&mut out, entries);
+            payload = put_entries(&mut out, entries, joined);
         }
         MessageBody::AppendReply { result, flushed, round, support } => {
             put_append_result(&mut out, *result);
@@ -112,7 +141,7 @@ pub fn encode(message: &Message<LogCommand>) -> (Bytes, Bytes) {
         MessageBody::Recalled { at, previous, entries } => {
             put_position(&mut out, *at);
             put_position(&mut out, *previous);
-            payload = put_entries(&mut out, entries);
+            payload = put_entries(&mut out, entries, joined);
         }
     }
     (out.freeze(), payload)
@@ -137,7 +166,7 @@ fn put_append_result(out: &mut BytesMut, result: AppendResult) {
 }
 
 /// Appends the number of entries, and for a single entry its header. Returns the payload.
-fn put_entries(out: &mut BytesMut, entries: &[Entry<LogCommand>]) -> Bytes {
+fn put_entries(out: &mut BytesMut, entries: &[Entry<LogCommand>], joined: &mut Joined) -> Bytes {
     out.put_u32_le(entries.len() as u32);
     match entries {
         [] => Bytes::new(),
@@ -145,17 +174,29 @@ fn put_entries(out: &mut BytesMut, entries: &[Entry<LogCommand>]) -> Bytes {
             put_header(out, entry);
             payload_of(entry).clone()
         }
-        entries => {
-            let data: usize = entries.iter().map(|entry| payload_of(entry).len()).sum();
-            let mut joined = BytesMut::with_capacity(data + 96 * entries.len());
-            for entry in entries {
-                put_header(&mut joined, entry);
-                joined.put_u32_le(payload_of(entry).len() as u32);
-                joined.put_slice(payload_of(entry));
-            }
-            joined.freeze()
+        [.., last] => {
+            let key = (last.position, entries.len());
+            let known = joined.iter().position(|(known, _)| *known == key).unwrap_or_else(|| {
+                joined.push((key, join(entries)));
+                joined.len() - 1
+            });
+            joined[known].1.clone()
         }
     }
+}
+
+fn join(entries: &[Entry<LogCommand>]) -> Bytes {
+    let bytes = |entry: &Entry<LogCommand>| match &entry.body {
+        Body::Command(command) => 4 + ENTRY_FIXED_BYTES + command.header.len() + 4 + command.payload.len(),
+        Body::Noop | Body::Configuration(_) => 128,
+    };
+    let mut joined = BytesMut::with_capacity(entries.iter().map(bytes).sum());
+    for entry in entries {
+        put_header(&mut joined, entry);
+        joined.put_u32_le(payload_of(entry).len() as u32);
+        joined.put_slice(payload_of(entry));
+    }
+    joined.freeze()
 }
 
 /// Reads the entries that [`put_entries`] wrote; the first one directly follows `previous`.
@@ -169,7 +210,7 @@ fn read_entries(
     if previous.0.checked_add(count as u64).is_none() {
         return Err(DecodeError::Bound { what: "log index", value: previous.0, max: u64::MAX - count as u64 });
     }
-    let mut entries = Vec::new();
+    let mut entries = Vec::with_capacity(count);
     if count == 1 {
         let header_length = reader.length("header", ENTRY_HEADER_BYTES_MAX)?;
         let header = meta.slice_ref(reader.bytes("header", header_length)?);

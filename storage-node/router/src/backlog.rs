@@ -46,7 +46,14 @@ impl Backlog {
 
     /// The events of the next step.
     pub fn take(&mut self) -> Vec<Event> {
-        let mut events = std::mem::take(&mut self.heartbeats);
+        let mut events = Vec::new();
+        self.take_into(&mut events);
+        events
+    }
+
+    /// As [`Backlog::take`], into a list that the caller uses again.
+    pub fn take_into(&mut self, events: &mut Vec<Event>) {
+        events.append(&mut self.heartbeats);
         let end = events.len() + STEP_EVENTS;
         while (events.len() < end || self.others.len() > EVENTS_MAX || self.bytes > BYTES_MAX)
             && let Some((event, bytes)) = self.others.pop_front()
@@ -55,7 +62,6 @@ impl Backlog {
             self.bytes -= bytes;
             events.push(event);
         }
-        events
     }
 
     pub fn is_empty(&self) -> bool {

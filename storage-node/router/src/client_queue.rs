@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use holdfast_types::block::{Operation, REQUEST_BYTES_MAX};
 use holdfast_types::id::VolumeId;
+use holdfast_types::memory::QueueMap;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::session::{Refusal, Reply, Request, SESSION_WINDOW, Session};
 
@@ -39,7 +40,7 @@ struct VolumeQueue {
     /// Reads that have not started, with their lengths; at most one window of a session.
     waiting: BTreeMap<ReadId, (Request, usize)>,
     /// The reads that a shard works on, with their lengths and their starts.
-    started: BTreeMap<ReadId, (usize, Timestamp)>,
+    started: QueueMap<ReadId, (usize, Timestamp)>,
     replies: VecDeque<(ReadId, Reply, usize)>,
     /// The highest read that was ever in `replies`; a new one is above it, and needs no search there.
     answered_max: ReadId,
@@ -162,8 +163,8 @@ impl VolumeQueue {
         while let Some(read) = self.waiting.first_entry().filter(|read| read.key().0 < session) {
             read.remove();
         }
-        while let Some(read) = self.started.first_entry().filter(|read| now.since(read.get().1) >= LOST_AFTER) {
-            self.bytes -= read.remove().0;
+        while let Some((_, (bytes, _))) = self.started.pop_first_if(|_, (_, at)| now.since(*at) >= LOST_AFTER) {
+            self.bytes -= bytes;
         }
     }
 }

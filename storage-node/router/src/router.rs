@@ -17,6 +17,7 @@ use holdfast_storage_node_shard::{AdminRequest, ClientId, ClientRole, Event};
 use holdfast_testkit_planted::Bug;
 use holdfast_types::block::REQUEST_BYTES_MAX;
 use holdfast_types::id::{ClusterId, GroupId, NodeId};
+use holdfast_types::memory::Arena;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::PROTOCOL_VERSION;
 use holdfast_wire_protocol::peer::disks::{self, BetweenDisks, Disks};
@@ -54,6 +55,8 @@ pub struct Router<C> {
     /// The groups of the requests of the control API that wait for an answer, by token.
     asked_groups: BTreeMap<u64, GroupId>,
     deliveries: Vec<Delivery>,
+    /// For the metas of the frames that are sent.
+    metas: Arena,
 }
 
 /// An event for the shard of one disk.
@@ -110,6 +113,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
             next_client: 0,
             asked_groups: BTreeMap::new(),
             deliveries: Vec::new(),
+            metas: Arena::default(),
         };
         // The shards of one node exchange messages as those of different nodes do.
         for from in disks.numbers() {

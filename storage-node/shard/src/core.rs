@@ -11,13 +11,16 @@ use holdfast_storage_node_metadata::intent::Intent;
 use holdfast_storage_node_replica::rebuild::Permits;
 use holdfast_storage_node_replica::rebuild::message::{RebuildMessage, encode};
 use holdfast_storage_node_replica::replica::Fetch;
-use holdfast_storage_node_replica::{Context, LogCommand, wire};
+use holdfast_storage_node_replica::{Buffers, Context, LogCommand, Output, wire};
 use holdfast_storage_node_store::chunk::Kept;
+use holdfast_storage_node_store::group::StoreEvent;
 use holdfast_storage_node_store::ops::{DeviceError, DeviceOp, OpId};
 use holdfast_storage_node_store::store::Store;
+use holdfast_storage_node_volume::Outcome;
 use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{GroupId, NodeId, ReplicaId, VolumeId};
 use holdfast_types::log::Term;
+use holdfast_types::memory::{QueueMap, recycle};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::peer::PeerMessage;
 use holdfast_wire_protocol::session::Reply;
@@ -119,7 +122,7 @@ pub struct Changed {
     pub cluster: bool,
 }
 
-/// What the event loop must carry out after a step: list by list in this order, and each list in order.
+/// What the event loop must carry out after a step, each list in order.
 #[derive(Debug, Default)]
 pub struct Effects {
     pub device: Vec<DeviceOp>,
@@ -147,6 +150,15 @@ impl Effects {
         let sends = !(peers.is_empty() && clients.is_empty() && replicas.is_empty() && admin.is_empty());
         is_quiet && !sends && device.is_empty() && addresses.is_empty() && set_back.is_none() && failed.is_none()
     }
+
+    /// Removes everything. The lists that most steps fill keep their memory.
+    pub fn clear(&mut self) {
+        let Effects { device, peers, clients, replicas, admin, addresses, changed, groups, set_back, failed } = self;
+        recycle(device);
+        recycle(peers);
+        recycle(clients);
+        (*replicas, *admin, *addresses, *changed, *groups, *set_back, *failed) = Default::default();
+    }
 }
 
 pub(crate) struct Core {
@@ -163,7 +175,7 @@ pub(crate) struct Core {
     /// The rebuilds that replicas here serve; their number is limited for all groups together.
     pub(crate) permits: Permits,
     /// Reads from the store in progress, by token. Each is removed by the store's answer.
-    pub(crate) reads: BTreeMap<u64, PendingRead>,
+    pub(crate) reads: QueueMap<u64, PendingRead>,
     /// Groups with pending work in this step; each is processed before the step ends.
     pub(crate) touched: BTreeSet<GroupId>,
     /// Outcomes of log entries that the metadata plane requested: applied, or lost with the leadership. By the token of
@@ -203,7 +215,7 @@ pub(crate) struct Core {
     /// Groups with clients whose writes were rejected because of that limit. Taken when half of the memory is free.
     pub(crate) turned_away: BTreeSet<GroupId>,
     /// Disk operations in flight, and since when: added by [`Core::submit`], removed by [`Core::on_completion`].
-    operations: BTreeMap<OpId, Timestamp>,
+    operations: QueueMap<OpId, Timestamp>,
     /// When a disk operation last completed, or the first one in flight was submitted.
     progress_at: Timestamp,
     /// When the store last requested a disk operation.
@@ -214,6 +226,11 @@ pub(crate) struct Core {
     refused_since: Option<Timestamp>,
     /// The last token used, for reads and proposals of all groups. Never reused while the process lives.
     next_token: u64,
+    /// Memory that all groups use in turn. The lists are empty between their uses.
+    buffers: Buffers,
+    pub(crate) encoder: wire::Encoder,
+    pub(crate) outputs: Vec<Output<Outcome>>,
+    pub(crate) store_events: Vec<StoreEvent>,
 }
 
 impl Core {
@@ -226,7 +243,7 @@ impl Core {
             pairs,
             effects: Effects::default(),
             permits: Permits::default(),
-            reads: BTreeMap::new(),
+            reads: QueueMap::new(),
             touched: BTreeSet::new(),
             outcomes: Vec::new(),
             next_identifier: seed,
@@ -244,18 +261,22 @@ impl Core {
             watched: BTreeSet::new(),
             waiting_bytes: 0,
             turned_away: BTreeSet::new(),
-            operations: BTreeMap::new(),
+            operations: QueueMap::new(),
             progress_at: now,
             busy_at: now,
             refused_at: now,
             refused_since: None,
             next_token: 0,
+            buffers: Buffers::default(),
+            encoder: wire::Encoder::default(),
+            outputs: Vec::new(),
+            store_events: Vec::new(),
         }
     }
 
     pub(crate) fn context(&mut self) -> Context<'_> {
-        let Core { now, pairs, store, permits, versions: reads, full, .. } = self;
-        Context { now: *now, pairs, store, permits, reads, full }
+        let Core { now, pairs, store, permits, versions: reads, full, buffers, .. } = self;
+        Context { now: *now, pairs, store, permits, reads, full, buffers }
     }
 
     /// What holds between two steps.
@@ -320,7 +341,9 @@ impl Core {
             self.refused_at = self.now;
             self.store.retry_refused_writes();
         }
-        let operations = self.store.take_ops();
+        assert!(self.effects.device.is_empty(), "operations are collected once in a step");
+        self.store.take_ops_into(&mut self.effects.device);
+        let operations = &self.effects.device;
         if !operations.is_empty() {
             self.busy_at = self.now;
         }
@@ -328,7 +351,6 @@ impl Core {
             self.progress_at = self.now;
         }
         self.operations.extend(operations.iter().map(|operation| (operation.id(), self.now)));
-        self.effects.device.extend(operations);
     }
 
     pub(crate) fn on_completion(&mut self, id: OpId, result: Result<Bytes, DeviceError>) {
@@ -446,7 +468,7 @@ impl Core {
         to: ReplicaId,
         message: &Message<LogCommand>,
     ) {
-        let (meta, payload) = wire::encode(message);
+        let (meta, payload) = self.encoder.encode(message);
         self.effects.peers.push((node, PeerMessage::Raft { group, from, to, meta, payload }));
     }
 

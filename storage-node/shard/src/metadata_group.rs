@@ -322,6 +322,7 @@ impl MetadataGroup {
             let mut outputs = Vec::new();
             self.replica.process_pending(&mut core.context(), &mut outputs);
             if outputs.is_empty() {
+                core.encoder.finish_group();
                 self.pass_on_addresses(core);
                 assert!(!self.serving || self.replica.leader() == Some(self.replica.id()), "it still leads");
                 return self.assert_invariants();
@@ -340,6 +341,7 @@ impl MetadataGroup {
                 }
             }
             Output::Applied { position, outcome } => self.on_applied(core, position, outcome),
+            Output::Decided { .. } => unreachable!("the state machine of the catalogue is never copied"),
             Output::BecameLeader(_) => {
                 core.elected_in_joint_change += u64::from(self.replica.configuration().is_joint());
             }

@@ -207,11 +207,24 @@ impl Shard {
     /// Processes events that happened together, with the time sampled after the last of them, and returns what to carry
     /// out.
     pub fn step(&mut self, events: Vec<Event>, now: Timestamp) -> Effects {
+        let mut effects = Effects::default();
+        self.step_into(events, now, &mut effects);
+        effects
+    }
+
+    /// As [`Shard::step`]. It replaces `effects`, which the caller has carried out, and uses their memory again.
+    pub fn step_into(&mut self, events: impl IntoIterator<Item = Event>, now: Timestamp, effects: &mut Effects) {
         debug_assert!(now >= self.core.now, "time does not go back");
         self.core.now = now;
         for event in events {
             self.on_event(event);
         }
+        self.finish_step();
+        effects.clear();
+        std::mem::swap(effects, &mut self.core.effects);
+    }
+
+    fn finish_step(&mut self) {
         // Deadlines follow the events: an answer that has arrived must not count as overdue.
         self.on_deadlines();
         // Events and deadlines change which nodes are suspected. The groups learn it before they work.
@@ -236,7 +249,6 @@ impl Shard {
             self.core.effects.groups = Some(self.groups());
         }
         self.assert_invariants();
-        std::mem::take(&mut self.core.effects)
     }
 
     /// What holds between two steps. Each group has asserted its own invariants when it was processed.

@@ -7,6 +7,7 @@ use holdfast_storage_node_metadata::{ApplyError, Catalogue};
 use holdfast_storage_node_replica::{Applied, Keeping, LogCommand, StateMachine};
 use holdfast_storage_node_store::group::{Footprint, OUT_OF_PLACE_BYTES_MIN, PayloadAt};
 use holdfast_storage_node_volume::{Command, DecodeError, Outcome, Volume};
+use holdfast_types::change::Mutations;
 use holdfast_types::log::LogIndex;
 
 pub(crate) struct VolumeStateMachine {
@@ -51,6 +52,10 @@ impl StateMachine for VolumeStateMachine {
         Command::version(&command.header)
     }
 
+    fn fork(&self) -> Option<VolumeStateMachine> {
+        Some(VolumeStateMachine { volume: self.volume.clone() })
+    }
+
     fn encode_state(&self) -> Bytes {
         self.volume.encode_state()
     }
@@ -76,7 +81,7 @@ impl StateMachine for CatalogueStateMachine {
 
     fn apply(&mut self, index: LogIndex, command: &LogCommand) -> Result<Applied<Self::Outcome>, ApplyError> {
         let outcome = Arc::make_mut(&mut self.catalogue).apply(index.0, &command.header)?;
-        Ok(Applied { outcome, mutations: Vec::new(), keeping: None })
+        Ok(Applied { outcome, mutations: Mutations::new(), keeping: None })
     }
 
     fn payload_at(_: &LogCommand) -> Option<PayloadAt> {

@@ -4,7 +4,7 @@
 //! requests, by kind, and their log entries.
 //!
 //! Invariants:
-//! 1. A mutation is answered only with the outcome of its own log entry, applied here.
+//! 1. A mutation is answered only with the outcome of its own log entry, once that is committed.
 //! 2. A read is answered only with committed state as of a moment at which this replica provably led.
 //! 3. When the leadership is lost, every open request is answered with `NotLeader` and forgotten: the next leader
 //!    decides its outcome.
@@ -18,7 +18,7 @@ mod proposals;
 mod recent_io;
 mod snapshots;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use holdfast_storage_node_metadata::spec::{self as metadata, Description};
 use holdfast_storage_node_replica::{Output, Replica};
@@ -27,6 +27,7 @@ use holdfast_testkit_planted::Bug;
 use holdfast_types::block::Limits;
 use holdfast_types::id::{NodeId, SnapshotId, VolumeId};
 use holdfast_types::log::{LogIndex, Term};
+use holdfast_types::memory::{QueueMap, recycle};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::session::{self, Instance, Reply, Request};
 
@@ -66,10 +67,12 @@ pub(crate) struct VolumeGroup {
     backlog: Backlog<Proposal>,
     /// Log entries proposed here whose outcome is awaited, with the term of the proposal. An entry is removed when the
     /// entry at its index is applied, and all of them when the leadership is lost.
-    proposals: BTreeMap<LogIndex, (Term, Proposal)>,
+    proposals: QueueMap<LogIndex, (Term, Proposal)>,
+    /// The last entry whose write was answered before it was applied here. Never falls.
+    answered_ahead: LogIndex,
     /// Requests that wait for proof that this replica leads, by the token of that read. Consensus limits how many wait.
     /// Empty while this replica does not lead.
-    reads: BTreeMap<u64, Read>,
+    reads: QueueMap<u64, Read>,
     /// Connections that have sent requests for this volume and are open. They are notified when this node begins to
     /// serve it.
     clients: BTreeSet<ClientId>,
@@ -99,8 +102,9 @@ impl VolumeGroup {
             serving: None,
             admission: Admission::new(),
             backlog: Backlog::default(),
-            proposals: BTreeMap::new(),
-            reads: BTreeMap::new(),
+            proposals: QueueMap::new(),
+            answered_ahead: LogIndex(0),
+            reads: QueueMap::new(),
             clients: BTreeSet::new(),
             recent_io: RecentIo::default(),
             write_pause: None,
@@ -239,10 +243,13 @@ impl VolumeGroup {
         // Done once: each attempt to propose an entry that waits for the lease makes the replica request the lease
         // again.
         self.work_off_backlog(core);
-        let mut outputs = Vec::new();
+        let mut outputs = std::mem::take(&mut core.outputs);
         loop {
             self.replica.process_pending(&mut core.context(), &mut outputs);
             if outputs.is_empty() {
+                recycle(&mut outputs);
+                core.outputs = outputs;
+                core.encoder.finish_group();
                 self.count_waiting(core);
                 self.notice_whole(core);
                 return self.assert_processed(core);
@@ -262,6 +269,7 @@ impl VolumeGroup {
                 }
             }
             Output::Applied { position, outcome } => self.on_applied(core, position, &outcome),
+            Output::Decided { position, outcome } => self.on_decided(core, position, &outcome),
             Output::BecameLeader(_) => {
                 core.elected_in_joint_change += u64::from(self.replica.configuration().is_joint());
             }

@@ -112,6 +112,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use holdfast_types::id::{GroupId, ReplicaId};
+use holdfast_types::memory::QueueMap;
 
 use crate::chunk::allocator::Allocator;
 use crate::chunk::cache::PageCache;
@@ -243,13 +244,15 @@ pub struct Chunks {
     /// Pages being read, with what continues afterwards. No place is read twice at a time; only `walk` changes it.
     page_reads: BTreeMap<BlockNumber, PageRead>,
     /// Reads in flight, by serial number.
-    reads: BTreeMap<u64, ReadState>,
+    reads: QueueMap<u64, ReadState>,
     /// The next serial number. Reads, queries, repairs, walks and steps of the scrub share one rising sequence, so that
     /// a place can wait for all that began before it was dropped.
     next_read: u64,
     /// The commit under way: one at a time per disk. A header written while another group's data is written back would
     /// only be slower.
     commit: Option<Commit>,
+    /// See [`Chunks::set_log_busy`].
+    log_is_busy: bool,
     /// Commits that wait for their turn, in the order in which they were queued. One that would disturb a read in flight
     /// lets later ones pass.
     commits: VecDeque<Commit>,
@@ -283,10 +286,10 @@ pub struct Chunks {
     /// The position of the pass under way; only `scrub` changes it.
     scrub: Scrub,
     /// The operations that were requested and have not completed, those in `ops` included.
-    pending: BTreeMap<OpId, Pending>,
-    /// Operations for the next [`Chunks::take_ops`].
+    pending: QueueMap<OpId, Pending>,
+    /// Operations for the next [`Chunks::drain_ops`].
     ops: Vec<DeviceOp>,
-    /// Events for the next [`Chunks::take_events`].
+    /// Events for the next [`Chunks::drain_events`].
     events: Vec<StoreEvent>,
     /// Damage found and repaired since open. The numbers never fall.
     counters: Counters,
@@ -326,9 +329,10 @@ impl Chunks {
             cache: PageCache::new(limits.cached_pages),
             bad_pages: BTreeSet::new(),
             page_reads: BTreeMap::new(),
-            reads: BTreeMap::new(),
+            reads: QueueMap::new(),
             next_read: 0,
             commit: None,
+            log_is_busy: false,
             commits: VecDeque::new(),
             frees: BTreeMap::new(),
             drops: VecDeque::new(),
@@ -343,7 +347,7 @@ impl Chunks {
             rewrites: BTreeMap::new(),
             repair_events: Vec::new(),
             scrub: Scrub::default(),
-            pending: BTreeMap::new(),
+            pending: QueueMap::new(),
             ops: Vec::new(),
             events: Vec::new(),
             counters: Counters::default(),
@@ -403,7 +407,7 @@ impl Chunks {
     /// # Panics
     /// If the index does not rise, a range lies beyond every map, a zero is longer than [`ZERO_BLOCKS_MAX`], the number
     /// of checksums is not that of the blocks, or a delta is being installed.
-    pub fn apply(&mut self, group: GroupId, index: u64, mutations: Vec<Mutation>) {
+    pub fn apply(&mut self, group: GroupId, index: u64, mutations: impl IntoIterator<Item = Mutation>) {
         let Some(found) = self.groups.get_mut(&group).filter(|found| !found.deleting) else { return };
         assert!(index > found.applied, "index {index} of {group} is applied after {}", found.applied);
         assert!(index < INDEX_MAX, "index {index} does not fit a map");
@@ -500,12 +504,22 @@ impl Chunks {
         self.advance();
     }
 
-    pub fn take_ops(&mut self) -> Vec<DeviceOp> {
-        std::mem::take(&mut self.ops)
+    pub fn drain_ops(&mut self) -> impl Iterator<Item = DeviceOp> {
+        self.ops.drain(..)
     }
 
+    pub fn drain_events(&mut self) -> impl Iterator<Item = StoreEvent> {
+        self.events.drain(..)
+    }
+
+    #[cfg(test)]
+    pub fn take_ops(&mut self) -> Vec<DeviceOp> {
+        self.drain_ops().collect()
+    }
+
+    #[cfg(test)]
     pub fn take_events(&mut self) -> Vec<StoreEvent> {
-        std::mem::take(&mut self.events)
+        self.drain_events().collect()
     }
 
     fn check_running(&self) -> Result<(), StoreError> {

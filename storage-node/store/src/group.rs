@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use holdfast_types::change::Checksums;
 pub use holdfast_types::change::Mutation;
 use holdfast_types::id::{ClusterId, DiskId, GroupId, ReplicaId};
 
@@ -60,7 +61,7 @@ pub enum Footprint {
 pub struct PayloadAt {
     pub first_block: u64,
     /// Checksum of every block of the payload, the same as in the mutation.
-    pub checksums: Arc<[u32]>,
+    pub checksums: Checksums,
 }
 
 /// Changes of one group's log, which become durable in this order: the hard state, the truncation, the records. After a

@@ -177,8 +177,10 @@ impl AlignedBuffer {
 
     /// Appends zeroes up to the next multiple of [`BLOCK_BYTES`].
     pub fn pad_to_block(&mut self) {
-        let padding = self.length.next_multiple_of(BLOCK_BYTES) - self.length;
-        self.extend_from_slice(&[0; BLOCK_BYTES][..padding]);
+        let padded = self.length.next_multiple_of(BLOCK_BYTES);
+        // SAFETY: the capacity is whole blocks, so the padding fits behind `length`.
+        unsafe { self.pointer.add(self.length).write_bytes(0, padded - self.length) };
+        self.length = padded;
     }
 
     /// The start of the memory, `capacity` bytes long, for the kernel to fill; see [`AlignedBuffer::set_filled`].
@@ -201,10 +203,19 @@ impl AlignedBuffer {
     }
 }
 
+/// A buffer without memory.
+impl Default for AlignedBuffer {
+    fn default() -> AlignedBuffer {
+        AlignedBuffer { pointer: NonNull::dangling(), length: 0, capacity: 0 }
+    }
+}
+
 impl Drop for AlignedBuffer {
     fn drop(&mut self) {
-        // SAFETY: the pointer came from `alloc` with this very layout and is freed only here.
-        unsafe { dealloc(self.pointer.as_ptr(), Self::layout(self.capacity)) };
+        if self.capacity > 0 {
+            // SAFETY: the pointer came from `alloc` with this very layout and is freed only here.
+            unsafe { dealloc(self.pointer.as_ptr(), Self::layout(self.capacity)) };
+        }
     }
 }
 

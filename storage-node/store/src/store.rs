@@ -11,12 +11,14 @@ mod below;
 pub(crate) mod open;
 mod replicas;
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
 use bytes::Bytes;
 use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{GroupId, ReplicaId};
+use holdfast_types::memory::recycle;
 
 use crate::chunk::{BlockNumber, Chunks, Conflict, Counters, Measured, Need, RepairEvent, SnapshotInfo};
 use crate::device::Device;
@@ -69,6 +71,10 @@ pub struct Store {
     notes: Notes,
     /// Events for the next `take_events`.
     events: Vec<StoreEvent>,
+    /// Empty between calls, which use their memory again: the events of the WAL and the chunks, and the extents of each
+    /// record of an append.
+    inner_events: Vec<StoreEvent>,
+    placed: Vec<Vec<Extent>>,
     /// Set by the first failure, and never cleared. Nothing is written afterwards.
     failed: bool,
 }
@@ -277,13 +283,13 @@ impl Store {
     ///
     /// # Panics
     /// If the records do not continue the group's log.
-    pub fn append(&mut self, append: Append) -> Result<(), AppendError> {
+    pub fn append(&mut self, append: impl Borrow<Append>) -> Result<(), AppendError> {
         if self.failed {
             return Err(AppendError::Failed);
         }
+        let (append, mut placed) = (append.borrow(), std::mem::take(&mut self.placed));
         let group = append.group;
-        let mut placed = Vec::with_capacity(append.records.len());
-        let accepted = self.place(&append, &mut placed).and_then(|()| self.wal.append(&append, &placed));
+        let accepted = self.place(append, &mut placed).and_then(|()| self.wal.append(append, &placed));
         match (&accepted, append.truncate_from) {
             (Ok(sequence), Some(from)) => {
                 // The records beyond the new end are deleted, so the space that was reserved for them is released.
@@ -313,13 +319,15 @@ impl Store {
             }
             Err(_) => placed.iter().for_each(|placed| self.chunks.release(placed)),
         }
+        recycle(&mut placed);
+        self.placed = placed;
         self.process_events();
         accepted.map(|_| ())
     }
 
     /// Applies an entry that is committed and flushed on this disk; reads see it immediately. Entries are applied in
     /// the order of the log.
-    pub fn apply(&mut self, group: GroupId, index: u64, mutations: Vec<Mutation>) {
+    pub fn apply(&mut self, group: GroupId, index: u64, mutations: impl IntoIterator<Item = Mutation>) {
         self.chunks.apply(group, index, mutations);
         self.process_events();
     }
@@ -424,24 +432,40 @@ impl Store {
     /// Returns the operations to perform. Called after every batch of calls and completions: all appends since the last
     /// batch of the WAL form the next one.
     pub fn take_ops(&mut self) -> Vec<DeviceOp> {
+        let mut ops = Vec::new();
+        self.take_ops_into(&mut ops);
+        ops
+    }
+
+    /// As [`Store::take_ops`], behind the elements of a list that the caller uses again.
+    pub fn take_ops_into(&mut self, ops: &mut Vec<DeviceOp>) {
         if self.failed {
-            return Vec::new();
+            return;
         }
-        let mut ops = std::mem::take(&mut self.retries);
-        ops.extend(self.chunks.take_ops());
+        let first = ops.len();
+        ops.append(&mut self.retries);
+        ops.extend(self.chunks.drain_ops());
         ops.extend(self.wal.take_payload_ops());
         ops.extend(self.wal.take_scrub_op());
         ops.extend(self.idle_op.take());
         ops.extend(self.notes.take_op());
         ops.extend(self.wal.take_ops());
-        self.below.note(&ops);
-        ops
+        self.chunks.set_log_busy(self.wal.is_writing() && !self.below.blocks_log());
+        ops.extend(self.chunks.drain_ops());
+        self.below.note(&ops[first..]);
     }
 
     pub fn take_events(&mut self) -> Vec<StoreEvent> {
+        let mut events = Vec::new();
+        self.take_events_into(&mut events);
+        events
+    }
+
+    /// As [`Store::take_events`], into a list that the caller uses again.
+    pub fn take_events_into(&mut self, events: &mut Vec<StoreEvent>) {
         // `take_ops` may have closed a batch of the WAL, which can request checkpoints.
         self.process_events();
-        std::mem::take(&mut self.events)
+        events.append(&mut self.events);
     }
 
     /// Reserves the space of every record, and allocates the slots of their payloads.
@@ -461,7 +485,9 @@ impl Store {
 
     /// Passes the events of the chunks to the WAL and those of both to the owner, then frees slots.
     fn process_events(&mut self) {
-        for event in self.chunks.take_events() {
+        let mut events = std::mem::take(&mut self.inner_events);
+        events.extend(self.chunks.drain_events());
+        for event in events.drain(..) {
             match &event {
                 StoreEvent::GroupCreated { group, replica } => {
                     let index = self.chunks.checkpoint_index(*group).expect("the group was just created");
@@ -477,9 +503,9 @@ impl Store {
             }
             self.report(event);
         }
-        for event in self.wal.take_events() {
-            self.report(event);
-        }
+        events.extend(self.wal.drain_events());
+        events.drain(..).for_each(|event| self.report(event));
+        self.inner_events = events;
         self.free_slots();
     }
 
@@ -517,11 +543,7 @@ impl Store {
                 self.wal.fail(reason);
                 self.chunks.fail(reason.clone());
                 // Reads that ended with the failure are reported before it.
-                for event in self.chunks.take_events() {
-                    if matches!(event, StoreEvent::Read { .. }) {
-                        self.events.push(event);
-                    }
-                }
+                self.events.extend(self.chunks.drain_events().filter(|event| matches!(event, StoreEvent::Read { .. })));
             }
             // The checkpoint in progress may suffice; if it does not, the WAL or the chunks request another one.
             StoreEvent::CheckpointNeeded { group } if self.checkpoints.contains_key(group) => return,

@@ -50,7 +50,7 @@ use crate::superblock::{MARKS, Superblock};
 
 /// A batch is closed before it grows beyond this, or beyond half a segment. This limits the latency of the next batch.
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Smallest allocation for a batch; later batches are allocated with the size of the batch before.
+/// Smallest allocation for a batch; later batches are allocated with twice the size of the batch before.
 const BATCH_CAPACITY_MIN: usize = 64 << 10;
 
 /// The WAL of an open disk.
@@ -94,13 +94,13 @@ pub(crate) struct Wal {
     /// Number of the last durable mark; `marked_sequence` is the batch that it names.
     marked_number: u64,
     marked_sequence: u64,
-    /// Size of the last batch; the next one is allocated with the same.
+    /// What the next batch is allocated with. A batch that outgrows it is copied.
     batch_capacity: usize,
     /// Recovery found lost batches, and it is not known to which groups they belonged.
     lost_batches: bool,
     /// The position of the pass under way, and the segments that it found damaged.
     scrub: Scrub,
-    /// Events for the next [`Wal::take_events`].
+    /// Events for the next [`Wal::drain_events`].
     events: Vec<StoreEvent>,
     /// Set by the first failure, and never cleared. Nothing is written or reported as flushed afterwards.
     failed: bool,
@@ -216,6 +216,11 @@ impl Wal {
     pub(crate) fn wants_idle(&self) -> bool {
         let behind = self.marked_sequence < self.flushed_sequence || self.has_replaced();
         !self.failed && self.in_flight.is_none() && behind
+    }
+
+    /// Whether a batch is on its way to the disk.
+    pub(crate) fn is_writing(&self) -> bool {
+        matches!(self.in_flight, Some(InFlight::Batch { .. }))
     }
 
     /// Index of the last record appended, flushed or not.
@@ -392,8 +397,13 @@ impl Wal {
         Some(self.submit_batch())
     }
 
+    pub(crate) fn drain_events(&mut self) -> impl Iterator<Item = StoreEvent> {
+        self.events.drain(..)
+    }
+
+    #[cfg(test)]
     pub(crate) fn take_events(&mut self) -> Vec<StoreEvent> {
-        std::mem::take(&mut self.events)
+        self.drain_events().collect()
     }
 
     fn anchor_in_open(&mut self, group: GroupId, replica: ReplicaId, from: u64) {
@@ -516,7 +526,7 @@ impl Wal {
         let slot_bytes = batch.slot_bytes;
         let position = RingPosition { generation: end.generation, offset: end.offset - length };
         self.head = end;
-        self.batch_capacity = (length as usize).max(BATCH_CAPACITY_MIN);
+        self.batch_capacity = (2 * length as usize).clamp(BATCH_CAPACITY_MIN, BATCH_BYTES_MAX);
         self.queue.push_back(Placed { batch, position, length });
         if rolled || slot_bytes > 0 {
             self.request_checkpoints();

@@ -22,7 +22,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use holdfast_testkit_planted::Bug;
 use holdfast_types::block::{Error, Operation};
+use holdfast_types::memory::{Arena, QueueMap};
 use holdfast_wire_protocol::session::{Epoch, SESSION_WINDOW, Session, Stamp};
+use smallvec::{SmallVec, smallvec};
 
 use crate::change::{Change, Edge};
 use crate::range::{BLOCK, BlockRange};
@@ -40,6 +42,9 @@ pub const WAITING_BYTES_MAX: usize = 64 << 20;
 pub const TICKETS_PER_STAMP_MAX: usize = 8;
 
 /// The steps that the shard has to take, in this order.
+pub type Steps<T> = SmallVec<[Step<T>; 1]>;
+
+/// One of the [`Steps`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step<T> {
     /// Propose this entry; pass its outcome to [`Admission::on_applied`] with the number of the request.
@@ -70,9 +75,9 @@ type Order = u64;
 #[derive(Debug)]
 pub struct Admission<T> {
     /// All requests admitted and not completed; see [`REQUESTS_MAX`]. Every other table here refers to them.
-    requests: BTreeMap<Order, Request<T>>,
+    requests: QueueMap<Order, Request<T>>,
     /// The request of each stamp; as many as `requests`.
-    by_stamp: BTreeMap<(Epoch, Session, u64), Order>,
+    by_stamp: QueueMap<(Epoch, Session, u64), Order>,
     /// Unanswered reads of edge blocks, with the request that needs them. Removed when the answer arrives, or when the
     /// request's other read fails.
     reads: BTreeMap<u64, (Order, Edge)>,
@@ -85,6 +90,8 @@ pub struct Admission<T> {
     next_order: Order,
     /// The number of the next read. Never used twice either, so that a late answer finds no request.
     next_read: u64,
+    /// For the headers of the entries.
+    headers: Arena,
 }
 
 #[derive(Debug)]
@@ -92,7 +99,7 @@ struct Request<T> {
     stamp: Stamp,
     /// All blocks that the request touches.
     blocks: BlockRange,
-    /// The first ticket that is completed with this request; `None` once [`Admission::retain_tickets`] has removed it.
+    /// The first ticket that is completed with this request; `None` once it is completed or removed.
     ticket: Option<T>,
     /// The tickets of the same request sent again, in order; with the first at most [`TICKETS_PER_STAMP_MAX`].
     repeats: Vec<T>,
@@ -113,13 +120,14 @@ enum Phase {
 impl<T> Default for Admission<T> {
     fn default() -> Admission<T> {
         Admission {
-            requests: BTreeMap::new(),
-            by_stamp: BTreeMap::new(),
+            requests: QueueMap::new(),
+            by_stamp: QueueMap::new(),
             reads: BTreeMap::new(),
             waiting: BTreeSet::new(),
             waiting_bytes: 0,
             next_order: 0,
             next_read: 0,
+            headers: Arena::default(),
         }
     }
 }
@@ -153,12 +161,12 @@ impl<T> Admission<T> {
         ticket: T,
         stamp: Stamp,
         operation: Operation,
-    ) -> Result<Vec<Step<T>>, AdmitError> {
+    ) -> Result<Steps<T>, AdmitError> {
         if !well_formed(&stamp) {
             return Err(AdmitError::MalformedStamp);
         }
         if let Some(result) = early_answer(volume, &stamp) {
-            return Ok(vec![Step::Complete { ticket, result }]);
+            return Ok(smallvec![Step::Complete { ticket, result }]);
         }
         if let Some(order) = self.by_stamp.get(&key(&stamp)) {
             let request = self.requests.get_mut(order).expect("by_stamp refers to requests");
@@ -166,7 +174,7 @@ impl<T> Admission<T> {
                 return Err(AdmitError::Busy);
             }
             request.repeats.push(ticket);
-            return Ok(Vec::new());
+            return Ok(Steps::new());
         }
         let change = Change::from_operation(operation);
         let data_bytes = change.data_bytes();
@@ -183,7 +191,7 @@ impl<T> Admission<T> {
         let phase = Phase::Waiting { change, blockers };
         self.requests.insert(order, Request { stamp, blocks, ticket: Some(ticket), repeats: Vec::new(), phase });
         self.waiting_bytes += data_bytes;
-        let mut steps = Vec::new();
+        let mut steps = Steps::new();
         if blockers == 0 {
             self.start(order, BTreeSet::new(), &mut steps);
         } else {
@@ -203,8 +211,8 @@ impl<T> Admission<T> {
     /// The answer to [`Step::Read`]; an answer that no request waits for is ignored.
     ///
     /// Panics if the length of the data is not the requested one.
-    pub fn on_read(&mut self, read: u64, data: Result<Bytes, Error>) -> Vec<Step<T>> {
-        let mut steps = Vec::new();
+    pub fn on_read(&mut self, read: u64, data: Result<Bytes, Error>) -> Steps<T> {
+        let mut steps = Steps::new();
         let Some((order, edge)) = self.reads.remove(&read) else { return steps };
         let Some(request) = self.requests.get_mut(&order) else { return steps };
         let Phase::Reading { missing, head, tail, .. } = &mut request.phase else {
@@ -230,13 +238,22 @@ impl<T> Admission<T> {
         steps
     }
 
+    /// The entry of this request is committed with this outcome, and not applied here yet. Its tickets are completed; later
+    /// requests that need its blocks go on waiting for [`Admission::on_applied`].
+    pub fn on_decided(&mut self, request: u64, outcome: &Outcome) -> Steps<T> {
+        let Some(Request { ticket, repeats, phase, .. }) = self.requests.get_mut(&request) else { return Steps::new() };
+        assert!(matches!(phase, Phase::Proposed), "request {request} was not proposed");
+        let result = result_of(outcome);
+        ticket.take().into_iter().chain(repeats.drain(..)).map(|ticket| Step::Complete { ticket, result }).collect()
+    }
+
     /// The entry of this request was applied here; the number of an unknown request is ignored.
-    pub fn on_applied(&mut self, request: u64, outcome: &Outcome) -> Vec<Step<T>> {
+    pub fn on_applied(&mut self, request: u64, outcome: &Outcome) -> Steps<T> {
         self.complete_proposal(request, || result_of(outcome))
     }
 
     /// The entry of this request did not enter the log, and this replica still leads.
-    pub fn on_refused(&mut self, request: u64, error: Error) -> Vec<Step<T>> {
+    pub fn on_refused(&mut self, request: u64, error: Error) -> Steps<T> {
         self.complete_proposal(request, || Err(error))
     }
 
@@ -256,14 +273,18 @@ impl<T> Admission<T> {
         {
             return 0;
         }
+        let are_all_proposed = self.waiting.is_empty() && self.reads.is_empty();
+        if are_all_proposed && !edges {
+            return 0;
+        }
         let blocks_it = |request: &&Request<T>| {
             request.blocks.overlaps(blocks) && (edges || !matches!(request.phase, Phase::Proposed))
         };
         self.requests.values().filter(blocks_it).count()
     }
 
-    fn complete_proposal(&mut self, order: Order, result: impl FnOnce() -> Result<(), Error>) -> Vec<Step<T>> {
-        let mut steps = Vec::new();
+    fn complete_proposal(&mut self, order: Order, result: impl FnOnce() -> Result<(), Error>) -> Steps<T> {
+        let mut steps = Steps::new();
         if let Some(request) = self.requests.get(&order) {
             assert!(matches!(request.phase, Phase::Proposed), "request {order} was not proposed");
             self.finish(order, result(), &mut steps);
@@ -273,7 +294,7 @@ impl<T> Admission<T> {
 
     /// Takes the next step for the first request, then for those in `ready` and those that become ready by it, in the
     /// order of admission.
-    fn start(&mut self, first: Order, mut ready: BTreeSet<Order>, steps: &mut Vec<Step<T>>) {
+    fn start(&mut self, first: Order, mut ready: BTreeSet<Order>, steps: &mut Steps<T>) {
         let mut next = Some(first);
         while let Some(order) = next {
             self.advance(order, &mut ready, steps);
@@ -282,7 +303,7 @@ impl<T> Admission<T> {
     }
 
     /// Reads the edge blocks of a request that nothing blocks any more, or proposes it.
-    fn advance(&mut self, order: Order, ready: &mut BTreeSet<Order>, steps: &mut Vec<Step<T>>) {
+    fn advance(&mut self, order: Order, ready: &mut BTreeSet<Order>, steps: &mut Steps<T>) {
         let request = self.requests.get_mut(&order).expect("only requests get ready");
         let (stamp, blocks) = (request.stamp, request.blocks);
         let (change, head, tail) = match std::mem::replace(&mut request.phase, Phase::Proposed) {
@@ -298,11 +319,11 @@ impl<T> Admission<T> {
         };
         self.waiting_bytes -= change.data_bytes();
         let (command, payload) = change.into_entry(stamp, blocks, head, tail);
-        steps.push(Step::Propose { request: order, header: command.encode(), payload });
+        steps.push(Step::Propose { request: order, header: command.encode_in(&mut self.headers), payload });
         self.release(order, blocks, Released::Proposed, ready);
     }
 
-    fn read_edges(&mut self, order: Order, blocks: BlockRange, edge: Edge, change: Change, steps: &mut Vec<Step<T>>) {
+    fn read_edges(&mut self, order: Order, blocks: BlockRange, edge: Edge, change: Change, steps: &mut Steps<T>) {
         let mut read = |edge: Edge, first_block: u64, count: u32| {
             let read = self.next_read;
             self.next_read += 1;
@@ -334,13 +355,13 @@ impl<T> Admission<T> {
     }
 
     /// Completes a request that was not proposed with an error.
-    fn fail(&mut self, order: Order, error: Error, steps: &mut Vec<Step<T>>) {
+    fn fail(&mut self, order: Order, error: Error, steps: &mut Steps<T>) {
         self.reads.retain(|_, (reader, _)| *reader != order);
         self.finish(order, Err(error), steps);
     }
 
     /// Completes every ticket of the request, removes it, and starts the requests that waited for it.
-    fn finish(&mut self, order: Order, result: Result<(), Error>, steps: &mut Vec<Step<T>>) {
+    fn finish(&mut self, order: Order, result: Result<(), Error>, steps: &mut Steps<T>) {
         let request = self.requests.remove(&order).expect("the caller has found the request");
         let Request { stamp, blocks, ticket, repeats, phase } = request;
         self.by_stamp.remove(&key(&stamp));
@@ -519,7 +540,7 @@ mod tests {
         admission.retain_tickets(|ticket| *ticket == "kept");
         assert_eq!(admission.len(), 1);
         let steps = admission.on_applied(0, &Outcome::Done);
-        assert_eq!(steps, [Step::Complete { ticket: "kept", result: Ok(()) }]);
+        assert_eq!(steps[..], [Step::Complete { ticket: "kept", result: Ok(()) }]);
         assert!(admission.is_empty());
     }
 
@@ -533,6 +554,6 @@ mod tests {
             panic!("{first:?} {second:?}")
         };
         assert_ne!(first, second);
-        assert_eq!(admission.on_read(*first, Ok(Bytes::from(vec![0; BLOCK]))), []);
+        assert_eq!(admission.on_read(*first, Ok(Bytes::from(vec![0; BLOCK])))[..], []);
     }
 }

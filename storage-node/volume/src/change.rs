@@ -1,7 +1,5 @@
 //! A mutation as its client requested it, and its conversion to an entry of whole physical blocks.
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 use holdfast_types::block::Operation;
 use holdfast_wire_protocol::session::Stamp;
@@ -133,6 +131,6 @@ fn merge(count: u64, head: Option<Bytes>, tail: Option<Bytes>, skip: usize, data
 }
 
 fn write(stamp: Stamp, first_block: u64, payload: &Bytes) -> Command {
-    let checksums: Arc<[u32]> = payload.chunks(BLOCK).map(holdfast_types::block::checksum).collect();
+    let checksums = payload.chunks(BLOCK).map(holdfast_types::block::checksum).collect();
     Command::Write { stamp, first_block, checksums }
 }

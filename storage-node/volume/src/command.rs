@@ -3,12 +3,12 @@
 //! A command is the header of a log entry; the data of a write is stored beside it as the entry's payload. Drawings and
 //! field tables: `docs/internals/formats/volume-log.md`. Golden files contain encoded entries and must never change.
 
-use std::sync::Arc;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_types::block::{REQUEST_BYTES_MAX, ZEROES_BYTES_MAX};
+use holdfast_types::change::Checksums;
 use holdfast_types::fields::{FieldError, Reader, put_text};
 use holdfast_types::id::SnapshotId;
+use holdfast_types::memory::Arena;
 use holdfast_wire_protocol::session::{Epoch, Formatted, Instance, Session, Stamp};
 
 use crate::name::Name;
@@ -41,7 +41,7 @@ pub enum Command {
         stamp: Stamp,
         first_block: u64,
         /// The `holdfast_types::block::checksum` of each block of the payload.
-        checksums: Arc<[u32]>,
+        checksums: Checksums,
     },
     /// Zeroes `[first_block, first_block + count)`, 1 to [`ZERO_BLOCKS_MAX`] blocks. It also writes at most one block
     /// on each side: a block that the request covers only in part, with its remaining data. All of this is one entry,
@@ -187,7 +187,12 @@ impl Command {
 
     /// If a count is out of its stated bounds: the log must not contain an entry that no replica can apply.
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(64);
+        self.encode_in(&mut Arena::default())
+    }
+
+    /// As [`Command::encode`], in memory of the arena.
+    pub fn encode_in(&self, arena: &mut Arena) -> Bytes {
+        let mut out = arena.take(64 + 4 * (self.payload_bytes() / BLOCK));
         match self {
             Command::Write { stamp, first_block, checksums } => {
                 let count = u32::try_from(checksums.len()).unwrap_or(u32::MAX);
@@ -275,8 +280,8 @@ impl Command {
                 if !(1..=WRITE_BLOCKS_MAX).contains(&count) || first_block.checked_add(u64::from(count)).is_none() {
                     return Err(DecodeError::Invalid { field: "blocks of a write" });
                 }
-                let checksums =
-                    (0..count).map(|_| reader.u32("checksum")).collect::<Result<Arc<[u32]>, FieldError>>()?;
+                let fields = reader.bytes("checksums", 4 * count as usize)?.as_chunks().0;
+                let checksums = fields.iter().map(|field| u32::from_le_bytes(*field)).collect();
                 Command::Write { stamp, first_block, checksums }
             }
             kind::ZERO => read_zero(&mut reader)?,

@@ -17,7 +17,7 @@ pub mod range;
 pub mod volume;
 pub mod window;
 
-pub use admission::{Admission, AdmitError, Step};
+pub use admission::{Admission, AdmitError, Step, Steps};
 pub use command::{Command, DecodeError};
 pub use name::Name;
 pub use range::ReadRange;

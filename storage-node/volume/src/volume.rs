@@ -18,12 +18,10 @@
 pub mod attachments;
 mod state;
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use holdfast_testkit_planted::Bug;
 use holdfast_types::block::Geometry;
-use holdfast_types::change::Mutation;
+use holdfast_types::change::{Checksums, Mutation, Mutations};
 use holdfast_types::id::{SnapshotId, VolumeId};
 use holdfast_wire_protocol::session::{Epoch, Formatted, Instance, Session, Stamp};
 
@@ -152,7 +150,7 @@ pub enum Outcome {
 pub struct Applied {
     pub outcome: Outcome,
     /// The changes of blocks: disjoint and in rising order; empty unless the outcome is [`Outcome::Done`].
-    pub mutations: Vec<Mutation>,
+    pub mutations: Mutations,
     /// The change of the snapshots; only without mutations.
     pub keeping: Option<Keeping>,
 }
@@ -245,7 +243,7 @@ impl Volume {
             return Err(DecodeError::PayloadLength { expected, actual });
         }
         self.applied = index;
-        let mut mutations = Vec::new();
+        let mut mutations = Mutations::new();
         let mut keeping = None;
         let outcome = match command {
             Command::Write { stamp, first_block, checksums } => {
@@ -262,7 +260,7 @@ impl Volume {
                     let edge = |first_block, at: usize, checksum| Mutation::Write {
                         first_block,
                         data: payload.slice(at..at + BLOCK),
-                        checksums: Arc::from([checksum]),
+                        checksums: Checksums::from_elem(checksum, 1),
                     };
                     mutations.extend(head.map(|checksum| edge(first_block - 1, 0, checksum)));
                     mutations.push(Mutation::Zero { first_block, count, discard });

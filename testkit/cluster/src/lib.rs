@@ -3,9 +3,11 @@
 //! It is used only through the command line and the files of its directory, so it runs released programs too.
 
 mod cluster;
+mod counter;
 mod process;
 mod wait;
 
 pub use cluster::Cluster;
+pub use counter::{Counter, Counts};
 pub use process::{Process, processes_naming, signal};
 pub use wait::{WAIT_TIMEOUT, wait_for};

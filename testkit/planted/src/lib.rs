@@ -174,6 +174,8 @@ bugs! {
     ForgetfulLeaderKeepsEntries,
     /// A leader serves a client that has seen more of the leader's own term than the leader has applied.
     LeaderBehindClientServes,
+    /// A write that the followers have committed before the leader is answered as done, whether or not it is fenced.
+    AnsweredBeforeFence,
     /// Disks that share no group with this one take all the space for remembered disks.
     StrangersFillMemory,
     /// An operation that never completes goes unnoticed while other operations of the disk complete.
@@ -184,6 +186,8 @@ bugs! {
     SuccessorAskedOnce,
     /// A node starts every read that a client asks for, and closes the connection if the replies do not fit into its queue.
     RepliesUnlimited,
+    /// A slot of shared memory counts as free while the receiver still uses the payload in it.
+    SharedSlotFreedEarly,
     /// A node does not forget a connection that it has closed itself.
     ClosedConnectionKept,
     /// The boot epoch of a new disk may be below that of the disk that it replaces.

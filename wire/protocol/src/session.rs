@@ -12,6 +12,7 @@ use bytes::Bytes;
 use holdfast_types::block::{Error, Geometry, Limits, Operation};
 use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_types::log::{Position, Term};
+use holdfast_types::memory::Arena;
 
 use crate::wire::Encoded;
 
@@ -151,9 +152,9 @@ impl Request {
     }
 
     /// Encodes as much of the request as a node of this version reads; `None` if it has no such request.
-    pub fn encode_for(&self, version: u16) -> Option<Encoded> {
+    pub fn encode_for(&self, version: u16, arena: &mut Arena) -> Option<Encoded> {
         match *self {
-            _ if version >= self.first_version() => Some(self.encode()),
+            _ if version >= self.first_version() => Some(self.encode_in(arena)),
             Request::Detach { volume, epoch, .. } => Some(Request::Detach { volume, epoch, session: None }.encode()),
             _ => None,
         }

@@ -23,6 +23,7 @@ pub(crate) const KIND_HELLO: u16 = 0x0001;
 pub(crate) const KIND_CLOSE: u16 = 0x0002;
 pub(crate) const KIND_PROBE: u16 = 0x0003;
 pub(crate) const KIND_SHARED: u16 = 0x0004;
+pub(crate) const KIND_RING: u16 = 0x0005;
 
 const MAGIC: [u8; 2] = *b"HF";
 const FRAME_VERSION: u8 = 1;
@@ -43,7 +44,7 @@ impl Class {
     /// Most urgent first.
     pub(crate) const ALL: [Class; 3] = [Class::Control, Class::Data, Class::Bulk];
 
-    pub(crate) fn index(self) -> usize {
+    pub(crate) const fn index(self) -> usize {
         match self {
             Class::Control => 0,
             Class::Data => 1,
@@ -127,15 +128,10 @@ impl Header {
         }
     }
 
-    pub fn encode(&self) -> [u8; HEADER_BYTES] {
-        let mut bytes = [0; HEADER_BYTES];
-        bytes[0..2].copy_from_slice(&MAGIC);
-        bytes[2] = FRAME_VERSION;
-        bytes[3] = self.class.index() as u8;
-        bytes[4..6].copy_from_slice(&self.kind.to_le_bytes());
-        bytes[8..12].copy_from_slice(&self.meta_length.to_le_bytes());
-        bytes[12..16].copy_from_slice(&self.payload_length.to_le_bytes());
-        bytes
+    pub const fn encode(&self) -> [u8; HEADER_BYTES] {
+        let ([m0, m1], [k0, k1]) = (MAGIC, self.kind.to_le_bytes());
+        let ([l0, l1, l2, l3], [p0, p1, p2, p3]) = (self.meta_length.to_le_bytes(), self.payload_length.to_le_bytes());
+        [m0, m1, FRAME_VERSION, self.class.index() as u8, k0, k1, 0, 0, l0, l1, l2, l3, p0, p1, p2, p3]
     }
 
     pub fn decode(bytes: &[u8; HEADER_BYTES], limits: Limits) -> Result<Header, FrameError> {

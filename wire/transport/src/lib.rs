@@ -3,7 +3,8 @@
 //! The owner has a thread and a `mio::Poll`. [`Transport`] registers its sockets there; the owner passes it events, the
 //! time, and frames to send. The transport never blocks, sleeps, starts a thread or reads a clock (only the validity of
 //! certificates is checked against the system's wall clock, inside rustls). Names are resolved beside it, by
-//! [`resolver`], on threads, and the owner waits beside it, with a [`Waiter`].
+//! [`resolver`], on threads, and the owner waits beside it, with a [`Waiter`]. An owner that has an io_uring can let the
+//! sockets use it too.
 //! The meaning of frames, heartbeats, reconnecting and permissions belong to the layers
 //! above. The bytes are drawn in `docs/internals/protocols/transport.md`.
 //!
@@ -28,6 +29,7 @@ mod outbox;
 mod outgoing;
 pub mod pki;
 pub mod resolver;
+mod ring;
 mod socket;
 mod tls;
 mod transport;
@@ -38,7 +40,7 @@ pub use close::{CertificateRefusal, CloseReason, Refusal};
 pub use frame::{Class, Frame, FrameError, HEADER_BYTES, KIND_MIN, META_BYTES_MAX, PAYLOAD_BYTES_MAX};
 pub use identity::{Bearer, HOLDER_BYTES_MAX, ParseIdentityError, PeerIdentity, PeerRole};
 pub use listen::listen;
-pub use memory::{SHARED_MEMORY_FROM, SharedPayloads};
+pub use memory::{RINGS_FROM, SHARED_MEMORY_FROM, SharedPayloads};
 pub use outbox::QueueBytes;
 pub use tls::TlsConfigs;
 pub use transport::{

@@ -12,17 +12,22 @@ use std::time::SystemTime;
 use holdfast_types::id::ClusterId;
 
 use crate::close::{CODE_GOODBYE, CloseReason};
-use crate::frame::{Class, Frame, FrameError, KIND_CLOSE, KIND_HELLO, KIND_MIN, KIND_PROBE, KIND_SHARED, Limits};
+use crate::frame::{
+    Class, Frame, FrameError, KIND_CLOSE, KIND_HELLO, KIND_MIN, KIND_PROBE, KIND_RING, KIND_SHARED, Limits,
+};
 use crate::hello::{Demands, Hello, close_code, close_frame, probe_frame};
 use crate::identity::Bearer;
 use crate::inbox::Inbox;
-use crate::memory::{Region, SHARED_MEMORY_FROM, SharedPayloads};
+use crate::memory::{RINGS_FROM, Region, SHARED_MEMORY_FROM, SharedPayloads};
 use crate::outbox::{Full, Outbox, QueueBytes};
 use crate::outgoing::Outgoing;
+use crate::ring::Rings;
 use crate::tls::{RECORD_BYTES, TlsSession};
 
 /// Most input that is kept because its record or handshake message is incomplete. The longest of either has 64 KiB.
 const LEFTOVER_BYTES_MAX: usize = 80 << 10;
+/// Pieces of frames that are written at a time.
+pub(crate) const SLICES: usize = 64;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LinkEvent {
@@ -66,6 +71,8 @@ pub(crate) struct Link {
     /// For the long payloads of this end, and for those of the peer.
     own_region: Option<Region>,
     peer_region: Option<Region>,
+    /// Once both regions are mapped, if they have rings.
+    pub rings: Option<Rings>,
     /// The descriptor of `own_region`, until the socket has taken it with the next bytes.
     pub descriptor: Option<OwnedFd>,
     /// Nothing more is sent: TLS was closed, or the peer cannot be notified.
@@ -90,6 +97,7 @@ impl Link {
             shares: None,
             own_region: None,
             peer_region: None,
+            rings: None,
             descriptor: None,
             stage: Stage::Handshake,
             hello,
@@ -157,6 +165,11 @@ impl Link {
         self.leftover.len()
     }
 
+    /// What [`Link::begin_read`] copies.
+    pub fn leftover(&self) -> &[u8] {
+        &self.leftover
+    }
+
     /// Processes all input that `begin_read` and the socket put into `input`.
     pub fn on_bytes(
         &mut self,
@@ -165,7 +178,7 @@ impl Link {
         on_event: &mut dyn FnMut(LinkEvent),
     ) -> Result<(), CloseReason> {
         self.leftover.clear();
-        if self.stage == Stage::Finishing {
+        if self.stage == Stage::Finishing || self.reads_ring() {
             return Ok(());
         }
         let mut ended = false;
@@ -201,12 +214,39 @@ impl Link {
     /// While a long payload arrives without TLS: the memory into which its next bytes can be read directly. Then call
     /// [`Link::on_payload`].
     pub fn payload(&mut self) -> Option<&mut Vec<u8>> {
-        if self.is_plain() && self.stage == Stage::Open { self.inbox.long() } else { None }
+        if self.is_plain() && self.stage == Stage::Open && !self.reads_ring() { self.inbox.long() } else { None }
     }
 
     pub fn on_payload(&mut self, on_event: &mut dyn FnMut(LinkEvent)) -> Result<(), CloseReason> {
         self.inbox.on_long_read();
         self.process_frames(on_event)
+    }
+
+    /// Whether the socket carries only wake-ups to this end.
+    pub fn reads_ring(&self) -> bool {
+        self.rings.as_ref().is_some_and(Rings::carries_input)
+    }
+
+    /// Whether the socket carries only wake-ups from this end.
+    pub fn writes_ring(&self) -> bool {
+        self.rings.as_ref().is_some_and(Rings::carries_output)
+    }
+
+    /// Processes what the peer has written to its ring. Returns whether there was anything.
+    pub fn read_ring(&mut self, on_event: &mut dyn FnMut(LinkEvent)) -> Result<bool, CloseReason> {
+        let Some(rings) = self.rings.as_mut().filter(|rings| rings.carries_input()) else { return Ok(false) };
+        if self.stage == Stage::Finishing {
+            return Ok(rings.read(|_| ())?);
+        }
+        let had_input = rings.read(|bytes| self.inbox.extend(bytes))?;
+        self.process_frames(on_event)?;
+        Ok(had_input)
+    }
+
+    fn maybe_open_rings(&mut self) {
+        if let (None, Some(own), Some(peer)) = (&self.rings, &self.own_region, &self.peer_region) {
+            self.rings = Rings::new(own, peer);
+        }
     }
 
     fn process_frames(&mut self, on_event: &mut dyn FnMut(LinkEvent)) -> Result<(), CloseReason> {
@@ -256,7 +296,7 @@ impl Link {
                     self.outbox.push(Class::Control, probe_frame()).expect("a queue with one hello has space");
                 }
                 if self.shares.is_some() && version >= SHARED_MEMORY_FROM {
-                    (self.own_region, self.descriptor) = Region::create().ok().unzip();
+                    (self.own_region, self.descriptor) = Region::create(version >= RINGS_FROM).ok().unzip();
                 }
                 let Hello { bearer, boot, cluster, .. } = theirs;
                 on_event(LinkEvent::Connected(Peer { bearer, version, boot, cluster }));
@@ -269,6 +309,13 @@ impl Link {
             (Stage::Open, KIND_SHARED) => {
                 let (region, how) = self.peer_region.as_ref().zip(self.shares).ok_or(FrameError::Malformed)?;
                 on_event(LinkEvent::Frame(region.take(frame, how)?));
+                Ok(())
+            }
+            (Stage::Open, KIND_RING) if !self.reads_ring() => {
+                self.maybe_open_rings();
+                self.rings.as_mut().ok_or(FrameError::Malformed)?.on_last_frame();
+                // What has followed on the socket are wake-ups.
+                self.inbox = Inbox::new(Limits::OPEN);
                 Ok(())
             }
             (Stage::Open, KIND_MIN..) => {
@@ -325,22 +372,52 @@ impl Link {
 
     /// Whether [`Link::fill`], or [`Link::slices`], has something to write.
     pub fn has_output(&self) -> bool {
-        !self.broken && (!self.outbox.is_empty() || (self.stage == Stage::Finishing && !self.ended))
+        let owes_wake_up = self.rings.as_ref().is_some_and(Rings::owes_wake_up);
+        !self.broken && (!self.outbox.is_empty() || owes_wake_up || (self.stage == Stage::Finishing && !self.ended))
     }
 
     /// Without TLS: fills `slices` with the next bytes to write, without a copy; returns the number of slices.
     pub fn slices<'a>(&'a mut self, slices: &mut [IoSlice<'a>]) -> usize {
-        self.outbox.slices(slices)
+        self.maybe_open_rings();
+        match self.rings.as_mut().and_then(|rings| rings.last_frame(self.outbox.is_between_frames())) {
+            Some(last_frame) => {
+                slices[0] = IoSlice::new(last_frame);
+                1
+            }
+            None => self.outbox.slices(slices),
+        }
     }
 
     /// The first `count` bytes of [`Link::slices`] were written.
     pub fn on_written(&mut self, count: usize) {
-        self.outbox.advance(count);
+        if !self.rings.as_mut().is_some_and(|rings| rings.on_socket_written(count)) {
+            self.outbox.advance(count);
+        }
         self.ended |= self.stage == Stage::Finishing && self.outbox.is_empty();
     }
 
-    /// With TLS: moves queued frames to `out` while it has space; many small ones share a record.
+    /// Moves queued frames to the ring while it has space, and adds a wake-up to `out` if the peer has asked for one.
+    fn fill_ring(&mut self, out: &mut Outgoing) -> Result<(), CloseReason> {
+        let Some(rings) = self.rings.as_mut().filter(|rings| rings.carries_output()) else { return Ok(()) };
+        while !self.outbox.is_empty() {
+            let mut slices = [IoSlice::new(&[]); SLICES];
+            let filled = self.outbox.slices(&mut slices);
+            match rings.write(&slices[..filled])? {
+                0 => break,
+                count => self.outbox.advance(count),
+            }
+        }
+        if rings.take_wake_up() {
+            out.spare(1)[0] = 0;
+            out.filled(1);
+        }
+        self.ended |= self.stage == Stage::Finishing && self.outbox.is_empty();
+        Ok(())
+    }
+
+    /// With TLS: moves queued frames to `out` while it has space; many small ones share a record. With a ring: moves them there.
     pub fn fill(&mut self, out: &mut Outgoing) -> Result<(), CloseReason> {
+        self.fill_ring(out)?;
         let Some(tls) = self.tls.as_mut().filter(|tls| !self.broken && !tls.is_handshaking()) else { return Ok(()) };
         fill_encrypted(tls, &mut self.outbox, &mut self.leftover, out)?;
         if self.stage == Stage::Finishing && !self.ended && self.outbox.is_empty() {

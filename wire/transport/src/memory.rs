@@ -1,8 +1,10 @@
-//! Long payloads between two processes of one host pass through shared memory; the socket carries their place.
+//! Long payloads between two processes of one host pass through shared memory; a frame carries their place.
 //!
 //! Each end has a region for what it sends, and passes its descriptor with its first bytes after the greeting. The
 //! region begins with one byte for each slot, which the sender sets and the receiver clears, and one that the receiver
-//! sets once it has mapped the region. Nothing waits for either: without a free slot, a payload takes the socket.
+//! sets once it has mapped the region. Nothing waits for either: without a free slot, a payload stays in its frame.
+//!
+//! A region may end with a ring for all frames. Its positions and flags are in the first page too; see [`crate::ring`].
 
 #![allow(unsafe_code, reason = "memory that another process has mapped too is reached only through pointers")]
 
@@ -10,9 +12,10 @@ use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use holdfast_testkit_planted::Bug;
 use memmap2::{MmapOptions, MmapRaw};
 use rustix::fs::{MemfdFlags, SealFlags};
 
@@ -21,14 +24,24 @@ use crate::inbox::aligned_buffer;
 
 /// Peers of this protocol version and later share memory.
 pub const SHARED_MEMORY_FROM: u16 = 6;
+/// From this version on, their regions have a ring.
+pub const RINGS_FROM: u16 = 8;
 
 const SLOTS: usize = 16;
 /// The longest request to a volume.
 const SLOT_BYTES: usize = 1 << 20;
-/// The socket carries a shorter payload together with others, at the same cost.
+/// A shorter payload travels together with others, at the same cost.
 const PAYLOAD_BYTES_MIN: usize = 32 << 10;
 const FLAGS_BYTES: usize = 4096;
 const REGION_BYTES: usize = FLAGS_BYTES + SLOTS * SLOT_BYTES;
+/// Space for the frames of 60 requests of 4 KiB. A power of two, so that a position may wrap around.
+pub(crate) const RING_BYTES: usize = 256 << 10;
+const _: () = assert!(RING_BYTES.is_power_of_two());
+/// The offsets of the ring's words, each in a cache line of its own.
+const WRITTEN: usize = 128;
+const READ: usize = 256;
+const READER_SLEEPS: usize = 384;
+const WRITER_WAITS: usize = 512;
 /// The number of the flag that follows those of the slots.
 const MAPPED: usize = SLOTS;
 /// Kind, slot and length, before the frame's own meta.
@@ -43,7 +56,7 @@ pub enum SharedPayloads {
     Borrowed,
 }
 
-/// A mapping of [`REGION_BYTES`], of a file that cannot shrink.
+/// A mapping of [`REGION_BYTES`], with or without [`RING_BYTES`] more, of a file that cannot shrink.
 #[derive(Clone)]
 pub(crate) struct Region(Arc<MmapRaw>);
 
@@ -56,10 +69,10 @@ struct Occupied {
 
 impl Region {
     /// Returns the region and the descriptor for the peer. A page takes memory only once it is used.
-    pub fn create() -> io::Result<(Region, OwnedFd)> {
+    pub fn create(has_ring: bool) -> io::Result<(Region, OwnedFd)> {
         let file =
             File::from(rustix::fs::memfd_create("holdfast-payloads", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
-        file.set_len(REGION_BYTES as u64)?;
+        file.set_len((REGION_BYTES + if has_ring { RING_BYTES } else { 0 }) as u64)?;
         rustix::fs::fcntl_add_seals(&file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
         Ok((Region::map(&file)?, file.into()))
     }
@@ -74,10 +87,67 @@ impl Region {
     fn map(file: &File) -> io::Result<Region> {
         // An access beyond the end of the file would end this process.
         let is_sealed = rustix::fs::fcntl_get_seals(file)?.contains(SealFlags::SHRINK);
-        if !is_sealed || file.metadata()?.len() != REGION_BYTES as u64 {
+        let length = usize::try_from(file.metadata()?.len()).unwrap_or(0);
+        if !is_sealed || ![REGION_BYTES, REGION_BYTES + RING_BYTES].contains(&length) {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        Ok(Region(Arc::new(MmapOptions::new().len(REGION_BYTES).map_raw(file)?)))
+        Ok(Region(Arc::new(MmapOptions::new().len(length).map_raw(file)?)))
+    }
+
+    /// Whether the receiver has mapped the region.
+    pub fn is_mapped(&self) -> bool {
+        self.flag(MAPPED).load(Ordering::Acquire) != 0
+    }
+
+    pub fn has_ring(&self) -> bool {
+        self.0.len() > REGION_BYTES
+    }
+
+    /// The bytes that the sender has written to the ring so far.
+    pub fn written(&self) -> &AtomicU32 {
+        self.word(WRITTEN)
+    }
+
+    /// The bytes that the receiver has read from it.
+    pub fn read(&self) -> &AtomicU32 {
+        self.word(READ)
+    }
+
+    pub fn reader_sleeps(&self) -> &AtomicU32 {
+        self.word(READER_SLEEPS)
+    }
+
+    pub fn writer_waits(&self) -> &AtomicU32 {
+        self.word(WRITER_WAITS)
+    }
+
+    pub fn write_ring(&self, position: u32, bytes: &[u8]) {
+        let [(first, count), (second, rest)] = self.ring_parts(position, bytes.len());
+        // SAFETY: both parts are in the mapping, and `bytes` are not a part of this region, which this process only writes.
+        unsafe {
+            std::ptr::copy_nonoverlapping(bytes.as_ptr(), first, count);
+            std::ptr::copy_nonoverlapping(bytes[count..].as_ptr(), second, rest);
+        }
+    }
+
+    pub fn read_ring(&self, position: u32, count: usize) -> [&[u8]; 2] {
+        // SAFETY: both parts are in the mapping, which `self` keeps. The peer leaves them alone until they count as read; one
+        // that does not can only change their values.
+        self.ring_parts(position, count).map(|(start, count)| unsafe { std::slice::from_raw_parts(start, count) })
+    }
+
+    /// The bytes from this position on: those before the end of the ring, and those that continue at its start.
+    fn ring_parts(&self, position: u32, count: usize) -> [(*mut u8, usize); 2] {
+        assert!(self.has_ring() && count <= RING_BYTES);
+        let (start, offset) = (self.0.as_mut_ptr().wrapping_add(REGION_BYTES), position as usize % RING_BYTES);
+        let before_end = count.min(RING_BYTES - offset);
+        [(start.wrapping_add(offset), before_end), (start, count - before_end)]
+    }
+
+    fn word(&self, offset: usize) -> &AtomicU32 {
+        assert!(offset > MAPPED && offset < FLAGS_BYTES && offset.is_multiple_of(4));
+        // SAFETY: the word is aligned and in the mapping, which lives as long as `self`, and is only accessed atomically.
+        unsafe { AtomicU32::from_ptr(self.0.as_mut_ptr().add(offset).cast()) }
     }
 
     /// Copies the payload to a free slot, and passes the frame that names it to `send`. `None`: the frame has to be sent
@@ -86,7 +156,7 @@ impl Region {
         let length = frame.payload.len();
         let fits =
             (PAYLOAD_BYTES_MIN..=SLOT_BYTES).contains(&length) && PLACE_BYTES + frame.meta.len() <= META_BYTES_MAX;
-        if !fits || self.flag(MAPPED).load(Ordering::Acquire) == 0 {
+        if !fits || !self.is_mapped() {
             return None;
         }
         // The lowest one is the most likely to be in the processor's cache.
@@ -117,6 +187,9 @@ impl Region {
             return Err(FrameError::Malformed);
         }
         let occupied = Occupied { region: self.clone(), slot, length };
+        if holdfast_testkit_planted::is(Bug::SharedSlotFreedEarly) {
+            self.flag(slot).store(0, Ordering::Release);
+        }
         let payload = match how {
             SharedPayloads::Borrowed => Bytes::from_owner(occupied),
             SharedPayloads::Copied => {
@@ -171,7 +244,7 @@ mod tests {
 
     #[test]
     fn a_slot_is_used_again_only_when_its_payload_is_dropped() {
-        let (sender, descriptor) = Region::create().unwrap();
+        let (sender, descriptor) = Region::create(true).unwrap();
         assert_eq!(put(&sender, 0), None, "the receiver may fail to map it");
         let receiver = Region::open(descriptor).unwrap();
         assert_eq!(sender.put(&frame(0), |_| Err(())), Some(Err(())), "a full queue takes no slot");
@@ -185,9 +258,18 @@ mod tests {
         assert!(copied == frame(99) && (copied.payload.as_ptr() as usize).is_multiple_of(4096));
     }
 
+    #[cfg(debug_assertions)]
+    #[test]
+    fn a_planted_early_use_of_a_slot_is_found() {
+        holdfast_testkit_planted::must_find(
+            Bug::SharedSlotFreedEarly,
+            a_slot_is_used_again_only_when_its_payload_is_dropped,
+        );
+    }
+
     #[test]
     fn a_place_outside_of_a_used_slot_is_refused() {
-        let (sender, descriptor) = Region::create().unwrap();
+        let (sender, descriptor) = Region::create(true).unwrap();
         let receiver = Region::open(descriptor).unwrap();
         let good = put(&sender, 1).unwrap();
         assert_eq!(&good.meta[..], b"\x00\x01\x00\x00\x00\x80\x00\x00meta");

@@ -80,6 +80,11 @@ impl Outbox {
         self.begun.is_empty() && self.last.is_none() && self.queues.iter().all(|queue| queue.frames.is_empty())
     }
 
+    /// Whether no frame is partly written.
+    pub fn is_between_frames(&self) -> bool {
+        self.begun.front().is_none_or(|begun| begun.taken == 0)
+    }
+
     pub fn push(&mut self, class: Class, frame: Frame) -> Result<(), Full> {
         let queue = &mut self.queues[class.index()];
         let bytes = frame.wire_bytes();

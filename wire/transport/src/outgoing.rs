@@ -45,10 +45,20 @@ impl Outgoing {
             (self.start, self.end) = (0, self.end - self.start);
             let needed = self.end + count;
             if self.bytes.len() < needed {
-                self.bytes.resize(needed.max(OUTGOING_BYTES + OUTGOING_BYTES / 4), 0);
+                self.bytes.resize(needed.max((2 * needed).min(OUTGOING_BYTES + OUTGOING_BYTES / 4)), 0);
             }
         }
         &mut self.bytes[self.end..]
+    }
+
+    /// These bytes, and then those that wait in `later`.
+    pub fn followed_by(mut self, later: Option<Outgoing>) -> Outgoing {
+        if let Some(later) = later {
+            let bytes = later.waiting();
+            self.spare(bytes.len())[..bytes.len()].copy_from_slice(bytes);
+            self.filled(bytes.len());
+        }
+        self
     }
 
     pub fn filled(&mut self, count: usize) {

@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
 use std::net::{Shutdown, SocketAddr};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
 use mio::event::Source;
@@ -94,6 +94,15 @@ pub(crate) enum Stream {
     Unix(UnixStream),
 }
 
+impl AsRawFd for Stream {
+    fn as_raw_fd(&self) -> RawFd {
+        match self {
+            Stream::Tcp(stream) => stream.as_raw_fd(),
+            Stream::Unix(stream) => stream.as_raw_fd(),
+        }
+    }
+}
+
 impl Stream {
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         registry.register(self.source(), token, Interest::READABLE | Interest::WRITABLE)
@@ -105,9 +114,20 @@ impl Stream {
         matches!(self, Stream::Unix(_))
     }
 
-    pub fn watch(&mut self, registry: &Registry, token: Token, writing: bool) -> io::Result<()> {
-        let interest = if writing { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
-        registry.reregister(self.source(), token, interest)
+    /// Changes which events are reported; `None`: not even errors.
+    pub fn watch(
+        &mut self,
+        registry: &Registry,
+        token: Token,
+        from: Option<Interest>,
+        to: Option<Interest>,
+    ) -> io::Result<()> {
+        match (from, to) {
+            _ if from == to => Ok(()),
+            (None, Some(interest)) => registry.register(self.source(), token, interest),
+            (Some(_), Some(interest)) => registry.reregister(self.source(), token, interest),
+            (_, None) => registry.deregister(self.source()),
+        }
     }
 
     pub fn source(&mut self) -> &mut dyn Source {
@@ -200,10 +220,10 @@ impl Stream {
         }
     }
 
-    pub fn shutdown_writing(&self) -> io::Result<()> {
+    pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
         match self {
-            Stream::Tcp(stream) => stream.shutdown(Shutdown::Write),
-            Stream::Unix(stream) => stream.shutdown(Shutdown::Write),
+            Stream::Tcp(stream) => stream.shutdown(how),
+            Stream::Unix(stream) => stream.shutdown(how),
         }
     }
 

@@ -10,8 +10,10 @@
 //! token and nothing else.
 
 mod connection;
+mod operations;
+mod waiting;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -76,6 +78,7 @@ pub struct Options {
     /// earlier versions do not know the frame. `None`: no probes are sent.
     pub probes_from: Option<u16>,
     /// How long payloads of a peer on a Unix socket are received from shared memory. `None`: they take the socket.
+    /// An owner that shares memory waits with [`Transport::sleep`] or a [`Waiter`](crate::Waiter).
     pub shared_payloads: Option<SharedPayloads>,
 }
 
@@ -187,6 +190,8 @@ pub struct Transport {
     tls: TlsConfigs,
     registry: Registry,
     tokens: Range<usize>,
+    /// Before `slots`, so that it is dropped first: its operations name their sockets.
+    shared: Shared,
     /// One per token that was ever used.
     slots: Vec<Slot>,
     free: BTreeSet<usize>,
@@ -198,13 +203,14 @@ pub struct Transport {
     timers: BTreeSet<(Duration, usize)>,
     /// Accepted connections that have not finished the greeting, the oldest first.
     greetings: BTreeSet<(u64, usize)>,
-    /// Slots whose sockets may have more input than one turn reads.
-    unread: BTreeSet<usize>,
+    /// Slots that need a turn without an event, such as those with more input than one turn reads; each at most once.
+    unread: VecDeque<usize>,
     /// For each address, the successive connections on which greetings passed and larger packets did not.
     lost_large: BTreeMap<SocketAddr, u32>,
     /// Connections with frames queued since the last flush.
     unflushed: BTreeSet<usize>,
-    shared: Shared,
+    /// Connections whose input arrives in shared memory.
+    in_rings: BTreeSet<usize>,
 }
 
 impl Transport {
@@ -222,9 +228,10 @@ impl Transport {
             now: Duration::ZERO,
             timers: BTreeSet::new(),
             greetings: BTreeSet::new(),
-            unread: BTreeSet::new(),
+            unread: VecDeque::new(),
             lost_large: BTreeMap::new(),
             unflushed: BTreeSet::new(),
+            in_rings: BTreeSet::new(),
             shared: Shared::new(),
             tokens,
             options,
@@ -238,7 +245,7 @@ impl Transport {
     /// How long the owner may sleep. In the past while there is work: `on_deadline`, and events to `poll`, which every
     /// call may cause, `flush` too.
     pub fn deadline(&self) -> Option<Duration> {
-        if self.unread.is_empty() && self.shared.events.is_empty() {
+        if self.unread.is_empty() && self.shared.events.is_empty() && !self.has_ring_input() {
             self.timers.first().map(|(at, _)| *at)
         } else {
             Some(Duration::ZERO)
@@ -291,7 +298,7 @@ impl Transport {
         self.free.remove(&slot);
         self.slots[slot] = Slot::Listener(listener);
         // A peer that connected before the registration raises no event.
-        self.unread.insert(slot);
+        self.mark_unread(slot);
         Ok(())
     }
 
@@ -402,9 +409,12 @@ impl Transport {
     /// Ends what has timed out, and continues what earlier turns left over.
     pub fn on_deadline(&mut self, now: Duration) {
         self.now = now;
-        for slot in std::mem::take(&mut self.unread) {
+        self.take_ended_operations();
+        for _ in 0..self.unread.len() {
+            let Some(slot) = self.unread.pop_front() else { break };
             self.take_turn(slot, false);
         }
+        self.read_rings();
         while let Some((at, slot)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
             self.timers.remove(&(at, slot));
             match std::mem::replace(&mut self.slots[slot], Slot::Free) {
@@ -420,6 +430,12 @@ impl Transport {
                     }
                 }
             }
+        }
+    }
+
+    fn mark_unread(&mut self, slot: usize) {
+        if !self.unread.contains(&slot) {
+            self.unread.push_back(slot);
         }
     }
 
@@ -440,7 +456,7 @@ impl Transport {
         let mut turns = ACCEPTS_PER_TURN;
         let outcome = loop {
             if turns == 0 {
-                self.unread.insert(slot);
+                self.mark_unread(slot);
                 break Ok(());
             }
             turns -= 1;
@@ -513,7 +529,7 @@ impl Transport {
 
     /// Writes queued frames as far as the sockets accept them: several frames per TLS record and system call.
     pub fn flush(&mut self) {
-        for slot in std::mem::take(&mut self.unflushed) {
+        while let Some(slot) = self.unflushed.pop_first() {
             if let Slot::Connection(connection) = std::mem::replace(&mut self.slots[slot], Slot::Free) {
                 self.drive(slot, connection, Connection::write);
             }
@@ -560,8 +576,11 @@ impl Transport {
         let progress = step(&mut connection, &mut self.shared);
         if std::mem::take(&mut connection.had_input) {
             connection.heard_at = self.now;
+            self.in_rings.extend(connection.link.reads_ring().then_some(slot));
         }
-        match progress.and_then(|progress| connection.watch(&self.registry, token).map(|()| progress)) {
+        match progress
+            .and_then(|progress| connection.watch(&self.registry, token, &mut self.shared, progress).map(|()| progress))
+        {
             Ok(progress) => {
                 if connecting && connection.phase != Phase::Connecting {
                     let at = self.now.saturating_add(self.options.handshake_timeout);
@@ -570,7 +589,7 @@ impl Transport {
                 match progress {
                     Progress::Waits => {}
                     Progress::MoreInput => {
-                        self.unread.insert(slot);
+                        self.mark_unread(slot);
                     }
                     Progress::Finished => return self.release(slot, connection),
                 }
@@ -629,11 +648,15 @@ impl Transport {
     fn release(&mut self, slot: usize, mut connection: Box<Connection>) {
         self.set_timer(slot, &mut connection, None);
         self.greetings.remove(&(connection.id.serial, slot));
-        self.unread.remove(&slot);
+        self.unread.retain(|unread| *unread != slot);
         self.unflushed.remove(&slot);
+        self.in_rings.remove(&slot);
         // Fails only for a socket that was never registered; closing it removes it in any case.
         let _ = self.registry.deregister(connection.stream.source());
         self.shared.reclaim(&mut connection);
+        if let Some(operations) = &mut self.shared.operations {
+            operations.cancel(connection.id, connection.stream);
+        }
         self.slots[slot] = Slot::Free;
         self.free.insert(slot);
     }

@@ -9,6 +9,8 @@ use std::{env, io, thread};
 
 use mio::{Events, Poll};
 
+use crate::transport::Transport;
+
 /// Sets the longest time of polling in microseconds; 0 turns it off.
 const VARIABLE: &str = "HOLDFAST_POLL_MICROSECONDS";
 /// About what a durable write to an SSD takes.
@@ -52,22 +54,42 @@ impl Waiter {
         Waiter { window, last_wait_ended: now, was_short: false, paused_until: now }
     }
 
-    /// As [`Poll::poll`].
-    pub fn wait(&mut self, poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
+    /// As [`Poll::poll`]. It also ends when the transport of this thread has work for which there is no event.
+    pub fn wait(
+        &mut self,
+        poll: &mut Poll,
+        events: &mut Events,
+        mut transport: Option<&mut Transport>,
+        timeout: Option<Duration>,
+    ) -> io::Result<()> {
         let begun = Instant::now();
         let until = begun + self.polls_for(begun).min(timeout.unwrap_or(Duration::MAX));
         let mut now = begun;
+        // What waits in an io_uring is submitted before the processor is given away. A read from memory ends at once.
+        if let Some(transport) = transport.as_mut().filter(|transport| now < until && transport.has_uring())
+            && transport.poll_once(poll, events)?
+        {
+            self.on_waited(begun, Instant::now());
+            return Ok(());
+        }
         while now < until {
             thread::yield_now();
-            poll.poll(events, Some(Duration::ZERO))?;
+            let has_work = match &mut transport {
+                Some(transport) => transport.poll_once(poll, events)?,
+                None => poll.poll(events, Some(Duration::ZERO)).map(|()| !events.is_empty())?,
+            };
             let before = std::mem::replace(&mut now, Instant::now());
             self.on_yielded(before, now);
-            if !events.is_empty() {
+            if has_work {
                 self.on_waited(begun, now);
                 return Ok(());
             }
         }
-        let result = poll.poll(events, timeout.map(|timeout| timeout.saturating_sub(now - begun)));
+        let timeout = timeout.map(|timeout| timeout.saturating_sub(now - begun));
+        let result = match transport {
+            Some(transport) => transport.sleep(poll, events, timeout),
+            None => poll.poll(events, timeout),
+        };
         self.on_waited(begun, Instant::now());
         result
     }

@@ -17,7 +17,7 @@ const TESTKIT: &str = "testkit";
 
 /// Pure crates that may depend on no crates of others but these.
 const CLOSED: [(&str, &[&str]); 5] = [
-    ("types", &["bytes", "serde", "thiserror", "twox-hash"]),
+    ("types", &["bytes", "serde", "smallvec", "thiserror", "twox-hash"]),
     ("testkit/planted", &[]),
     ("testkit/random", &[]),
     ("testkit/oracle", &["bytes", "crc32c", "thiserror"]),

@@ -4,8 +4,6 @@
 //! identifier of this module, because users choose theirs independently of each other. The client has only ciphertext
 //! of an encrypted volume.
 
-use std::collections::BTreeMap;
-
 use bytes::{Bytes, BytesMut};
 use holdfast_attach_client::Client;
 use holdfast_encryption_cipher::{Cipher, VolumeKey};
@@ -13,6 +11,7 @@ use holdfast_types::block::{
     Completion, Error, Geometry, Latencies, Limits, Operation, Request, RequestId, VOLUME_BYTES_MAX,
 };
 use holdfast_types::id::VolumeId;
+use holdfast_types::memory::QueueMap;
 use holdfast_types::time::Timestamp;
 
 use crate::stall::Stall;
@@ -56,7 +55,7 @@ pub(super) struct Totals {
 pub(super) struct Requests {
     /// Every request that was submitted to the client and has not completed, by the identifier that the client knows it
     /// by. Added by [`Requests::submit`], removed by [`Requests::on_completion`].
-    routes: BTreeMap<u64, Route>,
+    routes: QueueMap<u64, Route>,
     /// The identifier submitted last; only rises, so that none is used again.
     route_last: u64,
     /// The volume's rate limits, as the leader last reported them, and the requests that wait for them.

@@ -162,7 +162,8 @@ impl<C: Command> Raft<C> {
             .iter()
             .take_while(|entry| self.log.term_at(entry.position.index) == Some(entry.position.term))
             .count();
-        let fresh = offer.entries.split_off(known);
+        let mut fresh = offer.entries;
+        fresh.drain(..known);
         let Some(first) = fresh.first() else {
             self.matched = self.matched.max(offered_last);
             return Taken::Known;
@@ -176,9 +177,7 @@ impl<C: Command> Raft<C> {
             return Taken::Not;
         }
         self.log.truncate_from(first);
-        for entry in fresh {
-            self.log.append(entry);
-        }
+        self.log.append_all(fresh);
         self.matched = self.matched.max(offered_last);
         Taken::New
     }

@@ -1,12 +1,12 @@
 //! [`AppliedState`]: the replicated state, and how committed entries change it.
 
-use holdfast_storage_node_consensus::{Body, Configuration, Entry};
+use holdfast_storage_node_consensus::{Body, Configuration};
 use holdfast_storage_node_store::group::{Mutation, StoreError};
 use holdfast_storage_node_store::store::Store;
 use holdfast_testkit_planted::Bug;
+use holdfast_types::change::Mutations;
 use holdfast_types::log::{LogIndex, Position};
 
-use crate::codec::LogCommand;
 use crate::replica::{Keeping, Newer, Output, Replica, StateMachine, Stopped};
 
 /// The state as of one position in the log. Changed by each applied entry, replaced when an install finishes.
@@ -29,7 +29,7 @@ pub(super) struct AppliedState<S> {
 /// What an entry changes outside the state machine.
 #[derive(Default)]
 struct Consequences {
-    mutations: Vec<Mutation>,
+    mutations: Mutations,
     keeping: Option<Keeping>,
 }
 
@@ -42,10 +42,9 @@ impl<S: StateMachine> Replica<S> {
         let mut late = None;
         while self.applied.position.index < self.applied.apply_to {
             let index = self.applied.position.index.next();
-            let entry = self.raft.entry(index).expect("a committed entry above the applied one is in the log").clone();
-            let position = entry.position;
+            let position = self.raft.position_at(index).expect("a committed entry above the applied one is in the log");
             assert!(position.term >= self.applied.position.term, "the terms of a log do not fall");
-            let Some(Consequences { mutations, mut keeping }) = self.apply_entry(entry, outputs) else { return };
+            let Some(Consequences { mutations, mut keeping }) = self.apply_entry(index, outputs) else { return };
             if !mutations.is_empty() {
                 store.apply(self.group, index.0, mutations);
             }
@@ -67,8 +66,9 @@ impl<S: StateMachine> Replica<S> {
 
     /// Applies one entry to the state machine or to the configuration. `None` if this build cannot read it: the replica
     /// has stopped before the entry, because skipping it would make its state differ from that of the others.
-    fn apply_entry(&mut self, entry: Entry<LogCommand>, outputs: &mut Vec<Output<S::Outcome>>) -> Option<Consequences> {
-        let command = match entry.body {
+    fn apply_entry(&mut self, index: LogIndex, outputs: &mut Vec<Output<S::Outcome>>) -> Option<Consequences> {
+        let entry = self.raft.entry(index).expect("the caller has found it");
+        let command = match &entry.body {
             Body::Noop => return Some(Consequences::default()),
             Body::Configuration(configuration) => {
                 if configuration.version > self.known_version {
@@ -77,18 +77,17 @@ impl<S: StateMachine> Replica<S> {
                 if configuration.version > self.applied.configuration.version {
                     outputs.push(Output::VersionRaised);
                 }
-                self.applied.configuration = configuration;
+                self.applied.configuration.clone_from(configuration);
                 return Some(Consequences::default());
             }
             Body::Command(command) => command,
         };
         // Only happens if a node is configured to read less than its build can; otherwise it could not determine the
         // version.
-        if S::version(&command) > self.known_version {
-            return self.stop_behind(S::version(&command), outputs);
+        if S::version(command) > self.known_version {
+            return self.stop_behind(S::version(command), outputs);
         }
-        let Position { index, .. } = entry.position;
-        let applied = match self.applied.state_machine.apply(index, &command) {
+        let applied = match self.applied.state_machine.apply(index, command) {
             Ok(applied) => applied,
             Err(error) => {
                 let reason = format!("log entry {} of group {} cannot be applied: {error}", index.0, self.group);

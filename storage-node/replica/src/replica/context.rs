@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use holdfast_storage_node_consensus::Message;
 use holdfast_storage_node_consensus::liveness::pairs::Pairs;
+use holdfast_storage_node_consensus::{Effect, Message};
 use holdfast_storage_node_store::chunk::{Changes, Kept};
 use holdfast_storage_node_store::group::ReadError;
 use holdfast_storage_node_store::store::Store;
 use holdfast_types::id::{NodeId, ReplicaId};
 use holdfast_types::log::{Position, Term};
+use holdfast_types::memory::Arena;
 use holdfast_types::time::Timestamp;
 
 use crate::codec::LogCommand;
@@ -26,6 +27,16 @@ pub struct Context<'a> {
     pub reads: &'a BTreeMap<NodeId, u16>,
     /// Nodes whose disks had no space for more data when they last reported.
     pub full: &'a BTreeSet<NodeId>,
+    pub buffers: &'a mut Buffers,
+}
+
+/// Memory that the replicas of a shard use in turn, so that a write allocates none of it and an idle replica keeps none.
+#[derive(Debug, Default)]
+pub struct Buffers {
+    /// Empty between calls.
+    pub(super) effects: Vec<Effect<LogCommand>>,
+    /// For the headers of log records with a payload.
+    pub(super) headers: Arena,
 }
 
 /// Requests and notifications for the shard.
@@ -36,6 +47,12 @@ pub enum Output<O> {
         message: Message<LogCommand>,
     },
     Applied {
+        position: Position,
+        outcome: O,
+    },
+    /// The entry is committed, and will have this outcome when it is applied. Only a leader reports it, and only if its own
+    /// disk is not among the first of the quorum.
+    Decided {
         position: Position,
         outcome: O,
     },

@@ -74,8 +74,8 @@ impl<S: StateMachine> Replica<S> {
         voters.into_iter().filter_map(|voter| self.node_of(voter)).collect()
     }
 
-    /// Times the voters. A leader answers only what is durable on its own disk and has crossed its own link, so it hands
-    /// over if either is slow.
+    /// Times the voters. Reads wait for the leader's own disk, and every write crosses its own link, so it hands over if
+    /// either is slow.
     pub(super) fn watch_slowness(&mut self, context: &mut Context<'_>) {
         if !self.raft.is_leader() {
             return;

@@ -14,6 +14,7 @@ use holdfast_storage_node_store::store::{SpaceAvailable, Store};
 use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{GroupId, ReplicaId};
 use holdfast_types::log::{LogIndex, Position};
+use holdfast_types::memory::Arena;
 
 use crate::codec::{self, DurableState, LogCommand};
 use crate::replica::{Context, Output, Replica, StateMachine, Stopped};
@@ -156,7 +157,13 @@ impl PersistQueue {
     }
 
     /// Queues a persist step of the core as appends. `checkpoint` is the index of the last durable checkpoint.
-    fn push<S: StateMachine>(&mut self, raft: &Raft<LogCommand>, checkpoint: LogIndex, persist: Persist<LogCommand>) {
+    fn push<S: StateMachine>(
+        &mut self,
+        raft: &Raft<LogCommand>,
+        checkpoint: LogIndex,
+        persist: Persist<LogCommand>,
+        headers: &mut Arena,
+    ) {
         assert!(persist.sequence > self.persisted, "steps are queued in order");
         self.proposed_blocks = 0;
         let hard_state = self.due_hard_state(raft, &persist);
@@ -173,7 +180,8 @@ impl PersistQueue {
             self.waiting.push_back(std::mem::replace(&mut append, next));
         }
         let mut bytes = 0;
-        for record in persist.entries.iter().map(record::<S>) {
+        append.records.reserve(persist.entries.len().min(RECORDS_MAX));
+        for record in persist.entries.into_iter().map(|entry| record::<S>(entry, headers)) {
             let length = record.header.len() + record.payload.len();
             if bytes + length > APPEND_BYTES_MAX || append.records.len() == RECORDS_MAX {
                 let next = self.next_append();
@@ -220,11 +228,9 @@ impl PersistQueue {
 
     /// Passes the waiting appends to the store, up to the first that it refuses.
     fn submit(&mut self, store: &mut Store) -> Result<(), AppendError> {
-        while let Some(append) = self.waiting.pop_front() {
-            if let Err(error) = store.append(append.clone()) {
-                self.waiting.push_front(append);
-                return Err(error);
-            }
+        while let Some(append) = self.waiting.front() {
+            store.append(append)?;
+            self.waiting.pop_front();
         }
         Ok(())
     }
@@ -262,12 +268,12 @@ impl<S: StateMachine> Replica<S> {
 
     pub(super) fn persist(
         &mut self,
-        store: &mut Store,
+        context: &mut Context<'_>,
         persist: Persist<LogCommand>,
         outputs: &mut Vec<Output<S::Outcome>>,
     ) {
-        self.queue.push::<S>(&self.raft, self.checkpoints.durable, persist);
-        self.submit_appends(store, outputs);
+        self.queue.push::<S>(&self.raft, self.checkpoints.durable, persist, &mut context.buffers.headers);
+        self.submit_appends(context.store, outputs);
     }
 
     /// Passes the waiting appends to the store. While it has no space for them, the core declines a leader's entries.
@@ -310,12 +316,18 @@ impl<S: StateMachine> Replica<S> {
     }
 }
 
-fn record<S: StateMachine>(entry: &Entry<LogCommand>) -> Record {
-    let mut header = BytesMut::with_capacity(64);
-    codec::put_entry_header(&mut header, entry);
-    let (payload, at, footprint) = match &entry.body {
-        Body::Command(command) => (command.payload.clone(), S::payload_at(command), S::footprint(command)),
-        Body::Noop | Body::Configuration(_) => (Bytes::new(), None, Footprint::Payload),
+fn record<S: StateMachine>(entry: Entry<LogCommand>, headers: &mut Arena) -> Record {
+    let mut header = match &entry.body {
+        Body::Command(command) if !command.payload.is_empty() => {
+            headers.take(codec::ENTRY_FIXED_BYTES + command.header.len())
+        }
+        // An idle group keeps such a record for days, and would keep a chunk of the arena with it.
+        _ => BytesMut::with_capacity(64),
+    };
+    codec::put_entry_header(&mut header, &entry);
+    let (at, footprint, payload) = match entry.body {
+        Body::Command(command) => (S::payload_at(&command), S::footprint(&command), command.payload),
+        Body::Noop | Body::Configuration(_) => (None, Footprint::Payload, Bytes::new()),
     };
     Record { index: entry.position.index.0, header: header.freeze(), payload, at, footprint }
 }

@@ -1,7 +1,8 @@
 //! [`StateMachine`]: what a replica requires of the state that it replicates.
 
 use bytes::Bytes;
-use holdfast_storage_node_store::group::{Footprint, Mutation, PayloadAt};
+use holdfast_storage_node_store::group::{Footprint, PayloadAt};
+use holdfast_types::change::Mutations;
 use holdfast_types::log::LogIndex;
 
 use crate::codec::LogCommand;
@@ -25,6 +26,14 @@ pub trait StateMachine {
     /// The first entry version that has the command, from 1.
     fn version(command: &LogCommand) -> u16;
 
+    /// A copy with which a leader determines outcomes before its own disk has the entries. `None`: requesters wait for it.
+    fn fork(&self) -> Option<Self>
+    where
+        Self: Sized,
+    {
+        None
+    }
+
     fn encode_state(&self) -> Bytes;
 
     /// Indices of the entries at which snapshots were taken, rising.
@@ -40,7 +49,7 @@ pub trait StateMachine {
 pub struct Applied<O> {
     pub outcome: O,
     /// Changes of the volume's blocks; reads see them when `apply` has returned.
-    pub mutations: Vec<Mutation>,
+    pub mutations: Mutations,
     /// A change of the snapshots; only without mutations.
     pub keeping: Option<Keeping>,
 }

@@ -3,7 +3,6 @@
 //! with the sender's state.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +18,7 @@ use holdfast_storage_node_store::ops::{DeviceOp, OpId};
 use holdfast_storage_node_store::store::Store;
 use holdfast_storage_node_store::superblock::FormatOptions;
 use holdfast_testkit_random::Prng;
+use holdfast_types::change::Checksums;
 use holdfast_types::id::{ClusterId, DiskId, GroupId, NodeId, ReplicaId, VolumeId};
 use holdfast_types::log::{LogIndex, Position, Term};
 use holdfast_types::time::Timestamp;
@@ -243,7 +243,7 @@ impl Run {
         let blocks = 1 + self.random.below(30) as usize;
         let fill = self.random.next_u64().to_le_bytes();
         let data: Vec<u8> = fill.into_iter().cycle().take(blocks * BLOCK_BYTES).collect();
-        let checksums: Arc<[u32]> = data.chunks(BLOCK_BYTES).map(holdfast_types::block::checksum).collect();
+        let checksums: Checksums = data.chunks(BLOCK_BYTES).map(holdfast_types::block::checksum).collect();
         Mutation::Write { first_block, data: data.into(), checksums }
     }
 
@@ -529,7 +529,7 @@ fn a_second_rebuild_copies_only_what_changed_since() {
     run.finish();
     let first = std::mem::take(&mut run.copied);
     let before = run.sender.applied;
-    let data: Arc<[u32]> = [holdfast_types::block::checksum(&[9; BLOCK_BYTES])].into();
+    let data = Checksums::from_slice(&[holdfast_types::block::checksum(&[9; BLOCK_BYTES])]);
     let write = Mutation::Write { first_block: 5, data: vec![9; BLOCK_BYTES].into(), checksums: data };
     run.sender.apply(write);
     run.finish();
@@ -570,7 +570,7 @@ fn a_lagging_replica_with_lost_map_pages_is_rebuilt() {
         run.finish();
         assert!(run.receiver.rot_pages(magic) > 0);
         run.receiver.crash(&mut run.random);
-        let data: Arc<[u32]> = [holdfast_types::block::checksum(&[9; BLOCK_BYTES])].into();
+        let data = Checksums::from_slice(&[holdfast_types::block::checksum(&[9; BLOCK_BYTES])]);
         let write = Mutation::Write { first_block: 5, data: vec![9; BLOCK_BYTES].into(), checksums: data };
         run.sender.apply(write);
         run.finish();

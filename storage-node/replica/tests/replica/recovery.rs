@@ -33,7 +33,7 @@ impl StateMachine for Recorder {
 
     fn apply(&mut self, _: LogIndex, command: &LogCommand) -> Result<Applied<()>, Infallible> {
         self.0.extend_from_slice(&command.header);
-        Ok(Applied { outcome: (), mutations: Vec::new(), keeping: None })
+        Ok(Applied { outcome: (), mutations: Default::default(), keeping: None })
     }
 
     fn payload_at(_: &LogCommand) -> Option<PayloadAt> {
@@ -150,7 +150,8 @@ impl Follower {
     fn call<T>(&mut self, call: impl FnOnce(&mut Replica<Recorder>, &mut Context<'_>) -> T) -> T {
         let Follower { store, pairs, permits, now, .. } = self;
         let reads = &[(node(7), 1)].into();
-        call(&mut self.replica, &mut Context { now: *now, pairs, store, permits, reads, full: &BTreeSet::new() })
+        let (full, buffers) = (&BTreeSet::new(), &mut Default::default());
+        call(&mut self.replica, &mut Context { now: *now, pairs, store, permits, reads, full, buffers })
     }
 
     fn process_pending(&mut self) {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +19,7 @@ use holdfast_storage_node_store::group::{Footprint, Mutation, PayloadAt, Recover
 use holdfast_storage_node_store::ops::DeviceOp;
 use holdfast_storage_node_store::store::Store;
 use holdfast_storage_node_store::superblock::FormatOptions;
+use holdfast_types::change::Checksums;
 use holdfast_types::id::{ClusterId, DiskId, GroupId, NodeId, ReplicaId, VolumeId};
 use holdfast_types::log::LogIndex;
 use holdfast_types::time::Timestamp;
@@ -43,12 +43,12 @@ impl StateMachine for Slots {
         } else {
             Mutation::Write { first_block, data, checksums }
         };
-        Ok(Applied { outcome: (), mutations: vec![mutation], keeping: None })
+        Ok(Applied { outcome: (), mutations: [mutation].into(), keeping: None })
     }
 
     fn payload_at(command: &LogCommand) -> Option<PayloadAt> {
         let first_block = 16 * u64::from_le_bytes(command.header[..8].try_into().unwrap());
-        let checksums: Arc<[u32]> = command.payload.chunks(BLOCK_BYTES).map(holdfast_types::block::checksum).collect();
+        let checksums: Checksums = command.payload.chunks(BLOCK_BYTES).map(holdfast_types::block::checksum).collect();
         Some(PayloadAt { first_block, checksums })
     }
 
@@ -159,7 +159,8 @@ impl Single {
 
     pub fn call<T>(&mut self, call: impl FnOnce(&mut Replica<Slots>, &mut Context<'_>) -> T) -> T {
         let Single { store, pairs, permits, now, reads, .. } = self;
-        call(&mut self.replica, &mut Context { now: *now, pairs, store, permits, reads, full: &BTreeSet::new() })
+        let (full, buffers) = (&BTreeSet::new(), &mut Default::default());
+        call(&mut self.replica, &mut Context { now: *now, pairs, store, permits, reads, full, buffers })
     }
 
     /// Runs the replica and its store until both are idle.

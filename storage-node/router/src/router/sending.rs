@@ -64,7 +64,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         let mut reads = Vec::new();
         self.reading_clients.retain(|id| {
             let Client { connection, queue, .. } = self.clients.get_mut(id).expect("a client that reads is connected");
-            fill(*connection, Class::Data, &mut || queue.take_reply().map(|reply| reply.encode()));
+            fill(*connection, Class::Data, &mut || queue.take_reply().map(|reply| reply.encode_in(&mut self.metas)));
             reads.extend(queue.take_reads(now).into_iter().map(|request| (*id, request)));
             !queue.is_empty()
         });
@@ -92,7 +92,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
             return;
         }
         let class = class_of(&message);
-        let frame = BetweenDisks { from, to: disk, message: message.encode() }.encode();
+        let frame = BetweenDisks { from, to: disk, message: message.encode_in(&mut self.metas) }.encode();
         let is_congested = || {
             self.peer_queues.contains_key(&(node, class))
                 || network.queued_bytes(peer.connection, class).is_some_and(|bytes| bytes >= self.socket_bytes)
@@ -121,7 +121,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
             return;
         };
         // Full: there are more short replies than the windows of all its volumes allow.
-        if network.send(connection, Class::Data, reply.encode()) == Err(SendError::Full) {
+        if network.send(connection, Class::Data, reply.encode_in(&mut self.metas)) == Err(SendError::Full) {
             self.close(network, connection, CloseCause::RepliesUnread);
         }
     }

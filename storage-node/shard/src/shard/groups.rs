@@ -118,7 +118,7 @@ impl Shard {
 
     /// Reads the deadlines of the groups that were called in this step.
     pub(super) fn refresh_deadlines(&mut self) {
-        for group in std::mem::take(&mut self.core.due) {
+        while let Some(group) = self.core.due.pop_first() {
             let deadline = if let Some(volume) = self.volumes.get(&group) {
                 volume.deadline()
             } else {

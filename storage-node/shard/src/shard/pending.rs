@@ -14,10 +14,13 @@ impl Shard {
     pub(super) fn process_pending(&mut self) {
         loop {
             let mut quiet = true;
-            for event in self.core.store.take_events() {
+            let mut events = std::mem::take(&mut self.core.store_events);
+            self.core.store.take_events_into(&mut events);
+            for event in events.drain(..) {
                 quiet = false;
                 self.on_store_event(event);
             }
+            self.core.store_events = events;
             for event in self.core.store.take_repair_events() {
                 quiet = false;
                 self.on_repair_event(event);

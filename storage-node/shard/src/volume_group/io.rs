@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use holdfast_storage_node_replica::LogCommand;
 use holdfast_storage_node_store::group::ReadError;
-use holdfast_storage_node_volume::{AdmitError, ReadRange, Step};
+use holdfast_storage_node_volume::{AdmitError, ReadRange, Step, Steps};
 use holdfast_testkit_planted::Bug;
 use holdfast_types::block::{Error, Operation};
 use holdfast_types::log::Position;
@@ -84,7 +84,7 @@ impl VolumeGroup {
 
     /// What a client has seen if it gets an answer now.
     fn position(&self) -> Position {
-        Position { term: self.replica.term(), index: self.replica.applied().index }
+        Position { term: self.replica.term(), index: self.replica.applied().index.max(self.answered_ahead) }
     }
 
     /// Handles a write, write-zeroes or discard that the volume's geometry allows.
@@ -111,7 +111,7 @@ impl VolumeGroup {
         }
     }
 
-    pub(super) fn run_steps(&mut self, core: &mut Core, steps: Vec<Step<Requester>>) {
+    pub(super) fn run_steps(&mut self, core: &mut Core, steps: Steps<Requester>) {
         for step in steps {
             match step {
                 Step::Propose { request, header, payload } => {

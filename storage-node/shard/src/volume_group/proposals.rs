@@ -4,6 +4,7 @@ use bytes::Bytes;
 use holdfast_storage_node_consensus::Refusal;
 use holdfast_storage_node_replica::LogCommand;
 use holdfast_storage_node_volume::{Command, Outcome};
+use holdfast_testkit_planted::Bug;
 use holdfast_types::block::Error;
 use holdfast_types::id::NodeId;
 use holdfast_types::log::Position;
@@ -87,6 +88,16 @@ impl VolumeGroup {
                 Err(_) => return self.forget_requests(core),
             }
         }
+    }
+
+    /// Other replicas have committed an entry that is not durable here yet. If it is a write, its clients get their answer.
+    pub(super) fn on_decided(&mut self, core: &mut Core, position: Position, outcome: &Outcome) {
+        let proposal = self.proposals.get(&position.index).filter(|(term, _)| *term == position.term);
+        let Some(&(_, Proposal::Io(request))) = proposal else { return };
+        self.answered_ahead = self.answered_ahead.max(position.index);
+        let outcome = if holdfast_testkit_planted::is(Bug::AnsweredBeforeFence) { &Outcome::Done } else { outcome };
+        let steps = self.admission.on_decided(request, outcome);
+        self.run_steps(core, steps);
     }
 
     /// An entry of the group was applied here: answers the requester, if the entry was proposed here.

@@ -12,27 +12,23 @@ use holdfast_wire_protocol::session::{Epoch, Formatted, Instance, Refusal, Reply
 
 use crate::world::Cluster;
 
-const HOST: &str = "m";
-const CLIENT: ClientId = ClientId(5);
+pub const HOST: &str = "m";
+pub const CLIENT: ClientId = ClientId(5);
 
-fn attach(cluster: &mut Cluster, leader: usize, holder: &str, instance: u128) -> Epoch {
+pub fn attach_request(cluster: &Cluster, holder: &str, instance: u128) -> AttachVolume {
     let (volume, instance) = (cluster.volume, Instance(instance));
-    let attach = AttachVolume {
-        volume,
-        holder: holder.into(),
-        instance,
-        access: Access::Exclusive,
-        take_over: true,
-        lead: None,
-    };
-    match cluster.ask(leader, AdminRequest::Attach(attach)) {
+    AttachVolume { volume, holder: holder.into(), instance, access: Access::Exclusive, take_over: true, lead: None }
+}
+
+pub fn attach(cluster: &mut Cluster, leader: usize, holder: &str, instance: u128) -> Epoch {
+    match cluster.ask(leader, AdminRequest::Attach(attach_request(cluster, holder, instance))) {
         AdminReply::Attached { epoch, .. } => epoch,
         reply => panic!("{reply:?}"),
     }
 }
 
 /// The replies to requests of the host's agent, except hints, within a time in which no leader gives up.
-fn heard(cluster: &mut Cluster, number: usize, requests: Vec<Request>) -> Vec<Reply> {
+pub fn heard(cluster: &mut Cluster, number: usize, requests: Vec<Request>) -> Vec<Reply> {
     cluster.replies.clear();
     for request in requests {
         cluster.request_as(number, CLIENT, ClientRole::NodeAgent(HOST.into()), request);

@@ -11,6 +11,7 @@ mod host;
 mod hostile;
 mod replacing;
 mod setback;
+mod slow_leader;
 mod slow_links;
 mod snapshots;
 mod suspected;

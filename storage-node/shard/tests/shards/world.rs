@@ -27,7 +27,7 @@ const NODES: u8 = 3;
 pub const VOLUME_BYTES: u64 = 4 << 20;
 /// Limit for everything that a test waits for, in the cluster's own time.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-const SLOW_OPERATION: Duration = Duration::from_millis(100);
+pub const SLOW_OPERATION: Duration = Duration::from_millis(100);
 
 pub struct Cluster {
     pub shards: Vec<Shard>,

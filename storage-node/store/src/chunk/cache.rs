@@ -20,24 +20,30 @@ pub struct PageCache {
     /// In leaves.
     weight_max: usize,
     weight: usize,
-    pages: BTreeMap<BlockNumber, (u64, Arc<Page>)>,
-    /// By time of last use; no two pages have the same.
-    used: BTreeMap<u64, BlockNumber>,
+    pages: BTreeMap<BlockNumber, CachedPage>,
+    /// Each page by its `queued_at`; no two pages have the same.
+    queue: BTreeMap<u64, BlockNumber>,
     time: u64,
+}
+
+#[derive(Debug)]
+struct CachedPage {
+    page: Arc<Page>,
+    used_at: u64,
+    /// An earlier use, or the last one. A page moves in the queue only when it would be evicted, not at each use.
+    queued_at: u64,
 }
 
 impl PageCache {
     pub fn new(leaves_max: usize) -> PageCache {
-        PageCache { weight_max: leaves_max, weight: 0, pages: BTreeMap::new(), used: BTreeMap::new(), time: 0 }
+        PageCache { weight_max: leaves_max, weight: 0, pages: BTreeMap::new(), queue: BTreeMap::new(), time: 0 }
     }
 
     pub fn get(&mut self, block_number: BlockNumber) -> Option<Arc<Page>> {
-        let (used, page) = self.pages.get_mut(&block_number)?;
-        self.used.remove(used);
+        let cached = self.pages.get_mut(&block_number)?;
         self.time += 1;
-        *used = self.time;
-        self.used.insert(self.time, block_number);
-        Some(page.clone())
+        cached.used_at = self.time;
+        Some(cached.page.clone())
     }
 
     pub fn insert(&mut self, block_number: BlockNumber, page: Arc<Page>) {
@@ -45,19 +51,25 @@ impl PageCache {
         self.weight += weight(&page);
         while self.weight > self.weight_max
             && self.pages.len() >= PAGES_MIN
-            && let Some((_, oldest)) = self.used.first_key_value()
+            && let Some((_, first)) = self.queue.pop_first()
         {
-            self.forget(*oldest);
+            let cached = self.pages.get_mut(&first).expect("the queue has only cached pages");
+            if cached.used_at == cached.queued_at {
+                self.forget(first);
+            } else {
+                cached.queued_at = cached.used_at;
+                self.queue.insert(cached.used_at, first);
+            }
         }
         self.time += 1;
-        self.pages.insert(block_number, (self.time, page));
-        self.used.insert(self.time, block_number);
+        self.pages.insert(block_number, CachedPage { page, used_at: self.time, queued_at: self.time });
+        self.queue.insert(self.time, block_number);
     }
 
     pub fn forget(&mut self, block_number: BlockNumber) {
-        if let Some((used, page)) = self.pages.remove(&block_number) {
+        if let Some(CachedPage { page, queued_at, .. }) = self.pages.remove(&block_number) {
             self.weight -= weight(&page);
-            self.used.remove(&used);
+            self.queue.remove(&queued_at);
         }
     }
 }

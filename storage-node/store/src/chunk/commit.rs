@@ -3,6 +3,9 @@
 //! The module `chunk` describes the order of the steps and why it is safe. Planning goes leaf by leaf and pauses while
 //! many writes wait, so that a large layer neither stalls the shard nor fills memory: jobs refer to the overlay's
 //! buffers, which are copied into aligned ones only when the jobs are submitted.
+//!
+//! A flush of the log waits for what the disk has been given before. So while the log is written, a checkpoint that nobody
+//! waits for keeps only somewhat ahead of the new changes of its group, instead of writing everything in one burst.
 
 mod plan;
 
@@ -11,6 +14,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use holdfast_testkit_planted::Bug;
 use holdfast_types::id::GroupId;
+use holdfast_types::memory::Arena;
 
 use crate::chunk::commit::plan::{Plan, level_for};
 use crate::chunk::difference::Born;
@@ -20,12 +24,16 @@ use crate::chunk::snapshot_table::Snapshot;
 use crate::chunk::{Chunks, Pending};
 use crate::device::BLOCK_BYTES;
 use crate::group::StoreEvent;
-use crate::ops::{AlignedBuffer, DeviceError, DeviceOp};
+use crate::ops::{AlignedBuffer, DeviceError, DeviceOp, WriteBytes};
 
 /// Operations of a checkpoint in flight. Few, because the WAL and reads share the disk.
 const OPERATIONS_MAX: usize = 8;
 /// The same while it writes single blocks, which take the disk less time than each system call and wake-up.
 const SHORT_OPERATIONS_MAX: usize = 32;
+/// Beside the log, a checkpoint writes this many bytes for each one that its group has changed since, and [`PACED_FROM_BYTES`]
+/// more. So it ends when the next layer is half as large, before the log can fill up.
+const PACE_FACTOR: u64 = 2;
+const PACED_FROM_BYTES: u64 = 256 << 10;
 /// Adjacent jobs are written together up to this many bytes.
 const WRITE_BYTES_MAX: usize = 256 << 10;
 
@@ -51,9 +59,13 @@ pub struct Commit {
     pub plan: Plan,
     pub jobs: VecDeque<Job>,
     pub copies: VecDeque<CopyJob>,
+    /// For the aligned copies of the jobs in flight.
+    buffers: Arena,
     /// Operations in flight, except headers and flushes.
     operations: usize,
     wrote: bool,
+    /// The data of the jobs that were submitted.
+    submitted_bytes: u64,
     /// Copies of the header still to be written, one after the other: a power cut that tears both would leave no valid
     /// copy.
     headers: u8,
@@ -147,8 +159,10 @@ impl Commit {
             plan: Plan::default(),
             jobs,
             copies: VecDeque::new(),
+            buffers: Arena::with_chunks_of(WRITE_BYTES_MAX),
             operations: 0,
             wrote: false,
+            submitted_bytes: 0,
             headers: if kind == Kind::Checkpoint && holdfast_testkit_planted::is(Bug::OneHeaderWritten) {
                 1
             } else {
@@ -255,12 +269,43 @@ impl Commit {
         if is_short && self.copies.is_empty() { SHORT_OPERATIONS_MAX } else { OPERATIONS_MAX }
     }
 
+    /// Joins the next job and those that follow it on the disk.
+    fn take_write(&mut self) -> Option<(BlockNumber, WriteBytes)> {
+        let first = self.jobs.front()?.block_number;
+        let (mut count, mut length) = (0, 0);
+        for Job { block_number, data } in &self.jobs {
+            let follows = block_number.0 == first.0 + (length / BLOCK_BYTES) as u64;
+            if count > 0 && (!follows || length + data.len() > WRITE_BYTES_MAX) {
+                break;
+            }
+            (count, length) = (count + 1, length + data.len().next_multiple_of(BLOCK_BYTES));
+        }
+        self.submitted_bytes += length as u64;
+        let mut buffer = self.buffers.take_aligned(length, BLOCK_BYTES);
+        for Job { data, .. } in self.jobs.drain(..count) {
+            buffer.extend_from_slice(&data);
+            buffer.resize(buffer.len().next_multiple_of(BLOCK_BYTES), 0);
+        }
+        Some((first, WriteBytes::aligned(buffer.freeze())))
+    }
+
     fn is_written(&self) -> bool {
         self.table_planned && self.jobs.is_empty() && self.copies.is_empty() && self.operations == 0
     }
 }
 
 impl Chunks {
+    /// Whether a batch of the log is being written. The caller reports its end, and takes the operations after each call.
+    pub(crate) fn set_log_busy(&mut self, is_busy: bool) {
+        self.log_is_busy = is_busy;
+        let may_go_on =
+            |commit: &mut Commit| commit.stage == Stage::Writing && !commit.starved && !commit.jobs.is_empty();
+        if let Some(mut commit) = self.commit.take_if(may_go_on) {
+            self.submit(&mut commit);
+            self.commit = Some(commit);
+        }
+    }
+
     pub(super) fn advance_commit(&mut self) {
         let Some(mut commit) = self.commit.take().or_else(|| self.next_commit()) else { return };
         if commit.stage == Stage::Queued {
@@ -388,23 +433,17 @@ impl Chunks {
         if self.is_read_below(commit.group(), commit.barrier) {
             return;
         }
+        let bytes_max = self.paced_bytes(commit);
         while commit.operations < commit.operations_max() {
             if let Some(job) = commit.copies.pop_front() {
                 let id = self.ids.take();
                 let offset = self.layout.offset(job.from);
                 self.pending.insert(id, Pending::Commit(CommitIo::Copy(job)));
                 self.ops.push(DeviceOp::Read { id, offset, length: SLOT_BYTES as u32, cached: false });
-            } else if let Some(Job { block_number, data }) = commit.jobs.pop_front() {
-                let mut buffer = AlignedBuffer::padded(&data);
-                while let Some(next) = commit.jobs.front()
-                    && next.block_number.0 == block_number.0 + (buffer.len() / BLOCK_BYTES) as u64
-                    && buffer.len() + next.data.len() <= WRITE_BYTES_MAX
-                {
-                    buffer.extend_from_slice(&next.data);
-                    buffer.pad_to_block();
-                    commit.jobs.pop_front();
-                }
-                self.write(block_number, buffer);
+            } else if commit.submitted_bytes < bytes_max
+                && let Some((block_number, data)) = commit.take_write()
+            {
+                self.write(block_number, data);
             } else {
                 return;
             }
@@ -413,7 +452,16 @@ impl Chunks {
         }
     }
 
-    fn write(&mut self, block_number: BlockNumber, data: AlignedBuffer) {
+    /// How much the commit may have written by now.
+    fn paced_bytes(&self, commit: &Commit) -> u64 {
+        let group = &self.groups[&commit.group()];
+        let is_awaited =
+            commit.snapshot.is_some() || group.installing || !group.cuts.is_empty() || !self.commits.is_empty();
+        let is_paced = self.log_is_busy && commit.kind == Kind::Checkpoint && !is_awaited && self.shortage.is_empty();
+        if is_paced { PACED_FROM_BYTES + PACE_FACTOR * group.active.bytes() } else { u64::MAX }
+    }
+
+    fn write(&mut self, block_number: BlockNumber, data: impl Into<WriteBytes>) {
         let id = self.ids.take();
         self.pending.insert(id, Pending::Commit(CommitIo::Write));
         self.ops.push(DeviceOp::Write {

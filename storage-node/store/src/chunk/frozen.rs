@@ -153,7 +153,7 @@ impl Chunks {
             Ok((_, root)) => {
                 let snapshot = if let Kept::Snapshot(index) = kept { Some(index) } else { None };
                 let purpose = Purpose::Bytes { token, cached: false };
-                self.start_map_read(Map { group, snapshot, root }, first_block, u64::from(count), Vec::new(), purpose);
+                self.start_map_read(Map { group, snapshot, root }, first_block, u64::from(count), &[], purpose);
                 self.advance();
             }
             Err(error) => self.events.push(StoreEvent::Read { token, result: Err(error) }),

@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use holdfast_types::memory::QueueMap;
+
 use crate::chunk::header::Header;
 use crate::chunk::homes::Homes;
 use crate::chunk::layout::Named;
@@ -46,10 +48,10 @@ pub struct Group {
     /// Index of the last applied entry. It never falls, and is never below the checkpoint's index.
     pub applied: u64,
     /// Blocks reserved for appended entries that are not applied yet, by index of the entry. Only `space` changes it.
-    pub reservations: BTreeMap<u64, u64>,
+    pub reservations: QueueMap<u64, u64>,
     /// Blocks that were reserved for applied entries above the checkpoint, by index of the entry. `space` moves them
     /// here from `reservations`, and removes them when a checkpoint has passed the entry.
-    pub applied_reservations: BTreeMap<u64, u64>,
+    pub applied_reservations: QueueMap<u64, u64>,
     /// Slots that contain the payloads of records above the checkpoint, by index of the record. They are neither changed
     /// nor freed while they are listed here. Only `payload` changes it.
     pub payloads: BTreeMap<u64, Homes>,
@@ -121,8 +123,8 @@ impl Group {
             cloned_to: 0,
             deletions: BTreeMap::new(),
             repaired: Layer::default(),
-            reservations: BTreeMap::new(),
-            applied_reservations: BTreeMap::new(),
+            reservations: QueueMap::new(),
+            applied_reservations: QueueMap::new(),
             payloads: BTreeMap::new(),
             freezes: Vec::new(),
             committing: false,

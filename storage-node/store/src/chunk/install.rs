@@ -65,7 +65,8 @@ impl Chunks {
             return Err(StoreError::Busy);
         }
         // Entries up to `towards` will not be applied. A slot without data needs no more space than a discard.
-        let reserved = found.reservations.range(..=towards).map(|(_, blocks)| blocks).sum();
+        let reserved =
+            found.reservations.iter().take_while(|(index, _)| **index <= towards).map(|(_, blocks)| blocks).sum();
         let pages = u64::from(LEVEL_MAX) + 1;
         let needed = if present > 0 { SLOT_BLOCKS + pages + self.kept(4) } else { pages + self.kept(1) };
         if self.available_without(reserved) < needed {

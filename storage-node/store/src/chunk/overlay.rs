@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
+use holdfast_types::change::Checksums;
+use smallvec::SmallVec;
 
 use crate::chunk::homes::Homes;
 use crate::chunk::layout::{BlockNumber, SLOT_BLOCKS};
@@ -17,6 +18,11 @@ use crate::group::{InstalledSlot, Mutation};
 const PIECE_BYTES: u64 = 256;
 /// Memory that a touched leaf or slot uses.
 const TOUCHED_BYTES: u64 = 32;
+
+/// Pieces that do not overlap, in order.
+pub type Pieces = SmallVec<[Piece; 4]>;
+/// Ranges of blocks that do not overlap, in order.
+pub type Gaps = SmallVec<[Range<u64>; 1]>;
 
 /// A range of blocks with one source.
 #[derive(Clone, Debug)]
@@ -30,12 +36,7 @@ pub struct Piece {
 
 #[derive(Clone, Debug)]
 pub enum Content {
-    /// `checksums[checksum..]` belongs to the blocks of `data`.
-    Data {
-        data: Bytes,
-        checksums: Arc<[u32]>,
-        checksum: usize,
-    },
+    Data { data: Bytes, checksums: Checksums },
     Zero,
 }
 
@@ -49,13 +50,12 @@ impl Piece {
         let first = self.first.max(range.start);
         let end = self.end().min(range.end);
         assert!(first < end, "the ranges overlap");
-        let skip = (first - self.first) as usize;
+        let (from, to) = ((first - self.first) as usize, (end - self.first) as usize);
         let content = match &self.content {
             Content::Zero => Content::Zero,
-            Content::Data { data, checksums, checksum } => Content::Data {
-                data: data.slice(skip * BLOCK_BYTES..(skip + (end - first) as usize) * BLOCK_BYTES),
-                checksums: checksums.clone(),
-                checksum: checksum + skip,
+            Content::Data { data, checksums } => Content::Data {
+                data: data.slice(from * BLOCK_BYTES..to * BLOCK_BYTES),
+                checksums: Checksums::from_slice(&checksums[from..to]),
             },
         };
         Piece { first, count: end - first, index: self.index, content }
@@ -125,11 +125,11 @@ impl Layer {
 
     /// Adds a leaf. Returns whether it is new to the layer.
     fn touch(&mut self, leaf: u64) -> bool {
-        let before = self.leaves.range(..leaf).next_back().copied();
-        let behind = self.leaves.range(leaf..).next().copied();
-        if behind == Some(leaf) {
+        if self.leaves.contains(&leaf) {
             return false;
         }
+        let before = self.leaves.range(..leaf).next_back().copied();
+        let behind = self.leaves.range(leaf..).next().copied();
         // If any leaf shares a page above with this one, then one of its neighbours does.
         let shares = |level: u8| {
             let above = |leaf: u64| leaf >> (FAN_OUT_BITS * u32::from(level));
@@ -179,7 +179,7 @@ impl Layer {
                 let count = (data.len() / BLOCK_BYTES) as u64;
                 assert!(data.len().is_multiple_of(BLOCK_BYTES) && checksums.len() as u64 == count);
                 self.bytes += data.len() as u64;
-                let content = Content::Data { data, checksums, checksum: 0 };
+                let content = Content::Data { data, checksums };
                 Piece { first: first_block, count, index, content }
             }
             Mutation::Zero { first_block, count, discard: _ } => {
@@ -242,35 +242,38 @@ impl Layer {
     }
 
     /// The pieces that overlap the range, cut to it, in order.
-    pub fn range(&self, range: Range<u64>) -> Vec<Piece> {
-        let before = self.pieces.range(..range.start).next_back().map(|(_, piece)| piece);
-        let before = before.filter(|piece| piece.end() > range.start);
-        let inside = self.pieces.range(range.clone()).map(|(_, piece)| piece);
-        before.into_iter().chain(inside).map(|piece| piece.within(range.clone())).collect()
+    pub fn range(&self, range: Range<u64>) -> Pieces {
+        self.overlapping(range.clone()).map(|piece| piece.within(range.clone())).collect()
     }
 
-    /// Removes the range from every piece.
+    /// The whole pieces that overlap the range, in order.
+    pub fn overlapping(&self, range: Range<u64>) -> impl Iterator<Item = &Piece> {
+        let before = self.pieces.range(..range.start).next_back().map(|(_, piece)| piece);
+        let before = before.filter(|piece| piece.end() > range.start);
+        before.into_iter().chain(self.pieces.range(range).map(|(_, piece)| piece))
+    }
+
+    /// Removes the range from every piece, beginning with the last one.
     fn clear(&mut self, range: Range<u64>) {
-        let before = self.pieces.range(..range.start).next_back().map(|(_, piece)| piece.clone());
-        if let Some(piece) = before.filter(|piece| piece.end() > range.start) {
-            self.pieces.insert(piece.first, piece.within(piece.first..range.start));
-            if piece.end() > range.end {
-                self.pieces.insert(range.end, piece.within(range.end..piece.end()));
-            }
-        }
-        let inside: Vec<u64> = self.pieces.range(range.clone()).map(|(first, _)| *first).collect();
-        for first in inside {
+        let mut end = range.end;
+        while end > range.start
+            && let Some((&first, _)) = self.pieces.range(..end).next_back().filter(|(_, last)| last.end() > range.start)
+        {
             let piece = self.pieces.remove(&first).expect("it was found above");
             if piece.end() > range.end {
                 self.pieces.insert(range.end, piece.within(range.end..piece.end()));
             }
+            if first < range.start {
+                self.pieces.insert(first, piece.within(first..range.start));
+            }
+            end = first;
         }
     }
 }
 
 /// The parts of the range that sorted pieces do not cover.
-pub fn gaps(range: Range<u64>, pieces: &[Piece]) -> Vec<Range<u64>> {
-    let mut gaps = Vec::new();
+pub fn gaps(range: Range<u64>, pieces: &[Piece]) -> Gaps {
+    let mut gaps = Gaps::new();
     let mut next = range.start;
     for piece in pieces {
         if piece.first > next {
@@ -294,8 +297,8 @@ mod tests {
     }
 
     fn shape(layer: &Layer, range: Range<u64>) -> Vec<(u64, u64, u64, Option<usize>)> {
-        let checksum = |piece: &Piece| match piece.content {
-            Content::Data { checksum, .. } => Some(checksum),
+        let checksum = |piece: &Piece| match &piece.content {
+            Content::Data { checksums, .. } => Some(checksums[0] as usize),
             Content::Zero => None,
         };
         layer.range(range).iter().map(|piece| (piece.first, piece.count, piece.index, checksum(piece))).collect()

@@ -1,14 +1,18 @@
 //! Reads: from the overlay first, then through the map from the slots. Every block read from the disk is checked.
+//!
+//! The lists of a read have space for one range in themselves, so a short read within one slot allocates nothing here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
+use holdfast_types::change::Checksums;
 use holdfast_types::id::GroupId;
+use smallvec::{SmallVec, smallvec};
 
 use crate::chunk::header::Family;
 use crate::chunk::layout::SLOT_BLOCKS;
-use crate::chunk::overlay::{Content, Piece, gaps};
+use crate::chunk::overlay::{Content, Gaps, Piece, Pieces, gaps};
 use crate::chunk::page::{LEAF_BLOCKS, Leaf, Root};
 use crate::chunk::slot_copy::{RepairEvent, SlotCopy, copy_of};
 use crate::chunk::walk::{Found, Waiter, Walk};
@@ -30,10 +34,10 @@ pub struct ReadState {
     purpose: Purpose,
     first: u64,
     count: u64,
-    /// By first block. Complete when no walk and no operation is under way.
-    segments: BTreeMap<u64, Segment>,
+    /// Complete when no walk and no operation is under way.
+    segments: Segments,
     /// Ranges that the overlay does not contain.
-    gaps: Vec<Range<u64>>,
+    gaps: Gaps,
     /// Number of walks and operations under way.
     waiting: usize,
     /// Blocks that are lost or did not match their checksum.
@@ -62,22 +66,28 @@ pub enum Purpose {
     Rewrite { token: u64 },
 }
 
+/// The parts of a read, each with its first block, in order.
+#[derive(Debug)]
+struct Segments(SmallVec<[(u64, Segment); 1]>);
+
 #[derive(Debug)]
 enum Segment {
     Data(Bytes),
     Zero(u64),
     /// Being read from the disk, with the checksums to compare it with.
-    Awaited(Vec<u32>),
+    Awaited(Checksums),
     /// Number of blocks that could not be read, or whose data is not needed.
     Nothing(u64),
 }
+
+type Runs = SmallVec<[Run; 1]>;
 
 /// Consecutive blocks of a leaf with one source.
 #[derive(Debug, PartialEq, Eq)]
 enum Run {
     Zero { first: u64, count: u64 },
     Lost { first: u64, count: u64 },
-    Device { first: u64, offset: u64, checksums: Vec<u32> },
+    Device { first: u64, offset: u64, checksums: Checksums },
 }
 
 impl Chunks {
@@ -122,30 +132,34 @@ impl Chunks {
             return Err(ReadError::Behind { needed: found.header.write_back_to });
         }
         let end = first.saturating_add(count);
-        let mut pieces = Vec::new();
+        let mut pieces = Pieces::new();
         for layer in found.layers().chain([&found.repaired]).filter(|layer| !layer.is_empty()) {
             let hidden = gaps(first..end, &pieces);
-            pieces.extend(hidden.into_iter().flat_map(|gap| layer.range(gap)));
+            for gap in hidden {
+                pieces.extend(layer.overlapping(gap.clone()).map(|piece| piece.within(gap.clone())));
+            }
             pieces.sort_unstable_by_key(|piece| piece.first);
         }
         let map = Map { group, snapshot: None, root: found.header.root };
-        self.start_map_read(map, first, count, pieces, purpose);
+        self.start_map_read(map, first, count, &pieces, purpose);
         Ok(())
     }
 
     /// Reads the ranges that the pieces do not cover from a map.
-    pub(super) fn start_map_read(&mut self, map: Map, first: u64, count: u64, pieces: Vec<Piece>, purpose: Purpose) {
+    pub(super) fn start_map_read(&mut self, map: Map, first: u64, count: u64, pieces: &[Piece], purpose: Purpose) {
         let Map { group, snapshot, root } = map;
         assert!(count <= u64::from(READ_BLOCKS_MAX), "a read of {count} blocks");
         let found = &self.groups[&group];
         let family = found.header.family;
-        let gaps = gaps(first..first.saturating_add(count), &pieces);
-        let leaves: BTreeSet<u64> =
-            gaps.iter().flat_map(|gap| gap.start / LEAF_BLOCKS..=(gap.end - 1) / LEAF_BLOCKS).collect();
-        let walks: Vec<(u64, Option<Walk>)> =
-            leaves.into_iter().map(|leaf| (leaf, Walk::new(found, root, 0, leaf))).collect();
+        let gaps = gaps(first..first.saturating_add(count), pieces);
+        let mut walks: SmallVec<[(u64, Option<Walk>); 2]> = SmallVec::new();
+        for leaf in gaps.iter().flat_map(|gap| gap.start / LEAF_BLOCKS..=(gap.end - 1) / LEAF_BLOCKS) {
+            if walks.last().is_none_or(|(last, _)| *last < leaf) {
+                walks.push((leaf, Walk::new(found, root, 0, leaf)));
+            }
+        }
 
-        let segments = pieces.into_iter().map(|piece| (piece.first, Segment::from(piece))).collect();
+        let segments = Segments(pieces.iter().map(|piece| (piece.first, Segment::from(piece))).collect());
         let serial = self.next_read;
         self.next_read += 1;
         // One more than the walks, so that the read cannot finish before all of them have begun.
@@ -173,7 +187,7 @@ impl Chunks {
     fn fill(&mut self, serial: u64, leaf_number: u64, found: &Found) {
         let covered = leaf_number * LEAF_BLOCKS..(leaf_number + 1) * LEAF_BLOCKS;
         let read = self.reads.get_mut(&serial).expect("a read with a walk is in flight");
-        let mut runs = Vec::new();
+        let mut runs = Runs::new();
         for gap in &read.gaps {
             let range = gap.start.max(covered.start)..gap.end.min(covered.end);
             if range.is_empty() {
@@ -221,7 +235,7 @@ impl Chunks {
         result: Result<Bytes, DeviceError>,
     ) {
         let read = self.reads.get_mut(&serial).expect("a read with an operation is in flight");
-        let segment = read.segments.get_mut(&first).expect("an operation fills a segment");
+        let segment = read.segments.get_mut(first).expect("an operation fills a segment");
         let Segment::Awaited(checksums) = segment else { panic!("a segment is filled once") };
         match result {
             Ok(data) => {
@@ -257,7 +271,7 @@ impl Chunks {
                         .insert(id, Pending::Blocks { read: serial, first_block: block, offset, cached: false });
                     self.ops.push(DeviceOp::Read { id, offset, length: BLOCK_BYTES as u32, cached: false });
                     read.waiting += 1;
-                    read.segments.insert(block, Segment::Awaited(vec![checksum]));
+                    read.segments.insert(block, Segment::Awaited(smallvec![checksum]));
                 }
             }
             Err(_) => {
@@ -279,8 +293,9 @@ impl Chunks {
         read.waiting -= 1;
         if read.waiting == 0 {
             let read = self.reads.remove(&serial).expect("it was found above");
-            let slots: BTreeSet<u64> = read.corrupt.iter().map(|block| block / SLOT_BLOCKS).collect();
-            self.report_corrupt(read.group, read.snapshot, slots.into_iter().collect());
+            let mut slots: Vec<u64> = read.corrupt.iter().map(|block| block / SLOT_BLOCKS).collect();
+            slots.dedup();
+            self.report_corrupt(read.group, read.snapshot, slots);
             match read.purpose {
                 Purpose::Bytes { token, .. } => {
                     self.events.push(StoreEvent::Read { token, result: read.into_result() });
@@ -307,7 +322,7 @@ impl ReadState {
 
     fn blocks_read(&self) -> u64 {
         let read = |segment: &Segment| if let Segment::Nothing(count) = segment { *count } else { 0 };
-        self.segments.values().map(read).sum()
+        self.segments.0.iter().map(|(_, segment)| read(segment)).sum()
     }
 
     /// Waits for one more operation, which repairs one of the read's blocks.
@@ -328,7 +343,7 @@ impl ReadState {
             Segment::Zero(count) | Segment::Nothing(count) => (first - self.first, count, None),
             Segment::Awaited(_) => panic!("a finished read has no segment in flight"),
         };
-        copy_of(index, self.segments.into_iter().map(piece).collect(), bad)
+        copy_of(index, self.segments.0.into_iter().map(piece).collect(), bad)
     }
 
     fn into_result(self) -> Result<Bytes, ReadError> {
@@ -337,11 +352,9 @@ impl ReadState {
                 self.corrupt.iter().zip(first_block..).take_while(|(block, expected)| *block == expected).count();
             return Err(ReadError::Corrupt { first_block, count: count as u32 });
         }
-        let mut segments = self.segments;
-        if let (1, Some(entry)) = (segments.len(), segments.first_entry())
-            && let Segment::Data(data) = entry.get()
-        {
-            return Ok(data.clone());
+        let Segments(mut segments) = self.segments;
+        if let [(_, Segment::Data(data))] = &mut segments[..] {
+            return Ok(std::mem::take(data));
         }
         let mut bytes = Vec::with_capacity(self.count as usize * BLOCK_BYTES);
         for (first, segment) in segments {
@@ -357,22 +370,36 @@ impl ReadState {
     }
 }
 
-impl From<Piece> for Segment {
-    fn from(piece: Piece) -> Segment {
-        match piece.content {
-            Content::Data { data, .. } => Segment::Data(data),
+impl Segments {
+    fn get_mut(&mut self, first: u64) -> Option<&mut Segment> {
+        let place = self.find(first).ok()?;
+        Some(&mut self.0[place].1)
+    }
+
+    /// Replaces the segment that begins at the same block.
+    fn insert(&mut self, first: u64, segment: Segment) {
+        match self.find(first) {
+            Ok(place) => self.0[place].1 = segment,
+            Err(place) => self.0.insert(place, (first, segment)),
+        }
+    }
+
+    fn find(&self, first: u64) -> Result<usize, usize> {
+        self.0.binary_search_by_key(&first, |(first, _)| *first)
+    }
+}
+
+impl From<&Piece> for Segment {
+    fn from(piece: &Piece) -> Segment {
+        match &piece.content {
+            Content::Data { data, .. } => Segment::Data(data.clone()),
             Content::Zero => Segment::Zero(piece.count),
         }
     }
 }
 
 /// Splits a range of a leaf's blocks at every change of source.
-fn leaf_runs(
-    leaf: &Leaf,
-    range: Range<u64>,
-    offset_of: impl Fn(crate::chunk::BlockNumber) -> u64,
-    runs: &mut Vec<Run>,
-) {
+fn leaf_runs(leaf: &Leaf, range: Range<u64>, offset_of: impl Fn(crate::chunk::BlockNumber) -> u64, runs: &mut Runs) {
     for block in range {
         let within = (block % LEAF_BLOCKS) as usize;
         let slot = &leaf.slots[within / 16];
@@ -387,7 +414,7 @@ fn leaf_runs(
                 {
                     checksums.push(checksum);
                 }
-                _ => runs.push(Run::Device { first: block, offset: at, checksums: vec![checksum] }),
+                _ => runs.push(Run::Device { first: block, offset: at, checksums: smallvec![checksum] }),
             }
         } else if slot.lost & bit != 0 {
             match runs.last_mut() {

@@ -116,7 +116,7 @@ impl Chunks {
     ) -> Result<(), ReadError> {
         let (_, root) = self.kept_root(group, Some(Kept::Snapshot(snapshot)))?;
         let map = Map { group, snapshot: Some(snapshot), root };
-        self.start_map_read(map, slot * SLOT_BLOCKS, SLOT_BLOCKS, Vec::new(), purpose);
+        self.start_map_read(map, slot * SLOT_BLOCKS, SLOT_BLOCKS, &[], purpose);
         Ok(())
     }
 
@@ -236,7 +236,7 @@ impl Chunks {
             let data = copy.data.slice_ref(data);
             layer.apply(
                 index,
-                Mutation::Write { first_block: first + block, data, checksums: [checksum].into() },
+                Mutation::Write { first_block: first + block, data, checksums: [checksum][..].into() },
                 None,
             );
         }
@@ -322,10 +322,7 @@ impl Layer {
         for piece in above.into_pieces() {
             let first_block = piece.first;
             let mutation = match piece.content {
-                Content::Data { data, checksums, checksum } => {
-                    let blocks = data.len() / BLOCK_BYTES;
-                    Mutation::Write { first_block, data, checksums: checksums[checksum..checksum + blocks].into() }
-                }
+                Content::Data { data, checksums } => Mutation::Write { first_block, data, checksums },
                 Content::Zero => Mutation::Zero { first_block, count: piece.count, discard: true },
             };
             self.apply(piece.index, mutation, None);

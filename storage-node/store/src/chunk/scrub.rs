@@ -248,7 +248,7 @@ impl Chunks {
                 for run in runs {
                     let (start, count) = ((first + run.start) * SLOT_BLOCKS, (run.end - run.start) * SLOT_BLOCKS);
                     let map = Map { group, snapshot: Some(index), root };
-                    self.start_map_read(map, start, count, Vec::new(), Purpose::Scrub);
+                    self.start_map_read(map, start, count, &[], Purpose::Scrub);
                 }
             }
         }

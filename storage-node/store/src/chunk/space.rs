@@ -199,8 +199,7 @@ impl Chunks {
     /// Ends the reservations for entries up to `index`, which are applied: their layer needs the space now.
     pub(super) fn end_reservations(&mut self, group: GroupId, index: u64) {
         let Some(found) = self.groups.get_mut(&group) else { return };
-        while let Some(first) = found.reservations.first_entry().filter(|first| *first.key() <= index) {
-            let (index, blocks) = first.remove_entry();
+        while let Some((index, blocks)) = found.reservations.pop_first_if(|first, _| *first <= index) {
             self.reserved_blocks -= blocks;
             found.applied_reservations.insert(index, blocks);
         }
@@ -210,8 +209,8 @@ impl Chunks {
     pub(super) fn pass_reservations(&mut self, group: GroupId, index: u64) {
         self.end_reservations(group, index);
         let Some(found) = self.groups.get_mut(&group) else { return };
-        while let Some(first) = found.applied_reservations.first_entry().filter(|first| *first.key() <= index) {
-            self.reserved_blocks_at_restart -= first.remove();
+        while let Some((_, blocks)) = found.applied_reservations.pop_first_if(|first, _| *first <= index) {
+            self.reserved_blocks_at_restart -= blocks;
         }
     }
 

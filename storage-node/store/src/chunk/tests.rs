@@ -10,6 +10,7 @@ mod headers;
 mod install;
 mod oracle;
 mod owners;
+mod pacing;
 mod payload;
 mod readers;
 mod repair;

@@ -143,7 +143,7 @@ impl Chunks {
     /// Whether a read of the group with a lower serial number is still in flight.
     pub(super) fn is_read_below(&self, group: GroupId, serial: u64) -> bool {
         let all = holdfast_testkit_planted::is(Bug::EveryReadWaitedFor);
-        self.reads.range(..serial).any(|(_, read)| all || read.group == group)
+        self.reads.iter().take_while(|(number, _)| **number < serial).any(|(_, read)| all || read.group == group)
     }
 
     /// The lowest serial number of a reader that may still access places of the family.

@@ -10,12 +10,14 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_types::memory::QueueMap;
+
 use crate::ops::{DeviceOp, OpId};
 
 #[derive(Default)]
 pub(super) struct RefusedWrites {
     /// Writes in flight, kept so that they can be repeated.
-    writes: BTreeMap<OpId, DeviceOp>,
+    writes: QueueMap<OpId, DeviceOp>,
     /// Writes that were refused and have not succeeded since. `None`: the write is in flight again.
     refused: BTreeMap<OpId, Option<DeviceOp>>,
 }

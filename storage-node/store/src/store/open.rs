@@ -109,6 +109,8 @@ impl Store {
             retries: Vec::new(),
             notes,
             events: Vec::new(),
+            inner_events: Vec::new(),
+            placed: Vec::new(),
             failed: false,
         };
         Ok((store, groups))

@@ -11,8 +11,7 @@ mod restart;
 mod scrub;
 mod slow;
 
-use std::sync::Arc;
-
+use holdfast_types::change::Checksums;
 use holdfast_types::id::{ClusterId, DiskId, NodeId, VolumeId};
 
 use super::*;
@@ -71,7 +70,7 @@ fn append(number: u8, sequence: u64, index: u64, payload: Vec<u8>) -> Append {
 }
 
 fn write(first_block: u64, data: Vec<u8>) -> Vec<Mutation> {
-    let checksums: Arc<[u32]> = data.chunks(BLOCK).map(holdfast_types::block::checksum).collect();
+    let checksums: Checksums = data.chunks(BLOCK).map(holdfast_types::block::checksum).collect();
     vec![Mutation::Write { first_block, data: data.into(), checksums }]
 }
 

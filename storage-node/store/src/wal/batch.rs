@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use holdfast_types::id::{GroupId, ReplicaId};
+use smallvec::SmallVec;
 
 use super::extents::{self, Extent};
 use super::format::{
@@ -22,11 +23,11 @@ pub(super) struct Batch {
     /// Space for the header, then the records; after `close` also the table and padding.
     buffer: AlignedBuffer,
     /// One entry for each group in the batch.
-    pub table: Vec<TableEntry>,
+    pub table: SmallVec<[TableEntry; 1]>,
     /// For each entry of `table`: the sequence of the group's last append in this batch; `None` if the batch has only
     /// records written by the WAL itself.
-    pub appended: Vec<Option<u64>>,
-    /// Index of each group's entry in `table`.
+    pub appended: SmallVec<[Option<u64>; 1]>,
+    /// Index of each group's entry in `table`, except for the first one: many batches have no other.
     slots: BTreeMap<GroupId, u16>,
     table_offset: usize,
     /// Bytes of the records' payloads that are stored in slots.
@@ -54,8 +55,8 @@ impl Batch {
         Batch {
             sequence,
             buffer,
-            table: Vec::new(),
-            appended: Vec::new(),
+            table: SmallVec::new(),
+            appended: SmallVec::new(),
             slots: BTreeMap::new(),
             table_offset: 0,
             slot_bytes: 0,
@@ -72,7 +73,11 @@ impl Batch {
     }
 
     pub fn has_group(&self, group: GroupId) -> bool {
-        self.slots.contains_key(&group)
+        self.find(group).is_some()
+    }
+
+    fn find(&self, group: GroupId) -> Option<u16> {
+        if self.table.first()?.group == group { Some(0) } else { self.slots.get(&group).copied() }
     }
 
     pub fn append(&mut self, append: &Append, placed: &[Vec<Extent>], replica: ReplicaId) {
@@ -135,11 +140,13 @@ impl Batch {
     }
 
     fn slot(&mut self, group: GroupId, replica: ReplicaId) -> u16 {
-        *self.slots.entry(group).or_insert_with(|| {
+        self.find(group).unwrap_or_else(|| {
             assert!(self.table.len() < GROUPS_MAX, "the caller closes a batch of {GROUPS_MAX} groups");
+            let slot = self.table.len() as u16;
+            self.slots.extend((slot > 0).then_some((group, slot)));
             self.table.push(TableEntry::new(group, replica));
             self.appended.push(None);
-            (self.table.len() - 1) as u16
+            slot
         })
     }
 
@@ -155,7 +162,7 @@ impl Batch {
 
     /// Completes `header` with the fields that the batch knows, writes it to the front and returns the bytes.
     pub fn finish(&mut self, mut header: BatchHeader) -> AlignedBuffer {
-        let mut buffer = std::mem::replace(&mut self.buffer, AlignedBuffer::with_capacity(0));
+        let mut buffer = std::mem::take(&mut self.buffer);
         header.sequence = self.sequence;
         header.length = u32::try_from(buffer.len()).expect("a batch is no longer than a segment");
         header.table_offset = u32::try_from(self.table_offset).expect("the table lies within the batch");

@@ -123,7 +123,8 @@ impl Groups {
         let bytes = placed.iter().map(Extent::bytes_in_slots).sum::<usize>() as u64;
         let Some(log) = self.logs.get_mut(&group) else { return };
         if record.index > log.checkpoint_index {
-            log.kept.push_back((Record { at: None, ..record.clone() }, placed.to_vec()));
+            let (header, payload) = (record.header.clone(), record.payload.clone());
+            log.kept.push_back((Record { header, payload, at: None, ..*record }, placed.to_vec()));
         }
         if bytes > 0 {
             log.payloads.push_back((record.index, bytes));

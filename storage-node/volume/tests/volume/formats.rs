@@ -47,7 +47,7 @@ fn check_command(name: &str, command: &Command) {
 
 #[test]
 fn commands_match_their_golden_files() {
-    let checksums = [0xaabb_ccdd, 1].into();
+    let checksums = vec![0xaabb_ccdd, 1].into();
     check_command("write-1", &Command::Write { stamp: STAMP, first_block: 0x3132_3334, checksums });
     let zero = |discard, head, tail| Command::Zero { stamp: STAMP, first_block: 7, count: 16384, discard, head, tail };
     check_command("zero-1", &zero(false, None, None));
@@ -111,7 +111,7 @@ fn full_volume(name: &str, holder: &str) -> Volume {
     apply(&mut volume, &Command::SetFormatted { epoch, formatted: Formatted::Formatting }, 0);
     for (sequence, oldest) in [(1, 1), (900, 1), (1500, 901), (1924, 901)] {
         let stamp = Stamp { epoch, session, sequence, oldest };
-        let write = Command::Write { stamp, first_block: 0, checksums: [0].into() };
+        let write = Command::Write { stamp, first_block: 0, checksums: vec![0].into() };
         assert_eq!(apply(&mut volume, &write, 4096), Outcome::Done);
     }
     volume
@@ -193,7 +193,7 @@ fn every_shortened_or_lengthened_encoding_is_refused() {
         assert!(Volume::decode_state(&state[..length]).is_err(), "{length}");
     }
     assert!(Volume::decode_state(&[&state[..], &[0]].concat()).is_err());
-    let header = Command::Write { stamp: STAMP, first_block: 0, checksums: [1, 2].into() }.encode();
+    let header = Command::Write { stamp: STAMP, first_block: 0, checksums: vec![1, 2].into() }.encode();
     for length in 0..header.len() {
         assert!(Command::decode(&header[..length]).is_err(), "{length}");
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use holdfast_storage_node_volume::{Admission, Applied, Command, Name, Step, Volume, VolumeSpec};
+use holdfast_storage_node_volume::{Admission, Applied, Command, Name, Step, Steps, Volume, VolumeSpec};
 use holdfast_types::block::{Error, Geometry, Operation};
 use holdfast_types::change::Mutation;
 use holdfast_types::id::VolumeId;
@@ -198,7 +198,7 @@ struct Leader {
 }
 
 impl Leader {
-    fn show(&mut self, steps: Vec<Step<u64>>) -> String {
+    fn show(&mut self, steps: Steps<u64>) -> String {
         let mut out = String::new();
         for step in steps {
             match step {

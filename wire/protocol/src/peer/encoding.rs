@@ -3,6 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_types::fields::Reader;
 use holdfast_types::id::{DiskId, GroupId, ReplicaId};
+use holdfast_types::memory::Arena;
 use holdfast_types::support::SupportEpoch;
 
 use super::{DiskLife, PeerMessage, SlotCopy, kind};
@@ -20,7 +21,15 @@ pub(crate) const ADDRESS_BYTES: usize = GroupId::BYTES + 2 * 16;
 
 impl PeerMessage {
     pub fn encode(&self) -> Encoded {
-        let mut meta = BytesMut::with_capacity(32);
+        self.encode_in(&mut Arena::default())
+    }
+
+    /// As [`Self::encode`], with the meta in memory of the arena.
+    pub fn encode_in(&self, arena: &mut Arena) -> Encoded {
+        let mut meta = arena.take(match self {
+            PeerMessage::Raft { meta, .. } | PeerMessage::Delta { meta, .. } => ADDRESS_BYTES + meta.len(),
+            _ => 96,
+        });
         let (kind, payload) = match self {
             PeerMessage::Heartbeat { sequence, boot, disk_stalled, disk_full } => {
                 meta.put_u64_le(*sequence);
@@ -201,7 +210,6 @@ fn read_snapshot(mut reader: Reader<'_>) -> Result<Option<u64>, DecodeError> {
 }
 
 fn put_addressed(meta: &mut BytesMut, group: GroupId, from: ReplicaId, to: ReplicaId, inner: &Bytes) {
-    meta.reserve(ADDRESS_BYTES + inner.len());
     meta.put_slice(&group.to_bytes());
     meta.put_slice(&from.to_bytes());
     meta.put_slice(&to.to_bytes());

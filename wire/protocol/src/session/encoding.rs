@@ -5,6 +5,7 @@ use holdfast_types::block::{Error, Geometry, Limits, Operation};
 use holdfast_types::fields::{FieldError, Reader, put_position, put_text};
 use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_types::log::Term;
+use holdfast_types::memory::Arena;
 
 use super::kind;
 use super::{
@@ -16,7 +17,12 @@ impl Request {
     /// # Panics
     /// If `holder` is longer than [`HOLDER_BYTES_MAX`]; the caller must check that first.
     pub fn encode(&self) -> Encoded {
-        let mut meta = BytesMut::with_capacity(96);
+        self.encode_in(&mut Arena::default())
+    }
+
+    /// As [`Self::encode`], with the meta in memory of the arena.
+    pub fn encode_in(&self, arena: &mut Arena) -> Encoded {
+        let mut meta = arena.take(96);
         let mut payload = Bytes::new();
         let kind = match self {
             Request::Attach { volume, holder, instance, take_over } => {
@@ -160,7 +166,12 @@ impl Reply {
     /// # Panics
     /// If the holder in [`Refusal::AttachedElsewhere`] is longer than [`HOLDER_BYTES_MAX`], which no decoded request allows.
     pub fn encode(&self) -> Encoded {
-        let mut meta = BytesMut::with_capacity(96);
+        self.encode_in(&mut Arena::default())
+    }
+
+    /// As [`Self::encode`], with the meta in memory of the arena.
+    pub fn encode_in(&self, arena: &mut Arena) -> Encoded {
+        let mut meta = arena.take(96);
         let mut payload = Bytes::new();
         let kind = match self {
             Reply::Attached { volume, instance, epoch, session, geometry, formatted } => {

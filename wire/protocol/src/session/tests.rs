@@ -169,7 +169,8 @@ fn data_is_shared_and_not_copied() {
 #[test]
 fn an_older_node_gets_only_what_it_reads() {
     let (volume, epoch) = (volume(), Epoch(1));
-    let kind_for = |request: &Request, version| request.encode_for(version).map(|encoded| encoded.kind);
+    let kind_for =
+        |request: &Request, version| request.encode_for(version, &mut Arena::default()).map(|encoded| encoded.kind);
     let detach = Request::Detach { volume, epoch, session: Some(Session(3)) };
     assert_eq!([kind_for(&detach, 6), kind_for(&detach, 7)], [Some(0x0103), Some(0x0108)]);
     let lead = Request::Lead { volume, claim: Claim::Holds(epoch) };

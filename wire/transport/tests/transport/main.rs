@@ -1,4 +1,5 @@
 //! Tests of transports over real sockets.
 
 mod narrow;
+mod sleeping;
 mod sockets;

@@ -17,9 +17,9 @@ use holdfast_wire_transport::{
 use mio::{Events, Poll};
 
 const TOKENS_EACH: usize = 16;
-const KIND: u16 = 0x0100;
+pub const KIND: u16 = 0x0100;
 /// Nothing waits this long unless a test hangs.
-const HANGS: Duration = Duration::from_secs(20);
+pub const HANGS: Duration = Duration::from_secs(20);
 
 fn at(seconds: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(seconds)
@@ -30,11 +30,11 @@ fn valid() -> Validity {
     Validity { not_before: at(1_000_000_000), not_after: at(10_000_000_000) }
 }
 
-fn who(role: PeerRole, id: u128) -> PeerIdentity {
+pub fn who(role: PeerRole, id: u128) -> PeerIdentity {
     PeerIdentity { role, id }
 }
 
-fn authority() -> Authority {
+pub fn authority() -> Authority {
     Authority::create("test", valid()).expect("an authority")
 }
 
@@ -47,11 +47,11 @@ fn options_of(identity: Identity, roots: Roots) -> Options {
     Options::new(identity, roots, 7, Versions { min: 1, max: 2 })
 }
 
-fn options(authority: &Authority, peer: PeerIdentity) -> Options {
+pub fn options(authority: &Authority, peer: PeerIdentity) -> Options {
     options_of(authority.issue(peer, valid()).expect("an identity"), roots(&[authority]))
 }
 
-fn frame(kind: u16, payload: &[u8]) -> Frame {
+pub fn frame(kind: u16, payload: &[u8]) -> Frame {
     Frame { kind, meta: Bytes::from_static(b"meta"), payload: Bytes::copy_from_slice(payload) }
 }
 

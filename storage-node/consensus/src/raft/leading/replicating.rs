@@ -10,7 +10,7 @@ use crate::effect::Effect;
 use crate::entry::{Body, Command, Configuration, Entry};
 use crate::liveness::Liveness;
 use crate::log::Log;
-use crate::message::{AppendResult, MessageBody, Shortage};
+use crate::message::{AppendResult, Message, MessageBody, Shortage};
 use crate::pace::{FAR_BYTES_MAX, LAG_BYTES_MAX, Pace};
 use crate::progress::{Progress, ProgressState};
 use crate::raft::leading::resend_waits;
@@ -45,7 +45,6 @@ impl Reply {
 
 /// An append that [`Raft::replicate`] has prepared.
 struct Append<C> {
-    to: ReplicaId,
     /// Index of the entry before `entries`.
     previous: LogIndex,
     entries: Vec<Entry<C>>,
@@ -159,6 +158,7 @@ impl<C: Command> Raft<C> {
 
     /// Sends entries up to the window of every peer, then the probes, rounds and commit notices that are due.
     pub(crate) fn replicate(&mut self) {
+        let (term, after, commit) = (self.term(), self.unflushed_hard_state(), self.committed);
         let State::Leader(leading) = &mut self.state else { return };
         let (first, most) = resend_waits(self.options.lease);
         let notice = leading.notice_at.take_if(|at| *at <= self.now).is_some();
@@ -166,7 +166,6 @@ impl<C: Command> Raft<C> {
             leading.round += 1;
             leading.peers.values_mut().for_each(|progress| progress.round_due = leading.round);
         }
-        let mut appends = Vec::new();
         for (peer, progress) in &mut leading.peers {
             if !progress.reachable {
                 progress.resend_at = None;
@@ -179,8 +178,13 @@ impl<C: Command> Raft<C> {
                 self.effects.push(Effect::NeedsDelta { peer: *peer });
             }
             let notify = notice && progress.commit_sent < self.committed;
-            let is_sent = add_entries(&self.log, &self.options, *peer, progress, &mut appends)
-                || add_empty(&self.log, *peer, progress, notify, &mut leading.round, &mut appends);
+            let mut send = |Append { previous, entries, round }| {
+                let previous = self.log.position_at(previous).expect("replication starts within the log");
+                let body = MessageBody::Append { previous, commit, entries, round };
+                self.effects.push(Effect::Send { to: *peer, message: Message { term, body }, after });
+            };
+            let is_sent = send_entries(&self.log, &self.options, progress, &mut send)
+                || send_empty(&self.log, progress, notify, &mut leading.round, &mut send);
             if is_sent {
                 progress.commit_sent = self.committed;
                 progress.round_sent = progress.round_due;
@@ -189,11 +193,6 @@ impl<C: Command> Raft<C> {
         }
         if leading.peers.values().all(|p| !p.reachable || p.commit_sent >= self.committed) {
             leading.notice_at = None;
-        }
-        for Append { to, previous, entries, round } in appends {
-            let previous = self.log.position_at(previous).expect("replication starts within the log");
-            let commit = self.committed;
-            self.send(to, MessageBody::Append { previous, commit, entries, round });
         }
     }
 }
@@ -218,15 +217,14 @@ fn throttle_for<C: Command>(
     false
 }
 
-/// Adds appends with the entries that fit the peer's window. Returns whether there are any.
-fn add_entries<C: Command>(
+/// Sends appends with the entries that fit the peer's window. Returns whether there are any.
+fn send_entries<C: Command>(
     log: &Log<C>,
     options: &Options,
-    to: ReplicaId,
     progress: &mut Progress,
-    appends: &mut Vec<Append<C>>,
+    send: &mut impl FnMut(Append<C>),
 ) -> bool {
-    let before = appends.len();
+    let first = progress.next;
     while progress.state == ProgressState::Replicate
         && progress.next <= log.last().index
         && progress.window_open(options.inflight_bytes_max)
@@ -234,20 +232,19 @@ fn add_entries<C: Command>(
         let previous = LogIndex(progress.next.0 - 1);
         let (entries, bytes) = log.slice(progress.next, options.append_bytes_max);
         progress.on_sent(LogIndex(previous.0 + entries.len() as u64), bytes);
-        appends.push(Append { to, previous, entries, round: progress.round_due });
+        send(Append { previous, entries, round: progress.round_due });
     }
-    appends.len() > before
+    progress.next > first
 }
 
-/// Adds an append without entries if one is due: a probe, a commit notice (`notify`) or a round that was requested.
+/// Sends an append without entries if one is due: a probe, a commit notice (`notify`) or a round that was requested.
 /// Returns whether it is. `round` is the newest round of this leader.
-fn add_empty<C: Command>(
+fn send_empty<C: Command>(
     log: &Log<C>,
-    to: ReplicaId,
     progress: &mut Progress,
     notify: bool,
     round: &mut u64,
-    appends: &mut Vec<Append<C>>,
+    send: &mut impl FnMut(Append<C>),
 ) -> bool {
     let probe = progress.state != ProgressState::Replicate && progress.resend_at.is_none();
     let ask = progress.round_due > progress.round_sent;
@@ -262,6 +259,6 @@ fn add_empty<C: Command>(
     // the log.
     let is_match_known = progress.state == ProgressState::Replicate && progress.submitted >= log.base().index;
     let previous = if is_match_known { progress.submitted } else { LogIndex(progress.next.0 - 1) };
-    appends.push(Append { to, previous, entries: Vec::new(), round: progress.round_due });
+    send(Append { previous, entries: Vec::new(), round: progress.round_due });
     true
 }

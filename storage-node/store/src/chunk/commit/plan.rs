@@ -5,16 +5,18 @@
 //! the header is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_testkit_planted::Bug;
+use smallvec::SmallVec;
 
 use crate::chunk::Chunks;
 use crate::chunk::commit::{Commit, CopyJob, Job};
 use crate::chunk::header::Header;
 use crate::chunk::layout::{BlockNumber, Named, SLOT_BLOCKS};
-use crate::chunk::overlay::{Content, Layer, Piece};
+use crate::chunk::overlay::{Content, Layer, Piece, Pieces};
 use crate::chunk::page::{Child, FAN_OUT_BITS, LEAF_BLOCKS, Leaf, Page, PageRef, Root, SlotEntry};
 use crate::chunk::walk::{Found, Waiter, Walk};
 
@@ -134,13 +136,14 @@ impl Chunks {
         let layer = group.frozen.clone().expect("a checkpoint plans a frozen layer");
         let mut leaf = old.clone();
         let first_slot = number * LEAF_BLOCKS / SLOT_BLOCKS;
+        let mut later_pieces = layer.overlapping(number * LEAF_BLOCKS..(number + 1) * LEAF_BLOCKS).peekable();
         for (i, slot) in (first_slot..).take(leaf.slots.len()).enumerate() {
             if let Some(installed) = layer.installed(slot) {
                 self.plan_installed(commit, &mut leaf, i, installed);
                 let (before, after) = (old.slot_hash(number, i), leaf.slot_hash(number, i));
                 commit.count(|counts| counts.hash = counts.hash.wrapping_sub(before).wrapping_add(after));
             }
-            let pieces = layer.range(slot * SLOT_BLOCKS..(slot + 1) * SLOT_BLOCKS);
+            let pieces = take_pieces(&mut later_pieces, slot);
             if !pieces.is_empty() {
                 self.plan_slot(commit, &layer, &mut leaf, i, slot, &pieces);
                 let (before, after) = (old.slot_hash(number, i), leaf.slot_hash(number, i));
@@ -214,7 +217,7 @@ impl Chunks {
                 to: block_number,
                 kept,
                 checksums,
-                changed,
+                changed: changed.into_vec(),
             });
         } else {
             let jobs = changed
@@ -269,6 +272,17 @@ impl Chunks {
     }
 }
 
+/// Takes what the next pieces have in the slot. A piece that continues in the next slot stays.
+fn take_pieces<'a>(later_pieces: &mut Peekable<impl Iterator<Item = &'a Piece>>, slot: u64) -> Pieces {
+    let blocks = slot * SLOT_BLOCKS..(slot + 1) * SLOT_BLOCKS;
+    let mut pieces = Pieces::new();
+    while let Some(piece) = later_pieces.next_if(|piece| piece.end() <= blocks.end) {
+        pieces.push(piece.within(blocks.clone()));
+    }
+    pieces.extend(later_pieces.peek().filter(|piece| piece.first < blocks.end).map(|piece| piece.within(blocks)));
+    pieces
+}
+
 /// Lowest level of a root that covers a leaf.
 pub fn level_for(leaf: u64) -> u8 {
     (0..).find(|level| leaf >> (FAN_OUT_BITS * u32::from(*level)) == 0).expect("the shift ends at zero")
@@ -280,7 +294,7 @@ struct SlotWrites {
     written: u16,
     zeroed: u16,
     /// The new data, each run with its first block in the slot.
-    changed: Vec<(u64, Bytes)>,
+    changed: SmallVec<[(u64, Bytes); 4]>,
 }
 
 impl SlotWrites {
@@ -291,9 +305,9 @@ impl SlotWrites {
             for n in 0..piece.count as usize {
                 let block = (piece.first + n as u64) % SLOT_BLOCKS;
                 let checksum = match &piece.content {
-                    Content::Data { checksums, checksum, .. } => {
+                    Content::Data { checksums, .. } => {
                         writes.written |= 1 << block;
-                        checksums[checksum + n]
+                        checksums[n]
                     }
                     Content::Zero => {
                         writes.zeroed |= 1 << block;

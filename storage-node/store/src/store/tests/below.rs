@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use holdfast_types::change::Checksums;
+
 use crate::chunk::{Need, SLOT_BYTES};
 use crate::group::{Footprint, PayloadAt};
 
@@ -109,7 +111,7 @@ fn a_payload_without_space_below_is_reported_flushed_once_written() {
     sparse.disk.create(1);
     sparse.space = 0;
     let mut long = append(1, 1, 1, vec![7; SLOT_BYTES]);
-    let checksums: Arc<[u32]> = long.records[0].payload.chunks(BLOCK).map(holdfast_types::block::checksum).collect();
+    let checksums: Checksums = long.records[0].payload.chunks(BLOCK).map(holdfast_types::block::checksum).collect();
     long.records[0].at = Some(PayloadAt { first_block: 0, checksums });
     sparse.disk.store.append(long).unwrap();
     for _ in 0..3 {

@@ -2,9 +2,9 @@
 //! its blocks.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
+use holdfast_types::change::Checksums;
 use holdfast_types::id::{ClusterId, DiskId, GroupId, NodeId, ReplicaId, VolumeId};
 
 use crate::chunk::Kept;
@@ -167,7 +167,7 @@ impl Run {
         for (index, (first_block, blocks)) in (next..).zip(payloads.iter().copied()) {
             let header = Bytes::from(format!("{number}.{index}.{}", self.counter));
             let payload = payload(self.counter << 8 | index, blocks);
-            let checksums: Arc<[u32]> = payload.chunks(BLOCK_BYTES).map(holdfast_types::block::checksum).collect();
+            let checksums: Checksums = payload.chunks(BLOCK_BYTES).map(holdfast_types::block::checksum).collect();
             records.push(Record {
                 index,
                 header,

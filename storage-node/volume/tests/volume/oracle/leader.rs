@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_storage_node_volume::admission::TICKETS_PER_STAMP_MAX;
-use holdfast_storage_node_volume::{AdmitError, Command, Step};
+use holdfast_storage_node_volume::{AdmitError, Command, Step, Steps};
 use holdfast_types::block::Error;
 use holdfast_wire_protocol::session::Stamp;
 
@@ -71,7 +71,7 @@ impl World {
         self.take(steps, false)
     }
 
-    pub fn take(&mut self, steps: Vec<Step<u64>>, reply_lost: bool) -> Check {
+    pub fn take(&mut self, steps: Steps<u64>, reply_lost: bool) -> Check {
         for step in steps {
             match step {
                 Step::Propose { request, header, payload } => {

@@ -1,5 +1,5 @@
 //! Runs pgbench on a PostgreSQL whose data is on a volume, and repeatedly kills the storage node that leads the volume.
-//! No transaction may fail, and all pages and indexes must be intact afterwards.
+//! No transaction may fail or stall for long, and all pages and indexes must be intact afterwards.
 
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,8 @@ const POD: &str = "postgres-0";
 const SCALE: &str = "20";
 const LOAD: Duration = Duration::from_secs(300);
 const KILL_EVERY: Duration = Duration::from_secs(20);
+/// The longest that a transaction may take. A failover takes less than a second of it; the rest is for a busy host.
+const STALL_MAX: Duration = Duration::from_secs(3);
 
 pub async fn run(cases: &Cases<'_>) {
     let environment = cases.environment;
@@ -33,14 +35,16 @@ async fn under_load(environment: &Environment<'_>) -> Result<()> {
     in_pod(&["pgbench", "--initialize", "--quiet", "--scale", SCALE, "postgres"], ROLLOUT_TIMEOUT).await?;
 
     let seconds = LOAD.as_secs().to_string();
-    let load = ["pgbench", "--client=4", "--jobs=2", "--time", &seconds, "--progress=20", "postgres"];
+    let limit = format!("--latency-limit={}", STALL_MAX.as_millis());
+    let load = ["pgbench", "--client=4", "--jobs=2", "--time", &seconds, &limit, "--progress=20", "postgres"];
     // pgbench ends automatically after `LOAD`. The limit also includes the time that it waits for the volume.
     let (report, kills) = tokio::join!(in_pod(&load, ROLLOUT_TIMEOUT), kill_leaders(environment));
-    let report = report?;
+    let (report, kills) = (report?, kills?);
     println!("{}", report.trim());
     println!("the leading storage node was killed {kills} times");
     ensure!(kills > 0, "no storage node was killed");
     ensure!(report.contains("number of failed transactions: 0 "), "transactions failed");
+    ensure!(report.contains(" ms latency limit: 0/"), "a transaction took longer than {STALL_MAX:?}");
 
     environment.whole(CLAIM).await?;
     checked().await?;
@@ -79,20 +83,23 @@ pub async fn checked() -> Result<()> {
     Ok(())
 }
 
-async fn kill_leaders(environment: &Environment<'_>) -> u32 {
+async fn kill_leaders(environment: &Environment<'_>) -> Result<u32> {
     let started = Instant::now();
     let mut kills = 0;
     while started.elapsed() + KILL_EVERY < LOAD {
         sleep(KILL_EVERY).await;
-        // Kubernetes waits longer before each restart of a pod that is killed often. So the volume may have no leader
-        // for a while, and requests wait.
+        // Kubernetes waits longer before each restart of a pod that is killed often, soon longer than `KILL_EVERY`. A kill
+        // before that restart would leave one replica of three, and writes would rightly wait.
+        let waiting = Instant::now();
+        environment.whole(CLAIM).await?;
+        println!("waited {:.0?} more for the third replica", waiting.elapsed());
         let Ok(Some(leader)) = environment.leader(CLAIM).await else { continue };
         match faults::kill_storage_node_named(environment, &leader).await {
             Ok(()) => kills += 1,
             Err(error) => println!("failed to kill the leader: {error:#}"),
         }
     }
-    kills
+    Ok(kills)
 }
 
 pub async fn in_pod(words: &[&str], limit: Duration) -> Result<String> {

@@ -39,7 +39,7 @@ const fn sequential(name: &'static str, direction: Direction, must: f64, cpu_max
 
 pub const JOBS: [Job; 6] = [
     Job { tail_max: Some(4.0), ..random("write 4k QD1", Direction::Write, 1, 0.25) },
-    Job { cpu_max: Some(0.15), ..random("write 4k QD32", Direction::Write, 32, 0.35) },
+    Job { cpu_max: Some(0.15), tail_max: Some(3.0), ..random("write 4k QD32", Direction::Write, 32, 0.35) },
     random("read 4k QD1", Direction::Read, 1, 0.3),
     random("read 4k QD32", Direction::Read, 32, 0.4),
     // Three replicas share the disk.

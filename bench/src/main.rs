@@ -9,6 +9,7 @@
 mod backup;
 mod buckets;
 mod ceph;
+mod counts;
 mod etcd;
 mod failover;
 mod fio;
@@ -22,6 +23,7 @@ mod report;
 mod scale;
 mod shards;
 mod shares;
+mod slow_leader;
 mod targets;
 mod turns;
 mod volume;
@@ -102,6 +104,12 @@ struct Arguments {
     /// Instead measure an S3 store beside three nodes of Garage and a volume; needs the program garage
     #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares", "keyspaces"])]
     buckets: bool,
+    /// Instead count the allocations, copies and system calls of an operation; needs root, perf and rustc
+    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares", "keyspaces", "buckets"])]
+    counts: bool,
+    /// Instead measure single writes while each flush of the leader's disk takes 20 ms longer
+    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares", "keyspaces", "buckets", "counts"])]
+    slow_leader: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -121,12 +129,18 @@ fn main() -> Result<()> {
         None => builder.tempdir()?,
     };
     let (dir, holdfast) = (dir.path(), &arguments.holdfast);
+    let length = Duration::from_secs(arguments.seconds.into());
+    let options = Options { dir, holdfast, turns: arguments.turns, length, only: &arguments.only };
     if arguments.keyspaces || arguments.buckets {
-        let length = Duration::from_secs(arguments.seconds.into());
-        let options = Options { dir, holdfast, turns: arguments.turns, length, only: &arguments.only };
         return if arguments.buckets { buckets::run(&options, arguments.size_mib) } else { keyspaces::run(&options) };
     }
     fio::require(&["fio"])?;
+    if arguments.counts {
+        return counts::run(&options, arguments.size_mib);
+    }
+    if arguments.slow_leader {
+        return slow_leader::run(&options, arguments.size_mib);
+    }
     if arguments.backup {
         let stores = builder.tempdir_in(arguments.stores.as_deref().unwrap_or(dir))?;
         return backup::run(dir, stores.path(), holdfast, arguments.size_mib, arguments.turns);
@@ -135,7 +149,7 @@ fn main() -> Result<()> {
         return failover::run(dir, holdfast, arguments.size_mib, arguments.rate_mib);
     }
     if let Some(scale) = arguments.scale {
-        return scale::run(scale, dir, holdfast, Duration::from_secs(arguments.seconds.into()), arguments.turns);
+        return scale::run(scale, dir, holdfast, length, arguments.turns);
     }
     if arguments.shares {
         let Arguments { size_mib, turns, seconds, only, .. } = &arguments;

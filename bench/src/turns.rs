@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-/// Those of the benchmark of a service.
+/// The options that several kinds of benchmark have in common.
 pub struct Options<'a> {
     pub dir: &'a Path,
     pub holdfast: &'a Path,

@@ -34,7 +34,7 @@ impl Volume {
     pub fn start(name: &'static str, access: Access, dir: &Path, holdfast: &Path, size_mib: u64) -> Result<Volume> {
         // A file system has space for itself and for a database too.
         let size_mib = if access == Access::Mounted { size_mib + size_mib / 8 + 768 } else { size_mib };
-        let cluster = start_cluster(dir, holdfast, size_mib + size_mib / 8 + 512, &[])?;
+        let cluster = start_cluster(dir, holdfast, disk_mib_for(size_mib), &[])?;
         Volume::create(name, access, cluster, size_mib, &[])
     }
 
@@ -98,6 +98,11 @@ impl Drop for Volume {
             eprintln!("{error:#}");
         }
     }
+}
+
+/// The size of a disk that has space for one replica of this size.
+pub fn disk_mib_for(size_mib: u64) -> u64 {
+    size_mib + size_mib / 8 + 512
 }
 
 /// Starts three storage nodes in a new directory in `dir`. `options`: further ones of `dev up`.

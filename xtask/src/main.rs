@@ -73,7 +73,8 @@ enum Task {
     /// Measure the performance of a volume beside the local disk and peers, with a release build
     ///
     /// Options: `--seconds N`, `--only "write 4k"`, `--json`; `--baseline PROGRAM` to compare with another build of
-    /// holdfast; `--failover` to kill and stop nodes under a verified load; `--backup` to measure backups.
+    /// holdfast; `--failover` to kill and stop nodes under a verified load; `--backup` to measure backups;
+    /// `--counts` to count allocations, copies and system calls; `--slow-leader` to delay the leader's disk.
     Bench {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,

@@ -7,6 +7,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_storage_node_consensus::{APPEND_ENTRIES_MAX, AppendResult, Body, Entry, Message, MessageBody, Shortage};
 use holdfast_types::fields::{Reader, put_position};
+use holdfast_types::id::GroupId;
 use holdfast_types::log::{LogIndex, Position, Term};
 use holdfast_types::memory::Arena;
 use holdfast_types::support::SupportEpoch;
@@ -73,28 +74,40 @@ pub struct Encoder {
     joined: Joined,
 }
 
-/// The payloads that were made of several entries of one group: the position of the last entry, and their number. Two logs
-/// with the same entry have the same ones before it.
-type Joined = Vec<((Position, usize), Bytes)>;
+/// The payloads that were made of several entries: their group, the position of the last entry, and their number. Two logs
+/// of a group with the same entry have the same ones before it.
+type Joined = Vec<((GroupId, Position, usize), Bytes)>;
 
 impl Encoder {
     /// Returns meta and payload.
-    pub fn encode(&mut self, message: &Message<LogCommand>) -> (Bytes, Bytes) {
-        encode_to(self.metas.take(128), message, &mut self.joined)
+    pub fn encode(&mut self, group: GroupId, message: &Message<LogCommand>) -> (Bytes, Bytes) {
+        encode_to(self.metas.take(128), message, |entries, last| {
+            let key = (group, last, entries.len());
+            let known = self.joined.iter().position(|(known, _)| *known == key).unwrap_or_else(|| {
+                self.joined.push((key, join(entries)));
+                self.joined.len() - 1
+            });
+            self.joined[known].1.clone()
+        })
     }
 
-    /// To be called after the messages of one group, before those of the next.
-    pub fn finish_group(&mut self) {
+    /// Frees the payloads that were kept for further followers.
+    pub fn release_payloads(&mut self) {
         self.joined.clear();
     }
 }
 
 /// Returns meta and payload of a single message.
 pub fn encode(message: &Message<LogCommand>) -> (Bytes, Bytes) {
-    Encoder::default().encode(message)
+    encode_to(BytesMut::new(), message, |entries, _| join(entries))
 }
 
-fn encode_to(mut out: BytesMut, message: &Message<LogCommand>, joined: &mut Joined) -> (Bytes, Bytes) {
+/// `joined` returns the payload of several entries, of which it also gets the last position.
+fn encode_to(
+    mut out: BytesMut,
+    message: &Message<LogCommand>,
+    joined: impl FnOnce(&[Entry<LogCommand>], Position) -> Bytes,
+) -> (Bytes, Bytes) {
     let mut payload = Bytes::new();
     let kind = match &message.body {
         MessageBody::Vote { .. } => VOTE,
@@ -166,7 +179,11 @@ fn put_append_result(out: &mut BytesMut, result: AppendResult) {
 }
 
 /// Appends the number of entries, and for a single entry its header. Returns the payload.
-fn put_entries(out: &mut BytesMut, entries: &[Entry<LogCommand>], joined: &mut Joined) -> Bytes {
+fn put_entries(
+    out: &mut BytesMut,
+    entries: &[Entry<LogCommand>],
+    joined: impl FnOnce(&[Entry<LogCommand>], Position) -> Bytes,
+) -> Bytes {
     out.put_u32_le(entries.len() as u32);
     match entries {
         [] => Bytes::new(),
@@ -174,14 +191,7 @@ fn put_entries(out: &mut BytesMut, entries: &[Entry<LogCommand>], joined: &mut J
             put_header(out, entry);
             payload_of(entry).clone()
         }
-        [.., last] => {
-            let key = (last.position, entries.len());
-            let known = joined.iter().position(|(known, _)| *known == key).unwrap_or_else(|| {
-                joined.push((key, join(entries)));
-                joined.len() - 1
-            });
-            joined[known].1.clone()
-        }
+        [.., last] => joined(entries, last.position),
     }
 }
 
@@ -286,7 +296,7 @@ pub fn decode(meta: &Bytes, payload: &Bytes) -> Result<Message<LogCommand>, Deco
 
 #[cfg(test)]
 mod tests {
-    use holdfast_types::log::Position;
+    use holdfast_types::id::VolumeId;
 
     use super::*;
 
@@ -323,6 +333,23 @@ mod tests {
     fn every_message_round_trips() {
         for message in messages() {
             let (meta, payload) = encode(&message);
+            assert_eq!(decode(&meta, &payload), Ok(message));
+        }
+    }
+
+    #[test]
+    fn two_groups_with_the_same_positions_each_send_their_own_entries() {
+        let mut encoder = Encoder::default();
+        for (shard, data) in [(0, "first"), (1, "second")] {
+            let entries = [1, 2].map(|index| Entry {
+                position: Position { term: Term(3), index: LogIndex(index) },
+                body: Body::Command(LogCommand { header: Bytes::from_static(b"h"), payload: data.into() }),
+            });
+            let previous = Position::default();
+            let body = MessageBody::Append { previous, commit: LogIndex(0), entries: entries.into(), round: 4 };
+            let message = Message { term: Term(3), body };
+            let (meta, payload) =
+                encoder.encode(GroupId { volume: VolumeId::from_bytes([7; _]).unwrap(), shard }, &message);
             assert_eq!(decode(&meta, &payload), Ok(message));
         }
     }

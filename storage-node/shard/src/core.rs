@@ -468,7 +468,7 @@ impl Core {
         to: ReplicaId,
         message: &Message<LogCommand>,
     ) {
-        let (meta, payload) = self.encoder.encode(message);
+        let (meta, payload) = self.encoder.encode(group, message);
         self.effects.peers.push((node, PeerMessage::Raft { group, from, to, meta, payload }));
     }
 

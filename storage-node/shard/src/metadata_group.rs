@@ -322,7 +322,7 @@ impl MetadataGroup {
             let mut outputs = Vec::new();
             self.replica.process_pending(&mut core.context(), &mut outputs);
             if outputs.is_empty() {
-                core.encoder.finish_group();
+                core.encoder.release_payloads();
                 self.pass_on_addresses(core);
                 assert!(!self.serving || self.replica.leader() == Some(self.replica.id()), "it still leads");
                 return self.assert_invariants();

@@ -249,7 +249,7 @@ impl VolumeGroup {
             if outputs.is_empty() {
                 recycle(&mut outputs);
                 core.outputs = outputs;
-                core.encoder.finish_group();
+                core.encoder.release_payloads();
                 self.count_waiting(core);
                 self.notice_whole(core);
                 return self.assert_processed(core);

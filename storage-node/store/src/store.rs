@@ -505,6 +505,7 @@ impl Store {
         }
         events.extend(self.wal.drain_events());
         events.drain(..).for_each(|event| self.report(event));
+        recycle(&mut events);
         self.inner_events = events;
         self.free_slots();
     }

@@ -18,7 +18,7 @@ use crate::frame::{
 use crate::hello::{Demands, Hello, close_code, close_frame, probe_frame};
 use crate::identity::Bearer;
 use crate::inbox::Inbox;
-use crate::memory::{RINGS_FROM, Region, SHARED_MEMORY_FROM, SharedPayloads};
+use crate::memory::{RINGS_FROM, Region, SHARED_MEMORY_FROM, SLOTS, SharedPayloads};
 use crate::outbox::{Full, Outbox, QueueBytes};
 use crate::outgoing::Outgoing;
 use crate::ring::Rings;
@@ -250,7 +250,14 @@ impl Link {
     }
 
     fn process_frames(&mut self, on_event: &mut dyn FnMut(LinkEvent)) -> Result<(), CloseReason> {
+        // These frames were all sent before any of their slots is freed, so each has a slot of its own. A peer that names
+        // more could have gigabytes copied for a few bytes of input.
+        let mut shared = 0;
         while let Some((_, frame)) = self.inbox.next()? {
+            shared += usize::from(frame.kind == KIND_SHARED);
+            if shared > SLOTS {
+                return Err(FrameError::Malformed.into());
+            }
             self.on_frame(frame, on_event)?;
         }
         Ok(())

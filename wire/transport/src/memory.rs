@@ -27,7 +27,7 @@ pub const SHARED_MEMORY_FROM: u16 = 6;
 /// From this version on, their regions have a ring.
 pub const RINGS_FROM: u16 = 8;
 
-const SLOTS: usize = 16;
+pub(crate) const SLOTS: usize = 16;
 /// The longest request to a volume.
 const SLOT_BYTES: usize = 1 << 20;
 /// A shorter payload travels together with others, at the same cost.

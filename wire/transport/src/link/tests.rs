@@ -400,3 +400,35 @@ proptest! {
         prop_assert!(server.events.is_empty() && !server.link.is_open());
     }
 }
+
+/// What a link without TLS would write to its socket.
+fn plain_output(link: &mut Link) -> Vec<u8> {
+    let mut slices = [IoSlice::new(&[]); SLICES];
+    let count = link.slices(&mut slices);
+    let bytes: Vec<u8> = slices[..count].iter().flat_map(|slice| slice.to_vec()).collect();
+    link.on_written(bytes.len());
+    bytes
+}
+
+#[test]
+fn a_peer_cannot_name_more_payloads_at_once_than_it_has_slots() {
+    let [mut sender, mut receiver] = [CLIENT, SERVER].map(|identity| {
+        let hello = Hello { versions: Versions { min: 1, max: SHARED_MEMORY_FROM }, ..hello(identity) };
+        Link::new(None, hello, anyone(), QueueBytes::default(), None).sharing_memory(Some(SharedPayloads::Copied))
+    });
+    let mut out = Outgoing::default();
+    receiver.on_bytes(&mut plain_output(&mut sender), &mut out, &mut |_| ()).unwrap();
+    sender.on_bytes(&mut plain_output(&mut receiver), &mut out, &mut |_| ()).unwrap();
+    receiver.on_descriptor(sender.descriptor.take().unwrap());
+    let frame = Frame { kind: KIND_MIN, meta: Bytes::new(), payload: vec![7; 64 << 10].into() };
+    sender.send(Class::Control, frame.clone()).unwrap();
+    let mut input = plain_output(&mut sender).repeat(10 * SLOTS);
+
+    // The sender marks the same slot as used again as soon as it is free.
+    let mut copies = 0;
+    let outcome = receiver.on_bytes(&mut input, &mut out, &mut |_| {
+        copies += 1;
+        sender.own_region.as_ref().unwrap().put(&frame, |_| Ok::<(), ()>(()));
+    });
+    assert_eq!((copies, outcome), (SLOTS, Err(FrameError::Malformed.into())));
+}

@@ -32,7 +32,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use clap::{Parser, ValueEnum};
+use clap::{ArgGroup, Parser, ValueEnum};
 
 use crate::ceph::Ceph;
 use crate::jobs::{JOBS, Job};
@@ -45,13 +45,14 @@ use crate::turns::{Options, in_turn};
 use crate::volume::{Access, Volume};
 
 #[derive(Parser)]
+#[command(group(ArgGroup::new("mode").args(["baseline", "failover", "backup", "encryption"])))]
 #[command(about = "Compare the performance of a volume with the local disk and with peers")]
 struct Arguments {
     /// The holdfast binary to measure
     #[arg(long)]
     holdfast: PathBuf,
     /// Another build of holdfast to compare with
-    #[arg(long, conflicts_with = "failover")]
+    #[arg(long)]
     baseline: Option<PathBuf>,
     /// Number of runs of each job on each target; the run with the median rate is reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
@@ -84,31 +85,31 @@ struct Arguments {
     #[arg(long, requires = "failover")]
     rate_mib: Option<u64>,
     /// Instead measure backups and restores, beside the volume and restic
-    #[arg(long, conflicts_with_all = ["baseline", "failover", "json"])]
+    #[arg(long, conflicts_with = "json")]
     backup: bool,
     /// Directory for the stores of --backup (default: on the disk of the volume)
     #[arg(long, requires = "backup")]
     stores: Option<PathBuf>,
     /// Compare an encrypted volume with one that is not
-    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup"])]
+    #[arg(long)]
     encryption: bool,
     /// Instead measure with many volumes, with large ones, or with several shards
-    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer"])]
+    #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
     scale: Option<Scale>,
     /// Instead measure a share beside GlusterFS and ext4 on a volume, and a shared device; needs root
-    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale"])]
+    #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
     shares: bool,
     /// Instead measure a keyspace beside three members of etcd; needs the program etcd
-    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares"])]
+    #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
     keyspaces: bool,
     /// Instead measure an S3 store beside three nodes of Garage and a volume; needs the program garage
-    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares", "keyspaces"])]
+    #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
     buckets: bool,
     /// Instead count the allocations, copies and system calls of an operation; needs root, perf and rustc
-    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares", "keyspaces", "buckets"])]
+    #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
     counts: bool,
     /// Instead measure single writes while each flush of the leader's disk takes 20 ms longer
-    #[arg(long, conflicts_with_all = ["baseline", "failover", "backup", "encryption", "json", "peer", "scale", "shares", "keyspaces", "buckets", "counts"])]
+    #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
     slow_leader: bool,
 }
 

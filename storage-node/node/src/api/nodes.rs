@@ -128,10 +128,15 @@ async fn ask_for_status(services: &Services, nodes: &mut [v1::ClusterNode]) -> B
             disk.health = found.and_then(|found| found.health);
         }
     }
-    for node in nodes.iter_mut().filter(|node| slow_node_ids.contains(&node.node_id)) {
+    report_slow_nodes(nodes, &slow_node_ids);
+    with_catalogue
+}
+
+/// The replicas of a node that is down are late too, and the advice for a slow disk would mislead.
+fn report_slow_nodes(nodes: &mut [v1::ClusterNode], slow_node_ids: &BTreeSet<String>) {
+    for node in nodes.iter_mut().filter(|node| node.connected && slow_node_ids.contains(&node.node_id)) {
         node.reasons.push(health::slow(&node.name));
     }
-    with_catalogue
 }
 
 /// The voters of the metadata group as its leader knows them. `with_catalogue`: nodes that report a complete replica.
@@ -159,4 +164,17 @@ fn catalogue_voters(
         current: !is_given_up(member) && (member.replica == leader.replica || is_current(member)),
     };
     voters.into_iter().map(voter).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_is_down_is_not_reported_as_slow() {
+        let node = |connected| v1::ClusterNode { node_id: "late".into(), connected, ..v1::ClusterNode::default() };
+        let mut nodes = [node(true), node(false)];
+        report_slow_nodes(&mut nodes, &["late".to_owned()].into());
+        assert_eq!(nodes.map(|node| node.reasons.len()), [1, 0]);
+    }
 }

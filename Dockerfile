@@ -14,7 +14,7 @@ CMD ["holdfast", "--help"]
 FROM rust:1.95-trixie AS build
 WORKDIR /holdfast
 COPY . .
-RUN cargo build --locked --profile image -p holdfast-ctl -p holdfast-csi-driver -p holdfast-operator
+RUN cargo build --locked --profile image -p holdfast-ctl -p holdfast-console-kubernetes -p holdfast-csi-driver -p holdfast-operator
 
 FROM base
-COPY --from=build /holdfast/target/image/holdfast /holdfast/target/image/holdfast-csi /holdfast/target/image/holdfast-operator /usr/bin/
+COPY --from=build /holdfast/target/image/holdfast /holdfast/target/image/holdfast-console /holdfast/target/image/holdfast-csi /holdfast/target/image/holdfast-operator /usr/bin/

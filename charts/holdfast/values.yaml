@@ -63,6 +63,33 @@ csi:
   # has one driver csi.holdfast.dev, so only one StorageCluster can serve pods.
   cluster: ""
 
+# The console in the browser; see docs/guides/console.md. Its pod has the node selector and the tolerations of the
+# operator.
+console:
+  # Whether the chart runs it.
+  enabled: false
+  # The StorageCluster that it shows, as NAMESPACE/NAME; the namespace must exist. Default: `csi.cluster`, or else
+  # `cluster.name` in the namespace of the release.
+  storageCluster: ""
+  # Resource requests and limits of the container.
+  resources:
+    requests:
+      cpu: 10m
+      memory: 64Mi
+    limits:
+      memory: 256Mi
+  ingress:
+    # Whether the chart creates an Ingress for it, always with TLS.
+    enabled: false
+    # Its host name; required.
+    host: ""
+    # Its IngressClass. Default: that of the cluster.
+    className: ""
+    # The Secret with the certificate of the host. Default: the certificate of the ingress controller.
+    tlsSecret: ""
+    # Annotations of the Ingress, such as those for cert-manager.
+    annotations: {}
+
 # OpenShift, which admits pods by SecurityContextConstraints.
 openshift:
   # Whether the chart allows the pods of Holdfast to run, by bindings to ClusterRoles of OpenShift.

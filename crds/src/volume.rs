@@ -147,6 +147,20 @@ pub struct ClusterRef {
     pub name: String,
 }
 
+/// From `NAMESPACE/NAME`.
+impl std::str::FromStr for ClusterRef {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<ClusterRef, String> {
+        match text.split_once('/') {
+            Some((namespace, name)) if !namespace.is_empty() && !name.is_empty() && !name.contains('/') => {
+                Ok(ClusterRef { namespace: namespace.to_owned(), name: name.to_owned() })
+            }
+            _ => Err(format!("{text:?} is not NAMESPACE/NAME")),
+        }
+    }
+}
+
 /// Rules for the placement of a volume's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

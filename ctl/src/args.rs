@@ -14,6 +14,7 @@ mod s3;
 mod secrets;
 mod serve;
 mod share;
+mod ui;
 mod volume;
 
 use clap::parser::ValueSource;
@@ -32,6 +33,7 @@ pub use self::node::{Disk, Node};
 pub use self::s3::{Access, BucketOptions, CreateStore, S3, S3Bucket, S3Key, StoreSettings};
 pub use self::serve::{PoolServer, Serve};
 pub use self::share::Share;
+pub use self::ui::Ui;
 pub use self::volume::{Attach, AttachHow, Changes, Detach, Snapshot, Volume};
 
 #[derive(Parser)]
@@ -52,6 +54,11 @@ pub enum Verb {
     Dev(Dev),
     /// Show nodes, volumes and their problems
     Status(Format),
+    /// Open the console in a browser: the state of the cluster, its problems, and what helps
+    ///
+    /// It listens on 127.0.0.1 only, and its address contains a secret. With a backup store, it also shows, makes and
+    /// restores backups.
+    Ui(Ui),
     /// Change settings of the cluster
     #[command(subcommand)]
     Cluster(Cluster),

@@ -3,7 +3,8 @@
 use std::future::Future;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
+use holdfast_views::outage::{self, KnownNode};
 use holdfast_wire_api::cluster_client::{CallError, Client, tls_from_files};
 use holdfast_wire_api::v1::cluster_client::ClusterClient;
 use holdfast_wire_api::v1::node_client::NodeClient;
@@ -12,7 +13,6 @@ use tonic::{Response, Status};
 
 use crate::args::ClusterOptions;
 use crate::dev::layout::ClusterFile;
-use crate::outage;
 
 pub struct Cluster {
     /// File and directory of a cluster that `dev up` runs on this host; `None` for any other cluster.
@@ -100,7 +100,15 @@ impl Cluster {
     }
 
     async fn explain(&self, error: CallError) -> anyhow::Error {
-        outage::explain(&self.client, &self.api, self.home.as_ref().map(|(file, _)| file), error).await
+        anyhow!(outage::explain(&self.client, &self.api, &self.known_nodes(), &error).await)
+    }
+
+    /// The nodes of a cluster of `dev up`.
+    pub fn known_nodes(&self) -> Vec<KnownNode> {
+        let nodes = self.home.iter().flat_map(|(file, _)| &file.nodes);
+        nodes
+            .map(|node| KnownNode { id: node.id.to_string(), name: node.name.clone(), api: node.api.clone() })
+            .collect()
     }
 }
 

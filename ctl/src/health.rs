@@ -1,10 +1,9 @@
-//! The health of disks and replicas as JSON, and the problems that single nodes report.
+//! The problems that single nodes report.
 
 use anyhow::Result;
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
-use serde_json::{Value, json};
 
 use crate::client::Cluster;
 
@@ -35,33 +34,4 @@ pub async fn query_each_node(cluster: &Cluster, error: anyhow::Error) -> Result<
         subject: String::new(),
     });
     Ok(reasons)
-}
-
-pub fn repair_json(repair: &v1::RepairStatus) -> Value {
-    json!({
-        "corruptSlots": repair.corrupt_slots,
-        "repairedBlocks": repair.repaired_blocks,
-        "pendingSlots": repair.pending_slots,
-        "lostSlots": repair.lost_slots,
-        "lostSnapshotSlots": repair.lost_snapshot_slots,
-        "mismatches": repair.mismatches,
-        "lastFrom": repair.last_from_node_id,
-    })
-}
-
-pub fn disk_json(health: &v1::DiskHealth) -> Value {
-    json!({
-        "corruptBlocks": health.corrupt_blocks,
-        "corruptPages": health.corrupt_pages,
-        "corruptHeaders": health.corrupt_headers,
-        "readErrors": health.read_errors,
-        "repairedBlocks": health.repaired_blocks,
-        "logDamagedGroups": health.log_damaged_groups,
-        "logFollowingGroups": health.log_following_groups,
-        "corruptLogSegments": health.corrupt_log_segments,
-        "replacedLogSegments": health.replaced_log_segments,
-        "scrubPasses": health.scrub_passes,
-        "scrubRunning": health.scrub_running,
-        "scrubBytes": health.scrub_bytes,
-    })
 }

@@ -17,7 +17,6 @@ mod keys;
 mod keyspace;
 mod nbd_client;
 mod node;
-mod outage;
 mod output;
 mod progress;
 mod recover;
@@ -28,6 +27,7 @@ mod service;
 mod share;
 mod show;
 mod snapshot;
+mod ui;
 mod volume;
 
 use std::process::ExitCode;
@@ -59,6 +59,7 @@ fn main() -> ExitCode {
         Verb::StorageNode(options) => daemon::storage_node(*options),
         Verb::Disk(verb) => disk::run(arguments.cluster, verb),
         Verb::Status(format) => show::status(arguments.cluster, format),
+        Verb::Ui(options) => ui::run(arguments.cluster, options),
         Verb::Volume(verb) => volume::run(arguments.cluster, verb),
         Verb::Share(verb) => share::run(arguments.cluster, verb),
         Verb::Keyspace(verb) => keyspace::run(arguments.cluster, verb),

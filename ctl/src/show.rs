@@ -3,10 +3,9 @@
 pub mod snapshots;
 
 use anyhow::{Result, bail};
-use holdfast_types::reason::{Place, Reason};
 use holdfast_types::units::format_size;
+use holdfast_views::{Access, Attachment, Disk, Limits, Node, Reason, Replica, ReplicaCondition, Volume};
 use holdfast_wire_api::v1;
-use holdfast_wire_api::v1::DiskLife;
 use serde_json::{Value, json};
 
 use crate::args::{ClusterOptions, Explain, Format, Subject};
@@ -19,219 +18,80 @@ use crate::output::{print_json, print_table};
 const LABEL_CLAIM: &str = "holdfast.dev/pvc";
 const LABEL_CLAIM_NAMESPACE: &str = "holdfast.dev/pvc-namespace";
 
-fn reason_json(reason: &v1::Reason) -> Value {
-    json!({ "code": reason.code, "message": reason.message, "action": reason.action, "subject": reason.subject })
-}
-
 pub fn volume_json(volume: &v1::Volume) -> Value {
-    let replicas: Vec<Value> = volume
-        .replicas
-        .iter()
-        .map(|replica| {
-            json!({
-                "replica": replica.replica_id,
-                "node": replica.node_name,
-                "nodeId": replica.node_id,
-                "address": replica.peer_address,
-                "disk": replica.disk_id,
-                "state": role(replica),
-                "term": replica.term,
-                "flushed": replica.flushed_index,
-                "applied": replica.applied_index,
-                "healthy": replica.healthy,
-                "condition": condition(replica),
-                "behind": replica.behind,
-                "repair": replica.repair.as_ref().map(health::repair_json),
-                "rebuild": replica.rebuild.as_ref().map(rebuild_json),
-                "reason": replica.reason.as_ref().map(reason_json),
-            })
-        })
-        .collect();
-    let leader = volume.replicas.iter().find(|replica| replica.node_id == volume.leader_node_id);
-    json!({
-        "id": volume.volume_id,
-        "name": volume.name,
-        "sizeBytes": volume.size_bytes,
-        "logicalBlockBytes": volume.logical_block_bytes,
-        "replicasWanted": volume.replicas_wanted,
-        "state": state(volume),
-        "health": health(volume),
-        "leader": leader.map(|replica| replica.node_name.clone()),
-        "epoch": volume.epoch,
-        "attachedTo": volume.attached_to,
-        "attachments": volume.holders().iter().map(attachment).collect::<Vec<_>>(),
-        "generation": volume.generation,
-        "encryption": wrapped_key(volume).map(|key| json!({ "provider": key.provider.name(), "wrappingKey": key.key_id })),
-        "replicas": replicas,
-        "limits": volume.limits.as_ref().map(|limits| {
-            json!({
-                "readIops": limits.read_iops,
-                "writeIops": limits.write_iops,
-                "readBytesPerSecond": limits.read_bytes,
-                "writeBytesPerSecond": limits.write_bytes,
-            })
-        }),
-        "origin": (!volume.origin_snapshot_id.is_empty()).then_some(&volume.origin_snapshot_id),
-        "snapshots": volume.snapshots.iter().map(snapshots::json_of).collect::<Vec<_>>(),
-        "reason": volume.reason.as_ref().or(volume.unserved.as_ref()).map(reason_json),
-    })
-}
-
-fn condition(replica: &v1::ReplicaStatus) -> &'static str {
-    match replica.condition() {
-        v1::ReplicaCondition::Unspecified => "unknown",
-        v1::ReplicaCondition::Healthy => "healthy",
-        v1::ReplicaCondition::Creating => "creating",
-        v1::ReplicaCondition::CatchingUp => "catching-up",
-        v1::ReplicaCondition::Rebuilding => "rebuilding",
-        v1::ReplicaCondition::Learner => "learner",
-        v1::ReplicaCondition::Unreachable => "unreachable",
-        v1::ReplicaCondition::Stopped => "stopped",
-        v1::ReplicaCondition::Lost => "lost",
-    }
-}
-
-fn rebuild_json(rebuild: &v1::Rebuild) -> Value {
-    let phase = match rebuild.phase() {
-        v1::RebuildPhase::Unspecified => "unknown",
-        v1::RebuildPhase::Waiting => "waiting",
-        v1::RebuildPhase::Copying => "copying",
-        v1::RebuildPhase::Done => "done",
-    };
-    json!({
-        "phase": phase,
-        "slotsCompared": rebuild.slots_compared,
-        "bytesCopied": rebuild.bytes_copied,
-        "bytesListed": rebuild.bytes_listed,
-    })
-}
-
-fn role(replica: &v1::ReplicaStatus) -> &'static str {
-    match replica.role() {
-        v1::ReplicaRole::Unspecified if !replica.created => "creating",
-        v1::ReplicaRole::Unspecified => "unknown",
-        v1::ReplicaRole::Leader => "leader",
-        v1::ReplicaRole::Follower => "follower",
-        v1::ReplicaRole::Candidate => "candidate",
-        v1::ReplicaRole::Learner => "learner",
-    }
-}
-
-fn state(volume: &v1::Volume) -> &'static str {
-    match volume.state() {
-        v1::VolumeState::Unspecified => "unknown",
-        v1::VolumeState::Creating => "creating",
-        v1::VolumeState::Ready => "ready",
-        v1::VolumeState::Deleting => "deleting",
-    }
-}
-
-fn health(volume: &v1::Volume) -> &'static str {
-    match volume.health() {
-        v1::VolumeHealth::Unspecified => "unknown",
-        v1::VolumeHealth::Healthy => "healthy",
-        v1::VolumeHealth::Degraded => "degraded",
-        v1::VolumeHealth::Unavailable => "unavailable",
-    }
+    json!(Volume::from(volume))
 }
 
 pub fn print_volumes(volumes: &[v1::Volume]) {
-    let rows: Vec<Vec<String>> = volumes
-        .iter()
-        .map(|volume| {
-            let node = |replica: &v1::ReplicaStatus| match replica.condition() {
-                v1::ReplicaCondition::Unspecified | v1::ReplicaCondition::Healthy => replica.node_name.clone(),
-                _ => format!("{}({})", replica.node_name, condition(replica)),
-            };
-            let nodes: Vec<String> = volume.replicas.iter().map(node).collect();
-            let why = volume
-                .reason
-                .as_ref()
-                .or(volume.unserved.as_ref())
-                .map_or(String::new(), |reason| reason.message.clone());
-            vec![
-                volume.name.clone(),
-                format_size(volume.size_bytes),
-                state(volume).into(),
-                health(volume).into(),
-                nodes.join(","),
-                if volume.attached_to.is_empty() { "-".into() } else { volume.holder_names() },
-                why,
-            ]
-        })
-        .collect();
+    let node = |replica: &Replica| match replica.condition {
+        ReplicaCondition::Unspecified | ReplicaCondition::Healthy => replica.node.clone(),
+        condition => format!("{}({})", replica.node, condition.word()),
+    };
+    let row = |listed: &v1::Volume| {
+        let volume = Volume::from(listed);
+        vec![
+            volume.name,
+            format_size(volume.size_bytes),
+            volume.state.word().into(),
+            volume.health.word().into(),
+            volume.replicas.iter().map(node).collect::<Vec<_>>().join(","),
+            if volume.attached_to.is_empty() { "-".into() } else { listed.holder_names() },
+            volume.reason.unwrap_or_default().message,
+        ]
+    };
+    let rows: Vec<Vec<String>> = volumes.iter().map(row).collect();
     print_table(&["NAME", "SIZE", "STATE", "HEALTH", "NODES", "ATTACHED", "REASON"], &rows);
 }
 
-fn attachment(attachment: &v1::Attachment) -> Value {
-    json!({ "holder": attachment.holder, "epoch": attachment.epoch, "access": access(attachment) })
-}
-
-fn access(attachment: &v1::Attachment) -> &'static str {
-    match attachment.access() {
-        v1::Access::Exclusive => "exclusive",
-        v1::Access::Writer => "writer",
-        v1::Access::Reader => "reader",
-    }
-}
-
-fn wrapped_key(volume: &v1::Volume) -> Option<holdfast_encryption_keyring::WrappedKey> {
-    volume.wrapped_key.parse().ok()
-}
-
-pub fn print_volume(volume: &v1::Volume) {
-    print_volumes(std::slice::from_ref(volume));
+pub fn print_volume(listed: &v1::Volume) {
+    print_volumes(std::slice::from_ref(listed));
     print_line!();
-    let rows: Vec<Vec<String>> = volume
-        .replicas
-        .iter()
-        .map(|replica| {
-            let reason = replica.reason.as_ref().map_or(String::new(), |reason| reason.message.clone());
-            vec![
-                replica.node_name.clone(),
-                role(replica).into(),
-                condition(replica).into(),
-                replica.flushed_index.to_string(),
-                replica.applied_index.to_string(),
-                reason,
-            ]
-        })
-        .collect();
+    let volume = Volume::from(listed);
+    let row = |replica: Replica| {
+        vec![
+            replica.node,
+            replica.state.into(),
+            replica.condition.word().into(),
+            replica.flushed.to_string(),
+            replica.applied.to_string(),
+            replica.reason.unwrap_or_default().message,
+        ]
+    };
+    let rows: Vec<Vec<String>> = volume.replicas.into_iter().map(row).collect();
     print_table(&["NODE", "STATE", "CONDITION", "FLUSHED", "APPLIED", "REASON"], &rows);
-    if volume.attachments.iter().any(|attachment| attachment.access().is_shared()) {
-        let row =
-            |shared: &v1::Attachment| vec![shared.holder.clone(), access(shared).into(), shared.epoch.to_string()];
+    if volume.attachments.iter().any(|attachment| attachment.access != Access::Exclusive) {
+        let row = |shared: Attachment| vec![shared.holder, shared.access.word().into(), shared.epoch.to_string()];
         print_line!();
-        print_table(&["HOLDER", "ACCESS", "EPOCH"], &volume.attachments.iter().map(row).collect::<Vec<_>>());
+        print_table(&["HOLDER", "ACCESS", "EPOCH"], &volume.attachments.into_iter().map(row).collect::<Vec<_>>());
     }
     if let Some(limits) = &volume.limits {
         print_line!();
         print_line!("limits: {}", limits_text(limits));
     }
-    if let Some(key) = wrapped_key(volume) {
+    if let Some(key) = &volume.encryption {
         print_line!();
         print_line!(
             "encrypted; its key is wrapped with the key {} ({})",
-            key.key_id.escape_debug(),
-            key.provider.name()
+            key.wrapping_key.escape_debug(),
+            key.provider
         );
     }
-    if !volume.origin_snapshot_id.is_empty() {
+    if let Some(origin) = &volume.origin {
         print_line!();
-        print_line!("cloned from snapshot {}", volume.origin_snapshot_id);
+        print_line!("cloned from snapshot {origin}");
     }
-    if !volume.snapshots.is_empty() {
+    if !listed.snapshots.is_empty() {
         print_line!();
-        snapshots::print(&volume.snapshots);
+        snapshots::print(&listed.snapshots);
     }
 }
 
-fn limits_text(limits: &v1::VolumeLimits) -> String {
+fn limits_text(limits: &Limits) -> String {
     let each = [
         (limits.read_iops, "reads"),
         (limits.write_iops, "writes"),
-        (limits.read_bytes, "bytes read"),
-        (limits.write_bytes, "bytes written"),
+        (limits.read_bytes_per_second, "bytes read"),
+        (limits.write_bytes_per_second, "bytes written"),
     ];
     let set = each.iter().filter(|(limit, _)| *limit != 0).map(|(limit, what)| format!("{limit} {what}"));
     format!("{} per second", set.collect::<Vec<_>>().join(", "))
@@ -265,93 +125,41 @@ pub async fn volumes(cluster: &Cluster, with_replicas: bool) -> Result<Vec<v1::V
     }
 }
 
-fn disk_json(disk: &v1::ClusterDisk) -> Value {
-    json!({
-        "disk": disk.disk_id,
-        "state": life(disk),
-        "capacityBytes": disk.capacity_bytes,
-        "freeBytes": disk.free_bytes,
-        "placedBytes": disk.placed_bytes,
-        "placeableBytes": disk.placeable_bytes,
-        "replicas": disk.replicas,
-        "health": disk.health.as_ref().map(health::disk_json),
-    })
+fn views_of(nodes: &[v1::ClusterNode]) -> Vec<Node> {
+    nodes.iter().map(Node::from).collect()
 }
 
-fn life(disk: &v1::ClusterDisk) -> &'static str {
-    match disk.life() {
-        v1::DiskLife::Unspecified => "unknown",
-        v1::DiskLife::Active => "active",
-        v1::DiskLife::Removing => "removing",
-        v1::DiskLife::Removed => "removed",
-        v1::DiskLife::Lost => "lost",
-    }
-}
-
-fn node_state(node: &v1::ClusterNode) -> &'static str {
-    match node.state() {
-        v1::NodeState::Unspecified => "unknown",
-        v1::NodeState::Active => "active",
-        v1::NodeState::Draining => "draining",
-        v1::NodeState::Removing => "removing",
-        v1::NodeState::Removed => "removed",
-        v1::NodeState::Away => "away",
-    }
-}
-
-fn node_json(node: &v1::ClusterNode) -> Value {
-    let disks: Vec<Value> = node.disks.iter().map(disk_json).collect();
-    let reasons: Vec<Value> = node.reasons.iter().map(reason_json).collect();
-    json!({
-        "id": node.node_id,
-        "name": node.name,
-        "endpoint": node.peer_address,
-        "api": node.api_address,
-        "state": node_state(node),
-        "connected": node.connected,
-        "metadataMember": node.metadata_member,
-        "metadataLeader": node.metadata_leader,
-        "disks": disks,
-        "reasons": reasons,
-    })
-}
-
-fn print_nodes(nodes: &[v1::ClusterNode]) {
-    let rows: Vec<Vec<String>> = nodes
-        .iter()
-        .map(|node| {
-            let used = node.disks.iter().filter(|disk| !matches!(disk.life(), DiskLife::Removed | DiskLife::Lost));
-            let sum = |figure: fn(&v1::ClusterDisk) -> u64| used.clone().map(figure).sum::<u64>();
-            let metadata = match (node.metadata_leader, node.metadata_member) {
-                (true, _) => "leader",
-                (_, true) => "member",
-                _ => "-",
-            };
-            let reasons: Vec<&str> = node.reasons.iter().map(|reason| reason.message.as_str()).collect();
-            vec![
-                node.name.clone(),
-                node_state(node).into(),
-                if node.connected { "yes".into() } else { "no".into() },
-                metadata.into(),
-                format_size(sum(|disk| disk.capacity_bytes)),
-                format_size(sum(|disk| disk.free_bytes)),
-                sum(|disk| u64::from(disk.replicas)).to_string(),
-                node.peer_address.clone(),
-                reasons.join("; "),
-            ]
-        })
-        .collect();
+fn print_nodes(nodes: &[Node]) {
+    let row = |node: &Node| {
+        let metadata = match (node.metadata_leader, node.metadata_member) {
+            (true, _) => "leader",
+            (_, true) => "member",
+            _ => "-",
+        };
+        let reasons: Vec<&str> = node.reasons.iter().map(|reason| reason.message.as_str()).collect();
+        vec![
+            node.name.clone(),
+            node.state.word().into(),
+            if node.connected { "yes".into() } else { "no".into() },
+            metadata.into(),
+            format_size(node.sum(|disk| disk.capacity_bytes)),
+            format_size(node.sum(|disk| disk.free_bytes)),
+            node.sum(|disk| disk.replicas.into()).to_string(),
+            node.endpoint.clone(),
+            reasons.join("; "),
+        ]
+    };
     print_table(
         &["NAME", "STATE", "CONNECTED", "METADATA", "CAPACITY", "FREE", "REPLICAS", "ENDPOINT", "REASON"],
-        &rows,
+        &nodes.iter().map(row).collect::<Vec<_>>(),
     );
 }
 
 pub fn nodes(cluster: ClusterOptions, format: Format) -> Result<()> {
     let cluster = open(cluster)?;
-    let nodes = block_on(list_nodes(&cluster))?.nodes;
+    let nodes = views_of(&block_on(list_nodes(&cluster))?.nodes);
     if format.json {
-        return print_json(&Value::Array(nodes.iter().map(node_json).collect()));
+        return print_json(&json!(nodes));
     }
     print_nodes(&nodes);
     Ok(())
@@ -360,56 +168,54 @@ pub fn nodes(cluster: ClusterOptions, format: Format) -> Result<()> {
 /// Prints a node after a change.
 pub fn changed_node(node: &v1::ClusterNode, format: Format) -> Result<()> {
     if format.json {
-        return print_json(&node_json(node));
+        return print_json(&json!(Node::from(node)));
     }
-    print_nodes(std::slice::from_ref(node));
+    print_nodes(&[node.into()]);
     Ok(())
 }
 
-fn print_disks<'a>(disks: impl Iterator<Item = (&'a v1::ClusterNode, &'a v1::ClusterDisk)>) {
-    let rows = disks.map(|(node, disk)| {
-        let figures = [disk.capacity_bytes, disk.free_bytes, disk.placed_bytes].map(format_size);
-        let mut row = vec![disk.disk_id.clone(), node.name.clone(), life(disk).into()];
-        row.extend(figures);
-        row.extend([disk.replicas.to_string(), path_of(node, disk).unwrap_or_default()]);
+/// Each disk has the name of its node and its path, as far as they are known.
+fn print_disks<'a>(disks: impl Iterator<Item = (&'a Disk, &'a str, Option<&'a str>)>) {
+    let rows = disks.map(|(disk, node, path)| {
+        let mut row = vec![disk.disk.clone(), node.into(), disk.state.word().into()];
+        row.extend([disk.capacity_bytes, disk.free_bytes, disk.placed_bytes].map(format_size));
+        row.extend([disk.replicas.to_string(), path.unwrap_or_default().into()]);
         row
     });
     let rows: Vec<Vec<String>> = rows.collect();
     print_table(&["DISK", "NODE", "STATE", "CAPACITY", "FREE", "PLACED", "REPLICAS", "PATH"], &rows);
 }
 
-fn path_of(node: &v1::ClusterNode, disk: &v1::ClusterDisk) -> Option<String> {
-    node.devices.iter().find(|device| device.disk_id == disk.disk_id).map(|device| device.path.clone())
-}
-
 /// `disks`: those of one device, the one that was named first.
 pub fn changed_disks(disks: &[v1::ClusterDisk], format: Format) -> Result<()> {
+    let disks: Vec<Disk> = disks.iter().map(Disk::from).collect();
     if format.json {
-        let mut value = disk_json(&disks[0]);
+        let mut value = json!(disks[0]);
         if disks.len() > 1 {
-            value["sameDevice"] = disks[1..].iter().map(disk_json).collect();
+            value["sameDevice"] = json!(disks[1..]);
         }
         return print_json(&value);
     }
-    let node = v1::ClusterNode::default();
-    print_disks(disks.iter().map(|disk| (&node, disk)));
+    print_disks(disks.iter().map(|disk| (disk, "", None)));
     Ok(())
 }
 
 pub fn disks(cluster: ClusterOptions, format: Format) -> Result<()> {
     let cluster = open(cluster)?;
-    let nodes = block_on(list_nodes(&cluster))?.nodes;
-    let disks = || nodes.iter().flat_map(|node| node.disks.iter().map(move |disk| (node, disk)));
+    let nodes = views_of(&block_on(list_nodes(&cluster))?.nodes);
+    let disks = nodes.iter().flat_map(|node| {
+        node.disks.iter().map(|disk| (disk, &*node.name, node.device_of(disk).map(|device| &*device.path)))
+    });
     if format.json {
-        let with_node = disks().map(|(node, disk)| {
-            let mut value = disk_json(disk);
-            value["node"] = json!(node.name);
-            value["path"] = json!(path_of(node, disk));
+        let with_node = disks.map(|(disk, node, path)| {
+            let mut value = json!(disk);
+            value["node"] = json!(node);
+            value["path"] = json!(path);
             value
         });
-        return print_json(&Value::Array(with_node.collect()));
+        return print_json(&with_node.collect());
     }
-    print_disks(disks());
+    print_disks(disks);
     Ok(())
 }
 
@@ -428,7 +234,7 @@ pub fn status(cluster: ClusterOptions, format: Format) -> Result<()> {
             "revision": nodes.revision,
             "overcommitPercent": percent,
             "catalogue": nodes.catalogue.as_ref().map(|reason| &reason.message),
-            "nodes": nodes.nodes.iter().map(node_json).collect::<Vec<_>>(),
+            "nodes": views_of(&nodes.nodes),
             "volumes": volumes.iter().map(volume_json).collect::<Vec<_>>(),
         }));
     }
@@ -438,7 +244,7 @@ pub fn status(cluster: ClusterOptions, format: Format) -> Result<()> {
         print_line!("{} ({})", reason.message, reason.code);
     }
     print_line!();
-    print_nodes(&nodes.nodes);
+    print_nodes(&views_of(&nodes.nodes));
     print_line!();
     print_volumes(&volumes);
     Ok(())
@@ -484,15 +290,16 @@ pub fn explain(cluster: ClusterOptions, options: Explain) -> Result<()> {
             Err(error) => health::query_each_node(&cluster, error).await,
         }
     })?;
+    let reasons: Vec<Reason> = reasons.iter().map(Reason::from).collect();
     if options.json {
-        return print_json(&Value::Array(reasons.iter().map(reason_json).collect()));
+        return print_json(&json!(reasons));
     }
     if reasons.is_empty() {
         print_line!("no problems found");
     }
     for reason in &reasons {
         print_line!("{}: {}", reason.code, reason.message);
-        if let Some(action) = action(reason) {
+        if let Some(action) = reason.remedy() {
             print_line!("  what to do: {action}");
         }
     }
@@ -515,29 +322,4 @@ fn explain_host(prefer_nbd: bool, json: bool) -> Result<()> {
         print_line!("warning: {warning}");
     }
     Ok(())
-}
-
-/// What to do about a reason. If the node names no action, that is the general one of the code. `None`: the code is that
-/// of a newer version.
-fn action(reason: &v1::Reason) -> Option<&str> {
-    if !reason.action.is_empty() {
-        return Some(&reason.action);
-    }
-    let known: Reason = reason.code.parse().ok()?;
-    Some(known.meaning_at(Place::Explain).action)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_reason_without_an_action_gets_the_general_one_of_its_code() {
-        let reason =
-            |code: &str, action: &str| v1::Reason { code: code.into(), action: action.into(), ..v1::Reason::default() };
-        let general = Reason::Resizing.meaning_at(Place::Explain).action;
-        assert_eq!(action(&reason("Resizing", "")), Some(general));
-        assert_eq!(action(&reason("Resizing", "start node n1")), Some("start node n1"));
-        assert_eq!(action(&reason("OfTheNextVersion", "")), None);
-    }
 }

@@ -30,6 +30,9 @@ pub struct Run {
     /// Directory with the programs prometheus and promtool, for the lane `monitoring`
     #[arg(long)]
     pub prometheus: Option<PathBuf>,
+    /// Directory in which the tests of `e2e/console` are compiled, for the lane `console`
+    #[arg(long)]
+    pub browser_tests: Option<PathBuf>,
     /// The image of the last release, for the lane `upgrade`
     #[arg(long)]
     pub released_image: Option<String>,
@@ -68,6 +71,8 @@ pub enum Lane {
     Keyspaces,
     /// A pod uses a BucketClaim while the server of the index is deleted; the store grows, and keys and buckets end
     Buckets,
+    /// Users with all, some and no rights use the console in Chromium, through `kubectl holdfast ui`
+    Console,
     /// Holdfast is restarted and upgraded, nodes are drained and the API server stops while a pod writes
     Faults,
     /// Kubernetes nodes stop, or hang and recover

@@ -27,7 +27,7 @@ pub struct Settings {
     #[arg(long, env = "HOLDFAST_SNAPSHOTTER_IMAGE")]
     pub snapshotter_image: String,
     /// The StorageCluster that provides volumes for pods, as NAMESPACE/NAME; default: the oldest one
-    #[arg(long, env = "HOLDFAST_CSI_CLUSTER", value_parser = cluster_ref)]
+    #[arg(long, env = "HOLDFAST_CSI_CLUSTER")]
     pub csi_cluster: Option<ClusterRef>,
     #[arg(long, env = "HOLDFAST_KUBELET_DIR", default_value = "/var/lib/kubelet")]
     pub kubelet_dir: String,
@@ -60,15 +60,6 @@ impl Settings {
     }
 }
 
-fn cluster_ref(text: &str) -> Result<ClusterRef, String> {
-    match text.split_once('/') {
-        Some((namespace, name)) if !namespace.is_empty() && !name.is_empty() && !name.contains('/') => {
-            Ok(ClusterRef { namespace: namespace.to_owned(), name: name.to_owned() })
-        }
-        _ => Err(format!("{text:?} is not NAMESPACE/NAME")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory as _;
@@ -78,8 +69,8 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         Settings::command().debug_assert();
-        assert!(cluster_ref("a/b").is_ok());
-        assert!(["", "a", "/b", "a/", "a/b/c"].into_iter().all(|text| cluster_ref(text).is_err()));
+        assert!("a/b".parse::<ClusterRef>().is_ok());
+        assert!(["", "a", "/b", "a/", "a/b/c"].into_iter().all(|text| text.parse::<ClusterRef>().is_err()));
     }
 
     #[test]

@@ -79,6 +79,8 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
+    /// Check the sources of the console, and test it in Chromium on a cluster of `dev up`
+    Console(tasks::console::Arguments),
     /// Build the release programs and the image `holdfast:<commit>`
     Image {
         /// Optimise across crates, as for a release; every change then costs minutes
@@ -147,6 +149,7 @@ fn run(arguments: Arguments) -> Result<ExitCode> {
         Task::Test { nextest } => tasks::test::run(&workspace, &nextest),
         Task::Sim { arguments } => return tasks::sim::run(&workspace, &arguments),
         Task::Bench { arguments } => tasks::bench::run(&workspace, &arguments),
+        Task::Console(arguments) => tasks::console::run(&workspace, &arguments),
         Task::Image { shipped } => tasks::image::run(&workspace, shipped).map(|image| println!("{image}")),
         Task::Dist(arguments) => dist::run(&workspace, &arguments),
         Task::Cluster { action, options } => tasks::cluster::run(&workspace, &action, &options),

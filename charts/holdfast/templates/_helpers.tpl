@@ -11,6 +11,16 @@ app.kubernetes.io/name: holdfast
 app.kubernetes.io/component: operator
 {{- end }}
 
+{{- define "holdfast.console.selector" -}}
+app.kubernetes.io/name: holdfast
+app.kubernetes.io/component: console
+{{- end }}
+
+{{/* The StorageCluster of the console, as NAMESPACE/NAME. */}}
+{{- define "holdfast.console.cluster" -}}
+{{ .Values.console.storageCluster | default .Values.csi.cluster | default (printf "%s/%s" .Release.Namespace .Values.cluster.name) }}
+{{- end }}
+
 {{- define "holdfast.image" -}}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end }}

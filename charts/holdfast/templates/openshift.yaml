@@ -17,6 +17,11 @@ subjects:
   - kind: ServiceAccount
     name: holdfast-operator
     namespace: {{ .Release.Namespace }}
+  {{- if (.Values.console).enabled }}
+  - kind: ServiceAccount
+    name: holdfast-console
+    namespace: {{ .Release.Namespace }}
+  {{- end }}
   {{- if .Values.snapshotController.install }}
   - kind: ServiceAccount
     name: snapshot-controller

@@ -11,10 +11,11 @@ use holdfast_backup_mover::{Location, Lock, Options};
 use holdfast_backup_repository::BackupId;
 use holdfast_encryption_cipher::UserKey;
 use holdfast_encryption_keyring::Keys;
+use holdfast_views::quantity::rate;
 
 use super::format::Format;
 use super::keys::WrappingKeys;
-use super::quantity::{DAY, HOUR, new_path, rate, time};
+use super::quantity::{DAY, HOUR, new_path, time};
 
 #[derive(Args)]
 pub struct Backup {
@@ -250,6 +251,28 @@ impl BackupOptions {
         let file =
             self.key_file.as_ref().context("no key given: add --key-file FILE, from `holdfast backup key new`")?;
         Ok((location, Keys::read(file)?, options))
+    }
+
+    /// The arguments with which another command uses the store in the same way.
+    pub fn arguments(&self) -> Vec<String> {
+        let limit = |rate: Option<u64>| rate.filter(|rate| *rate > 0).map(|rate| rate.to_string());
+        let mode = self.lock_mode.to_possible_value().map(|mode| mode.get_name().to_owned());
+        let values = [
+            ("--store", self.store.as_ref().map(ToString::to_string)),
+            ("--key-file", self.key_file.as_ref().map(|file| file.display().to_string())),
+            ("--max-upload-bps", limit(self.max_upload_bps)),
+            ("--max-download-bps", limit(self.max_download_bps)),
+            ("--lock-days", self.lock_days.map(|days| days.to_string())),
+            ("--lock-mode", self.lock_days.and(mode)),
+        ];
+        let flags = [("--read-only", self.read_only), ("--single-writer", self.single_writer)];
+        let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned());
+        values
+            .into_iter()
+            .filter_map(|(option, value)| Some([option.to_owned(), value?]))
+            .flatten()
+            .chain(flags)
+            .collect()
     }
 
     pub fn access_without_key(&self) -> anyhow::Result<(&Location, Options)> {

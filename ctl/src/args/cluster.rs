@@ -8,7 +8,7 @@ use holdfast_types::id::NodeId;
 use super::format::Format;
 
 /// The cluster that a command works on.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub struct ClusterOptions {
     /// Directory of a cluster that `dev up` created
     #[arg(id = "cluster", long = "cluster", global = true, value_name = "DIR", env = "HOLDFAST_CLUSTER")]
@@ -24,6 +24,18 @@ pub struct ClusterOptions {
     /// The certificate in tls.pem must have the role admin.
     #[arg(id = "cluster-pki", long = "cluster-pki", global = true, value_name = "DIR", env = "HOLDFAST_PKI")]
     pub pki: Option<PathBuf>,
+}
+
+impl ClusterOptions {
+    /// The arguments with which another command gets the same cluster.
+    pub fn arguments(&self) -> Vec<String> {
+        let path = |path: &PathBuf| std::path::absolute(path).as_ref().unwrap_or(path).display().to_string();
+        match (&self.dir, &self.pki) {
+            (Some(dir), _) => vec!["--cluster".into(), path(dir)],
+            (None, Some(pki)) => vec!["--cluster-api".into(), self.api.join(","), "--cluster-pki".into(), path(pki)],
+            (None, None) => Vec::new(),
+        }
+    }
 }
 
 #[derive(Subcommand)]

@@ -8,8 +8,9 @@ use std::path::PathBuf;
 use clap::Args;
 use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::id::ClusterId;
+use holdfast_views::quantity::size;
 
-use super::quantity::{SECOND, size, time};
+use super::quantity::{SECOND, time};
 
 #[derive(Args)]
 pub struct StorageNode {

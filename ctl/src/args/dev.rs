@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-
-use super::quantity::size;
+use holdfast_views::quantity::size;
 
 #[derive(Args)]
 pub struct Demo {

@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use holdfast_views::quantity::size;
 
 use super::format::Format;
 use super::keys::WrappingKeys;
-use super::quantity::{new_path, size, time};
+use super::quantity::{new_path, time};
 
 #[derive(Subcommand)]
 pub enum S3 {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use holdfast_types::id::VolumeId;
+use holdfast_views::quantity::size;
 
 use super::keys::WrappingKeys;
 
@@ -70,7 +71,7 @@ pub struct S3Server {
     #[command(flatten)]
     pub server: PoolServer,
     /// Memory for data that was read lately; 0: no cache
-    #[arg(long, env = "HOLDFAST_S3_CACHE", default_value = "256Mi", value_parser = super::quantity::size)]
+    #[arg(long, env = "HOLDFAST_S3_CACHE", default_value = "256Mi", value_parser = size)]
     pub cache: u64,
     /// Hold no volume, and only be a gateway with a cache
     #[arg(long)]

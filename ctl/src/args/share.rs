@@ -1,10 +1,10 @@
 //! Arguments of the commands on shares.
 
 use clap::Subcommand;
+use holdfast_views::quantity::size;
 
 use super::format::Format;
 use super::keys::WrappingKeys;
-use super::quantity::size;
 
 #[derive(Subcommand)]
 pub enum Share {

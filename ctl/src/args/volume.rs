@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use holdfast_host::file_system::FileSystem;
+use holdfast_views::quantity::{limit, rate, size};
 
 use super::format::Format;
 use super::keys::WrappingKeys;
-use super::quantity::{SECOND, limit, rate, size, time};
+use super::quantity::{SECOND, time};
 
 #[derive(Subcommand)]
 pub enum Volume {

@@ -31,6 +31,9 @@ pub fn spawn(service: Service, dir: &Path, file: &ClusterFile) -> Result<Vec<Chi
         command.args(["--address", &address.ip().to_string(), "--port", &address.port().to_string()]);
         if service == Service::Share {
             command.arg("--dir").arg(dir.join(&name)).arg("--sockets").arg(ClusterFile::sockets(dir));
+        } else {
+            // The console reads the rates of requests there. The port is the same as in Kubernetes.
+            command.args(["--http", &SocketAddr::new(address.ip(), address.port() + 1).to_string()]);
         }
         end_with_this_thread(&mut command, libc::SIGTERM);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);

@@ -9,16 +9,7 @@ use serde_json::{Value, json};
 use crate::output::print_table;
 
 pub fn json_of(snapshot: &v1::Snapshot) -> Value {
-    json!({
-        "id": snapshot.snapshot_id,
-        "name": snapshot.name,
-        "volume": snapshot.volume_name,
-        "volumeId": snapshot.volume_id,
-        "sizeBytes": snapshot.size_bytes,
-        "createdUnixMs": snapshot.created_unix_ms,
-        "allocatedBytes": snapshot.allocated_bytes,
-        "ready": snapshot.ready,
-    })
+    json!(holdfast_views::Snapshot::from(snapshot))
 }
 
 pub fn print(snapshots: &[v1::Snapshot]) {

@@ -4,6 +4,7 @@ mod backup;
 mod buckets;
 mod churn;
 mod conformance;
+mod console;
 mod disks;
 mod failover;
 mod faults;
@@ -58,6 +59,7 @@ pub async fn run(run: &Run) -> Result<()> {
                 Lane::Shares => shares::run(&cases).await,
                 Lane::Keyspaces => keyspaces::run(&cases).await,
                 Lane::Buckets => buckets::run(&cases).await,
+                Lane::Console => console::run(&cases).await,
                 Lane::Faults => faults::run(&cases).await,
                 Lane::Node => node::run(&cases).await,
                 Lane::Failover => failover::run(&cases).await,

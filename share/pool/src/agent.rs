@@ -93,11 +93,14 @@ impl Agent {
         }
     }
 
-    /// How many requests the device has got; `None` if the agent does not answer within a second.
+    /// `None` if the agent does not answer within a second.
+    pub async fn status(&self) -> Option<AgentStatus> {
+        tokio::time::timeout(Duration::from_secs(1), self.call(json!({ "command": "status" }))).await.ok()?.ok()
+    }
+
+    /// How many requests the device has got; `None` as for [`Agent::status`].
     pub async fn requests(&self, volume: VolumeId) -> Option<u64> {
-        let status = self.call::<AgentStatus>(json!({ "command": "status" }));
-        let status = tokio::time::timeout(Duration::from_secs(1), status).await.ok()?.ok()?;
-        status.volumes.into_iter().find(|status| status.volume == volume).map(|status| status.requests)
+        self.status().await?.volumes.into_iter().find(|status| status.volume == volume).map(|status| status.requests)
     }
 
     pub async fn shut_down(&self) {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_attach_control::VolumeStatus;
 use holdfast_share_server::Order;
 use holdfast_wire_api::http::{Labels, Page, Source};
 use holdfast_wire_api::v1;
@@ -28,14 +29,17 @@ impl Source for Server {
         let shares = join_all(own.map(async |(id, volume)| {
             let status = tokio::time::timeout(ANSWER_WITHIN, self.order(id, Order::Report)).await;
             (vec![("volume", id.to_string()), ("name", volume.name)], status.ok().flatten().map(share_status))
-        }))
-        .await;
-        page(&shares)
+        }));
+        let (shares, agent) = futures::join!(shares, self.agent.status());
+        let device = |it: VolumeStatus| {
+            (vec![("volume", it.volume.to_string())], [it.requests, it.read_bytes, it.written_bytes])
+        };
+        page(&shares, &agent.into_iter().flat_map(|agent| agent.volumes).map(device).collect::<Vec<_>>())
     }
 }
 
-/// `None`: the share has not answered.
-fn page(shares: &[(Labels, Option<v1::ShareStatus>)]) -> Page {
+/// `None`: the share has not answered. `devices`: the requests, the bytes read and the bytes written of each.
+fn page(shares: &[(Labels, Option<v1::ShareStatus>)], devices: &[(Labels, [u64; 3])]) -> Page {
     let each = |value: fn(&v1::ShareStatus) -> u64| -> Vec<(Labels, f64)> {
         shares.iter().filter_map(|(labels, status)| Some((labels.clone(), value(status.as_ref()?) as f64))).collect()
     };
@@ -46,6 +50,10 @@ fn page(shares: &[(Labels, Option<v1::ShareStatus>)]) -> Page {
     page.gauge("holdfast_share_available_bytes", "Space that its files can still get", each(|it| it.available_bytes));
     let hosts = each(|status| status.connected_hosts.len() as u64);
     page.gauge("holdfast_share_connected_hosts", "Hosts that have the share mounted and are connected", hosts);
+    let counts = |index: usize| devices.iter().map(move |(labels, counts)| (labels.clone(), counts[index]));
+    page.counter("holdfast_share_device_requests", "Requests of its file system to its volume", counts(0));
+    page.counter("holdfast_share_device_read_bytes", "Bytes that these have read", counts(1));
+    page.counter("holdfast_share_device_written_bytes", "Bytes that these have written", counts(2));
     page
 }
 
@@ -58,7 +66,8 @@ mod tests {
     #[test]
     fn the_reference_describes_every_metric() {
         let labels = vec![("volume", String::new()), ("name", String::new())];
-        let text = page(&[(labels, Some(v1::ShareStatus::default()))]).text();
+        let devices = [(labels[..1].to_vec(), [0; 3])];
+        let text = page(&[(labels, Some(v1::ShareStatus::default()))], &devices).text();
         reference::check("metrics.md", "server of shares", &reference::metrics(&text, include_str!("metrics.rs")));
     }
 }

@@ -15,12 +15,14 @@ use crate::tasks::tools;
 use crate::workspace::Workspace;
 
 const CHART: &str = "charts/holdfast";
-/// Values that the schema must reject: a typo at each depth, a wrong type, and an unknown word.
-const REFUSED: [&str; 7] = [
+/// Values that the schema must reject: a typo at each depth, a wrong type, an unknown word, and an Ingress without
+/// a host.
+const REFUSED: [&str; 8] = [
     "imagee.tag=x",
     "operator.replica=3",
     "operator.replicas=many",
     "image.pullPolicy=Maybe",
+    "console.enabled=true,console.ingress.enabled=true",
     "monitoring.rules.enable=true",
     "monitoring.rules.docsUrl=docs",
     "monitoring.dashboard.labels=grafana_dashboard",

@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 use crate::run::Step;
 use crate::tasks::backup_tools;
 use crate::tasks::cluster::{Cluster, Options};
+use crate::tasks::console;
 use crate::tasks::image::{self, Build};
 use crate::tasks::kernels;
 use crate::tasks::prometheus;
@@ -22,6 +23,8 @@ const BACKUP: &str = "backup";
 const KERNELS: &str = "kernels";
 /// The lane that needs Prometheus.
 const MONITORING: &str = "monitoring";
+/// The lane that needs Chromium.
+const CONSOLE: &str = "console";
 /// The lane that begins with the last release.
 const UPGRADE: &str = "upgrade";
 /// The lane with the conformance tests of Kubernetes.
@@ -84,6 +87,8 @@ pub fn prepare(
         (is_selected(POSTGRES) || is_selected(BACKUP)).then(|| image::run_foreign(workspace, POSTGRES)).transpose()?;
     let s3_server = is_selected(BACKUP).then(|| backup_tools::s3_server(workspace)).transpose()?;
     let prometheus = if is_selected(MONITORING) { prometheus::programs(workspace)? } else { None };
+    let browser_tests = if is_selected(CONSOLE) { console::prepare(workspace)? } else { None };
+    let browser_tests = browser_tests.map(|directory| directory.display().to_string());
     let release = is_selected(UPGRADE).then(|| released::build(workspace, how)).transpose()?;
     let release_image = release.as_ref().map(|release| &release.image);
     let images: Vec<String> = [image, tests].into_iter().chain(&postgres).chain(release_image).cloned().collect();
@@ -109,6 +114,7 @@ pub fn prepare(
     command_line.extend(postgres.iter().flat_map(|image| ["--postgres-image", image]));
     command_line.extend(s3_server.iter().flat_map(|program| ["--s3-server", program]));
     command_line.extend(prometheus.iter().flat_map(|directory| ["--prometheus", directory]));
+    command_line.extend(browser_tests.iter().flat_map(|directory| ["--browser-tests", directory]));
     let release = release.map(|release| (release.image, release.chart.display().to_string()));
     command_line
         .extend(release.iter().flat_map(|(image, chart)| ["--released-image", image, "--released-chart", chart]));

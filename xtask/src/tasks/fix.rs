@@ -4,7 +4,7 @@
 use anyhow::Result;
 
 use crate::run::Step;
-use crate::tasks::{test, tools};
+use crate::tasks::{console, test, tools};
 use crate::workspace::Workspace;
 
 /// The tests that compare a file with what is generated from the code. Those that compare behaviour with expected output
@@ -21,5 +21,6 @@ pub fn run(workspace: &Workspace) -> Result<()> {
         &["clippy", "--fix", "--workspace", "--all-targets", "--allow-dirty", "--allow-staged"],
     )
     .run()?;
+    console::fix(workspace)?;
     Step::cargo(workspace, "format", &["fmt", "--all"]).run()
 }

@@ -36,8 +36,14 @@ impl Build {
 }
 
 /// Packages, each with the name of its program.
-pub const PROGRAMS: [(&str, &str); 3] =
-    [("holdfast-ctl", "holdfast"), ("holdfast-operator", "holdfast-operator"), ("holdfast-csi-driver", "holdfast-csi")];
+pub const PROGRAMS: [(&str, &str); 4] = [
+    ("holdfast-ctl", "holdfast"),
+    ("holdfast-operator", "holdfast-operator"),
+    ("holdfast-csi-driver", "holdfast-csi"),
+    ("holdfast-console-kubernetes", "holdfast-console"),
+];
+/// Those that the last release has.
+const RELEASED_PROGRAMS: &[(&str, &str)] = PROGRAMS.split_at(3).0;
 /// The program of the end-to-end tests, which runs on the host and in pods.
 pub const TESTS: &str = "holdfast-e2e";
 
@@ -77,13 +83,13 @@ pub fn run_released(workspace: &Workspace, how: Build, source: &Path, target: &P
     // Packages may have had other names then; the programs are in the image, so their names are known.
     let manifest = source.join("Cargo.toml").display().to_string();
     let mut arguments = vec!["build", "--quiet", "--locked", "--workspace", "--manifest-path", &manifest];
-    arguments.extend(PROGRAMS.iter().flat_map(|(_, program)| ["--bin", program]));
+    arguments.extend(RELEASED_PROGRAMS.iter().flat_map(|(_, program)| ["--bin", program]));
     if how == Build::Shipped {
         arguments.extend(["--profile", "image"]);
     }
     Step::cargo(workspace, "build the programs of the release", &arguments).env("CARGO_TARGET_DIR", target).run()?;
     let dockerfile = source.join("Dockerfile").display().to_string();
-    docker(workspace, how, target, &PROGRAMS, &dockerfile, &format!("holdfast:{name}"))
+    docker(workspace, how, target, RELEASED_PROGRAMS, &dockerfile, &format!("holdfast:{name}"))
 }
 
 /// Returns `holdfast:<commit>`, with `-dirty` appended if the tree has uncommitted changes.

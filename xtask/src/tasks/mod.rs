@@ -5,6 +5,7 @@ pub mod backup_tools;
 pub mod bench;
 pub mod chart;
 pub mod cluster;
+pub mod console;
 pub mod e2e;
 pub mod fix;
 pub mod image;

@@ -11,11 +11,11 @@ use anyhow::{Result, ensure};
 use crate::checks::{RULES, Rule, layers};
 use crate::run::{self, Step};
 use crate::tasks::cluster::{Cluster, Options};
-use crate::tasks::{alerts, chart, e2e, packages, s3_clients, test, tools};
+use crate::tasks::{alerts, chart, console, e2e, packages, s3_clients, test, tools};
 use crate::workspace::Workspace;
 
 /// The lanes that every change must pass.
-const LANES: [&str; 5] = ["smoke", "kills", "shares", "keyspaces", "buckets"];
+const LANES: [&str; 6] = ["smoke", "kills", "shares", "keyspaces", "buckets", "console"];
 /// The lanes of `--long`. The others take longer still, and run with `cargo xtask e2e`.
 const LONG_LANES: [&str; 1] = ["sanity"];
 /// The arguments of the simulator. A seed takes about a second on two processors.
@@ -35,6 +35,7 @@ pub fn run(workspace: &Workspace, is_after_test: bool, options: &Options) -> Res
     }
     test::run_after_newcomers(workspace)?;
     s3_clients::run_short_ones(workspace)?;
+    console::verify(workspace)?;
     let mut steps = slow_checks(workspace)?;
     steps.push(simulator(workspace, &SEEDS));
     run_beside_lanes(workspace, options, &LANES, steps)?;

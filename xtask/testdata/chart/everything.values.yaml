@@ -8,6 +8,9 @@ operator:
   namespaces: [databases]
 csi: {cluster: holdfast-system/main}
 cluster: {create: true}
+console:
+  enabled: true
+  ingress: {enabled: true, host: storage.example.com, className: nginx, tlsSecret: storage-tls, annotations: {example: "yes"}}
 openshift: {enabled: true, storageClusters: [holdfast-system/main, databases/fast]}
 volumeAttributesClasses: [{name: silver, parameters: {holdfast.dev/maxReadIops: "2000"}}]
 snapshotController: {install: true}

@@ -61,6 +61,32 @@ spec:
       app.kubernetes.io/name: holdfast
       app.kubernetes.io/component: operator
 ---
+# Source: holdfast/templates/console/rbac.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-console
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+---
+# Source: holdfast/templates/console/rbac.yaml
+# `kubectl holdfast ui` logs in with a token of this account, because most administrators have a certificate and no token.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-console-admin
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+automountServiceAccountToken: false
+---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -149,6 +175,94 @@ volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 parameters:
   csi.storage.k8s.io/fstype: ext4
+---
+# Source: holdfast/templates/console/rbac.yaml
+# The console changes no object by itself: it sends each change with the token of the user who is logged in.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-console
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+rules:
+  - apiGroups: [authentication.k8s.io]
+    resources: [tokenreviews]
+    verbs: [create]
+  - apiGroups: [authorization.k8s.io]
+    resources: [subjectaccessreviews]
+    verbs: [create]
+  - apiGroups: [holdfast.dev]
+    resources: [volumes, backupstores, volumebackups, volumebackupschedules]
+    verbs: [list, watch]
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [list, watch]
+  - apiGroups: [storage.k8s.io]
+    resources: [storageclasses]
+    verbs: [list, watch]
+---
+# Source: holdfast/templates/console/rbac.yaml
+# For users: to see everything, or with a RoleBinding one namespace.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-console-viewer
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+rules:
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims, events]
+    verbs: [list]
+  - apiGroups: [holdfast.dev]
+    resources: [storagenodes, bucketclaims, volumebackups]
+    verbs: [list]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots]
+    verbs: [list]
+---
+# Source: holdfast/templates/console/rbac.yaml
+# For users: to see and do everything, or with a RoleBinding what concerns the claims of one namespace.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-console-admin
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+rules:
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [get, list, create, patch, delete]
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [list]
+  - apiGroups: [holdfast.dev]
+    resources: [storagenodes, bucketclaims]
+    verbs: [list]
+  - apiGroups: [holdfast.dev]
+    resources: [volumebackups]
+    verbs: [list, create]
+  - apiGroups: [holdfast.dev]
+    resources: [volumes]
+    verbs: [patch]
+  # Only the console knows this verb: to drain the storage of a node, and to replace a disk.
+  - apiGroups: [holdfast.dev]
+    resources: [storageclusters]
+    verbs: [maintain]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots]
+    verbs: [list, create, delete]
 ---
 # Source: holdfast/templates/csi-rbac.yaml
 # Permissions of the CSI controller and its sidecars. They are kept when the release is uninstalled, because pods with
@@ -442,6 +556,46 @@ rules:
     resources: [volumegroupsnapshots/status, volumegroupsnapshotcontents/status]
     verbs: [update, patch]
 ---
+# Source: holdfast/templates/console/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: holdfast-console
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: holdfast-console
+subjects:
+  - kind: ServiceAccount
+    name: holdfast-console
+    namespace: holdfast-system
+---
+# Source: holdfast/templates/console/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: holdfast-console-admin
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: holdfast-console-admin
+subjects:
+  - kind: ServiceAccount
+    name: holdfast-console-admin
+    namespace: holdfast-system
+---
 # Source: holdfast/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -482,6 +636,32 @@ roleRef:
   kind: ClusterRole
   name: holdfast-snapshot-controller
 ---
+# Source: holdfast/templates/console/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-console
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+rules:
+  - apiGroups: [holdfast.dev]
+    resources: [storageclusters]
+    verbs: [list, watch]
+  # To find the agents and servers whose counters of requests it reads.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list]
+  # The certificate with which `kubectl holdfast` reaches the storage nodes too.
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get]
+    resourceNames: [main-csi-controller-tls]
+---
 # Source: holdfast/templates/operator/rbac.yaml
 # For leader election among several operators.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -517,6 +697,27 @@ rules:
     resources: [leases]
     verbs: [get, list, watch]
 ---
+# Source: holdfast/templates/console/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: holdfast-console
+  namespace: holdfast-system
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: holdfast-console
+subjects:
+  - kind: ServiceAccount
+    name: holdfast-console
+    namespace: holdfast-system
+---
 # Source: holdfast/templates/openshift.yaml
 # OpenShift admits a pod only if its service account may use a SecurityContextConstraints that allows what the pod asks
 # for. The ClusterRoles are those of OpenShift. Operator, CSI controller and snapshot-controller run as a fixed user
@@ -538,6 +739,9 @@ roleRef:
 subjects:
   - kind: ServiceAccount
     name: holdfast-operator
+    namespace: holdfast-system
+  - kind: ServiceAccount
+    name: holdfast-console
     namespace: holdfast-system
   - kind: ServiceAccount
     name: snapshot-controller
@@ -760,6 +964,27 @@ subjects:
     name: holdfast-operator
     namespace: holdfast-system
 ---
+# Source: holdfast/templates/console/workload.yaml
+apiVersion: v1
+kind: Service
+metadata:
+  name: holdfast-console
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+    app.kubernetes.io/component: console
+spec:
+  selector:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: console
+  ports:
+    - name: http
+      port: 7780
+      targetPort: http
+---
 # Source: holdfast/templates/operator/service.yaml
 # Agents and storage nodes enroll here: they send the token of their pod's service account, and receive a certificate.
 apiVersion: v1
@@ -784,6 +1009,80 @@ spec:
     - name: enrollment
       port: 7723
       targetPort: enrollment
+---
+# Source: holdfast/templates/console/workload.yaml
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: holdfast-console
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+    app.kubernetes.io/component: console
+spec:
+  # Sessions and the history of the load are in its memory.
+  replicas: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: holdfast
+      app.kubernetes.io/component: console
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: holdfast
+        app.kubernetes.io/component: console
+    spec:
+      serviceAccountName: holdfast-console
+      imagePullSecrets:
+        - name: registry
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65534
+        runAsGroup: 65534
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: console
+          image: holdfast:0.1.0
+          imagePullPolicy: IfNotPresent
+          command:
+            - holdfast-console
+            - --cluster=holdfast-system/main
+          ports:
+            - name: http
+              containerPort: 7780
+          livenessProbe:
+            httpGet:
+              path: /healthz
+              port: http
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet:
+              path: /healthz
+              port: http
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources:
+            limits:
+              memory: 256Mi
+            requests:
+              cpu: 10m
+              memory: 64Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+      nodeSelector:
+        role: system
+      tolerations:
+        - key: system
+          operator: Exists
 ---
 # Source: holdfast/templates/operator/deployment.yaml
 apiVersion: apps/v1
@@ -964,6 +1263,37 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+---
+# Source: holdfast/templates/console/workload.yaml
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: holdfast-console
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.1.0
+  annotations:
+    example: "yes"
+spec:
+  ingressClassName: "nginx"
+  # Users send their tokens, so there is always TLS.
+  tls:
+    - hosts: ["storage.example.com"]
+      secretName: "storage-tls"
+  rules:
+    - host: "storage.example.com"
+      http:
+        paths:
+          - path: /
+            pathType: Prefix
+            backend:
+              service:
+                name: holdfast-console
+                port:
+                  name: http
 ---
 # Source: holdfast/templates/snapshot-controller/crds.yaml
 # The definitions of external-snapshotter 8.6.0 (Apache-2.0), kept when the release goes: deleting them deletes every snapshot.

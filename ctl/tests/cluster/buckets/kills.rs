@@ -40,7 +40,10 @@ async fn survive(kills: usize) -> Result<()> {
             .context("it has an endpoint")?
             .replace(&arguments[position], &address),
     ];
-    arguments[position] = address;
+    let former = arguments[position].clone();
+    for option in [position, 1 + arguments.iter().position(|word| word == "--http").context("a server has metrics")?] {
+        arguments[option] = arguments[option].replace(&former, &address);
+    }
     let data = &Bytes::from(vec![7; MIB / 2]);
     let announced = [("content-length", "9000000")];
     for round in 0..kills / 4 {

@@ -3,15 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::anyhow;
 use futures::future::join_all;
 use holdfast_wire_api::cluster_client::{CallError, Client};
 use holdfast_wire_api::v1;
 
-use crate::dev::layout::ClusterFile;
-
 /// Time for a node to answer. A slower node is treated as one that does not run.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// A node whose name the caller knows.
+pub struct KnownNode {
+    pub id: String,
+    pub name: String,
+    pub api: String,
+}
 
 /// The result of one status request to every node.
 #[derive(Default)]
@@ -24,34 +28,33 @@ struct Survey {
     names: BTreeMap<String, String>,
 }
 
-/// Adds to the error which nodes are missing and what to do. `api` are the control APIs of the nodes; `home` describes a
-/// cluster of `dev up`.
-pub async fn explain(client: &Client, api: &[String], home: Option<&ClusterFile>, error: CallError) -> anyhow::Error {
-    let query = async |address: &String| {
+/// Adds to the error which nodes are missing and what to do. `api` are the control APIs of the nodes.
+pub async fn explain(client: &Client, api: &[String], known: &[KnownNode], error: &CallError) -> String {
+    let query = |address: String| async move {
         let status = async {
-            let mut node = client.node(address).await.map_err(|error| format!("{:#}", anyhow::Error::from(error)))?;
+            let mut node = client.node(&address).await.map_err(|error| error.to_string())?;
             node.status(v1::StatusRequest {}).await.map_err(|status| status.message().to_owned())
         };
         let answer = tokio::time::timeout(ANSWER_WITHIN, status).await;
-        answer.unwrap_or_else(|_| Err(format!("{address} does not answer"))).map(tonic::Response::into_inner)
+        answer.unwrap_or_else(|_| Err(format!("{address} does not answer"))).map(|answer| answer.into_inner())
     };
     let mut survey = Survey::default();
-    for node in home.iter().flat_map(|home| &home.nodes) {
-        survey.names.insert(node.id.to_string(), node.name.clone());
+    for node in known {
+        survey.names.insert(node.id.clone(), node.name.clone());
     }
-    for (address, answer) in api.iter().zip(join_all(api.iter().map(query)).await) {
+    for (address, answer) in api.iter().zip(join_all(api.iter().cloned().map(query)).await) {
         match answer {
             Ok(status) => {
                 survey.names.insert(status.node_id.clone(), status.name.clone());
                 survey.answers.push(status);
             }
             Err(why) => {
-                let node = home.and_then(|home| home.nodes.iter().find(|node| node.api == *address));
+                let node = known.iter().find(|node| node.api == *address);
                 survey.silent.push((node.map_or_else(|| address.clone(), |node| node.name.clone()), why));
             }
         }
     }
-    anyhow!("{error}; {}", survey.describe())
+    format!("{error}; {}", survey.describe())
 }
 
 impl Survey {

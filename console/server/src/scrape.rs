@@ -1,0 +1,109 @@
+//! Reads the counters of requests from `/metrics` of agents and servers.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+
+use crate::load::{Counters, Readings};
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// An agent with the most volumes writes about 5 MiB.
+const PAGE_BYTES_MAX: u64 = 16 << 20;
+const PARALLEL_MAX: usize = 32;
+
+/// Reads the pages at these addresses.
+pub async fn read(addresses: Vec<SocketAddr>) -> Readings {
+    let read = |address| async move { (address, tokio::time::timeout(ANSWER_WITHIN, read_page(address)).await) };
+    let mut pages = futures::stream::iter(addresses).map(read).buffer_unordered(PARALLEL_MAX);
+    let mut readings = Readings::default();
+    while let Some((address, page)) = pages.next().await {
+        match page {
+            Ok(Ok(counters)) => drop(readings.counters.insert(address.to_string(), counters)),
+            Ok(Err(_)) | Err(_) => readings.silent += 1,
+        }
+    }
+    readings
+}
+
+/// With HTTP/1.0 the body is not chunked, so its lines are read one at a time and none is kept.
+async fn read_page(address: SocketAddr) -> io::Result<BTreeMap<String, Counters>> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
+    let (mut page, mut line, mut counters) =
+        (BufReader::new(stream.take(PAGE_BYTES_MAX)), String::new(), BTreeMap::new());
+    while page.read_line(&mut line).await? > 0 {
+        if line.trim_end() == "# EOF" {
+            return Ok(counters);
+        }
+        add_line(&mut counters, line.trim_end());
+        line.clear();
+    }
+    Err(io::ErrorKind::UnexpectedEof.into())
+}
+
+fn add_line(counters: &mut BTreeMap<String, Counters>, line: &str) -> Option<()> {
+    let (metric, rest) = line.strip_prefix("holdfast_")?.split_once('{')?;
+    let (figure, factor): (fn(&mut Counters) -> &mut u64, f64) = match metric {
+        "agent_requests_total" | "share_device_requests_total" | "keyspace_calls_total" | "s3_requests_total" => {
+            (|counters| &mut counters.requests, 1.0)
+        }
+        "agent_read_bytes_total" | "share_device_read_bytes_total" | "s3_sent_bytes_total" => {
+            (|counters| &mut counters.read_bytes, 1.0)
+        }
+        "agent_written_bytes_total" | "share_device_written_bytes_total" | "s3_received_bytes_total" => {
+            (|counters| &mut counters.written_bytes, 1.0)
+        }
+        "agent_request_duration_seconds_sum" => (|counters| &mut counters.latency_us, 1e6),
+        "s3_request_microseconds_total" => (|counters| &mut counters.latency_us, 1.0),
+        _ => return None,
+    };
+    let (labels, value) = rest.rsplit_once("} ")?;
+    let key = labels.split(',').find_map(|label| label.strip_prefix("volume=").or(label.strip_prefix("store=")))?;
+    let sum = figure(counters.entry(key.trim_matches('"').to_owned()).or_default());
+    *sum = sum.saturating_add((value.parse::<f64>().ok()? * factor) as u64);
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use holdfast_wire_api::http::{Distribution, Page, Source};
+
+    use super::*;
+
+    struct Process;
+
+    impl Source for Process {
+        async fn health(&self) -> Result<(), String> {
+            Ok(())
+        }
+
+        async fn metrics(&self) -> Page {
+            let (mut page, volume) = (Page::new(), vec![("volume", "v".to_owned())]);
+            let store = |status: &str| vec![("store", "s".to_owned()), ("status", status.to_owned())];
+            page.counter("holdfast_agent_requests", "", [(volume.clone(), 7)]);
+            let took = Distribution { sum: 0.5, buckets: vec![(f64::INFINITY, 7)] };
+            page.histogram("holdfast_agent_request_duration_seconds", "", [(volume, took)]);
+            page.counter("holdfast_s3_requests", "", [(store("200"), 2), (store("404"), 3)]);
+            page
+        }
+    }
+
+    #[tokio::test]
+    async fn the_counters_of_a_process_are_read_and_a_closed_port_counts_as_silent() {
+        let listen = || holdfast_wire_api::http::listen(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = listen();
+        let (address, closed) = (listener.local_addr().unwrap(), listen().local_addr().unwrap());
+        tokio::spawn(holdfast_wire_api::http::serve(listener, Arc::new(Process)));
+        let readings = read(vec![address, closed]).await;
+        let counters = &readings.counters[&address.to_string()];
+        assert_eq!(counters["v"], Counters { requests: 7, latency_us: 500_000, ..Counters::default() });
+        assert_eq!((counters["s"].requests, readings.silent), (5, 1));
+    }
+}

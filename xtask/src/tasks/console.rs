@@ -1,0 +1,93 @@
+//! `cargo xtask console`: the checks of the console's script and style sheet, and its tests in Chromium (`e2e/console`).
+//!
+//! They run in a copy in the directory of the tools, so that the source tree gets no packages of npm.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+use crate::run::{self, Step};
+use crate::tasks::tools::utf8;
+use crate::tasks::{packages, test};
+use crate::workspace::Workspace;
+
+const SOURCE: &str = "e2e/console";
+const PACKAGES: [(&str, &str); 4] =
+    [("chromium", "chromium"), ("node", "nodejs"), ("npm", "npm"), ("fc-list", "fontconfig")];
+const COPY: &str = r#"mkdir -p "$0" && rm -rf "$0"/*.ts "$0/assets" "$0/built" \
+    && cp -R e2e/console/. console/server/assets "$0""#;
+const CHECKS: &str = "node_modules/.bin/biome ci --error-on-warnings && node_modules/.bin/tsc \
+    && node_modules/.bin/tsc --project tsconfig.page.json";
+const FIXES: &str =
+    r#"node_modules/.bin/biome check --write; cp *.ts "$0/e2e/console" && cp -R assets "$0/console/server""#;
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Instead draw every page into this directory, and the picture of the README
+    #[arg(long, value_name = "DIR")]
+    pictures: Option<PathBuf>,
+    /// Instead measure a release build with this many storage nodes and 5,000 volumes
+    #[arg(long, value_name = "NODES", conflicts_with = "pictures")]
+    measure: Option<u16>,
+}
+
+pub fn run(workspace: &Workspace, arguments: &Arguments) -> Result<()> {
+    let directory = prepare(workspace)?.context("the console's tests need Chromium, Node.js and npm")?;
+    if let Some(nodes) = arguments.measure {
+        Step::cargo(workspace, "build the program for release", &["build", "--release", "--locked"]).run()?;
+        return node(workspace, &directory, "release", &["built/measure.js", &nodes.to_string()]).run();
+    }
+    test::build(workspace)?;
+    let Some(pictures) = &arguments.pictures else { return run_tests(workspace, &directory) };
+    let (pictures, of_readme) = (std::path::absolute(pictures)?, workspace.root.join("docs/console.png"));
+    node(workspace, &directory, "debug", &["built/pictures.js", utf8(&pictures)?, utf8(&of_readme)?]).run()
+}
+
+/// Checks the sources, and tests the program that the tests have built on a cluster of `dev up`.
+pub fn verify(workspace: &Workspace) -> Result<()> {
+    match prepare(workspace)? {
+        Some(directory) => run_tests(workspace, &directory),
+        None => run::skip("the tests of the console", "Chromium, Node.js or npm is not installed"),
+    }
+}
+
+/// Formats the sources.
+pub fn fix(workspace: &Workspace) -> Result<()> {
+    let Some(directory) = copy(workspace)? else { return Ok(()) };
+    let arguments = ["-c", FIXES, utf8(&workspace.root)?];
+    Step::program(workspace, "format the console's sources", "sh", &arguments).directory(&directory).run()
+}
+
+/// Checks and compiles the sources. Returns their directory; `None`: a program is missing, and cannot be installed.
+pub fn prepare(workspace: &Workspace) -> Result<Option<PathBuf>> {
+    let Some(directory) = copy(workspace)? else { return Ok(None) };
+    Step::program(workspace, "TypeScript, JavaScript and CSS", "sh", &["-c", CHECKS]).directory(&directory).run()?;
+    Ok(Some(directory))
+}
+
+fn copy(workspace: &Workspace) -> Result<Option<PathBuf>> {
+    packages::install_these(workspace, &PACKAGES)?;
+    if !PACKAGES.iter().all(|(program, _)| run::is_installed(program)) {
+        return Ok(None);
+    }
+    let directory = run::tools_directory(workspace).join("console");
+    Step::program(workspace, &format!("copy {SOURCE}"), "sh", &["-c", COPY, utf8(&directory)?]).run()?;
+    let (lock, installed) =
+        (fs::read(directory.join("package-lock.json"))?, directory.join("node_modules/installed-lock"));
+    if !fs::read(&installed).is_ok_and(|installed| installed == lock) {
+        let arguments = ["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--no-update-notifier"];
+        Step::program(workspace, "install the packages of npm", "npm", &arguments).directory(&directory).run()?;
+        fs::write(&installed, lock).with_context(|| installed.display().to_string())?;
+    }
+    Ok(Some(directory))
+}
+
+fn run_tests(workspace: &Workspace, directory: &Path) -> Result<()> {
+    node(workspace, directory, "debug", &["--test-reporter=spec", "built/standalone.test.js"]).run()
+}
+
+fn node(workspace: &Workspace, directory: &Path, profile: &str, arguments: &[&str]) -> Step {
+    let program = workspace.target.join(profile).join("holdfast");
+    Step::program(workspace, "the console in Chromium", "node", arguments).directory(directory).env("HOLDFAST", program)
+}

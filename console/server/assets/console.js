@@ -106,7 +106,8 @@ function update(node, next) {
 /** Waits for the next version of the page, and shows it. */
 async function refresh() {
   const signal = AbortSignal.any([pending.signal, AbortSignal.timeout(ANSWER_WITHIN_MS)]);
-  const response = await fetch(location.href, { headers: { "Holdfast-Seen": version }, signal });
+  // With the cache, a reload would wait for the end of this request to the same address.
+  const response = await fetch(location.href, { cache: "no-store", headers: { "Holdfast-Seen": version }, signal });
   if (response.status === 401) return location.reload();
   if (response.status !== 204) {
     const next = new DOMParser().parseFromString(await response.text(), "text/html");

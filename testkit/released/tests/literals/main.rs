@@ -10,7 +10,7 @@ use holdfast_testkit_released::{Names, lists};
 /// Kinds of names, with the directories whose code defines them.
 const KINDS: [(&str, &[&str]); 7] = [
     ("conditions", &["crds/src"]),
-    ("json", &["attach/agent/src", "attach/control/src", "attach/peers/src", "ctl/src"]),
+    ("json", &["attach/agent/src", "attach/control/src", "attach/peers/src", "ctl/src", "views/src"]),
     (
         "keys",
         &[
@@ -95,6 +95,7 @@ fn literals(text: &str) -> BTreeSet<String> {
     let production = text.split("\n#[cfg(test)]").next().expect("a split has a first part");
     let code = production.lines().filter(|line| !line.trim_start().starts_with("//"));
     let is_of_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '/');
+    let has_camel_case = production.contains(r#"rename_all = "camelCase""#);
     let mut words = BTreeSet::new();
     for line in code {
         for (index, part) in line.split('"').enumerate() {
@@ -104,9 +105,16 @@ fn literals(text: &str) -> BTreeSet<String> {
         }
         let field = line.trim_start().strip_prefix("pub ").and_then(|rest| rest.split_once(": "));
         words.extend(field.map(|(name, _)| name.to_owned()));
+        words.extend(field.filter(|_| has_camel_case).map(|(name, _)| camel_case(name)));
         words.extend(line.split(|c| !is_of_name(c)).filter(|word| is_distinct(word)).map(str::to_owned));
     }
     words
+}
+
+fn camel_case(field: &str) -> String {
+    let capital = |word: &str| word[..1].to_uppercase() + &word[1..];
+    let mut words = field.split('_');
+    words.next().unwrap_or_default().to_owned() + &words.map(capital).collect::<String>()
 }
 
 fn is_distinct(word: &str) -> bool {

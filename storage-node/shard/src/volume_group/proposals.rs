@@ -91,11 +91,15 @@ impl VolumeGroup {
     }
 
     /// Other replicas have committed an entry that is not durable here yet. If it is a write, its clients get their answer.
+    /// A refusal waits until it is applied, so that a fenced client never finds its epoch still open at this leader.
     pub(super) fn on_decided(&mut self, core: &mut Core, position: Position, outcome: &Outcome) {
         let proposal = self.proposals.get(&position.index).filter(|(term, _)| *term == position.term);
         let Some(&(_, Proposal::Io(request))) = proposal else { return };
-        self.answered_ahead = self.answered_ahead.max(position.index);
         let outcome = if holdfast_testkit_planted::is(Bug::AnsweredBeforeFence) { &Outcome::Done } else { outcome };
+        if *outcome == Outcome::Fenced {
+            return;
+        }
+        self.answered_ahead = self.answered_ahead.max(position.index);
         let steps = self.admission.on_decided(request, outcome);
         self.run_steps(core, steps);
     }

@@ -76,7 +76,9 @@ fn a_write_behind_a_takeover_is_refused() {
     let mut scene = Scene::new();
     let take_over = AdminRequest::Attach(attach_request(&scene.cluster, "other", 2));
     scene.cluster.send_requests(scene.leader, vec![take_over]);
-    assert_eq!(scene.perform(Operation::Write { offset: 0, data: BLOCK }).0, Err(Error::Fenced));
+    let (result, took) = scene.perform(Operation::Write { offset: 0, data: BLOCK });
+    assert_eq!(result, Err(Error::Fenced));
+    assert!(took >= SLOW_OPERATION, "refused after {took:?}, before the leader has applied the takeover");
 }
 
 #[test]

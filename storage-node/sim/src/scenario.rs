@@ -206,6 +206,7 @@ impl Scenario {
         if self.world.has_unnoticed() {
             return Err(Failure::Incorrect("a node does not notice that its disk was rolled back".to_owned()));
         }
+        self.world.upgrade_remaining_hosts();
         Ok(())
     }
 }

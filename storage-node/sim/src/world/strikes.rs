@@ -135,6 +135,16 @@ impl World {
         }
     }
 
+    /// Upgrades the hosts that the healing had to leave running, such as while a disk that was set back was not noticed yet.
+    /// A volume that has newer log entries rightly gives them no replica.
+    pub(crate) fn upgrade_remaining_hosts(&mut self) {
+        for number in 0..self.hosts.len() {
+            if self.hosts[number].version() < holdfast_wire_protocol::PROTOCOL_VERSION {
+                self.lose(number, Power::Killed, Duration::ZERO);
+            }
+        }
+    }
+
     fn coin(&mut self) -> bool {
         self.prng.chance(MILLION / 2)
     }

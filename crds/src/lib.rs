@@ -22,6 +22,7 @@ mod cluster;
 mod data_policy;
 pub mod describe;
 mod keyspace;
+mod mirror;
 pub mod names;
 mod node;
 pub mod pods;
@@ -44,6 +45,9 @@ pub use cluster::{
 };
 pub use data_policy::DataPolicy;
 pub use keyspace::{Keyspace, KeyspaceSource, KeyspaceSourceKind, KeyspaceSpec, KeyspaceStatus, KeyspaceTls};
+pub use mirror::{
+    Drill, DrillClaim, KeptData, MirrorRole, MirrorStanding, VolumeMirror, VolumeMirrorSpec, VolumeMirrorStatus,
+};
 pub use node::{StorageDisk, StorageDiskSpec, StorageDiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
 pub use s3_store::{S3Store, S3StoreSource, S3StoreSpec, S3StoreStatus};
 pub use schedule::{

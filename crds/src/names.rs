@@ -38,6 +38,13 @@ pub const KEYSPACE_FINALIZER: &str = "holdfast.dev/keyspace";
 /// Finalizer of an S3Store and of a BucketClaim: keys end, and with `deletionPolicy: Delete` the data is deleted.
 pub const S3_FINALIZER: &str = "holdfast.dev/s3";
 
+/// Finalizer of a VolumeMirror: its volumes are released. It needs neither the store nor the other site.
+pub const MIRROR_FINALIZER: &str = "holdfast.dev/mirror";
+/// Annotation of a claim that a VolumeMirror has created; its value is the name of the mirror.
+pub const CREATED_BY_MIRROR: &str = "holdfast.dev/created-by-mirror";
+/// Label of a claim of a drill; its value is the name of the VolumeMirror. No mirror selects such a claim.
+pub const LABEL_DRILL_OF: &str = "holdfast.dev/drill-of";
+
 /// Label of the Kubernetes nodes on which the CSI plugin runs; its value is the name of the node.
 pub const TOPOLOGY_NODE: &str = "topology.holdfast.dev/node";
 
@@ -100,6 +107,8 @@ pub mod condition {
     pub const PROTECTED: &str = "Protected";
     /// The last restore test of every claim of the schedule has passed.
     pub const RESTORE_TESTED: &str = "RestoreTested";
+    /// This site of a mirror has writes that the primary lacks, and does not follow it. Exists only while it is true.
+    pub const DIVERGED: &str = "Diverged";
 
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 

@@ -5,7 +5,7 @@ use kube::CustomResourceExt as _;
 
 use crate::{
     BackupStore, BucketClaim, Keyspace, S3Store, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup,
-    VolumeBackupSchedule, describe,
+    VolumeBackupSchedule, VolumeMirror, describe,
 };
 
 /// One file of the chart.
@@ -24,6 +24,7 @@ pub fn documents() -> Vec<Document> {
         BackupStore::crd(),
         VolumeBackup::crd(),
         VolumeBackupSchedule::crd(),
+        VolumeMirror::crd(),
         Keyspace::crd(),
         S3Store::crd(),
         BucketClaim::crd(),

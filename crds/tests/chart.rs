@@ -42,6 +42,7 @@ fn every_printer_column_shows_something() {
         ("S3Store", include_str!("samples/s3store.yaml")),
         ("BucketClaim", include_str!("samples/bucketclaim.yaml")),
         ("VolumeBackupSchedule", include_str!("samples/volumebackupschedule.yaml")),
+        ("VolumeMirror", include_str!("samples/volumemirror.yaml")),
     ]
     .map(|(kind, yaml)| (kind, sample(kind, yaml)));
     let samples = BTreeMap::from(samples);
@@ -71,6 +72,7 @@ fn sample(kind: &str, yaml: &str) -> Value {
         "BackupStore" => through::<holdfast_crds::BackupStore>(&written),
         "VolumeBackup" => through::<holdfast_crds::VolumeBackup>(&written),
         "VolumeBackupSchedule" => through::<holdfast_crds::VolumeBackupSchedule>(&written),
+        "VolumeMirror" => through::<holdfast_crds::VolumeMirror>(&written),
         "Keyspace" => through::<holdfast_crds::Keyspace>(&written),
         "S3Store" => through::<holdfast_crds::S3Store>(&written),
         "BucketClaim" => through::<holdfast_crds::BucketClaim>(&written),

@@ -8,6 +8,7 @@ mod dev;
 mod format;
 mod keys;
 mod keyspace;
+mod mirror;
 mod node;
 mod quantity;
 mod s3;
@@ -29,6 +30,7 @@ pub use self::dev::{Demo, Dev, DevNode, DevUp, Service};
 pub use self::format::Format;
 pub use self::keys::WrappingKeys;
 pub use self::keyspace::{Keyspace, KeyspaceSettings, Tls};
+pub use self::mirror::{Mirror, MirrorVerb, Named as NamedMirror};
 pub use self::node::{Disk, Node};
 pub use self::s3::{Access, BucketOptions, CreateStore, S3, S3Bucket, S3Key, StoreSettings};
 pub use self::serve::{PoolServer, Serve};
@@ -82,6 +84,10 @@ pub enum Verb {
     Snapshot(Snapshot),
     /// Copy volumes to a directory or a bucket, and restore them
     Backup(Backup),
+    /// Keep a copy of volumes in a second cluster, which can take over
+    ///
+    /// Both clusters use one backup store and the same name for the mirror. On Kubernetes, create a VolumeMirror instead.
+    Mirror(Mirror),
     /// Attach a volume to this host
     Attach(Attach),
     /// Detach a volume from this host

@@ -15,6 +15,7 @@ mod disk;
 mod health;
 mod keys;
 mod keyspace;
+mod mirror;
 mod nbd_client;
 mod node;
 mod output;
@@ -66,6 +67,7 @@ fn main() -> ExitCode {
         Verb::S3(verb) => s3::run(arguments.cluster, verb),
         Verb::Snapshot(verb) => snapshot::run(arguments.cluster, verb),
         Verb::Backup(backup) => backup::run(arguments.cluster, backup),
+        Verb::Mirror(mirror) => mirror::run(arguments.cluster, mirror),
         Verb::Explain(options) => show::explain(arguments.cluster, options),
         Verb::Recover(options) => recover::run(&arguments.cluster, options),
         Verb::KubectlPlugin => {

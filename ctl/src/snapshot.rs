@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use holdfast_types::units::format_size;
-use holdfast_wire_api::v1;
+use holdfast_wire_api::{calls, v1};
 use serde_json::{Value, json};
 
 use crate::args::{ClusterOptions, Format, Snapshot};
@@ -86,29 +86,7 @@ pub fn create_group(cluster: &Cluster, request: v1::CreateGroupSnapshotRequest, 
 /// Returns the ranges that changed, and the size of the newer snapshot.
 async fn diff(cluster: &Cluster, volume: &str, base: &str, name: &str) -> Result<(Vec<v1::ByteRange>, u64)> {
     let found = volume::get(cluster, volume).await?;
-    let mut request = v1::ListSnapshotBlocksRequest {
-        snapshot_id: id_of(&found, name)?,
-        base_snapshot_id: id_of(&found, base)?,
-        ..v1::ListSnapshotBlocksRequest::default()
-    };
-    let mut ranges: Vec<v1::ByteRange> = Vec::new();
-    loop {
-        let page = cluster.call_volume(&found.volume_id, |mut node| {
-            let request = request.clone();
-            async move { node.list_snapshot_blocks(request).await }
-        });
-        let page = page.await?;
-        for range in page.ranges {
-            match ranges.last_mut().filter(|last| last.offset + last.length == range.offset) {
-                Some(last) => last.length += range.length,
-                None => ranges.push(range),
-            }
-        }
-        if page.next_offset == 0 {
-            return Ok((ranges, page.size_bytes));
-        }
-        request.offset = page.next_offset;
-    }
+    Ok(calls::changed_ranges(cluster.client(), &found.volume_id, id_of(&found, base)?, id_of(&found, name)?).await?)
 }
 
 pub fn id_of(volume: &v1::Volume, name: &str) -> Result<String> {

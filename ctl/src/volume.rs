@@ -18,6 +18,9 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
     let cluster = client::open(cluster)?;
     match verb {
         Volume::Create { name, size, from_snapshot, from_volume, replicas, block, encrypt, keys, format } => {
+            if let Some(Ok(origin)) = from_volume.as_ref().map(|origin| block_on(get(&cluster, origin))) {
+                ensure_not_mirrored(&origin, "cloned")?;
+            }
             let wrapped = encrypt.then(|| block_on(keys::wrap(&keys, &VolumeKey::generate()))).transpose()?;
             let request = v1::CreateVolumeRequest {
                 name,
@@ -186,6 +189,17 @@ pub async fn get_unless_deleting(cluster: &Cluster, name: &str) -> Result<v1::Vo
         bail!("volume {} is being deleted{why} (Deleting)", volume.name);
     }
     Ok(volume)
+}
+
+/// `used`: what cannot be done to a volume that a mirror holds, as a participle.
+pub fn ensure_not_mirrored(volume: &v1::Volume, used: &str) -> Result<()> {
+    ensure!(
+        !volume.is_held_by_mirror(),
+        "volume {} cannot be {used}, because a mirror holds it; see `holdfast mirror status`, and promote the mirror, or \
+         use the clones of `holdfast mirror drill`",
+        volume.name
+    );
+    Ok(())
 }
 
 pub async fn resize(cluster: &Cluster, name: String, size_bytes: u64) -> Result<v1::Volume> {

@@ -12,5 +12,5 @@ mod observe;
 mod plan;
 pub mod reconcile;
 pub mod snapshot;
-mod source;
+pub mod source;
 mod status;

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use holdfast_crds::names::condition;
-use holdfast_crds::{BackupStore, ClusterRef, KeyProvider, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule};
+use holdfast_crds::{
+    BackupStore, ClusterRef, KeyProvider, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule, VolumeMirror,
+};
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::cluster_client::Client as ClusterClient;
 use holdfast_wire_api::v1::mover_client::MoverClient;
@@ -40,6 +42,7 @@ pub struct Context {
     pub stores: OnceLock<Store<BackupStore>>,
     pub backups: OnceLock<Store<VolumeBackup>>,
     pub schedules: OnceLock<Store<VolumeBackupSchedule>>,
+    pub mirrors: OnceLock<Store<VolumeMirror>>,
     /// Receives the hints of storage nodes, which trigger reconciles.
     pub triggers: Triggers,
     recorder: Recorder,
@@ -65,6 +68,10 @@ pub struct Shared {
     pub kms_hosts: BTreeMap<ClusterRef, (String, String)>,
     /// The movers of the BackupStores that are ready, by the name of the store.
     pub movers: BTreeMap<String, Mover>,
+    /// The movers that run, also while their stores are away. They can still copy between a volume and its snapshots.
+    pub running_movers: BTreeMap<String, Mover>,
+    /// By the UID of the VolumeMirror.
+    pub mirrors: BTreeMap<String, MirrorMemory>,
     /// The ports that were given to new keyspaces, by the name of their Volume.
     pub ports: BTreeMap<ClusterRef, BTreeMap<String, u16>>,
 }
@@ -77,6 +84,14 @@ pub struct Mover {
     pub cluster: ClusterRef,
     /// Its name as the holder of volumes that it restores.
     pub holder: String,
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct MirrorMemory {
+    /// Of the last record that was read.
+    pub record_number: u64,
+    /// Why the last reconciles have failed, and since when.
+    pub failing: Option<(Reason, Instant)>,
 }
 
 pub struct ClaimUsers {
@@ -116,6 +131,7 @@ impl Context {
             stores: OnceLock::new(),
             backups: OnceLock::new(),
             schedules: OnceLock::new(),
+            mirrors: OnceLock::new(),
             triggers,
             recorder,
             shared: Mutex::default(),

@@ -9,7 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::runtime::reflector::Store;
 
 use crate::context::{Context, cached};
-use crate::metrics::{Metrics, backups};
+use crate::metrics::{Metrics, backups, mirrors};
 use crate::volume::health::{self, Health, STATES};
 
 impl Source for Context {
@@ -20,6 +20,7 @@ impl Source for Context {
     async fn metrics(&self) -> Page {
         let mut page = page(&self.metrics, self.volumes.get().map(Store::state).as_deref());
         backups::add(&mut page, &cached(&self.stores), &cached(&self.schedules), Timestamp::now());
+        mirrors::add(&mut page, &cached(&self.mirrors), Timestamp::now());
         page
     }
 }

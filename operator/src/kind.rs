@@ -4,6 +4,7 @@ use std::fmt::Debug;
 
 use holdfast_crds::{
     BackupStore, BucketClaim, Keyspace, S3Store, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule,
+    VolumeMirror,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
@@ -76,6 +77,7 @@ impl_kind!(S3Store, cluster_api);
 impl_kind!(BucketClaim, namespaced_api);
 impl_kind!(VolumeBackup, namespaced_api);
 impl_kind!(VolumeBackupSchedule, namespaced_api);
+impl_kind!(VolumeMirror, namespaced_api);
 
 fn namespaced_api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(
     object: &K,

@@ -2,7 +2,7 @@
 //!
 //! It brings StorageClusters and Volumes into the state that their specs request: workloads, certificates and the
 //! bootstrap of a storage cluster (`cluster`), requests to the metadata plane (`volume`), keyspaces (`keyspace`), buckets
-//! (`s3`), and backups (`backup_store`, `backup`, `schedule`). Each of these kinds has one module, and `reconciler` has what
+//! (`s3`), backups (`backup_store`, `backup`, `schedule`) and mirrors (`mirror`). Each of these kinds has one module, and `reconciler` has what
 //! their controllers share. Beside them, it moves pods away from dead Kubernetes nodes (`failover`), and issues the
 //! certificates of agents and storage nodes (`enroll`).
 //!
@@ -12,7 +12,7 @@
 //!
 //! It has permission to change objects of its own API group; Services, ServiceAccounts, Secrets, ConfigMaps,
 //! StatefulSets, DaemonSets, Deployments, PodDisruptionBudgets, bindings to the ClusterRoles of the chart, and one
-//! CSIDriver; to delete pods and claims of its clusters; to create and grow the claims of keyspaces and S3 stores;
+//! CSIDriver; to delete pods and claims of its clusters; to create and grow the claims of keyspaces, S3 stores and mirrors;
 //! and to create TokenReviews, Leases and Events.
 
 #![forbid(unsafe_code)]
@@ -20,7 +20,6 @@
 mod apply;
 mod backup;
 mod backup_store;
-mod calls;
 mod cluster;
 mod conditions;
 mod context;
@@ -34,8 +33,10 @@ mod keyspace;
 mod kind;
 mod lease;
 mod metrics;
+mod mirror;
 mod object;
 mod persistent_volumes;
+mod pods;
 mod reconciler;
 mod recorded;
 mod s3;
@@ -109,6 +110,7 @@ async fn run_controllers(context: Arc<Context>, receivers: TriggerReceivers, shu
     let keyspaces = keyspace::reconcile::controller(&context, shutdown.clone());
     let (s3_stores, buckets) =
         (s3::store::controller(&context, shutdown.clone()), s3::bucket::controller(&context, shutdown.clone()));
+    let mirrors = mirror::reconcile::controller(&context, shutdown.clone());
     let schedules = schedule::reconcile::controller(&context, shutdown);
-    futures::join!(clusters, volumes, stores, backups, schedules, keyspaces, s3_stores, buckets);
+    futures::join!(clusters, volumes, stores, backups, schedules, mirrors, keyspaces, s3_stores, buckets);
 }

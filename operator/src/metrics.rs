@@ -1,6 +1,7 @@
 //! Counters of the operator's metrics.
 
 pub mod backups;
+pub mod mirrors;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,7 +12,7 @@ pub struct Metrics {
     pub cluster_errors: AtomicU64,
     pub volume_reconciles: AtomicU64,
     pub volume_errors: AtomicU64,
-    /// Of BackupStores, VolumeBackups and their schedules.
+    /// Of BackupStores, VolumeBackups, their schedules, and VolumeMirrors.
     pub backup_errors: AtomicU64,
     pub keyspace_errors: AtomicU64,
     /// Of S3Stores and BucketClaims.

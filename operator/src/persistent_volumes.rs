@@ -1,11 +1,27 @@
-//! Changes of PersistentVolumes.
+//! Changes of PersistentVolumes, and how a claim without a pod gets one.
 
-use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::api::{Api, Patch, PatchParams};
+use holdfast_crds::names::TOPOLOGY_NODE;
+use holdfast_types::reason::Reason;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use kube::ResourceExt as _;
+use kube::api::{Api, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::apply::ignore_missing;
+use crate::apply::{PAGE_OBJECTS, fingerprint, ignore_missing};
+use crate::conditions::Obstacle;
 use crate::context::Context;
+
+/// The scheduler sets this annotation when the first pod of a claim has a node. A service or a standby has no pod.
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+/// Any Kubernetes node with the CSI plugin will do. It gets a replica if it has a storage node, so claims differ in it.
+pub async fn some_node(context: &Context, claim: &str) -> Result<Result<String, Obstacle>, kube::Error> {
+    let labelled = ListParams::default().labels(TOPOLOGY_NODE).limit(PAGE_OBJECTS);
+    let nodes = Api::<Node>::all(context.client.clone()).list_metadata(&labelled).await?;
+    let turn = format!("{claim}{}", context.now());
+    let node = nodes.iter().map(|node| node.name_any()).min_by_key(|name| fingerprint(&format!("{turn}{name}")));
+    Ok(node.ok_or_else(|| Obstacle::new(Reason::ClusterNotReady, "the CSI plugin runs on no Kubernetes node yet")))
+}
 
 /// One that does not exist counts as patched.
 pub async fn patch_disk(context: &Context, disk: &str, patch: Value) -> Result<(), kube::Error> {

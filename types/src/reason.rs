@@ -26,6 +26,8 @@ pub enum Place {
     Backup(&'static str),
     /// A condition of a VolumeBackupSchedule.
     Schedule(&'static str),
+    /// A condition of a VolumeMirror.
+    Mirror(&'static str),
     /// A condition of a Keyspace.
     Keyspace(&'static str),
     /// A condition of an S3Store.

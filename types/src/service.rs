@@ -10,6 +10,9 @@ use std::ops::Range;
 /// Only the servers of the pool that this label names attach the volume.
 pub const SERVICE_LABEL: &str = "holdfast.dev/service";
 
+/// Begins the name of a mirror as the holder of a volume. No server and no Kubernetes node gets a volume from it.
+pub const MIRROR_HOLDER_PREFIX: &str = "mirror/";
+
 /// The pool whose servers have the shares.
 pub const SHARE_POOL: &str = "shares";
 

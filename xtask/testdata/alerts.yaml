@@ -488,6 +488,52 @@ tests:
               summary: The BackupStore s3 has damaged backups, or its daily check fails
               description: Run kubectl describe backupstore to see which.
 
+  - name: the primary of one mirror dies
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_mirror_lag_seconds{mirror="shop/db"}', values: "0+60x30"}
+      - {series: 'holdfast_mirror_interval_seconds{mirror="shop/db"}', values: "300x30"}
+      - {series: 'holdfast_mirror_lag_seconds{mirror="shop/files"}', values: "0+60x30"}
+      - {series: 'holdfast_mirror_interval_seconds{mirror="shop/files"}', values: "3600x30"}
+    alert_rule_test:
+      - {eval_time: 16m, alertname: HoldfastMirrorBehind, exp_alerts: []}
+      - eval_time: 17m
+        alertname: HoldfastMirrorBehind
+        exp_alerts:
+          - exp_labels: {severity: critical, mirror: shop/db}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfastmirrorbehind
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastmirrorbehind
+              summary: This site has had no new point of the mirror shop/db for three intervals
+              description: Run kubectl holdfast explain mirror shop/db at both sites to see the cause.
+
+  - name: a standby follows its primary
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_mirror_lag_seconds{mirror="shop/db"}', values: "60+60x5 120+60x4 120+60x4 120+60x4"}
+      - {series: 'holdfast_mirror_interval_seconds{mirror="shop/db"}', values: "300x20"}
+      - {series: 'holdfast_mirror_diverged{mirror="shop/db"}', values: "0x20"}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: HoldfastMirrorBehind, exp_alerts: []}
+      - {eval_time: 20m, alertname: HoldfastMirrorDiverged, exp_alerts: []}
+
+  - name: one mirror diverges, and follows again
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_mirror_diverged{mirror="shop/db"}', values: "0x4 1x4 0x10"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: HoldfastMirrorDiverged, exp_alerts: []}
+      - {eval_time: 12m, alertname: HoldfastMirrorDiverged, exp_alerts: []}
+      - eval_time: 6m
+        alertname: HoldfastMirrorDiverged
+        exp_alerts:
+          - exp_labels: {severity: critical, mirror: shop/db}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfastmirrordiverged
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastmirrordiverged
+              summary: This site has writes that the primary of the mirror shop/db lacks
+              description: Run kubectl holdfast explain mirror shop/db to see where they are kept, and how to go on.
+
   - name: one restore test fails
     interval: 1m
     input_series:

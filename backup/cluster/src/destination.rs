@@ -8,12 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_executor::block_on;
 use holdfast_attach_handle::{Config, Handle, Volume, Volumes};
-use holdfast_attach_peers::{AttachMode, PeersConfig};
-use holdfast_backup_mover::Target;
+use holdfast_attach_peers::{AttachMode, NodeAddress, PeersConfig};
+use holdfast_backup_mover::{Rewritable, Target};
 use holdfast_encryption_cipher::VolumeKey;
+use holdfast_wire_api::v1;
 
 /// A request fails if the volume has no quorum for this long.
 pub const UNAVAILABLE_AFTER: Duration = Duration::from_secs(120);
+/// The volume may have just been created, and its replicas may still be starting.
+const RESUME_TIMEOUT: Duration = UNAVAILABLE_AFTER.saturating_mul(2);
 /// Several times as long as the election of a new leader takes. A complete restore has no request left by then.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,7 +40,17 @@ impl Destination {
         Ok(Destination { handle: Arc::new(Volumes::start(config)?.attach(volume, mode, key).await?) })
     }
 
-    pub fn target(&self) -> Arc<impl Target + use<>> {
+    /// Opens a session of an epoch that the control API has granted. Its owner also ends it.
+    pub async fn resume(peers: PeersConfig, grant: &v1::VolumeGrant) -> anyhow::Result<Destination> {
+        let mut volume = Volume { id: grant.volume_id.parse()?, nodes: Vec::new() };
+        for replica in &grant.replicas {
+            volume.nodes.push(NodeAddress { node: replica.node_id.parse()?, address: replica.peer_address.parse()? });
+        }
+        let key = VolumeKey::from_field(&grant.volume_key).map_err(anyhow::Error::msg)?;
+        Destination::attach(peers, volume, AttachMode::Resume { epoch: grant.epoch }, key, RESUME_TIMEOUT).await
+    }
+
+    pub fn target(&self) -> Arc<impl Rewritable + use<>> {
         Arc::new(Writer(Arc::clone(&self.handle)))
     }
 
@@ -69,5 +82,11 @@ impl Drop for Destination {
 impl Target for Writer {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         block_on(self.0.write(offset, Bytes::copy_from_slice(data))).map_err(io::Error::other)
+    }
+}
+
+impl Rewritable for Writer {
+    fn discard(&self, offset: u64, length: u64) -> io::Result<()> {
+        block_on(self.0.discard(offset, length)).map_err(io::Error::other)
     }
 }

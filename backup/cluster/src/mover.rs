@@ -13,7 +13,9 @@ mod config;
 mod convert;
 mod jobs;
 mod metrics;
+pub mod mirrors;
 mod service;
+mod transfer;
 mod work;
 
 use std::net::SocketAddr;
@@ -25,7 +27,9 @@ use holdfast_wire_api::channel;
 use holdfast_wire_api::v1::mover_server::MoverServer;
 
 pub use self::config::Config;
+pub use self::convert::Failure;
 use self::service::Service;
+pub use self::transfer::Transfer;
 use self::work::Worker;
 use crate::process::yield_to_volumes;
 

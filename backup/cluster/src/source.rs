@@ -26,6 +26,8 @@ pub struct Source {
     snapshot_id: String,
     /// Older snapshots of the volume.
     bases: Vec<String>,
+    /// An older snapshot that stands for any base, because it equals the parent, which another site may have made.
+    equal_base: Option<String>,
     /// The leader is the last one.
     replicas: Vec<Replica>,
     /// Of an encrypted volume. A backup has the plaintext, which can be compressed and shared.
@@ -51,7 +53,13 @@ impl Source {
     ) -> Source {
         let replica =
             |(node, address)| Replica { node, address, connection: None.into(), rests_until: Instant::now().into() };
-        Source { client, snapshot_id, bases, replicas: replicas.into_iter().map(replica).collect(), cipher }
+        let replicas = replicas.into_iter().map(replica).collect();
+        Source { client, snapshot_id, bases, equal_base: None, replicas, cipher }
+    }
+
+    /// Names the older snapshot that equals the parent of the backup.
+    pub(crate) fn with_equal_base(self, equal_base: Option<String>) -> Source {
+        Source { equal_base, ..self }
     }
 
     /// Asks one replica after the other, until one answers, all have refused for good, or the time is over.
@@ -120,12 +128,13 @@ impl Replica {
 
 impl Snapshot for Source {
     fn has_base(&self, snapshot_id: &str) -> bool {
-        self.bases.iter().any(|base| base == snapshot_id)
+        self.equal_base.is_some() || self.bases.iter().any(|base| base == snapshot_id)
     }
 
     async fn list(&self, base: Option<&str>, offset: u64) -> Result<Ranges, Error> {
         let snapshot_id = self.snapshot_id.clone();
-        let base_snapshot_id = base.unwrap_or_default().to_owned();
+        let base_snapshot_id =
+            base.map(|base| self.equal_base.as_deref().unwrap_or(base)).unwrap_or_default().to_owned();
         let request = v1::ListSnapshotBlocksRequest { snapshot_id, base_snapshot_id, offset, limit: 0 };
         let page = self.call(|mut node| {
             let request = request.clone();

@@ -13,6 +13,7 @@ mod error;
 mod key;
 mod manifest;
 mod pack;
+mod record;
 mod table;
 mod wire;
 

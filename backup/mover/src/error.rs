@@ -1,6 +1,7 @@
 //! Why a backup, a restore or a command on a store failed.
 
 use holdfast_backup_format::FormatError;
+use holdfast_backup_mirror::JournalError;
 use holdfast_backup_repository::BackupId;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
@@ -73,6 +74,13 @@ pub enum Error {
     Archived { object: String },
     #[error(transparent)]
     Protocol(Box<holdfast_backup_repository::Error<Error>>),
+    #[error(transparent)]
+    Journal(Box<JournalError<Error>>),
+    #[error(
+        "a mirror cannot use a store with a single writer, because both sites write to it; use a store that creates \
+         objects atomically, without --single-writer or spec.singleWriter"
+    )]
+    MirrorWithSingleWriter,
     #[error("failed to read the snapshot")]
     Snapshot(#[source] Cause),
     #[error("the snapshot has lost data, so this backup cannot be completed; delete it, and make a new one: {0}")]
@@ -100,6 +108,15 @@ impl From<holdfast_backup_repository::Error<Error>> for Error {
         match error {
             holdfast_backup_repository::Error::Store(error) => error,
             error => Error::Protocol(Box::new(error)),
+        }
+    }
+}
+
+impl From<JournalError<Error>> for Error {
+    fn from(error: JournalError<Error>) -> Error {
+        match error {
+            JournalError::Store(error) => error,
+            error => Error::Journal(Box::new(error)),
         }
     }
 }

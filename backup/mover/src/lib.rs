@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod backup;
+mod converge;
 mod direct;
 mod directory;
 mod error;
@@ -26,6 +27,7 @@ mod store;
 mod verify;
 
 pub use backup::{Copied, Run, back_up};
+pub use converge::{Rewritable, Rewrite};
 pub use error::Error;
 pub use location::{Location, Service};
 pub use lock::{Lock, LockMode};

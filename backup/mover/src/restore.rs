@@ -18,7 +18,7 @@ use crate::{BackupStore, Error};
 
 /// Slots that one request fetches: up to 4 MiB.
 const FETCH_SLOTS_MAX: usize = 64;
-const WRITE_SLOTS_MAX: usize = REQUEST_BYTES_MAX as usize / SLOT_BYTES;
+pub(crate) const WRITE_SLOTS_MAX: usize = REQUEST_BYTES_MAX as usize / SLOT_BYTES;
 
 /// Where a backup is restored to. It has the size of the backup, and is zero at first.
 pub trait Target: Send + Sync + 'static {
@@ -40,16 +40,16 @@ pub struct Restored {
     pub lost: Vec<Range<u64>>,
 }
 
-struct Job<T> {
-    store: Arc<BackupStore>,
-    line: VolumeId,
-    target: Arc<T>,
-    size_bytes: u64,
-    on_damage: OnDamage,
+pub(crate) struct Job<T> {
+    pub(crate) store: Arc<BackupStore>,
+    pub(crate) line: VolumeId,
+    pub(crate) target: Arc<T>,
+    pub(crate) size_bytes: u64,
+    pub(crate) on_damage: OnDamage,
 }
 
 /// Part of one page.
-enum Part {
+pub(crate) enum Part {
     /// Slots that are adjacent in their pack.
     Slots(Vec<(u32, Entry)>),
     Lost(Range<u64>),
@@ -126,6 +126,12 @@ fn adjacent(slots: &[(u32, Entry)]) -> impl Iterator<Item = &[(u32, Entry)]> {
     slots.chunk_by(|(a, _), (b, _)| a + 1 == *b).flat_map(|run| run.chunks(WRITE_SLOTS_MAX))
 }
 
+/// Splits slots into those that one request to the store fetches.
+pub(crate) fn fetches(slots: &[(u32, Entry)]) -> impl Iterator<Item = &[(u32, Entry)]> {
+    let runs = slots.chunk_by(|(_, a), (_, b)| a.pack == b.pack && a.range().end == b.range().start);
+    runs.flat_map(|run| run.chunks(FETCH_SLOTS_MAX))
+}
+
 impl Part {
     fn offset(&self) -> u64 {
         match self {
@@ -140,12 +146,10 @@ impl<T: Target> Job<T> {
         let Some(page) = self.unless_skipped(self.store.page(self.line, number, entry).await)? else {
             return Ok(vec![Part::Lost(self.within(u64::from(number) * PAGE, PAGE))]);
         };
-        let slots: Vec<(u32, Entry)> = page.entries.into_iter().collect();
-        let runs = slots.chunk_by(|(_, a), (_, b)| a.pack == b.pack && a.range().end == b.range().start);
-        Ok(runs.flat_map(|run| run.chunks(FETCH_SLOTS_MAX)).map(|run| Part::Slots(run.to_vec())).collect())
+        Ok(fetches(&page.entries.into_iter().collect::<Vec<_>>()).map(|run| Part::Slots(run.to_vec())).collect())
     }
 
-    async fn restore(self: Arc<Self>, part: Part) -> Result<Restored, Error> {
+    pub(crate) async fn restore(self: Arc<Self>, part: Part) -> Result<Restored, Error> {
         let slots = match part {
             Part::Slots(slots) => slots,
             Part::Lost(range) => return Ok(Restored { written_bytes: 0, lost: vec![range] }),

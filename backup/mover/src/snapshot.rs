@@ -4,12 +4,16 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
-use holdfast_backup_format::{PAGE_SLOTS, SLOT_BYTES};
+use holdfast_backup_format::{PAGE_SLOTS, SLOT_BYTES, Summary};
 
 use crate::Error;
 
 pub(crate) const SLOT: u64 = SLOT_BYTES as u64;
 pub(crate) const PAGE: u64 = PAGE_SLOTS as u64 * SLOT;
+/// Within this time the backups and the mirrors of a volume compare every page with the snapshot, changed or not: 30 days.
+const COMPARED_EVERY_MS: u64 = 30 * 86_400_000;
+/// That time divided by the golden ratio. Its multiples spread any number of pages evenly over the time.
+const PHASE_STEP_MS: u64 = 1_601_944_099;
 
 /// One page of a list of byte ranges.
 #[derive(Debug, Default)]
@@ -65,4 +69,17 @@ impl<'a> Cursor<'a> {
         let slots = within.flat_map(|range| range.start.max(start) / SLOT..range.end.min(end).div_ceil(SLOT));
         Ok(slots.map(|slot| slot as u32).collect())
     }
+}
+
+/// Each page has its own instant in every period. Returns whether that lies between two backups.
+pub(crate) fn has_turn(page: u32, former: &Summary, next: &Summary) -> bool {
+    let period = |summary: &Summary| (summary.snapshot_unix_ms + u64::from(page) * PHASE_STEP_MS) / COMPARED_EVERY_MS;
+    period(former) != period(next)
+}
+
+/// Splits slots into ranges of adjacent ones.
+pub(crate) fn runs(slots: impl IntoIterator<Item = u32>, slots_max: usize) -> Vec<Range<u32>> {
+    let slots: Vec<u32> = slots.into_iter().collect();
+    let runs = slots.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(slots_max));
+    runs.map(|run| run[0]..run[0] + run.len() as u32).collect()
 }

@@ -2,6 +2,7 @@
 
 mod keys;
 mod locks;
+mod mirrors;
 mod reserve;
 mod rewind;
 

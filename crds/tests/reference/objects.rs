@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use holdfast_crds::{
     BackupStore, BucketClaim, Keyspace, S3Store, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup,
-    VolumeBackupSchedule, describe,
+    VolumeBackupSchedule, VolumeMirror, describe,
 };
 use holdfast_testkit_released::reference::{Table, check};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::JSONSchemaProps;
@@ -35,6 +35,7 @@ fn the_reference_describes_every_field() {
         ("backups.md", BackupStore::crd()),
         ("backups.md", VolumeBackup::crd()),
         ("backups.md", VolumeBackupSchedule::crd()),
+        ("backups.md", VolumeMirror::crd()),
     ];
     for (page, definition) in pages {
         let kind = &definition.spec.names.kind;

@@ -74,6 +74,10 @@ pub enum ControllerError {
         "volume {0} belongs to a Keyspace or an S3Store, so no pod can attach it: connect to the endpoint in the status of that"
     )]
     OnlyForServers(String),
+    #[error(
+        "a mirror holds volume {0}, because this site is not its primary; see: kubectl get volumemirrors --output wide"
+    )]
+    HeldByMirror(String),
     #[error("volume {0} is not created yet")]
     NotCreated(String),
     #[error("volume {0} lost its Volume object; it is deleted once the operator has created that object again")]
@@ -136,6 +140,7 @@ impl ControllerError {
             ControllerError::NotLed(_)
             | ControllerError::HoldersUnknown(_)
             | ControllerError::Unserved { .. }
+            | ControllerError::HeldByMirror(_)
             | ControllerError::NotCreated(_)
             | ControllerError::NoObject(_) => Code::Unavailable,
             // The resizer treats this code as final, and reports it in the claim.

@@ -22,6 +22,9 @@ impl Inner {
         let mut volumes = Vec::new();
         for name in &request.source_volume_ids {
             let volume = self.must_volume(name).await?;
+            if self.of_cluster(&volume).await?.is_some_and(|volume| volume.is_held_by_mirror()) {
+                return Err(ControllerError::HeldByMirror(name.clone()));
+            }
             volumes.push(volume_id(&volume).ok_or_else(|| ControllerError::NotCreated(name.clone()))?.to_owned());
         }
         // To a CO, a name belongs to one group only, whatever its volumes are.

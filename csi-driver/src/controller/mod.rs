@@ -201,7 +201,8 @@ impl Inner {
     /// Deletes the object and waits; returns the same as [`Objects::wait_until_deleted`].
     async fn delete_object(&self, name: &str, volume: &Volume) -> Result<bool, ControllerError> {
         // The deletion of an object cannot be undone, so the attachment is checked first.
-        if let Some(cluster_volume) = self.of_cluster(volume).await? {
+        // The operator ends that of a mirror.
+        if let Some(cluster_volume) = self.of_cluster(volume).await?.filter(|volume| !volume.is_held_by_mirror()) {
             for attachment in cluster_volume.holders() {
                 let why = holders::why_unneeded(&self.objects, volume, &attachment).await?;
                 self.fence(&cluster_volume, &attachment, &why).await?;

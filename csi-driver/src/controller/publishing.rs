@@ -36,6 +36,9 @@ impl Inner {
         if cluster_volume.labels.contains_key(RESTORE_LABEL) {
             return Err(ControllerError::NotCreated(request.volume_id));
         }
+        if cluster_volume.is_held_by_mirror() {
+            return Err(ControllerError::HeldByMirror(request.volume_id));
+        }
         check_served(&cluster_volume)?;
         if !holders::are_all_known(&volume, &cluster_volume) {
             return Err(ControllerError::HoldersUnknown(request.volume_id));
@@ -120,7 +123,7 @@ impl Inner {
         }
         // Without a node name, the volume is detached from every node.
         for attachment in cluster_volume.holders() {
-            if node.is_empty() || attachment.holder == node {
+            if node.is_empty() && !cluster_volume.is_held_by_mirror() || attachment.holder == node {
                 self.cluster.detach(&cluster_volume, attachment.epoch).await?;
             }
         }

@@ -30,8 +30,11 @@ impl Inner {
         if let Some(store) = store {
             return answer(self.back_up(&name, &volume, &store).await?);
         }
-        if let Some(taken) = cluster_volume.snapshots.into_iter().find(|snapshot| snapshot.name == name) {
-            return answer(taken);
+        if let Some(taken) = cluster_volume.snapshots.iter().find(|snapshot| snapshot.name == name) {
+            return answer(taken.clone());
+        }
+        if cluster_volume.is_held_by_mirror() {
+            return Err(ControllerError::HeldByMirror(source));
         }
         if volume.metadata.deletion_timestamp.is_some() {
             return Err(ControllerError::UnknownVolume(source));

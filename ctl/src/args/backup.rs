@@ -69,7 +69,8 @@ pub struct Mover {
     /// Address on which the operator reaches it
     #[arg(long, value_name = "ADDRESS")]
     pub listen: SocketAddr,
-    /// Directory with ca.pem, with tls.pem and tls.key of role mover, and with agent.pem and agent.key for restores
+    /// Directory with ca.pem, with tls.pem and tls.key of role mover, with agent.pem and agent.key for restores, and with
+    /// mirror.pem and mirror.key for mirrors
     #[arg(long, value_name = "DIR")]
     pub pki: PathBuf,
     /// Serve /healthz and /metrics here

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_attach_handle::Volume;
-use holdfast_attach_peers::{AttachMode, PeersConfig};
+use holdfast_attach_peers::AttachMode;
 use holdfast_backup_cluster::Destination;
 use holdfast_backup_format::Manifest;
 use holdfast_backup_mover::{BackupStore, OnDamage, Restored, Target};
@@ -25,7 +25,6 @@ use serde_json::{Value, json};
 use crate::args::{ClusterOptions, RestoreBackup, WrappingKeys};
 use crate::client::{self, Cluster};
 use crate::dev::bootstrap;
-use crate::dev::layout::ClusterFile;
 use crate::output::print_result;
 use crate::volume::local_agent::nodes_of;
 use crate::{keys, progress, show, volume};
@@ -215,13 +214,7 @@ async fn attach(cluster: &Cluster, volume_id: &str, keys: &WrappingKeys) -> Resu
     let volume = volume::get_unless_deleting(cluster, volume_id).await?;
     // Unwrapped as every later user will do it, so that no data is written under a key that cannot be had again.
     let key = keys::unwrap(keys, &volume).await?;
-    let dir = cluster.home()?.1.canonicalize()?;
-    let peers = PeersConfig {
-        holder: HOLDER.to_owned(),
-        identity: bootstrap::agent_identity(&dir, HOLDER)?,
-        cluster: None,
-        sockets: Some(ClusterFile::sockets(&dir)),
-    };
+    let peers = bootstrap::peers(cluster.home()?.1, HOLDER)?;
     let replicas = Volume { id: volume_id.parse()?, nodes: nodes_of(&volume)? };
     Destination::attach(peers, replicas, AttachMode::Attach, key, ATTACH_TIMEOUT).await
 }

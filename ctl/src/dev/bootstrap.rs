@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
-use holdfast_attach_peers::IdentityPaths;
+use holdfast_attach_peers::{IdentityPaths, PeersConfig};
 use holdfast_types::id::ReplicaId;
 use holdfast_wire_api::v1;
 use holdfast_wire_transport::pki::{Authority, Identity, Validity};
@@ -67,6 +67,13 @@ pub fn agent_identity(dir: &Path, holder: &str) -> Result<IdentityPaths> {
         authority.issue(peer, validity())?.save(&paths.certificate, &paths.key)?;
     }
     Ok(paths)
+}
+
+/// For a command that reads and writes volumes itself.
+pub fn peers(dir: &Path, holder: &str) -> Result<PeersConfig> {
+    let dir = dir.canonicalize()?;
+    let (identity, sockets) = (agent_identity(&dir, holder)?, Some(ClusterFile::sockets(&dir)));
+    Ok(PeersConfig { holder: holder.to_owned(), identity, cluster: None, sockets })
 }
 
 /// Creates the certificate of the servers of a pool if they have none.

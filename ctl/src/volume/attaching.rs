@@ -41,6 +41,7 @@ pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
 
 fn attach_share(dir: &Path, directory: &Path, options: &Attach) -> Result<()> {
     let volume = block_on(volume::get_unless_deleting(&Cluster::open(dir)?, &options.volume))?;
+    volume::ensure_not_mirrored(&volume, "mounted")?;
     let cache_ms = if options.no_cache { 0 } else { holdfast_attach_control::SHARE_CACHE_MS };
     let status = mounting::mount(dir, &volume, directory, cache_ms, &options.agent)?;
     std::fs::write(name_note(dir, &options.agent, &volume.volume_id), &volume.name)
@@ -53,6 +54,7 @@ fn attach_share(dir: &Path, directory: &Path, options: &Attach) -> Result<()> {
 pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
     let cluster = Cluster::open(dir)?;
     let volume = block_on(volume::get_unless_deleting(&cluster, &options.volume))?;
+    volume::ensure_not_mirrored(&volume, "attached")?;
     ensure!(
         !volume.labels.contains_key(RESTORE_LABEL),
         "volume {} is still being restored from a backup; wait until that is complete",

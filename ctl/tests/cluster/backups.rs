@@ -3,6 +3,7 @@
 mod accidents;
 mod claims;
 mod encrypted;
+mod mirrors;
 mod s3;
 
 use std::fs;
@@ -48,10 +49,14 @@ impl Store {
     }
 
     fn command(&self, cluster: Option<&Cluster>, arguments: &[&str]) -> Command {
+        self.command_of("backup", cluster, arguments)
+    }
+
+    fn command_of(&self, noun: &str, cluster: Option<&Cluster>, arguments: &[&str]) -> Command {
         let mut command = holdfast();
         command.env_clear().envs(self.environment.iter().cloned());
         command.envs(cluster.map(|cluster| ("HOLDFAST_CLUSTER", cluster.dir())));
-        command.arg("backup").args(arguments).current_dir(self.home.path());
+        command.arg(noun).args(arguments).current_dir(self.home.path());
         command
     }
 

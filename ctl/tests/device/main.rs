@@ -6,6 +6,7 @@
 mod detaching;
 mod file_systems;
 mod files;
+mod guides;
 mod killed_agents;
 mod pods;
 mod postgres;

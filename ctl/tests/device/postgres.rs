@@ -1,7 +1,9 @@
 //! A PostgreSQL server on a mounted volume.
 
+mod mirror;
+
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::ensure;
@@ -21,16 +23,26 @@ impl Postgres {
     const USER: &str = "postgres";
 
     fn create(world: &World) -> Postgres {
+        let postgres = Postgres::at(world);
+        postgres.initialize(&[]);
+        postgres
+    }
+
+    fn at(world: &World) -> Postgres {
         let installed = fs::read_dir("/usr/lib/postgresql").unwrap().flatten().map(|entry| entry.path().join("bin"));
         let (data, socket) = (world.mount.join("pg"), world.cluster.dir().join("pg"));
         let postgres = Postgres { programs: installed.max().unwrap(), data, socket };
-        for directory in [&postgres.data, &postgres.socket] {
-            fs::create_dir(directory).unwrap();
-            host("chown", &[Self::USER, directory.to_str().unwrap()]);
-        }
+        own_directory(&postgres.socket);
         host("chmod", &["755", world.cluster.dir().to_str().unwrap()]);
-        postgres.must("initdb", &["--auth=trust", "--data-checksums", "--pgdata", postgres.data.to_str().unwrap()]);
         postgres
+    }
+
+    fn initialize(&self, more: &[&str]) {
+        own_directory(&self.data);
+        self.must(
+            "initdb",
+            &[&["--auth=trust", "--data-checksums", "--pgdata", self.data.to_str().unwrap()], more].concat(),
+        );
     }
 
     fn command(&self, program: &str, arguments: &[&str]) -> Command {
@@ -71,6 +83,11 @@ impl Postgres {
         let sums = sums.map(|(column, table)| self.ask(&format!("select sum({column}) from pgbench_{table}")));
         assert!(sums.iter().all(|sum| *sum == sums[0]), "{sums:?}");
     }
+}
+
+fn own_directory(directory: &Path) {
+    fs::create_dir(directory).unwrap();
+    host("chown", &[Postgres::USER, directory.to_str().unwrap()]);
 }
 
 impl Drop for Postgres {

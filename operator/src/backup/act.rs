@@ -5,8 +5,8 @@ use holdfast_crds::names::{BACKUP_ID, LABEL_SCHEDULE};
 use holdfast_crds::{ClaimSettings, VolumeBackup, VolumeBackupStatus, quantity};
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::labels::line_of;
-use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::run_job_request::Work;
+use holdfast_wire_api::{calls, v1};
 use kube::ResourceExt as _;
 
 use super::plan::{self, Step, volume_of};
@@ -18,7 +18,7 @@ use crate::cluster::build::fingerprint;
 use crate::conditions::Obstacle;
 use crate::context::Mover;
 use crate::keys::Wrapping;
-use crate::{calls, recorded};
+use crate::recorded;
 
 pub struct Making<'a> {
     pub backup: &'a VolumeBackup,
@@ -133,6 +133,7 @@ impl Making<'_> {
             volume_key: Wrapping { context: self.sources.context, cluster: &self.sources.cluster }
                 .field_of(&volume)
                 .await?,
+            mirror: None,
         }))
     }
 

@@ -9,15 +9,15 @@ use std::time::Duration;
 use futures::future::join_all;
 use holdfast_crds::{Consistency, VolumeBackup};
 use holdfast_types::reason::Reason;
-use holdfast_wire_api::cluster_client::{CallError, Client};
-use holdfast_wire_api::v1;
+use holdfast_wire_api::cluster_client::CallError;
+use holdfast_wire_api::{calls, v1};
 use kube::{Resource as _, ResourceExt as _};
 
 use super::source::{Sources, not_ready};
 use crate::cluster::build::fingerprint;
 use crate::conditions::Obstacle;
 use crate::context::{Context, cached};
-use crate::{calls, hosts};
+use crate::hosts;
 
 /// Begins the names of snapshots for backups, also those of the command line. A part of the store's identifier follows.
 const PREFIX: &str = "backup-";
@@ -95,25 +95,8 @@ pub async fn take(
         volumes.push(sources.volume_of(other).await?);
     }
     let desired = backup.spec.consistency;
-    let may_write =
-        |attachment: &v1::Attachment| attachment.access() != v1::Access::Reader && desired != Consistency::None;
-    let writers_of = |volume: &v1::Volume| volume.holders().into_iter().filter(may_write);
-    let in_use: Vec<_> = volumes
-        .iter()
-        .filter(|volume| !volume.is_share() && !volume.is_only_for_servers())
-        .flat_map(|volume| writers_of(volume).map(move |writer| (volume, writer.holder)))
-        .collect();
-    let flush_all = |freeze| join_all(in_use.iter().map(move |(volume, node)| flush(sources, volume, node, freeze)));
-    // No file system is frozen while another one is still flushed for the first time.
-    let mut flushed = flush_all(false).await;
-    let mut failure = flushed.iter().find_map(|result| Some((Consistency::None, result.as_ref().err()?.clone())));
-    if desired == Consistency::Freeze && failure.is_none() {
-        flushed = flush_all(true).await;
-    }
-    let taken = create(&sources.client, &volumes, &name).await;
-    let thawed = join_all(flushed.into_iter().map(|flushed| async { flushed?.thaw().await })).await;
-    failure = failure.or(thawed.into_iter().find_map(|result| Some((Consistency::Sync, result.err()?))));
-    let snapshot = taken.map_err(|error| not_ready(format!("failed to take the snapshot: {error}")))?;
+    let (mut taken, failure) = take_flushed(sources, &volumes, &name, desired).await?;
+    let snapshot = taken.swap_remove(0);
     if let Some((_, why)) = &failure {
         let message = format!("the backup lacks the consistency {desired:?}: {why}");
         sources.context.warn(&backup.object_ref(&()), Reason::NotFlushed, "Snapshot", &message).await;
@@ -128,6 +111,36 @@ pub async fn take(
         taking.achieved.truncate(ACHIEVED_MAX);
     }
     Ok((snapshot, Some(achieved)))
+}
+
+/// Takes snapshots of one instant. If they lack the desired consistency, also returns the one that they have, and why.
+pub async fn take_flushed(
+    sources: &Sources<'_>,
+    volumes: &[v1::Volume],
+    name: &str,
+    desired: Consistency,
+) -> Result<(Vec<v1::Snapshot>, Option<(Consistency, String)>), Obstacle> {
+    let may_write =
+        |attachment: &v1::Attachment| attachment.access() != v1::Access::Reader && desired != Consistency::None;
+    let writers_of = |volume: &v1::Volume| volume.holders().into_iter().filter(may_write);
+    let in_use: Vec<_> = volumes
+        .iter()
+        .filter(|volume| !volume.is_share() && !volume.is_only_for_servers() && !volume.is_held_by_mirror())
+        .flat_map(|volume| writers_of(volume).map(move |writer| (volume, writer.holder)))
+        .collect();
+    let flush_all = |freeze| join_all(in_use.iter().map(move |(volume, node)| flush(sources, volume, node, freeze)));
+    // No file system is frozen while another one is still flushed for the first time.
+    let mut flushed = flush_all(false).await;
+    let mut failure = flushed.iter().find_map(|result| Some((Consistency::None, result.as_ref().err()?.clone())));
+    if desired == Consistency::Freeze && failure.is_none() {
+        flushed = flush_all(true).await;
+    }
+    let taken =
+        calls::create_snapshots(&sources.client, volumes.iter().map(|volume| volume.volume_id.clone()).collect(), name)
+            .await;
+    let thawed = join_all(flushed.into_iter().map(|flushed| async { flushed?.thaw().await })).await;
+    failure = failure.or(thawed.into_iter().find_map(|result| Some((Consistency::Sync, result.err()?))));
+    Ok((taken.map_err(|error| not_ready(format!("failed to take the snapshot: {error}")))?, failure))
 }
 
 /// Deletes the snapshots that were kept for this store before that of a backup that is complete.
@@ -171,21 +184,6 @@ impl Flushed {
             Err(format!("the freeze on {} ended before the snapshot was taken", self.host.node))
         }
     }
-}
-
-/// Returns the snapshot of the first volume.
-async fn create(client: &Client, volumes: &[v1::Volume], name: &str) -> Result<v1::Snapshot, CallError> {
-    if let [volume] = volumes {
-        let request =
-            &v1::CreateSnapshotRequest { volume_id: volume.volume_id.clone(), name: name.into(), ..Default::default() };
-        let create = client
-            .call_volume(&volume.volume_id, |mut node| async move { node.create_snapshot(request.clone()).await });
-        return Ok(create.await?.snapshot.unwrap_or_default());
-    }
-    let volumes = volumes.iter().map(|volume| volume.volume_id.clone()).collect();
-    let request = &v1::CreateGroupSnapshotRequest { volumes, name: name.into() };
-    let create = client.call(|mut cluster| async move { cluster.create_group_snapshot(request.clone()).await });
-    Ok(create.await?.snapshots.into_iter().next().unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -5,12 +5,11 @@ use holdfast_crds::names::CSI_DRIVER;
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_api::labels::RESTORE_LABEL;
-use holdfast_wire_api::v1;
+use holdfast_wire_api::{calls, v1};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind};
 use kube::runtime::reflector::ObjectRef;
 
-use crate::calls;
 use crate::conditions::Obstacle;
 use crate::context::Context;
 
@@ -77,6 +76,9 @@ impl Sources<'_> {
         }
         if volume.labels.contains_key(RESTORE_LABEL) {
             return Err(not_ready(format!("volume {name} is still being restored")));
+        }
+        if volume.is_held_by_mirror() {
+            return Err(not_ready(format!("a mirror holds volume {name}, because this site is not its primary")));
         }
         Ok(volume)
     }

@@ -69,6 +69,14 @@ impl Mover {
         Ok(self.client.clone().run_job(request(Some(work.await?))).await.map_err(obstacle)?.into_inner())
     }
 
+    pub async fn knows_job(&self, name: &str) -> Result<bool, Obstacle> {
+        let request = v1::RunJobRequest { store_id: self.store_id.clone(), name: name.to_owned(), work: None };
+        match self.client.clone().run_job(request).await {
+            Err(status) if status.code() == Code::NotFound => Ok(false),
+            answer => answer.map(|_| true).map_err(obstacle),
+        }
+    }
+
     /// `line` may be empty.
     pub async fn get(&self, line: &str, id: &str) -> Result<v1::Backup, Obstacle> {
         Ok(self.describe(line, id, false).await?.backup.unwrap_or_default())

@@ -100,7 +100,10 @@ async fn open(
     let channel = movers.connect(context, store, (&cluster, &running.client), status).await?;
     let mut client = MoverClient::new(channel).max_decoding_message_size(64 << 20);
     let known_id = status.store_id.as_deref().or(recorded::recover(store, STORE_ID));
-    let request = v1::OpenStoreRequest { store_id: known_id.unwrap_or_default().to_owned() };
+    let store_id = known_id.unwrap_or_default().to_owned();
+    let mover = Mover { client: client.clone(), store_id: store_id.clone(), cluster, holder: mover::holder(store) };
+    context.shared().running_movers.insert(store.name_any(), mover.clone());
+    let request = v1::OpenStoreRequest { store_id };
     let v1::OpenStoreResponse { store_id, warning } =
         client.open_store(request).await.map_err(mover::obstacle)?.into_inner();
     status.store_id = Some(store_id.clone());
@@ -109,8 +112,7 @@ async fn open(
             .await
             .map_err(Obstacle::of(Reason::MoverNotReady))?;
     }
-    let mover = Mover { client, store_id, cluster, holder: mover::holder(store) };
-    Ok((mover, Some(warning).filter(|warning| !warning.is_empty())))
+    Ok((Mover { store_id, ..mover }, Some(warning).filter(|warning| !warning.is_empty())))
 }
 
 /// Runs the check that is due. Returns whether none is running.

@@ -147,8 +147,8 @@ pub fn issue(
     Ok(Issued { nodes, csi_controller, ca_pem, node_ids: ids.clone(), renewed })
 }
 
-/// Returns the files of a mover: its own certificate, and one with which it may write to volumes that are attached to
-/// `holder`. `stored`: its present files.
+/// Returns the files of a mover: its own certificate, one with which it may write to volumes that are attached to
+/// `holder`, and one for those that mirrors give to it. `stored`: its present files.
 ///
 /// # Errors
 /// The authority is incomplete, or there are no random numbers.
@@ -166,18 +166,22 @@ pub fn of_mover(
         issuer.keep_or_issue(read(stored, "tls.pem", "tls.key"), PeerRole::Mover, mint()?, holder, &mut Vec::new())?;
     let is_good =
         |agent: &Identity| agent.check(PeerRole::NodeAgent, &signer, now).is_ok() && !is_due(agent.validity(), now);
-    let agent = match read(stored, "agent.pem", "agent.key").filter(is_good) {
-        Some(agent) => agent,
+    let agent_of = |holder, [certificate, key]: [&str; 2]| match read(stored, certificate, key).filter(is_good) {
+        Some(agent) => Ok(agent),
         None => authority
             .issue_node_agent(mint()?.as_u128(), holder, validity(now, life_days))
-            .map_err(CertificateError::Issue)?,
+            .map_err(CertificateError::Issue),
     };
+    let agent = agent_of(holder, ["agent.pem", "agent.key"])?;
+    let mirror = agent_of(holdfast_backup_mirror::WRITER, ["mirror.pem", "mirror.key"])?;
     let files = [
         (CA_FILE, authority::bundle(authority_files)),
         ("tls.pem", own.certificate_pem().to_owned()),
         ("tls.key", own.key_pem().to_owned()),
         ("agent.pem", agent.certificate_pem().to_owned()),
         ("agent.key", agent.key_pem().to_owned()),
+        ("mirror.pem", mirror.certificate_pem().to_owned()),
+        ("mirror.key", mirror.key_pem().to_owned()),
     ];
     Ok(files.map(|(name, text)| (name.to_owned(), text)).into())
 }

@@ -14,7 +14,7 @@ struct Kind {
     note: &'static str,
 }
 
-const KINDS: [Kind; 10] = [
+const KINDS: [Kind; 11] = [
     Kind {
         name: "StorageCluster",
         place: Place::Cluster,
@@ -104,6 +104,18 @@ const KINDS: [Kind; 10] = [
             (condition::RESTORE_TESTED, "the last restore test of every claim has passed"),
         ],
         note: "",
+    },
+    Kind {
+        name: "VolumeMirror",
+        place: Place::Mirror,
+        conditions: &[
+            (condition::READY, "this site has the role of its spec, and a whole point"),
+            (condition::RECONCILING, "it changes its role, or waits for the store, the other site or its volumes"),
+            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::DIVERGED, "this site has writes that the primary lacks, and does not follow it"),
+            (condition::DEGRADED, "its last point is too old, its age is not known, or its drill has failed"),
+        ],
+        note: "`Reconciling` also has the reasons of a [VolumeBackup](#volumebackup) while a point is copied.",
     },
     Kind {
         name: "Keyspace",

@@ -1,17 +1,19 @@
-//! Deletes what backups leave behind: the kept snapshots of volumes that are being deleted, and the volumes of restore
+//! Deletes what backups and mirrors leave behind: the kept snapshots of volumes that are being deleted, and the volumes of restore
 //! tests that have ended.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
+use holdfast_backup_mirror::is_passing_snapshot;
 use holdfast_crds::Volume;
+use holdfast_wire_api::calls;
 use kube::ResourceExt as _;
 use kube::api::{Api, DeleteParams};
 
 use super::restore_test::{self, Tests};
+use crate::apply;
 use crate::backup::snapshot;
 use crate::context::{Context, cached};
-use crate::{apply, calls};
 
 /// It reads only caches unless there is something to delete.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -55,11 +57,10 @@ async fn clean(context: &Context, tests: &Tests, volume: &Volume) -> anyhow::Res
     // Only then is it decided that the volume is not kept for a PersistentVolume.
     let mut blocked = status.conditions.iter();
     if blocked.any(|condition| condition.reason == holdfast_types::reason::Reason::HasSnapshots.code()) {
-        for kept in status
-            .snapshots
-            .iter()
-            .filter(|kept| snapshot::is_for_backup(&kept.name) && !snapshot::is_needed(context, &kept.name))
-        {
+        for kept in status.snapshots.iter().filter(|kept| {
+            is_passing_snapshot(&kept.name)
+                || snapshot::is_for_backup(&kept.name) && !snapshot::is_needed(context, &kept.name)
+        }) {
             calls::delete_snapshot(&running.client, id, &kept.id).await?;
         }
     }

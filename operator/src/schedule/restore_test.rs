@@ -14,8 +14,8 @@ use holdfast_crds::{
     VolumeBackupSchedule, VolumeSource, VolumeSpec, quantity,
 };
 use holdfast_types::reason::Reason;
-use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::run_job_request::Work;
+use holdfast_wire_api::{calls, v1};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -30,7 +30,7 @@ use crate::conditions::Obstacle;
 use crate::context::{Context, Mover};
 use crate::keys::Wrapping;
 use crate::reconciler::RETRY_INTERVAL;
-use crate::{apply, calls, hosts};
+use crate::{apply, hosts};
 
 /// Label of the Volume of a test.
 pub const LABEL: &str = "holdfast.dev/restore-test";

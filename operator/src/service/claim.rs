@@ -1,12 +1,11 @@
 //! [`Claim`]: one claim of a service. What it needs next is decided purely.
 
-use holdfast_crds::names::TOPOLOGY_NODE;
 use holdfast_crds::quantity;
 use holdfast_types::reason::Reason;
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt as _;
-use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
+use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
 use super::owner::{Owner, Stop, reference_to};
@@ -14,9 +13,7 @@ use crate::apply;
 use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::object::Object;
-
-/// The scheduler sets this annotation when the first pod of a claim has a node. A service has no pod.
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+use crate::persistent_volumes::{SELECTED_NODE, some_node};
 
 pub struct Claim<'a, K> {
     pub owner: &'a K,
@@ -144,15 +141,8 @@ impl<K: Owner> Claim<'_, K> {
         })
     }
 
-    /// Any Kubernetes node with the CSI plugin will do. It gets a replica if it has a storage node, so claims differ in it.
     async fn some_node(&self, context: &Context) -> Result<String, Stop> {
-        let labelled = ListParams::default().labels(TOPOLOGY_NODE).limit(apply::PAGE_OBJECTS);
-        let nodes = Api::<Node>::all(context.client.clone()).list_metadata(&labelled).await?;
-        let turn = format!("{}{}{}", self.owner.uid().unwrap_or_default(), self.name, context.now());
-        let node =
-            nodes.iter().map(|node| node.name_any()).min_by_key(|name| apply::fingerprint(&format!("{turn}{name}")));
-        Ok(node
-            .ok_or_else(|| Obstacle::new(Reason::ClusterNotReady, "the CSI plugin runs on no Kubernetes node yet"))?)
+        Ok(some_node(context, &format!("{}{}", self.owner.uid().unwrap_or_default(), self.name)).await??)
     }
 }
 

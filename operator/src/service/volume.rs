@@ -6,14 +6,13 @@ use holdfast_crds::names::{CSI_DRIVER, condition};
 use holdfast_crds::{Service, Volume};
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client};
-use holdfast_wire_api::v1;
+use holdfast_wire_api::{calls, v1};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::Api;
 use kube::runtime::reflector::ObjectRef;
 use tonic::Code;
 
 use super::owner::Stop;
-use crate::calls;
 use crate::conditions::{Conditions, Obstacle};
 use crate::context::Context;
 
@@ -72,6 +71,12 @@ impl ServiceVolume {
     pub fn unserved(&self, error: &CallError) -> Obstacle {
         if error.code() == Code::InvalidArgument {
             return Obstacle::new(Reason::InvalidSpec, error);
+        }
+        if self.volume.is_held_by_mirror() {
+            return Obstacle::new(
+                Reason::NoServer,
+                "a mirror holds its volume, so it is served once this site is primary",
+            );
         }
         let has_failed = self.volume.unserved.as_ref().is_some_and(|reason| reason.code == Reason::ServerFailed.code());
         let reason = if has_failed { Reason::ServerFailed } else { Reason::NoServer };

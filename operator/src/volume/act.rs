@@ -5,7 +5,7 @@ use holdfast_crds::{Service, Volume, VolumeStatus};
 use holdfast_types::reason::Reason;
 use holdfast_types::service::{KEYSPACE_POOL, PORT_LABEL, S3_POOL, SERVICE_LABEL, SHARE_POOL, service_label};
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};
-use holdfast_wire_api::v1;
+use holdfast_wire_api::{calls, v1};
 use kube::api::{Api, PostParams};
 use kube::api::{Patch, PatchParams};
 use kube::{Resource as _, ResourceExt as _};
@@ -16,8 +16,8 @@ use super::observe::get;
 use super::plan::{self, DesiredVolume, Observed, Step, Trouble};
 use super::status::Seen;
 use super::{content, ports};
+use crate::apply;
 use crate::context::{Context, Running};
-use crate::{apply, calls};
 
 /// Executes a step that concerns the storage cluster. If that deletes the volume completely, the step in the result is
 /// [`Step::Release`].

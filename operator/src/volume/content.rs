@@ -8,17 +8,17 @@ use holdfast_encryption_cipher::VolumeKey;
 use holdfast_encryption_keyring::WrappedKey;
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client};
-use holdfast_wire_api::labels::{LINE_LABEL, RESTORE_LABEL};
-use holdfast_wire_api::v1;
+use holdfast_wire_api::labels::{LINE_LABEL, RESERVED_FOR_MIRROR, RESTORE_LABEL};
 use holdfast_wire_api::v1::run_job_request::Work;
+use holdfast_wire_api::{calls, v1};
 
 use super::plan;
-use super::status::{Seen, is_restoring};
+use super::status::{Seen, claim, is_restoring};
 use crate::backup_store::mover;
-use crate::calls;
 use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::keys::{Wrapping, provider_of};
+use crate::mirror;
 
 /// Adds the key and the backup to the request for a new volume.
 pub async fn prepare(
@@ -52,6 +52,19 @@ pub async fn prepare(
         }
         request.labels.insert(LINE_LABEL.into(), backup.line);
         request.labels.insert(RESTORE_LABEL.into(), format!("{}/{}", source.store, backup.backup_id));
+    }
+    if let Some(running) = context.running(cluster).filter(|_| !request.from_volume.is_empty()) {
+        let origin =
+            calls::volume(&running.client, &request.from_volume).await.map_err(Obstacle::of(Reason::Creating))?;
+        if origin.is_some_and(|origin| origin.is_held_by_mirror()) {
+            return Err(Obstacle::new(
+                Reason::Standby,
+                "a mirror holds its source; use a drill of the VolumeMirror instead",
+            ));
+        }
+    }
+    if object.spec.source.is_none() && mirror::claims::is_awaited(context, claim(object)).await? {
+        request.labels.insert(RESTORE_LABEL.into(), RESERVED_FOR_MIRROR.into());
     }
     if let Some(provider) = object.spec.encryption {
         request.wrapped_key = Wrapping { context, cluster }.wrap(provider, &VolumeKey::generate()).await?.to_string();
@@ -99,6 +112,12 @@ async fn restore(
         }
         return calls::detach(client, &volume.volume_id, volume.epoch).await.map_err(failed);
     };
+    if label == RESERVED_FOR_MIRROR {
+        if mirror::claims::is_awaited(context, claim(object)).await? {
+            return Err(Obstacle::new(Reason::Standby, "the volume waits for its VolumeMirror"));
+        }
+        return end_restore(client, volume).await.map_err(failed);
+    }
     let (store, id) = label.split_once('/').unwrap_or_default();
     let mover = mover::of(context, store)?;
     let work = async {
@@ -130,12 +149,16 @@ async fn restore(
         ));
     }
     tracing::info!(volume = volume.name, backup = id, root_hash = state.root_hash, "restore complete");
+    end_restore(client, volume).await.map_err(failed)
+}
+
+async fn end_restore(client: &Client, volume: &v1::Volume) -> Result<(), CallError> {
     let request = v1::UpdateVolumeRequest {
         volume: volume.volume_id.clone(),
         remove_label: RESTORE_LABEL.into(),
         ..Default::default()
     };
-    calls::update(client, &request).await.map_err(failed)
+    calls::update(client, &request).await
 }
 
 async fn rewrap(context: &Context, object: &Volume, client: &Client, volume: &v1::Volume) -> Result<bool, Obstacle> {

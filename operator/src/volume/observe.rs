@@ -2,7 +2,7 @@
 
 use holdfast_crds::Volume;
 use holdfast_wire_api::cluster_client::{CallError, Client};
-use holdfast_wire_api::v1;
+use holdfast_wire_api::{calls, v1};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -11,7 +11,6 @@ use kube::api::{Api, ListParams};
 use super::error::VolumeError;
 use super::plan::{self, Cluster, DesiredVolume, Observed};
 use super::status::{self, Seen};
-use crate::calls;
 use crate::context::{Context, Running};
 
 /// The storage cluster is asked only if the object may have a volume there.

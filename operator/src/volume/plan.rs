@@ -287,7 +287,7 @@ fn next(
             {
                 Step::Keep { volume_id: volume.volume_id.clone(), owner: owner.to_owned() }
             }
-            (Some(volume), _) if volume.attached_to.starts_with(HOLDER_PREFIX) => {
+            (Some(volume), _) if volume.attached_to.starts_with(HOLDER_PREFIX) || volume.is_held_by_mirror() => {
                 Step::Detach { volume_id: volume.volume_id.clone(), epoch: volume.epoch }
             }
             (Some(volume), _) => match kept(desired, volume).filter(|_| volume.state() != v1::VolumeState::Deleting) {

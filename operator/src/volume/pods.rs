@@ -1,18 +1,17 @@
 //! The pods that use a claim, for the status of its Volume. All volumes of a namespace share one list of its pods, so the
 //! load on the API server does not grow with their number.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_crds::Volume;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
 use tokio::time::Instant;
 
 use super::error::VolumeError;
 use super::status::{self, Seen};
 use crate::context::{ClaimUsers, Context};
+use crate::pods::by_claim;
 
 /// How long a list serves volumes whose attachment has not changed. People read the result, and nothing else depends on it.
 const KEPT_FOR: Duration = Duration::from_secs(60);
@@ -47,21 +46,6 @@ pub async fn of_volume(context: &Context, object: &Volume, seen: &Seen) -> Resul
     let own = pods.get(&claim).cloned().unwrap_or_default();
     context.shared().claim_users.insert(namespace, ClaimUsers { read_at, pods });
     Ok(Some(own))
-}
-
-fn by_claim(pods: &[Pod]) -> BTreeMap<String, Vec<String>> {
-    let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for pod in pods {
-        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        for source in volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref()) {
-            users.entry(source.claim_name.clone()).or_default().push(pod.name_any());
-        }
-    }
-    for names in users.values_mut() {
-        names.sort();
-        names.dedup();
-    }
-    users
 }
 
 #[cfg(test)]

@@ -134,6 +134,7 @@ fn requeue(context: &Context, object: &Volume, seen: &Seen, new_status: &VolumeS
         Some(Step::Refuse { .. }) => return Action::await_change(),
         _ if seen.trouble.is_some() => RETRY_INTERVAL,
         // The mover answers after two seconds, or at the end of the restore.
+        _ if obstacle_reason == Some(Reason::Standby) && is_changing => REQUEUE_WHILE_CHANGING,
         _ if obstacle_reason == Some(Reason::Restoring) => REQUEUE_WHILE_CHANGING,
         _ if obstacle_reason.is_some() => RETRY_INTERVAL,
         _ if seen.volume.as_ref().is_some_and(status::is_restoring) => REQUEUE_WHILE_CHANGING,

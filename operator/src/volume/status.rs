@@ -343,6 +343,10 @@ fn judge(seen: &Seen, (deleting, state): (bool, Option<&str>), conditions: &mut 
         return conditions.reconciling(Reason::Creating, or(why(), "its replicas are being created"));
     }
     match volume.health() {
+        v1::VolumeHealth::Healthy if volume.is_held_by_mirror() => {
+            conditions
+                .ready(Reason::Standby, "all replicas are up to date; a mirror holds the volume, so no pod can use it");
+        }
         v1::VolumeHealth::Healthy => conditions.ready(Reason::Healthy, "all replicas are up to date"),
         v1::VolumeHealth::Degraded => {
             // The volume works, so programs that wait for Ready need not wait for the last replica.

@@ -194,4 +194,26 @@ impl mover_server::Mover for Mover {
             state.jobs.get(&name).map(|(_, job)| job.clone()).ok_or_else(|| Status::not_found("there is no such job"))
         })
     }
+
+    async fn get_mirror(&self, _: Request<v1::GetMirrorRequest>) -> Result<Response<v1::GetMirrorResponse>, Status> {
+        Err(no_mirrors())
+    }
+
+    async fn append_mirror(
+        &self,
+        _: Request<v1::AppendMirrorRequest>,
+    ) -> Result<Response<v1::AppendMirrorResponse>, Status> {
+        Err(no_mirrors())
+    }
+
+    async fn set_mirror_hints(
+        &self,
+        _: Request<v1::SetMirrorHintsRequest>,
+    ) -> Result<Response<v1::SetMirrorHintsResponse>, Status> {
+        Err(no_mirrors())
+    }
+}
+
+fn no_mirrors() -> Status {
+    Status::unimplemented("mirrors have a simulation of their own")
 }

@@ -244,6 +244,24 @@ bugs! {
     EmptyListingTrusted,
     /// The list of changed ranges of a snapshot omits the last one.
     ChangedRangeOmitted,
+    /// A record of a mirror counts although its number was deleted before, and created again.
+    RecreatedRecordBelieved,
+    /// A request to force a mirror takes effect in any term.
+    OldForceRepeated,
+    /// A former primary follows the new one without keeping its own writes.
+    DivergenceOverwritten,
+    /// A standby overwrites a point that the primary does not descend from.
+    AbandonedPointOverwritten,
+    /// A point counts as held once one member has it.
+    HalfPointPromoted,
+    /// A download shares the epoch of the one before it.
+    FormerDownloadNotFenced,
+    /// A primary releases its mirror without a last point.
+    ReleasedWithoutLastPoint,
+    /// A site that has served an older point than that of its takeover leaves the journal as it is.
+    UnreachedPointClaimed,
+    /// A volume is made equal to a backup without regard to what was written to it since its last snapshot.
+    LocalChangesIgnored,
 }
 
 impl Bug {

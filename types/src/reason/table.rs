@@ -3,7 +3,7 @@
 
 use super::Meaning;
 use super::Place::{
-    Backup, Bucket, Cluster, Disk, Event, Explain, Health, Keyspace, Node, Refusal, S3, Schedule, Store, Volume,
+    Backup, Bucket, Cluster, Disk, Event, Explain, Health, Keyspace, Mirror, Node, Refusal, S3, Schedule, Store, Volume,
 };
 
 reasons! {
@@ -738,6 +738,9 @@ reasons! {
         [S3("Stalled"), Bucket("Stalled")]
             "a claim, a Secret or a bucket that belongs to somebody else has a name that this object needs"
             => "choose another name, or delete what has it";
+        [Mirror("Stalled")]
+            "a claim of this site has the name of a member, and data that is not from the mirror"
+            => "save its data if it is needed, and delete the claim; the mirror then creates it again";
     }
     NoAnswer "NoAnswer" {
         [Refusal]
@@ -992,6 +995,9 @@ reasons! {
         [Store("Stalled")]
             "the location has no store, or another one than before; nothing is written there"
             => "repair the bucket; to begin a new store there, create the BackupStore again";
+        [Mirror("Stalled")]
+            "the site has followed a mirror of which the store has no journal"
+            => "use the store of the other site; to begin anew, delete the VolumeMirror and create it again";
     }
     NotAtomic "NotAtomic" {
         [Store("Stalled")]
@@ -1004,17 +1010,17 @@ reasons! {
             => "check `spec.credentialsSecret`, the region, and the clock of the Kubernetes node";
     }
     StoreFailing "StoreFailing" {
-        [Store("Reconciling"), Backup("Reconciling"), Volume("Reconciling")]
+        [Store("Reconciling"), Backup("Reconciling"), Volume("Reconciling"), Mirror("Reconciling")]
             "the server does not answer, is full, or reports errors"
             => "repair it; the work continues by itself";
     }
     StoreNotReady "StoreNotReady" {
-        [Backup("Reconciling"), Schedule("Reconciling"), Volume("Reconciling")]
+        [Backup("Reconciling"), Schedule("Reconciling"), Volume("Reconciling"), Mirror("Reconciling")]
             "the BackupStore does not exist, or is not ready"
             => "see `kubectl get backupstores --output wide`";
     }
     StoreForbidden "StoreForbidden" {
-        [Backup("Stalled"), Schedule("Stalled")]
+        [Backup("Stalled"), Schedule("Stalled"), Mirror("Stalled")]
             "the BackupStore is read-only, or does not allow this to the namespace"
             => "change the field of the BackupStore that the message names";
     }
@@ -1022,6 +1028,9 @@ reasons! {
         [Store("Degraded"), Backup("Stalled"), Volume("Stalled")]
             "the store has lost or changed data of the backups that the message names"
             => "make new backups, which do not depend on that data; restore another one";
+        [Mirror("Reconciling")]
+            "the store has lost or changed data of the last point; the site keeps the point before"
+            => "wait for the next point, which stores that data again; without a primary, force the takeover";
     }
     CheckFailed "CheckFailed" {
         [Store("Degraded")]
@@ -1037,6 +1046,9 @@ reasons! {
         [Backup("Reconciling")]
             "the claim is not bound, the VolumeSnapshot is not ready, or the volume has no quorum"
             => "wait; `kubectl holdfast explain pvc` says what is missing";
+        [Mirror("Reconciling")]
+            "the volume of a member has no quorum, or its storage cluster does not answer or refuses a step"
+            => "run `kubectl holdfast explain pvc` for the claim";
     }
     InvalidSource "InvalidSource" {
         [Backup("Stalled")]
@@ -1045,6 +1057,9 @@ reasons! {
     }
     Copying "Copying" {
         [Backup("Reconciling")] "the snapshot is taken, and is copied or waits for other backups" => "wait";
+        [Mirror("Reconciling")]
+            "the first point, or the one for a change of the role, is being copied"
+            => "wait";
     }
     SnapshotUnreadable "SnapshotUnreadable" {
         [Backup("Reconciling")]
@@ -1061,6 +1076,9 @@ reasons! {
             "the backup is not in the store: it was deleted or cancelled, or its snapshot was deleted before it was \
              complete"
             => "delete this object; `kubectl holdfast backup list` shows the backups";
+        [Mirror("Reconciling")]
+            "a backup of the last point was deleted; the site keeps the point before"
+            => "wait for the next point; without a primary, force the takeover";
     }
     Restoring "Restoring" {
         [Volume("Reconciling")] "the data of a backup is being written to the volume" => "wait";
@@ -1070,6 +1088,9 @@ reasons! {
             "the volume did not accept the data of the backup"
             => "check its storage nodes and their free space; the restore continues by itself";
         [Event] "a claim cannot be restored from its VolumeBackup now" => "do what the message says";
+        [Mirror("Reconciling")]
+            "a volume of the standby did not accept the data of a point"
+            => "check its storage nodes and their free space; the mirror continues by itself";
     }
     Restored "Restored" {
         [Event] "a claim was restored from its VolumeBackup" => "nothing";
@@ -1121,6 +1142,9 @@ reasons! {
         [S3("Reconciling")]
             "a volume of the store is being created, restored or grown"
             => "wait; if it stays, run `kubectl holdfast explain pvc` for the claim that the message names";
+        [Mirror("Reconciling")]
+            "the claim of a member is being created or grown, or its Keyspace or S3Store does not exist at this site"
+            => "create that object; if it stays, run `kubectl holdfast explain pvc` for the claim";
     }
     Importing "Importing" {
         [Keyspace("Reconciling")]
@@ -1167,5 +1191,81 @@ reasons! {
         [Bucket("DeletionBlocked")]
             "the bucket has Object Lock and is not empty"
             => "delete its versions when their locks have ended, or set `spec.deletionPolicy` to `Retain`";
+    }
+
+    // Conditions of a VolumeMirror.
+
+    Mirroring "Mirroring" {
+        [Mirror("Ready")]
+            "this site is primary, and commits a point in every interval"
+            => "nothing";
+    }
+    Following "Following" {
+        [Mirror("Ready")]
+            "this site is a standby, and has a whole point"
+            => "nothing";
+    }
+    NoPoint "NoPoint" {
+        [Mirror("Reconciling")]
+            "the store or this site has no whole point of the mirror yet"
+            => "wait; if it stays, check that both sites use the same store, namespace and name";
+    }
+    NoMembers "NoMembers" {
+        [Mirror("Reconciling")]
+            "the selector selects no claim that has a volume of Holdfast"
+            => "create the claims, or correct `spec.selector`";
+    }
+    InvalidMirror "InvalidMirror" {
+        [Mirror("Stalled")]
+            "the selector or the interval is invalid, there are more than 64 members, or a member belongs to another mirror"
+            => "correct what the message names";
+    }
+    StandbyUnfit "StandbyUnfit" {
+        [Mirror("Stalled")]
+            "the volume of a member has another block size or kind than at the primary, or lacks its encryption"
+            => "set `spec.storageClassName` to a class like that of the primary, and delete the claim";
+    }
+    MembersInUse "MembersInUse" {
+        [Mirror("Reconciling")]
+            "the primary is to become a standby, and pods still use its claims"
+            => "stop the pods that the message names";
+    }
+    WaitingForRelease "WaitingForRelease" {
+        [Mirror("Reconciling")]
+            "the standby is to become primary, and the other site still is"
+            => "set `spec.role` to `Standby` there; if that site is lost, set `spec.takeOverAfter` here";
+    }
+    OtherPrimary "OtherPrimary" {
+        [Mirror("Stalled")]
+            "another site is primary, so the volumes of this one are fenced or are not mirrored"
+            => "set `spec.role` to `Standby`, or take the mirror back with `spec.takeOverAfter`";
+    }
+    Diverged "Diverged" {
+        [Mirror("Stalled"), Mirror("Diverged")]
+            "this site has writes that the primary lacks; its volumes are fenced, and kept as snapshots and backups"
+            => "set `spec.role` to `Standby` and `spec.resyncAfter` to follow the primary, or `spec.takeOverAfter` to continue with this data";
+    }
+    MirrorBehind "MirrorBehind" {
+        [Mirror("Degraded")]
+            "the last point of this site is older than three intervals"
+            => "see the condition `Ready` at both sites; if both are ready, compare their clocks";
+    }
+    ClockSkew "ClockSkew" {
+        [Mirror("Degraded")]
+            "the last point has a time in the future, so the lag is not known; the data is not affected"
+            => "set the clocks of both sites";
+    }
+    DrillFailed "DrillFailed" {
+        [Mirror("Degraded")]
+            "the claims of a drill cannot be created; the mirror is not affected"
+            => "do what the message says, or remove `spec.drill`";
+    }
+    Standby "Standby" {
+        [Volume("Reconciling")]
+            "the volume is new, and waits for its VolumeMirror"
+            => "wait; if it stays, see the conditions of the VolumeMirror";
+        [Volume("Ready")]
+            "a mirror holds the volume, so no pod can use it"
+            => "promote the VolumeMirror, or use the copies of a drill";
     }
 }

@@ -1,6 +1,7 @@
 //! The holders of a volume, also as nodes of versions report and grant them that cannot share volumes.
 
 use holdfast_types::reason::{Reason, ReasonCode};
+use holdfast_types::service::MIRROR_HOLDER_PREFIX;
 use tonic::Code;
 
 use crate::cluster_client::{CallError, Client};
@@ -10,6 +11,11 @@ impl v1::Volume {
     /// In the order of their epochs.
     pub fn holders(&self) -> Vec<v1::Attachment> {
         holders(&self.attachments, &self.attached_to, self.epoch)
+    }
+
+    /// Whether it is a standby of a mirror, or was fenced by one. Its content may be a part of one point and of another.
+    pub fn is_held_by_mirror(&self) -> bool {
+        self.attached_to.starts_with(MIRROR_HOLDER_PREFIX)
     }
 
     /// The names of the holders, separated by commas.

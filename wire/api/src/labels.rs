@@ -6,6 +6,9 @@ use crate::v1;
 pub const LINE_LABEL: &str = "holdfast.dev/backup-line";
 /// The backup that is being written to a volume. While the volume has this label, its content is not complete.
 pub const RESTORE_LABEL: &str = "holdfast.dev/restore";
+/// The value of [`RESTORE_LABEL`] from the creation of a volume for a mirror until the mirror holds it.
+pub const RESERVED_FOR_MIRROR: &str = "mirror";
+
 /// The line of a volume's backups: a clone is in the one named after its origin.
 pub fn line_of(volume: &v1::Volume) -> &str {
     let origin = volume.origin_snapshot_id.split_once('@').map(|(origin, _)| origin);

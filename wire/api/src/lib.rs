@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 mod attachments;
+pub mod calls;
 pub mod channel;
 pub mod cluster_client;
 pub mod http;

@@ -209,15 +209,15 @@ rules:
   - apiGroups: [holdfast.dev]
     resources: [volumebackupschedules]
     verbs: [get, list, watch]
-  # Stores of backups, and backups, get their identifiers as annotations. The other three get a finalizer.
+  # Stores of backups, and backups, get their identifiers as annotations. The others get a finalizer.
   - apiGroups: [holdfast.dev]
-    resources: [backupstores, keyspaces, s3stores, bucketclaims]
+    resources: [backupstores, volumemirrors, keyspaces, s3stores, bucketclaims]
     verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.dev]
     resources: [volumebackups]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.dev]
-    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, keyspaces/status, s3stores/status, bucketclaims/status]
+    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, volumemirrors/status, keyspaces/status, s3stores/status, bucketclaims/status]
     verbs: [patch]
   # To find the snapshot that a VolumeBackup names.
   - apiGroups: [snapshot.storage.k8s.io]
@@ -311,8 +311,8 @@ rules:
     resources: [poddisruptionbudgets]
     verbs: [get, create, patch, delete]
   # The operator restarts storage nodes and agents one by one by deleting their pods. It deletes claims with
-  # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces
-  # and S3Stores.
+  # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces,
+  # S3Stores and VolumeMirrors.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch, delete]

@@ -402,15 +402,15 @@ rules:
   - apiGroups: [holdfast.dev]
     resources: [volumebackupschedules]
     verbs: [get, list, watch]
-  # Stores of backups, and backups, get their identifiers as annotations. The other three get a finalizer.
+  # Stores of backups, and backups, get their identifiers as annotations. The others get a finalizer.
   - apiGroups: [holdfast.dev]
-    resources: [backupstores, keyspaces, s3stores, bucketclaims]
+    resources: [backupstores, volumemirrors, keyspaces, s3stores, bucketclaims]
     verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.dev]
     resources: [volumebackups]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.dev]
-    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, keyspaces/status, s3stores/status, bucketclaims/status]
+    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, volumemirrors/status, keyspaces/status, s3stores/status, bucketclaims/status]
     verbs: [patch]
   # To find the snapshot that a VolumeBackup names.
   - apiGroups: [snapshot.storage.k8s.io]
@@ -504,8 +504,8 @@ rules:
     resources: [poddisruptionbudgets]
     verbs: [get, create, patch, delete]
   # The operator restarts storage nodes and agents one by one by deleting their pods. It deletes claims with
-  # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces
-  # and S3Stores.
+  # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces,
+  # S3Stores and VolumeMirrors.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch, delete]
@@ -1503,6 +1503,23 @@ spec:
             runbook: docs/operations/monitoring.md#holdfastrestoretestfailed
             summary: The last restore test of the claim {{ $labels.claim }} has failed
             description: Run kubectl describe volumebackupschedule {{ $labels.schedule }} in its namespace to see the cause.
+        - alert: HoldfastMirrorBehind
+          expr: max by (mirror) (holdfast_mirror_lag_seconds) > 3 * max by (mirror) (holdfast_mirror_interval_seconds)
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastmirrorbehind
+            runbook: docs/operations/monitoring.md#holdfastmirrorbehind
+            summary: This site has had no new point of the mirror {{ $labels.mirror }} for three intervals
+            description: Run kubectl holdfast explain mirror {{ $labels.mirror }} at both sites to see the cause.
+        - alert: HoldfastMirrorDiverged
+          expr: max by (mirror) (holdfast_mirror_diverged) > 0
+          labels: { severity: critical }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastmirrordiverged
+            runbook: docs/operations/monitoring.md#holdfastmirrordiverged
+            summary: This site has writes that the primary of the mirror {{ $labels.mirror }} lacks
+            description: Run kubectl holdfast explain mirror {{ $labels.mirror }} to see where they are kept, and how to go on.
         - alert: HoldfastOperatorErrors
           expr: increase(holdfast_operator_reconcile_errors_total[15m]) > 10
           for: 15m

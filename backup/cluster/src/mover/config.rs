@@ -12,8 +12,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// Where it serves probes and metrics.
     pub http: Option<SocketAddr>,
-    /// With `ca.pem`, with `tls.pem` and `tls.key` of the role mover, and with `agent.pem` and `agent.key` for
-    /// restores.
+    /// With `ca.pem`, with `tls.pem` and `tls.key` of the role mover, with `agent.pem` and `agent.key` for
+    /// restores, and with `mirror.pem` and `mirror.key` for mirrors.
     pub pki: PathBuf,
     pub location: Location,
     pub key: UserKey,

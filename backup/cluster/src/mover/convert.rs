@@ -31,10 +31,14 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let reason = match &error {
-            Error::Location { .. } | Error::Damaged { cause: FormatError::Newer { .. }, .. } => Reason::InvalidStore,
-            Error::Store { .. } | Error::Full { .. } | Error::NotLocked { .. } | Error::Protocol(_) => {
-                Reason::StoreFailing
-            }
+            Error::Location { .. }
+            | Error::MirrorWithSingleWriter
+            | Error::Damaged { cause: FormatError::Newer { .. }, .. } => Reason::InvalidStore,
+            Error::Store { .. }
+            | Error::Full { .. }
+            | Error::NotLocked { .. }
+            | Error::Protocol(_)
+            | Error::Journal(_) => Reason::StoreFailing,
             Error::Denied { .. } | Error::ReadOnly { .. } => Reason::StoreDenied,
             Error::NoStore { .. } | Error::FormatMissing { .. } | Error::OtherStore { .. } | Error::Unmounted => {
                 Reason::OtherStore

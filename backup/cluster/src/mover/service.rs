@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::convert::{self, Failure, parse};
 use super::jobs::Jobs;
+use super::mirrors;
 use super::work::Worker;
 
 const STOP_INTERVAL: Duration = Duration::from_secs(10);
@@ -74,5 +75,25 @@ impl Mover for Service {
     async fn run_job(&self, request: Request<v1::RunJobRequest>) -> Answer<v1::RunJobResponse> {
         let state = self.jobs.run(&self.worker, request.into_inner()).await;
         state.map(Response::new).ok_or_else(|| Status::not_found("the job is not known; describe its work"))
+    }
+
+    async fn get_mirror(&self, request: Request<v1::GetMirrorRequest>) -> Answer<v1::GetMirrorResponse> {
+        let store = self.worker.store(Some(&request.get_ref().store_id)).await?;
+        Ok(Response::new(mirrors::get(&store, request.into_inner()).await?))
+    }
+
+    async fn append_mirror(&self, request: Request<v1::AppendMirrorRequest>) -> Answer<v1::AppendMirrorResponse> {
+        let store = self.worker.store(Some(&request.get_ref().store_id)).await?;
+        mirrors::append(&store, request.into_inner()).await?;
+        Ok(Response::new(v1::AppendMirrorResponse {}))
+    }
+
+    async fn set_mirror_hints(
+        &self,
+        request: Request<v1::SetMirrorHintsRequest>,
+    ) -> Answer<v1::SetMirrorHintsResponse> {
+        let store = self.worker.store(Some(&request.get_ref().store_id)).await?;
+        mirrors::set_hints(&store, request.into_inner()).await?;
+        Ok(Response::new(v1::SetMirrorHintsResponse {}))
     }
 }

@@ -2,16 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use anyhow::Context as _;
-use holdfast_attach_handle::Volume;
-use holdfast_attach_peers::{AttachMode, IdentityPaths, NodeAddress, PeersConfig};
+use holdfast_attach_peers::{IdentityPaths, PeersConfig};
 use holdfast_backup_format::Manifest;
-use holdfast_backup_mover::{BackupState, BackupStore, Copied, Error, ListedBackup, OnDamage, Run, Target};
-use holdfast_backup_repository::{BackupId, State};
-use holdfast_encryption_cipher::{Cipher, VolumeKey};
-use holdfast_types::id::VolumeId;
+use holdfast_backup_mover::{BackupStore, Error, OnDamage, Target};
+use holdfast_backup_repository::BackupId;
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::cluster_client::{Client, CredentialsError, tls_from_files};
 use holdfast_wire_api::v1;
@@ -22,16 +18,16 @@ use tokio::sync::{Mutex, Semaphore};
 
 use super::check::Checks;
 use super::config::Config;
-use super::convert::{self, Failure, parse};
+use super::convert::{Failure, parse};
 use super::metrics::Metrics;
-use crate::destination::{Destination, UNAVAILABLE_AFTER};
+use super::transfer::Transfer;
+use crate::destination::Destination;
 use crate::process::unix_ms;
-use crate::source::Source;
 
 /// Backups at the same time, and restores besides them: a restore does not wait for a long backup.
 const JOBS_MAX: usize = 2;
-/// The operator has just created the volume, whose replicas may still be starting.
-const ATTACH_TIMEOUT: Duration = UNAVAILABLE_AFTER.saturating_mul(2);
+/// More, so that the first copies of a few large members do not stop all other mirrors.
+const MIRROR_JOBS_MAX: usize = 4;
 
 pub struct Worker {
     pub metrics: Arc<Metrics>,
@@ -41,6 +37,8 @@ pub struct Worker {
     restores: Semaphore,
     /// Restore tests, for which no restore waits.
     tests: Semaphore,
+    mirrors: Semaphore,
+    rollbacks: Semaphore,
     pub checks: Checks,
 }
 
@@ -56,6 +54,8 @@ impl Worker {
             backups: Semaphore::new(JOBS_MAX),
             restores: Semaphore::new(JOBS_MAX),
             tests: Semaphore::new(1),
+            mirrors: Semaphore::new(MIRROR_JOBS_MAX),
+            rollbacks: Semaphore::new(JOBS_MAX),
             checks: Checks::default(),
         }
     }
@@ -117,13 +117,24 @@ impl Worker {
     ) -> Result<v1::RunJobResponse, Failure> {
         let work = request.work.ok_or_else(|| Failure::invalid("the job has no work"))?;
         let _turn = match &work {
+            // A forced promotion must not wait for jobs that wait for the store.
+            Work::Converge(job) if job.backup_id.is_empty() => self.rollbacks.acquire().await.ok(),
+            Work::Backup(v1::BackupJob { mirror: Some(_), .. }) | Work::Converge(_) => {
+                self.mirrors.acquire().await.ok()
+            }
             Work::Backup(_) => self.backups.acquire().await.ok(),
             Work::Restore(job) if job.read_back || job.target.is_none() => self.tests.acquire().await.ok(),
             Work::Restore(_) => self.restores.acquire().await.ok(),
             Work::Check(_) => None,
         };
+        if let Work::Converge(job) = &work
+            && job.backup_id.is_empty()
+        {
+            return self.converge(None, job.clone(), done_bytes).await;
+        }
         let store = self.store_with_key(Some(&request.store_id)).await?;
         match work {
+            Work::Converge(job) => self.converge(Some(&store), job, done_bytes).await,
             Work::Backup(job) => self.back_up(&store, job, done_bytes).await,
             Work::Restore(job) => self.restore(&store, &job, done_bytes).await,
             Work::Check(job) => self.checks.run(&store, job, self.config.options.read_only, is_running).await,
@@ -136,35 +147,16 @@ impl Worker {
         job: v1::BackupJob,
         done_bytes: &Arc<AtomicU64>,
     ) -> Result<v1::RunJobResponse, Failure> {
-        let described = job.backup.unwrap_or_default();
-        let line: VolumeId = parse(&described.line)?;
-        let backup: BackupId = parse(&described.backup_id)?;
-        let (manifest, copied) = if store.state(line, backup).await? == State::Open {
-            let summary = convert::summary(described)?;
-            let key = VolumeKey::from_field(&job.volume_key).map_err(Failure::invalid)?;
-            if key.is_some() != summary.encrypted {
-                return Err(Failure::invalid("a backup needs a key exactly if its volume is encrypted"));
-            }
-            let listed = store.list(line).await?;
-            let parent = parent(&listed, backup, &job.base_snapshot_ids);
-            let is_resumed = listed.iter().any(|other| other.id == backup);
-            let client =
-                Client::new(Vec::new(), self.tls().map_err(|error| Failure::new(Reason::MoverNotReady, error))?);
-            let replicas = job.replicas.into_iter().map(|node| (node.api_address.clone(), node.api_address));
-            let cipher = key.map(|key| Cipher::new(key, summary.logical_block_bytes));
-            let snapshot_id = summary.snapshot_id.clone();
-            let snapshot = Arc::new(Source::new(client, replicas, snapshot_id, job.base_snapshot_ids, cipher));
-            let read_limit = self.config.read_limit;
-            let done_bytes = Arc::clone(done_bytes);
-            let run = Run { line, backup, parent, is_resumed, summary, snapshot, read_limit, done_bytes };
-            holdfast_backup_mover::back_up(store, run).await?
-        } else {
-            (store.manifest(line, backup).await?, Copied::default())
-        };
+        let described = job.backup.clone().unwrap_or_default();
+        let is_locked = job.mirror.is_none();
+        let (manifest, copied) = self.transfer(done_bytes)?.back_up(store, job).await?;
         self.metrics.read_bytes.fetch_add(copied.read_bytes, Ordering::Relaxed);
         self.metrics.sent_bytes.fetch_add(copied.sent_bytes, Ordering::Relaxed);
         self.metrics.unlisted_changes.fetch_add(copied.found_unlisted_change.into(), Ordering::Relaxed);
-        self.checks.note(store.lock(line, Some(backup), unix_ms()).await?.warning());
+        if is_locked {
+            let locked = store.lock(parse(&described.line)?, Some(parse(&described.backup_id)?), unix_ms()).await?;
+            self.checks.note(locked.warning());
+        }
         Ok(v1::RunJobResponse {
             read_bytes: copied.read_bytes,
             sent_bytes: copied.sent_bytes,
@@ -187,7 +179,8 @@ impl Worker {
                     .await?
             }
             Some(grant) => {
-                let volume = self.attach(grant).await.map_err(|error| Failure::new(Reason::RestoreFailed, error))?;
+                let volume = Destination::resume(self.peers("agent")?, grant).await;
+                let volume = volume.map_err(|error| Failure::new(Reason::RestoreFailed, error))?;
                 let restored =
                     holdfast_backup_mover::restore(store, line, &manifest, volume.target(), OnDamage::Fail, done_bytes)
                         .await?;
@@ -201,20 +194,33 @@ impl Worker {
         Ok(done(store, &manifest))
     }
 
-    /// Opens a session of the epoch that the operator has attached for this mover. The operator also ends it.
-    async fn attach(&self, grant: &v1::VolumeGrant) -> anyhow::Result<Destination> {
-        let pki = &self.config.pki;
+    async fn converge(
+        &self,
+        store: Option<&Arc<BackupStore>>,
+        job: v1::ConvergeJob,
+        done_bytes: &Arc<AtomicU64>,
+    ) -> Result<v1::RunJobResponse, Failure> {
+        let read_bytes = self.transfer(done_bytes)?.converge(store, self.peers("mirror")?, job).await?;
+        self.metrics.restored_bytes.fetch_add(read_bytes, Ordering::Relaxed);
+        Ok(v1::RunJobResponse { done: true, read_bytes, ..v1::RunJobResponse::default() })
+    }
+
+    fn transfer(&self, done_bytes: &Arc<AtomicU64>) -> Result<Transfer, Failure> {
+        let client = Client::new(Vec::new(), self.tls().map_err(|error| Failure::new(Reason::MoverNotReady, error))?);
+        Ok(Transfer { client, read_limit: self.config.read_limit, done_bytes: Arc::clone(done_bytes) })
+    }
+
+    /// For sessions as the holder that the certificate with this name is issued to.
+    fn peers(&self, name: &str) -> Result<PeersConfig, Failure> {
+        let file = |extension| self.config.pki.join(name).with_extension(extension);
         let identity =
-            IdentityPaths { certificate: pki.join("agent.pem"), key: pki.join("agent.key"), roots: pki.join("ca.pem") };
-        let holder = Identity::load(&identity.certificate, &identity.key)?.bearer().holder.clone();
-        let holder = holder.context("agent.pem names no holder")?.to_string();
-        let peers = PeersConfig { holder, identity, cluster: None, sockets: None };
-        let mut volume = Volume { id: grant.volume_id.parse()?, nodes: Vec::new() };
-        for replica in &grant.replicas {
-            volume.nodes.push(NodeAddress { node: replica.node_id.parse()?, address: replica.peer_address.parse()? });
-        }
-        let key = VolumeKey::from_field(&grant.volume_key).map_err(anyhow::Error::msg)?;
-        Destination::attach(peers, volume, AttachMode::Resume { epoch: grant.epoch }, key, ATTACH_TIMEOUT).await
+            IdentityPaths { certificate: file("pem"), key: file("key"), roots: self.config.pki.join("ca.pem") };
+        let holder = || {
+            let holder = Identity::load(&identity.certificate, &identity.key)?.bearer().holder.clone();
+            holder.map(|holder| holder.to_string()).with_context(|| format!("{name}.pem names no holder"))
+        };
+        let holder = holder().map_err(|error| Failure::new(Reason::RestoreFailed, error))?;
+        Ok(PeersConfig { holder, identity, cluster: None, sockets: None })
     }
 }
 
@@ -222,15 +228,6 @@ impl Target for Nowhere {
     fn write(&self, _: u64, _: &[u8]) -> std::io::Result<()> {
         Ok(())
     }
-}
-
-/// The newest earlier backup whose snapshot still exists; without one, the newest earlier one.
-fn parent(listed: &[ListedBackup], backup: BackupId, bases: &[String]) -> Option<BackupId> {
-    let earlier = listed.iter().filter(|other| other.id < backup).filter_map(|other| match &other.state {
-        BackupState::Complete(summary) => Some((bases.contains(&summary.snapshot_id), other.id)),
-        BackupState::Unfinished | BackupState::Unreadable(_) => None,
-    });
-    earlier.max().map(|(_, id)| id)
 }
 
 fn done(store: &BackupStore, manifest: &Manifest) -> v1::RunJobResponse {
@@ -243,9 +240,11 @@ fn done(store: &BackupStore, manifest: &Manifest) -> v1::RunJobResponse {
 mod tests {
     use std::fs;
     use std::path::Path;
+    use std::time::Duration;
 
     use holdfast_backup_mover::{Location, Options};
     use holdfast_encryption_cipher::UserKey;
+    use holdfast_types::id::VolumeId;
 
     use super::*;
 

@@ -8,13 +8,9 @@ use holdfast_backup_repository::PackId;
 use holdfast_types::id::VolumeId;
 
 use super::resume::Resumed;
-use crate::snapshot::{Cursor, PAGE};
+use crate::snapshot::{Cursor, PAGE, has_turn};
 use crate::{BackupStore, Error, Snapshot};
 
-/// Within this time the backups of a volume compare every page with the snapshot, changed or not: 30 days.
-const COMPARED_EVERY_MS: u64 = 30 * 86_400_000;
-/// That time divided by the golden ratio. Its multiples spread any number of pages evenly over the time.
-const PHASE_STEP_MS: u64 = 1_601_944_099;
 /// A pack is emptied if less than this part of it is in use.
 const SPARSE_BELOW: u32 = 4;
 
@@ -111,11 +107,8 @@ impl<'a> Pass<'a> {
         Ok(page)
     }
 
-    /// Each page has its own instant in every period. It is compared by the first backup after that.
     fn is_due(&self, page: u32) -> bool {
-        let period =
-            |summary: &Summary| (summary.snapshot_unix_ms + u64::from(page) * PHASE_STEP_MS) / COMPARED_EVERY_MS;
-        self.base.is_none() || self.parent.is_none_or(|parent| period(&parent.summary) != period(self.summary))
+        self.base.is_none() || self.parent.is_none_or(|parent| has_turn(page, &parent.summary, self.summary))
     }
 }
 

@@ -11,7 +11,7 @@ use holdfast_types::block::REQUEST_BYTES_MAX;
 use super::plan::{Page, Stop};
 use crate::error::joined;
 use crate::pace::Pace;
-use crate::snapshot::SLOT;
+use crate::snapshot::{SLOT, runs};
 use crate::{BackupStore, Error, Snapshot};
 
 const READ_SLOTS_MAX: usize = REQUEST_BYTES_MAX as usize / SLOT_BYTES;
@@ -48,9 +48,7 @@ pub(super) fn per_read(limit: Option<NonZeroU64>) -> usize {
 
 /// The reads of a page. There is at least one, so that the page is completed in its order.
 pub(super) fn reads(page: Page, per_read: usize) -> impl Iterator<Item = Read> {
-    let slots: Vec<u32> = page.allocated.iter().copied().filter(|slot| page.is_read(*slot)).collect();
-    let runs = slots.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(per_read));
-    let mut runs: Vec<Range<u32>> = runs.map(|run| run[0]..run[0] + run.len() as u32).collect();
+    let mut runs = runs(page.allocated.iter().copied().filter(|slot| page.is_read(*slot)), per_read);
     runs.resize(runs.len().max(1), 0..0);
     let (page, count) = (Arc::new(page), runs.len());
     runs.into_iter().zip(1..).map(move |(slots, place)| Read {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure of a test's own set-up needs no words")]
 
+mod converging;
 mod stores;
 mod volume;
 

@@ -63,6 +63,10 @@ impl Volume {
         self.clone()
     }
 
+    pub fn snapshot_id(&self) -> String {
+        self.snapshots.to_string()
+    }
+
     /// The slots that are not zero.
     pub fn content(&self) -> BTreeMap<u64, Bytes> {
         let stored = self.slots.iter().filter_map(|(slot, (_, data))| Some((*slot, data.clone()?)));
@@ -146,7 +150,7 @@ impl Backups {
         let summary = Summary {
             volume_id: LINE,
             volume_name: "data".into(),
-            snapshot_id: snapshot.snapshots.to_string(),
+            snapshot_id: snapshot.snapshot_id(),
             snapshot_unix_ms: snapshot.unix_ms,
             size_bytes: snapshot.size_bytes,
             logical_block_bytes: 4096,

@@ -26,7 +26,7 @@ pub struct Model {
 }
 
 /// Returns to the scheduler once.
-async fn pause() {
+pub async fn pause() {
     let mut has_paused = false;
     std::future::poll_fn(|_| if std::mem::replace(&mut has_paused, true) { Poll::Ready(()) } else { Poll::Pending })
         .await;

@@ -161,6 +161,21 @@ spec:
             {{- include "holdfast.runbook" (list . "holdfastrestoretestfailed") | nindent 12 }}
             summary: The last restore test of the claim {{ `{{ $labels.claim }}` }} has failed
             description: Run kubectl describe volumebackupschedule {{ `{{ $labels.schedule }}` }} in its namespace to see the cause.
+        - alert: HoldfastMirrorBehind
+          expr: max by (mirror) (holdfast_mirror_lag_seconds) > 3 * max by (mirror) (holdfast_mirror_interval_seconds)
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfastmirrorbehind") | nindent 12 }}
+            summary: This site has had no new point of the mirror {{ `{{ $labels.mirror }}` }} for three intervals
+            description: Run kubectl holdfast explain mirror {{ `{{ $labels.mirror }}` }} at both sites to see the cause.
+        - alert: HoldfastMirrorDiverged
+          expr: max by (mirror) (holdfast_mirror_diverged) > 0
+          labels: { severity: critical }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfastmirrordiverged") | nindent 12 }}
+            summary: This site has writes that the primary of the mirror {{ `{{ $labels.mirror }}` }} lacks
+            description: Run kubectl holdfast explain mirror {{ `{{ $labels.mirror }}` }} to see where they are kept, and how to go on.
         - alert: HoldfastOperatorErrors
           expr: increase(holdfast_operator_reconcile_errors_total[15m]) > 10
           for: 15m

@@ -9,7 +9,7 @@ use holdfast_storage_node_pool::{Heartbeat, Pool, Refusal, SERVERS_MAX};
 use holdfast_storage_node_shard::{AdminReply, VolumeReport};
 use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_types::reason::Reason;
-use holdfast_types::service::{SERVICE_LABEL, part_in, pool_of, port_of, server_address};
+use holdfast_types::service::{MIRROR_HOLDER_PREFIX, SERVICE_LABEL, part_in, pool_of, port_of, server_address};
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
@@ -52,6 +52,8 @@ impl Pools {
             |holder| table.pools.get(&pool).is_some_and(|pool| pool.servers(clock::now()).any(|it| it == holder));
         let message = match holder.map(|holder| (holder, server_address(&pool, holder))) {
             None => "no server has taken the volume".to_owned(),
+            // Only the primary of a mirror serves it.
+            Some((holder, None)) if holder.starts_with(MIRROR_HOLDER_PREFIX) => return None,
             Some((holder, None)) => format!("the volume is attached to {holder}, which is no server"),
             Some((holder, Some(address))) if !is_heard(holder) => {
                 format!("its server at {address} is silent or has stopped, and no other one has taken over")

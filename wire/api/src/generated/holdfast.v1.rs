@@ -5145,7 +5145,7 @@ pub struct RunJobRequest {
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     /// What the job does. Absent: only ask for its state, which is refused with NOT_FOUND if it is not known.
-    #[prost(oneof = "run_job_request::Work", tags = "3, 4, 5")]
+    #[prost(oneof = "run_job_request::Work", tags = "3, 4, 5, 6")]
     pub work: ::core::option::Option<run_job_request::Work>,
 }
 /// Nested message and enum types in `RunJobRequest`.
@@ -5162,6 +5162,9 @@ pub mod run_job_request {
         /// Checks the store.
         #[prost(message, tag = "5")]
         Check(super::CheckJob),
+        /// Makes a member of a mirror equal a backup or a snapshot.
+        #[prost(message, tag = "6")]
+        Converge(super::ConvergeJob),
     }
 }
 /// Copies a snapshot to the store.
@@ -5179,6 +5182,44 @@ pub struct BackupJob {
     /// The key of the volume, 32 bytes; empty if it is not encrypted.
     #[prost(bytes = "vec", tag = "4")]
     pub volume_key: ::prost::alloc::vec::Vec<u8>,
+    /// Set for the backups of a mirror, which name their parent instead of `base_snapshot_ids`, and are not locked.
+    #[prost(message, optional, tag = "5")]
+    pub mirror: ::core::option::Option<MirrorParent>,
+}
+/// What the backup of a member of a mirror builds on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorParent {
+    /// An older backup of the line; empty: none.
+    #[prost(string, tag = "1")]
+    pub backup_id: ::prost::alloc::string::String,
+    /// An older snapshot of the volume that equals that backup; empty: none.
+    #[prost(string, tag = "2")]
+    pub snapshot_id: ::prost::alloc::string::String,
+}
+/// Rewrites the slots in which a volume differs from a backup, or from one of its snapshots. Only the first needs the store.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConvergeJob {
+    /// The volume, attached to `mirror/writer`.
+    #[prost(message, optional, tag = "1")]
+    pub target: ::core::option::Option<VolumeGrant>,
+    /// 512 or 4096.
+    #[prost(uint32, tag = "2")]
+    pub logical_block_bytes: u32,
+    /// What the volume had when it was attached.
+    #[prost(message, optional, tag = "3")]
+    pub before: ::core::option::Option<Snapshot>,
+    /// An older snapshot; absent: none.
+    #[prost(message, optional, tag = "4")]
+    pub base: ::core::option::Option<Snapshot>,
+    /// The backup that equals `base`; empty: none. If it is gone, the volume is read instead.
+    #[prost(string, tag = "5")]
+    pub base_backup_id: ::prost::alloc::string::String,
+    /// The line of both backups.
+    #[prost(string, tag = "6")]
+    pub line: ::prost::alloc::string::String,
+    /// The backup that the volume is to equal; empty: it is to equal `base`.
+    #[prost(string, tag = "7")]
+    pub backup_id: ::prost::alloc::string::String,
 }
 /// Writes a backup to a volume that was never written, except by former attempts of this job.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5226,7 +5267,8 @@ pub struct RunJobResponse {
     /// The volume is copied below this offset. Stays zero for a check.
     #[prost(uint64, tag = "3")]
     pub done_bytes: u64,
-    /// Bytes that the last attempt of a backup has read from the volume. Set at its end.
+    /// Bytes that the last attempt has read: a backup from the volume, a ConvergeJob from the slots in the store. Set at its
+    /// end.
     #[prost(uint64, tag = "4")]
     pub read_bytes: u64,
     /// Bytes that the last attempt of a backup has sent to the store. Set at its end.
@@ -5245,6 +5287,80 @@ pub struct RunJobResponse {
     #[prost(string, repeated, tag = "9")]
     pub damaged_backup_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// The mirror to read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetMirrorRequest {
+    /// As in OpenStoreRequest, but required.
+    #[prost(string, tag = "1")]
+    pub store_id: ::prost::alloc::string::String,
+    /// Name of the mirror; in Kubernetes, `NAMESPACE/NAME`.
+    #[prost(string, tag = "2")]
+    pub mirror: ::prost::alloc::string::String,
+    /// The number of a record that was returned before, which saves a listing; zero: none.
+    #[prost(uint64, tag = "3")]
+    pub known_number: u64,
+    /// Return the hints instead of the record.
+    #[prost(bool, tag = "4")]
+    pub hints: bool,
+}
+/// The state of the mirror.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetMirrorResponse {
+    /// The last record, as the JSON of the format of backup stores; empty: the journal has none.
+    #[prost(bytes = "vec", tag = "1")]
+    pub record: ::prost::alloc::vec::Vec<u8>,
+    /// The points that sites have, or are about to have.
+    #[prost(message, repeated, tag = "2")]
+    pub hints: ::prost::alloc::vec::Vec<MirrorHint>,
+}
+/// A point whose backups are kept for a site.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorHint {
+    /// Identifier of the storage cluster.
+    #[prost(string, tag = "1")]
+    pub site: ::prost::alloc::string::String,
+    /// `TERM-STAMP`.
+    #[prost(string, tag = "2")]
+    pub point: ::prost::alloc::string::String,
+}
+/// The record to write.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendMirrorRequest {
+    /// As in OpenStoreRequest, but required.
+    #[prost(string, tag = "1")]
+    pub store_id: ::prost::alloc::string::String,
+    /// As in GetMirrorRequest.
+    #[prost(string, tag = "2")]
+    pub mirror: ::prost::alloc::string::String,
+    /// The record that it follows, as in GetMirrorResponse.
+    #[prost(bytes = "vec", tag = "3")]
+    pub last: ::prost::alloc::vec::Vec<u8>,
+    /// Its state, as JSON.
+    #[prost(bytes = "vec", tag = "4")]
+    pub state: ::prost::alloc::vec::Vec<u8>,
+}
+/// The number is taken, by this record or another one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendMirrorResponse {}
+/// The hints to set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetMirrorHintsRequest {
+    /// As in OpenStoreRequest, but required.
+    #[prost(string, tag = "1")]
+    pub store_id: ::prost::alloc::string::String,
+    /// As in GetMirrorRequest.
+    #[prost(string, tag = "2")]
+    pub mirror: ::prost::alloc::string::String,
+    /// Identifier of the storage cluster.
+    #[prost(string, tag = "3")]
+    pub site: ::prost::alloc::string::String,
+    /// Each as `TERM-STAMP`.
+    #[prost(string, repeated, tag = "4")]
+    pub points: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The hints are set.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetMirrorHintsResponse {}
 /// Generated client implementations.
 pub mod mover_client {
     #![allow(
@@ -5458,6 +5574,81 @@ pub mod mover_client {
             req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Mover", "RunJob"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the last record of the journal of a mirror, or its hints.
+        pub async fn get_mirror(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetMirrorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetMirrorResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Mover/GetMirror",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Mover", "GetMirror"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Writes the next record of a mirror, unless its number is taken. GetMirror says which record has it.
+        pub async fn append_mirror(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppendMirrorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppendMirrorResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Mover/AppendMirror",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Mover", "AppendMirror"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces the hints of one site of a mirror.
+        pub async fn set_mirror_hints(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetMirrorHintsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetMirrorHintsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Mover/SetMirrorHints",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Mover", "SetMirrorHints"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5511,6 +5702,30 @@ pub mod mover_server {
             &self,
             request: tonic::Request<super::RunJobRequest>,
         ) -> std::result::Result<tonic::Response<super::RunJobResponse>, tonic::Status>;
+        /// Returns the last record of the journal of a mirror, or its hints.
+        async fn get_mirror(
+            &self,
+            request: tonic::Request<super::GetMirrorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetMirrorResponse>,
+            tonic::Status,
+        >;
+        /// Writes the next record of a mirror, unless its number is taken. GetMirror says which record has it.
+        async fn append_mirror(
+            &self,
+            request: tonic::Request<super::AppendMirrorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppendMirrorResponse>,
+            tonic::Status,
+        >;
+        /// Replaces the hints of one site of a mirror.
+        async fn set_mirror_hints(
+            &self,
+            request: tonic::Request<super::SetMirrorHintsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetMirrorHintsResponse>,
+            tonic::Status,
+        >;
     }
     /// Copies between the volumes of one cluster and one backup store. Only for role admin. It keeps no state: after its
     /// restart, the caller's next RunJob continues the work. Refusals have the metadata `holdfast-reason`.
@@ -5792,6 +6007,139 @@ pub mod mover_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RunJobSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Mover/GetMirror" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetMirrorSvc<T: Mover>(pub Arc<T>);
+                    impl<T: Mover> tonic::server::UnaryService<super::GetMirrorRequest>
+                    for GetMirrorSvc<T> {
+                        type Response = super::GetMirrorResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetMirrorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mover>::get_mirror(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetMirrorSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Mover/AppendMirror" => {
+                    #[allow(non_camel_case_types)]
+                    struct AppendMirrorSvc<T: Mover>(pub Arc<T>);
+                    impl<
+                        T: Mover,
+                    > tonic::server::UnaryService<super::AppendMirrorRequest>
+                    for AppendMirrorSvc<T> {
+                        type Response = super::AppendMirrorResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AppendMirrorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mover>::append_mirror(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AppendMirrorSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Mover/SetMirrorHints" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetMirrorHintsSvc<T: Mover>(pub Arc<T>);
+                    impl<
+                        T: Mover,
+                    > tonic::server::UnaryService<super::SetMirrorHintsRequest>
+                    for SetMirrorHintsSvc<T> {
+                        type Response = super::SetMirrorHintsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetMirrorHintsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mover>::set_mirror_hints(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetMirrorHintsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,8 +1,9 @@
-//! Calls of a storage cluster about one volume that several controllers make.
+//! Calls of a storage cluster about one volume that several programs make.
 
-use holdfast_wire_api::cluster_client::{CallError, Client};
-use holdfast_wire_api::v1;
 use tonic::Code;
+
+use crate::cluster_client::{CallError, Client};
+use crate::v1;
 
 /// `volume`: its name or identifier.
 pub async fn volume(client: &Client, volume: &str) -> Result<Option<v1::Volume>, CallError> {
@@ -51,4 +52,49 @@ pub async fn update(client: &Client, request: &v1::UpdateVolumeRequest) -> Resul
 pub async fn delete_snapshot(client: &Client, volume_id: &str, snapshot_id: &str) -> Result<(), CallError> {
     let request = &v1::DeleteSnapshotRequest { snapshot_id: snapshot_id.into() };
     client.call_volume(volume_id, |mut node| async move { node.delete_snapshot(request.clone()).await }).await.map(drop)
+}
+
+/// Takes snapshots of one instant, or returns those that have the name, in the order of the volumes.
+pub async fn create_snapshots(
+    client: &Client,
+    volume_ids: Vec<String>,
+    name: &str,
+) -> Result<Vec<v1::Snapshot>, CallError> {
+    if let [volume_id] = &volume_ids[..] {
+        let request =
+            &v1::CreateSnapshotRequest { volume_id: volume_id.clone(), name: name.into(), ..Default::default() };
+        let create =
+            client.call_volume(volume_id, |mut node| async move { node.create_snapshot(request.clone()).await });
+        return Ok(vec![create.await?.snapshot.unwrap_or_default()]);
+    }
+    let request = &v1::CreateGroupSnapshotRequest { volumes: volume_ids, name: name.into() };
+    Ok(client.call(|mut cluster| async move { cluster.create_group_snapshot(request.clone()).await }).await?.snapshots)
+}
+
+/// The ranges in which a snapshot differs from an older one, and its size. With an empty base, the ranges with data.
+pub async fn changed_ranges(
+    client: &Client,
+    volume_id: &str,
+    base_snapshot_id: String,
+    snapshot_id: String,
+) -> Result<(Vec<v1::ByteRange>, u64), CallError> {
+    let mut request = v1::ListSnapshotBlocksRequest { snapshot_id, base_snapshot_id, ..Default::default() };
+    let mut ranges: Vec<v1::ByteRange> = Vec::new();
+    loop {
+        let page = client.call_volume(volume_id, |mut node| {
+            let request = request.clone();
+            async move { node.list_snapshot_blocks(request).await }
+        });
+        let page = page.await?;
+        for range in page.ranges {
+            match ranges.last_mut().filter(|last| last.offset + last.length == range.offset) {
+                Some(last) => last.length += range.length,
+                None => ranges.push(range),
+            }
+        }
+        if page.next_offset == 0 {
+            return Ok((ranges, page.size_bytes));
+        }
+        request.offset = page.next_offset;
+    }
 }

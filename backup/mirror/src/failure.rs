@@ -1,0 +1,23 @@
+//! [`Failure`]: why a site is not where its intent wants it.
+
+use holdfast_types::reason::Reason;
+
+/// Also work that is under way, with [`Reason::Copying`]. The message has the cause. What a person has to type differs
+/// between Kubernetes and the command line, so these add it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Failure {
+    pub reason: Reason,
+    pub message: String,
+}
+
+impl Failure {
+    pub fn new(reason: Reason, message: impl ToString) -> Failure {
+        Failure { reason, message: message.to_string() }
+    }
+
+    /// Whether the store answers, but cannot deliver a backup.
+    pub fn is_loss(&self) -> bool {
+        matches!(self.reason, Reason::BackupGone | Reason::BackupDamaged)
+    }
+}

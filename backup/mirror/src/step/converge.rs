@@ -1,0 +1,141 @@
+//! Makes the volumes of a standby equal a point.
+
+use holdfast_testkit_planted::Bug;
+use holdfast_types::reason::Reason;
+
+use super::{Next, Step, Stepped, all, stored};
+use crate::failure::Failure;
+use crate::local::{Hold, Local, complete_points};
+use crate::names::{PointId, Purpose, WRITER};
+use crate::record::{Member, Point, State};
+use crate::site::{Download, Site, Snapshot};
+
+impl<S: Site> Step<'_, S> {
+    /// Is done when every member of the point equals it. None of them may be exposed.
+    pub(super) async fn reach(&self, state: &State, point: &Point) -> Stepped {
+        self.check_names(point)?;
+        let provided = all(point.members.iter().map(|member| self.provide(member))).await?;
+        let Some(locals) = provided.into_iter().collect::<Option<Vec<&Local>>>() else { return Ok(Next::Again) };
+        if locals.iter().all(|local| local.resting_point() == Some(point.id)) {
+            if locals.iter().any(|local| local.points().count() > 1) {
+                self.site.set_hints(&[point.id]).await?;
+                all(locals.iter().map(|local| self.keep_only(local, state, Some(point.id)))).await?;
+            }
+            return Ok(Next::Done);
+        }
+        if locals.iter().any(|local| local.point(point.id).is_none())
+            && locals.iter().all(|local| local.hold != Hold::Writing(point.id))
+        {
+            let hints: Vec<PointId> = complete_points(&self.locals).pop().into_iter().chain([point.id]).collect();
+            self.site.set_hints(&hints).await?;
+        }
+        let purpose = Purpose::Point { id: point.id, members: locals.len() };
+        all(locals.iter().map(|local| self.converge(local, point.id, Some((state, purpose))))).await?;
+        Ok(Next::Again)
+    }
+
+    /// Makes a volume equal one of its own snapshots, without the store.
+    pub(super) async fn roll_back(&self, local: &Local, point: PointId) -> Result<(), Failure> {
+        self.converge(local, point, None).await
+    }
+
+    /// Refuses a point if a volume that has nothing to do with the mirror has the name of a member.
+    pub(super) fn check_names(&self, point: &Point) -> Result<(), Failure> {
+        let mut locals = point.members.iter().filter_map(|member| self.local(&member.name));
+        locals.find(|local| local.is_stranger()).map_or(Ok(()), |local| {
+            let message =
+                format!("{} exists at this site and may have data, so the mirror does not write to it", local.name());
+            Err(Failure::new(Reason::NameTaken, message))
+        })
+    }
+
+    /// Parks the new volumes that wait for the mirror, so that their claims are bound before a point has them.
+    pub(super) async fn park_reserved(&self) -> Result<bool, Failure> {
+        let reserved = self.locals.iter().filter(|local| local.volume.is_reserved && local.volume.is_new);
+        Ok(!all(reserved.map(|local| self.hold(local, 0, None))).await?.is_empty())
+    }
+
+    /// Returns the volume of a member if it is ready for its data.
+    async fn provide(&self, member: &Member) -> Result<Option<&Local>, Failure> {
+        let Some(local) = self.local(&member.name) else { return self.site.provide(member, None).await.map(|()| None) };
+        let (name, here) = (&member.name, &local.volume.member);
+        let pool = |member: &Member| Some(member.service.as_ref()?.split('/').next()?.to_owned());
+        let unfit = |why: String| {
+            Err(Failure::new(Reason::StandbyUnfit, format!("{name} {why}; delete it, and the mirror creates it again")))
+        };
+        if here.logical_block_bytes != member.logical_block_bytes {
+            let (here, there) = (here.logical_block_bytes, member.logical_block_bytes);
+            return unfit(format!("has logical blocks of {here} bytes here, and of {there} bytes at the primary"));
+        }
+        if member.is_encrypted && !here.is_encrypted {
+            return unfit("is encrypted at the primary, and not here".to_owned());
+        }
+        if pool(here) != pool(member) {
+            let kind =
+                |member| pool(member).map_or("a plain volume".to_owned(), |pool| format!("one of the pool {pool}"));
+            return unfit(format!("is {} here, and {} at the primary", kind(here), kind(member)));
+        }
+        if !local.is_standby() {
+            assert!(local.volume.is_new, "volumes that may have data are examined first");
+            return self.hold(local, 0, None).await.map(|_| None);
+        }
+        if here.size_bytes < member.size_bytes {
+            return self.site.provide(member, Some(&local.volume)).await.map(|()| None);
+        }
+        Ok(Some(local))
+    }
+
+    /// `source`: the journal and the snapshot that is to be taken. It is not needed for a point that the volume has.
+    async fn converge(&self, local: &Local, target: PointId, source: Option<(&State, Purpose)>) -> Result<(), Failure> {
+        assert!(local.is_standby());
+        if local.resting_point() == Some(target) {
+            return Ok(());
+        }
+        let source = source.filter(|_| local.point(target).is_none());
+        let base = local.points().rfind(|(id, _)| source.is_some() || *id == target);
+        assert!(base.is_some() || source.is_some(), "a volume goes back only to a point that it has");
+        let (epoch, before) = self.grant(local, target).await?;
+        let job = Download {
+            volume: &local.volume,
+            epoch,
+            before: &before,
+            base: base.map(|(_, snapshot)| snapshot),
+            base_backup: base.map(|(id, _)| id.backup(local.name())),
+            from: source.map(|(state, _)| stored(state, target, local.name())),
+        };
+        self.site.download(job).await?;
+        let epoch = self.hold(local, epoch, None).await?;
+        if let Some((_, purpose)) = source {
+            self.snapshot(local, purpose).await?;
+            self.attach(local, &self.site.names().holder(epoch, None), epoch).await?;
+        }
+        // The last whole point stays until the site has this one whole.
+        let whole = complete_points(&self.locals).pop();
+        let others = local.points().filter(|(id, _)| *id > target || *id < target && Some(*id) != whole);
+        let others: Vec<&Snapshot> = others.map(|(_, snapshot)| snapshot).collect();
+        self.delete(local, others).await?;
+        self.site.delete_snapshot(&local.volume, &before).await
+    }
+
+    /// Gives the volume to the mover, which fences all earlier jobs. Returns the epoch, and the content at its beginning.
+    async fn grant(&self, local: &Local, target: PointId) -> Result<(u64, Snapshot), Failure> {
+        let (mut epoch, is_rollback) = (local.volume.epoch, local.point(target).is_some());
+        if let Some(before) =
+            local.snapshot(Purpose::Work { epoch, target, is_rollback }).filter(|_| local.hold == Hold::Writing(target))
+            && self.site.is_downloading(&local.volume).await?
+        {
+            return Ok((epoch, before.clone()));
+        }
+        if local.hold != Hold::Parked {
+            if holdfast_testkit_planted::is(Bug::FormerDownloadNotFenced) {
+                epoch -= 1;
+            } else {
+                epoch = self.hold(local, epoch, None).await?;
+            }
+        }
+        let before = self.snapshot(local, Purpose::Work { epoch: epoch + 1, target, is_rollback }).await?;
+        let former: Vec<&Snapshot> = local.passing().filter(|snapshot| **snapshot != before).collect();
+        self.delete(local, former).await?;
+        Ok((self.attach(local, WRITER, epoch + 1).await?, before))
+    }
+}

@@ -1,0 +1,241 @@
+//! [`Standalone`]: a cluster of `dev up` as a site of a mirror. The command moves the data itself.
+
+use std::collections::HashMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::{Result, ensure};
+use holdfast_backup_cluster::mover::{self, Transfer, mirrors};
+use holdfast_backup_mirror::{Failure, Member, Names, Stored};
+use holdfast_backup_mover::BackupStore;
+use holdfast_backup_site::{Candidate, Platform, failed};
+use holdfast_encryption_cipher::VolumeKey;
+use holdfast_types::reason::Reason;
+use holdfast_types::service::{
+    KEYSPACE_POOL, PORT_LABEL, S3_POOL, free_port, part_in, part_label, port_of, service_label,
+};
+use holdfast_wire_api::labels::{RESERVED_FOR_MIRROR, RESTORE_LABEL};
+use holdfast_wire_api::v1::run_job_request::Work;
+use holdfast_wire_api::{calls, v1};
+use tokio::sync::Semaphore;
+
+use super::spec::{Spec, SpecFile};
+use crate::args::WrappingKeys;
+use crate::client::Cluster;
+use crate::dev::bootstrap;
+use crate::{keys, progress, show, volume};
+
+/// Volumes that are copied at the same time.
+const JOBS_MAX: usize = 2;
+
+pub struct Standalone<'a> {
+    cluster: &'a Cluster,
+    keys: &'a WrappingKeys,
+    /// Or why it is away.
+    store: Result<Arc<BackupStore>, Failure>,
+    file: &'a SpecFile,
+    spec: Mutex<Spec>,
+    turns: Semaphore,
+    /// Each new service has to see the port of the one before.
+    creating: tokio::sync::Mutex<()>,
+}
+
+impl<'a> Standalone<'a> {
+    pub fn new(
+        cluster: &'a Cluster,
+        keys: &'a WrappingKeys,
+        store: Result<Arc<BackupStore>, Failure>,
+        file: &'a SpecFile,
+        spec: Spec,
+    ) -> Standalone<'a> {
+        let (turns, creating) = (Semaphore::new(JOBS_MAX), Default::default());
+        Standalone { cluster, keys, store, file, spec: spec.into(), turns, creating }
+    }
+
+    pub fn spec(&self) -> Spec {
+        self.spec.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn store(&self) -> Result<&Arc<BackupStore>, Failure> {
+        self.store.as_ref().map_err(Failure::clone)
+    }
+
+    /// A volume that has the name already is only added to the mirror, which then finds out whether it may be used.
+    async fn create(&self, member: &Member) -> Result<()> {
+        let (_turn, name) = (self.creating.lock().await, &member.name);
+        holdfast_storage_node_metadata::spec::Name::new(name)?;
+        let mut spec = self.spec();
+        let is_added = !spec.volumes.contains(name);
+        if is_added {
+            let mut volumes = [&spec.volumes[..], std::slice::from_ref(name)].concat();
+            volumes.sort();
+            spec.set_volumes(volumes);
+            self.file.write(&spec)?;
+            *self.spec.lock().unwrap_or_else(PoisonError::into_inner) = spec;
+        }
+        if calls::volume(self.cluster.client(), name).await?.is_some() {
+            ensure!(is_added, "it is being created, restored or deleted; see: holdfast explain volume {name}");
+            return Ok(());
+        }
+        let mut labels = service_labels(self.cluster, member, name, None).await?;
+        labels.insert(RESTORE_LABEL.into(), RESERVED_FOR_MIRROR.into());
+        let wrapped_key = match member.is_encrypted {
+            true => keys::wrap(self.keys, &VolumeKey::generate()).await?.to_string(),
+            false => String::new(),
+        };
+        let replicas = member.replicas.min(show::list_nodes(self.cluster).await?.nodes.len() as u32);
+        let Member { size_bytes, logical_block_bytes, .. } = *member;
+        let request = v1::CreateVolumeRequest {
+            name: name.clone(),
+            size_bytes,
+            logical_block_bytes,
+            replicas,
+            labels,
+            wrapped_key,
+            ..Default::default()
+        };
+        volume::create(self.cluster, request).await.map(drop)
+    }
+}
+
+impl Platform for Standalone<'_> {
+    fn unix_ms(&self) -> u64 {
+        holdfast_backup_cluster::unix_ms()
+    }
+
+    fn random(&self) -> u64 {
+        u64::from_le_bytes(holdfast_encryption_cipher::seal::random())
+    }
+
+    async fn candidates(&self, names: &Names) -> Result<Vec<Candidate>, Failure> {
+        let (Spec { volumes, former_volumes, .. }, mut candidates) = (self.spec(), Vec::new());
+        for name in volumes.iter().chain(&former_volumes) {
+            let volume = calls::volume(self.cluster.client(), name).await.map_err(failed)?;
+            let is_selected = volumes.contains(name);
+            let is_concerned = |volume: &v1::Volume| {
+                is_selected || names.has_traces(&volume.attached_to, volume.snapshots.iter().map(|of| of.name.as_str()))
+            };
+            let candidate = |volume| Candidate { name: name.clone(), volume, claim: None, is_selected };
+            candidates.extend(volume.filter(is_concerned).map(candidate));
+        }
+        Ok(candidates)
+    }
+
+    async fn provide(&self, member: &Member, volume: Option<&v1::Volume>) -> Result<(), Failure> {
+        let provided = match volume {
+            Some(volume) => volume::resize(self.cluster, volume.volume_id.clone(), member.size_bytes).await.map(drop),
+            None => self.create(member).await,
+        };
+        let verb = if volume.is_some() { "grow" } else { "create" };
+        provided.map_err(|error| {
+            Failure::new(Reason::StandbyUnfit, format!("cannot {verb} volume {}: {error:#}", member.name))
+        })
+    }
+
+    async fn users(&self, _: &str, volume: &v1::Volume) -> Result<Vec<String>, Failure> {
+        Ok(volume.holders().into_iter().map(|attachment| attachment.holder).collect())
+    }
+
+    async fn snapshot(&self, volumes: &[v1::Volume], name: &str) -> Result<Vec<v1::Snapshot>, Failure> {
+        let ids = volumes.iter().map(|volume| volume.volume_id.clone()).collect();
+        calls::create_snapshots(self.cluster.client(), ids, name).await.map_err(failed)
+    }
+
+    fn needs_snapshot(&self, _: &str) -> bool {
+        false
+    }
+
+    async fn volume_key(&self, volume: &v1::Volume) -> Result<Vec<u8>, Failure> {
+        let key = keys::unwrap(self.keys, volume).await;
+        let key = key.map_err(|error| Failure::new(Reason::KeyUnavailable, format!("{error:#}")))?;
+        Ok(key.map(|key| key.reveal().to_vec()).unwrap_or_default())
+    }
+
+    async fn get_mirror(&self, request: v1::GetMirrorRequest) -> Result<v1::GetMirrorResponse, Failure> {
+        mirrors::get(self.store()?, request).await.map_err(failure)
+    }
+
+    async fn append_mirror(&self, request: v1::AppendMirrorRequest) -> Result<(), Failure> {
+        // As a mover does when it opens the store.
+        if request.last.is_empty() {
+            self.store()?.check_atomic().await.map_err(|error| failure(error.into()))?;
+        }
+        mirrors::append(self.store()?, request).await.map_err(failure)
+    }
+
+    async fn set_mirror_hints(&self, request: v1::SetMirrorHintsRequest) -> Result<(), Failure> {
+        mirrors::set_hints(self.store()?, request).await.map_err(failure)
+    }
+
+    async fn delete_backup(&self, Stored { line, backup }: Stored) -> Result<(), Failure> {
+        self.store()?.delete(line, backup).await.map(drop).map_err(|error| failure(error.into()))
+    }
+
+    async fn run(
+        &self,
+        _: &str,
+        work: impl Future<Output = Result<Work, Failure>>,
+    ) -> Result<v1::RunJobResponse, Failure> {
+        let (_turn, done) = (self.turns.acquire().await, Arc::<AtomicU64>::default());
+        let transfer =
+            Transfer { client: self.cluster.client().clone(), read_limit: None, done_bytes: Arc::clone(&done) };
+        let (read_bytes, sent_bytes) = match work.await? {
+            Work::Backup(job) => {
+                let size_bytes = job.backup.as_ref().map_or(0, |backup| backup.size_bytes);
+                let copy = progress::show("sending", &done, size_bytes, transfer.back_up(self.store()?, job));
+                copy.await.map(|(_, copied)| (copied.read_bytes, copied.sent_bytes)).map_err(failure)?
+            }
+            Work::Converge(job) => {
+                let store = (!job.backup_id.is_empty()).then(|| self.store()).transpose()?;
+                let peers = self.cluster.home().and_then(|(_, dir)| bootstrap::peers(dir, "mirror"));
+                let peers = peers.map_err(|error| Failure::new(Reason::RestoreFailed, format!("{error:#}")))?;
+                let size_bytes = job.before.as_ref().map_or(0, |before| before.size_bytes);
+                (
+                    progress::show("fetching", &done, size_bytes, transfer.converge(store, peers, job))
+                        .await
+                        .map_err(failure)?,
+                    0,
+                )
+            }
+            Work::Restore(_) | Work::Check(_) => unreachable!("a mirror has no such jobs"),
+        };
+        Ok(v1::RunJobResponse { done: true, read_bytes, sent_bytes, ..Default::default() })
+    }
+
+    async fn knows_job(&self, _: &str) -> Result<bool, Failure> {
+        Ok(false)
+    }
+}
+
+pub fn failure(mover::Failure { reason, message }: mover::Failure) -> Failure {
+    Failure { reason, message }
+}
+
+/// The labels that make a new volume with this name a service of the kind of the member. An S3 store keeps its name, with
+/// the suffix.
+pub async fn service_labels(
+    cluster: &Cluster,
+    member: &Member,
+    name: &str,
+    suffix: Option<&str>,
+) -> Result<HashMap<String, String>> {
+    let Some((service, (pool, _))) = member.service.as_ref().and_then(|label| Some((label, label.split_once('/')?)))
+    else {
+        return Ok(HashMap::new());
+    };
+    let part = part_in(S3_POOL, service);
+    let store = |store: &str| suffix.map_or(store.to_owned(), |suffix| format!("{store}-{suffix}"));
+    let label = part.map_or_else(|| service_label(pool, name), |(name, part)| part_label(S3_POOL, &store(name), part));
+    let all = show::volumes(cluster, false).await?;
+    if let Some(other) = all.iter().find(|other| other.labels.get(&label.0) == Some(&label.1)) {
+        anyhow::bail!("volume {} is that part of an S3 store of the same name; delete that store", other.name);
+    }
+    let mut labels = HashMap::from([label]);
+    if pool == KEYSPACE_POOL || part.is_some_and(|(_, part)| part == 0) {
+        // Not the port of the primary, which may run on the same host.
+        let (seed, taken) =
+            (format!("{}{name}", cluster.home()?.0.cluster), all.iter().filter_map(|other| port_of(&other.labels)));
+        labels.extend(free_port(&seed, &taken.collect()).map(|port| (PORT_LABEL.to_owned(), port.to_string())));
+    }
+    Ok(labels)
+}

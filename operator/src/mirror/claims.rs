@@ -1,0 +1,238 @@
+//! Finds the claims of a mirror, and creates those of a standby. I/O.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_backup_mirror::{Claim, Member, Names};
+use holdfast_backup_site::Candidate;
+use holdfast_crds::names::{CREATED_BY_MIRROR, CSI_DRIVER};
+use holdfast_crds::{MirrorRole, MirrorStanding, Volume, VolumeMirror, quantity};
+use holdfast_types::reason::Reason;
+use holdfast_types::service::{KEYSPACE_POOL, S3_POOL, SHARE_POOL};
+use holdfast_wire_api::calls;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt as _;
+use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
+use kube::core::{Selector, SelectorExt as _};
+use kube::runtime::reflector::ObjectRef;
+use serde_json::{Value, json};
+
+use super::plan;
+use crate::backup::source::{Sources, not_ready};
+use crate::conditions::Obstacle;
+use crate::context::{Context, cached};
+use crate::persistent_volumes::{SELECTED_NODE, some_node};
+use crate::pods;
+
+const CACHE_READY_WITHIN: Duration = Duration::from_secs(2);
+
+pub struct Claims<'a> {
+    pub sources: Sources<'a>,
+    pub mirror: &'a VolumeMirror,
+    pub selector: Selector,
+}
+
+/// Whether a new volume is for a claim that a standby selects. It then gets the data of the mirror before anything uses it.
+/// `claim`: its namespace and its name.
+pub async fn is_awaited(context: &Context, claim: Option<(String, String)>) -> Result<bool, Obstacle> {
+    let Some((namespace, name)) = claim else { return Ok(false) };
+    // The cache stays empty if the definition of the kind was not installed with an update.
+    if let Some(mirrors) = context.mirrors.get() {
+        _ = tokio::time::timeout(CACHE_READY_WITHIN, mirrors.wait_until_ready()).await;
+    }
+    let mut mirrors = cached(&context.mirrors);
+    mirrors.retain(|mirror| {
+        mirror.namespace().as_ref() == Some(&namespace) && mirror.metadata.deletion_timestamp.is_none()
+    });
+    if mirrors.is_empty() {
+        return Ok(false);
+    }
+    let claims = Api::<PersistentVolumeClaim>::namespaced(context.client.clone(), &namespace);
+    let Some(claim) = claims.get_opt(&name).await.map_err(Obstacle::of(Reason::Standby))? else { return Ok(false) };
+    Ok(mirrors.iter().any(|mirror| {
+        let role = mirror.status.as_ref().and_then(|status| status.role);
+        let expects_data = mirror.spec.role == MirrorRole::Standby || mirror.spec.take_over_after.is_some();
+        let is_standby = expects_data && role != Some(MirrorStanding::Primary)
+            || role == Some(MirrorStanding::Standby)
+            || claim.annotations().get(CREATED_BY_MIRROR) == Some(&mirror.name_any());
+        is_standby && plan::selector(mirror).is_ok_and(|selector| selector.matches(claim.labels()))
+    }))
+}
+
+impl Claims<'_> {
+    pub fn api(&self) -> Api<PersistentVolumeClaim> {
+        Api::namespaced(self.sources.context.client.clone(), self.sources.namespace)
+    }
+
+    pub async fn candidates(&self, names: &Names) -> Result<Vec<Candidate>, Obstacle> {
+        let mut candidates = Vec::new();
+        for claim in self.api().list(&ListParams::default()).await.map_err(not_ready)? {
+            let (name, is_selected) = (claim.name_any(), self.selector.matches(claim.labels()));
+            let disk = bound_disk(&claim);
+            // The provisioner names a volume before its claim is bound.
+            let named = disk.clone().unwrap_or_else(|| format!("pvc-{}", claim.uid().unwrap_or_default()));
+            let object = self.volume_object(&named);
+            let status = object.as_ref().and_then(|object| object.status.as_ref());
+            let has_traces = status.is_some_and(|status| {
+                let holder = status.attachment.as_ref().map_or("", |attachment| &attachment.node);
+                names.has_traces(holder, status.snapshots.iter().map(|snapshot| snapshot.name.as_str()))
+            });
+            // Kubernetes keeps a deleted claim for its pods, which go on writing.
+            let is_deleted = claim.metadata.deletion_timestamp.is_some();
+            if !(is_selected || has_traces) || is_deleted && self.pods(&name).await?.is_empty() {
+                continue;
+            }
+            if object.as_ref().is_some_and(|object| object.spec.cluster_ref != self.sources.cluster) {
+                let message = format!("the claim {name} belongs to another StorageCluster than the store");
+                return Err(Obstacle::new(Reason::InvalidMirror, message));
+            }
+            let handle = if object.is_some() || disk.is_none() { Some(named) } else { self.handle(&named).await? };
+            let Some(handle) = handle else { continue };
+            match calls::volume(&self.sources.client, &handle).await.map_err(not_ready)? {
+                Some(volume) => candidates.push(Candidate { name, volume, claim: Some(describe(claim)), is_selected }),
+                None if disk.is_some() => {
+                    return Err(not_ready(format!("the volume {handle} of the claim {name} is lost")));
+                }
+                None => {}
+            }
+        }
+        Ok(candidates)
+    }
+
+    /// Creates or grows the claim of a member. It always fails, with what the claim waits for.
+    pub async fn provide(&self, member: &Member, has_volume: bool) -> Obstacle {
+        let (namespace, name) = (self.sources.namespace, &member.name);
+        let verb = if has_volume { "grown" } else { "created" };
+        let message = format!(
+            "the claim {name} is being {verb}; if it stays, run: kubectl holdfast explain pvc {namespace}/{name}"
+        );
+        self.request(member, has_volume).await.err().unwrap_or(Obstacle::new(Reason::ClaimPending, message))
+    }
+
+    /// The pods that use a claim, and have not ended.
+    pub async fn pods(&self, claim: &str) -> Result<Vec<String>, Obstacle> {
+        let pods = Api::<Pod>::namespaced(self.sources.context.client.clone(), self.sources.namespace);
+        let running = ListParams::default().fields("status.phase!=Succeeded,status.phase!=Failed");
+        let pods = pods.list(&running).await.map_err(not_ready)?.items;
+        Ok(pods::by_claim(&pods).remove(claim).unwrap_or_default())
+    }
+
+    pub fn volume_object(&self, name: &str) -> Option<Arc<Volume>> {
+        self.sources.context.volumes.get()?.get(&ObjectRef::new(name))
+    }
+
+    /// `None`: the PersistentVolume is not of Holdfast.
+    async fn handle(&self, disk: &str) -> Result<Option<String>, Obstacle> {
+        let disk =
+            Api::<PersistentVolume>::all(self.sources.context.client.clone()).get_opt(disk).await.map_err(not_ready)?;
+        Ok(disk
+            .and_then(|disk| disk.spec?.csi)
+            .filter(|source| source.driver == CSI_DRIVER)
+            .map(|source| source.volume_handle))
+    }
+
+    async fn request(&self, member: &Member, has_volume: bool) -> Result<(), Obstacle> {
+        let name = &member.name;
+        let refused = |error: kube::Error| Obstacle::new(Reason::ClaimPending, format!("the claim {name}: {error}"));
+        let patch =
+            async |patch: Value| self.api().patch(name, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop);
+        let resources = json!({ "requests": { "storage": quantity::exact(member.size_bytes) } });
+        if has_volume {
+            return patch(json!({ "spec": { "resources": resources } })).await.map_err(refused);
+        }
+        let node = async || some_node(self.sources.context, name).await.map_err(refused)?;
+        let Some(claim) = self.api().get_opt(name).await.map_err(refused)? else {
+            let mut claim = self.object(member).await?;
+            claim["metadata"]["annotations"] =
+                json!({ CREATED_BY_MIRROR: self.mirror.name_any(), SELECTED_NODE: node().await? });
+            claim["spec"]["resources"] = resources;
+            let claim = serde_json::from_value(claim).expect("it is a claim");
+            return self.api().create(&PostParams::default(), &claim).await.map(drop).map_err(refused);
+        };
+        let is_bound = claim.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some());
+        if claim.metadata.deletion_timestamp.is_some() {
+            return Ok(());
+        }
+        if !self.selector.matches(claim.labels()) || is_bound && self.is_of_other_driver(&claim).await? {
+            let message =
+                format!("the claim {name} exists at this site, and is not selected or is no volume of Holdfast");
+            return Err(Obstacle::new(Reason::NameTaken, message));
+        }
+        if is_bound || claim.annotations().contains_key(SELECTED_NODE) {
+            return Ok(());
+        }
+        patch(json!({ "metadata": { "annotations": { SELECTED_NODE: node().await? } } })).await.map_err(refused)
+    }
+
+    async fn is_of_other_driver(&self, claim: &PersistentVolumeClaim) -> Result<bool, Obstacle> {
+        let disk = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
+        Ok(self.handle(disk.unwrap_or_default()).await?.is_none())
+    }
+
+    /// Without its size and its annotations.
+    async fn object(&self, member: &Member) -> Result<Value, Obstacle> {
+        let name = &member.name;
+        let pool = member.service.as_deref().and_then(|service| service.split('/').next());
+        if let Some(pool @ (KEYSPACE_POOL | S3_POOL)) = pool {
+            let kind = if pool == S3_POOL { "S3Store" } else { "Keyspace" };
+            let message =
+                format!("the claim {name} belongs to a {kind}; create that object at this site, as at the primary");
+            return Err(Obstacle::new(Reason::ClaimPending, message));
+        }
+        // A primary without Kubernetes has no claims. What a user of a raw device has written must never be mounted.
+        let claim = member.claim.clone().unwrap_or_else(|| {
+            let (mode, volume_mode) =
+                if pool == Some(SHARE_POOL) { ("ReadWriteMany", "Filesystem") } else { ("ReadWriteOnce", "Block") };
+            let labels = self.mirror.spec.selector.as_ref().and_then(|selector| selector.match_labels.clone());
+            let (access_modes, labels) = (vec![mode.to_owned()], labels.unwrap_or_default());
+            Claim { storage_class: String::new(), access_modes, volume_mode: volume_mode.to_owned(), labels }
+        });
+        let invalid = |message: String| Obstacle::new(Reason::InvalidMirror, message);
+        if !self.selector.matches(&claim.labels) {
+            return Err(invalid(format!(
+                "spec.selector does not select the claim {name} of the primary; use its selector"
+            )));
+        }
+        let class = self.mirror.spec.storage_class_name.clone().unwrap_or(claim.storage_class);
+        let classes = Api::<StorageClass>::all(self.sources.context.client.clone());
+        let found = if class.is_empty() { None } else { classes.get_opt(&class).await.map_err(not_ready)? };
+        if found.is_none_or(|found| found.provisioner != CSI_DRIVER) {
+            return Err(invalid(format!(
+                "this site has no StorageClass {class:?} of Holdfast; set spec.storageClassName"
+            )));
+        }
+        Ok(json!({
+            "metadata": { "name": name, "labels": claim.labels },
+            "spec": { "accessModes": claim.access_modes, "volumeMode": claim.volume_mode, "storageClassName": class },
+        }))
+    }
+}
+
+/// Anybody can name the PersistentVolume of another namespace in a claim, but Kubernetes does not bind that one.
+pub fn bound_disk(claim: &PersistentVolumeClaim) -> Option<String> {
+    let phase = claim.status.as_ref()?.phase.as_deref();
+    claim.spec.as_ref()?.volume_name.clone().filter(|_| matches!(phase, Some("Bound" | "Lost")))
+}
+
+fn describe(claim: PersistentVolumeClaim) -> Claim {
+    let (labels, spec) = (claim.metadata.labels.unwrap_or_default(), claim.spec.unwrap_or_default());
+    Claim {
+        storage_class: spec.storage_class_name.unwrap_or_default(),
+        access_modes: spec.access_modes.unwrap_or_default(),
+        volume_mode: spec.volume_mode.unwrap_or_else(|| "Filesystem".into()),
+        labels,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_that_only_names_a_persistent_volume_does_not_have_it() {
+        let claim =
+            |phase| serde_json::from_value(json!({ "spec": { "volumeName": "pv" }, "status": { "phase": phase } }));
+        assert_eq!(["Pending", "Bound"].map(|phase| bound_disk(&claim(phase).unwrap())), [None, Some("pv".into())]);
+    }
+}

@@ -1,0 +1,259 @@
+//! From the spec of a VolumeMirror to the intent of its site, and from the report of the site to the status. Pure.
+
+use std::time::Duration;
+
+use holdfast_backup_mirror::{Failure, Intent, Lasting, Report, Role, Standing};
+use holdfast_crds::names::{LABEL_DRILL_OF, condition};
+use holdfast_crds::{KeptData, MirrorRole, MirrorStanding, VolumeMirror, VolumeMirrorStatus};
+use holdfast_types::reason::{Place, Reason};
+use holdfast_types::units::format_age;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::core::{Expression, Selector};
+
+use crate::conditions::{Conditions, Obstacle};
+
+pub const INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
+const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_hours(24);
+/// Longer than the restart of a mover or of the operator, for which a forced takeover must not give up the last point.
+const STORE_AWAY_AFTER: Duration = Duration::from_secs(15);
+/// Longer than a claim takes to be created or grown.
+const POINT_UNREACHABLE_AFTER: Duration = Duration::from_secs(60);
+/// As in the alert.
+const BEHIND_AFTER_INTERVALS: u32 = 3;
+
+pub fn interval(mirror: &VolumeMirror) -> Result<Duration, Obstacle> {
+    let Some(text) = &mirror.spec.interval else { return Ok(INTERVAL_DEFAULT) };
+    let parsed =
+        text.trim().to_lowercase().parse::<SignedDuration>().ok().and_then(|time| Duration::try_from(time).ok());
+    parsed.filter(|interval| INTERVALS.contains(interval)).ok_or_else(|| {
+        Obstacle::new(
+            Reason::InvalidMirror,
+            format!("spec.interval is {text:?}; write 10s to 24h with a unit, such as 5m"),
+        )
+    })
+}
+
+pub fn selector(mirror: &VolumeMirror) -> Result<Selector, Obstacle> {
+    let selector = Selector::try_from(mirror.spec.selector.clone().unwrap_or_default());
+    let mut selector =
+        selector.map_err(|error| Obstacle::new(Reason::InvalidMirror, format!("spec.selector is invalid: {error}")))?;
+    selector.extend([Expression::DoesNotExist(LABEL_DRILL_OF.into())]);
+    Ok(selector)
+}
+
+/// `failing`: why the last reconciles have failed, and for how long.
+pub fn intent(mirror: &VolumeMirror, interval: Duration, failing: Option<(Reason, Duration)>) -> Intent {
+    let has_lasted = |(reason, time): &(Reason, Duration)| match reason {
+        Reason::StoreNotReady | Reason::StoreFailing | Reason::OtherStore | Reason::MoverNotReady => {
+            *time >= STORE_AWAY_AFTER
+        }
+        _ => *time >= POINT_UNREACHABLE_AFTER,
+    };
+    // The store cannot refuse a term that has not begun while it is away.
+    let known_term = mirror.status.as_ref().and_then(|status| status.term);
+    let failing = failing.filter(has_lasted).filter(|_| mirror.spec.take_over_after <= known_term);
+    Intent {
+        role: if mirror.spec.role == MirrorRole::Primary { Role::Primary } else { Role::Standby },
+        take_over_after: mirror.spec.take_over_after.map(i64::unsigned_abs),
+        resync_after: mirror.spec.resync_after.map(i64::unsigned_abs),
+        interval_ms: interval.as_millis() as u64,
+        lasting: failing.map_or(Lasting::None, |(reason, _)| Lasting::Reason(reason)),
+    }
+}
+
+/// Negative if the clock of the primary is ahead.
+pub fn lag(mirror: &VolumeMirror, status: &VolumeMirrorStatus, now: Timestamp) -> Option<SignedDuration> {
+    Some(now.duration_since(status.point_time.as_ref().or(mirror.metadata.creation_timestamp.as_ref())?.0))
+}
+
+/// Fields keep their values if the site has learned nothing about them.
+pub fn learn(status: &mut VolumeMirrorStatus, report: &Report) {
+    if *report == Report::default() {
+        return;
+    }
+    status.role = report.standing.map(|standing| match standing {
+        Standing::Primary => MirrorStanding::Primary,
+        Standing::Standby => MirrorStanding::Standby,
+        Standing::Fenced => MirrorStanding::Fenced,
+    });
+    // Without the store, the site knows only the term of its point.
+    let term = report.term.map(u64::cast_signed);
+    status.term = if report.owner.is_some() { term } else { term.max(status.term) };
+    status.primary.clone_from(&report.owner);
+    let seconds = |unix_ms: u64| Timestamp::from_second((unix_ms / 1000).cast_signed()).ok();
+    status.point_time = report.point.and_then(|point| seconds(point.unix_ms)).map(Time);
+    status.claims.clone_from(&report.members);
+    status.former_claims.clone_from(&report.former_members);
+    let kept = report.kept.iter().map(|kept| KeptData {
+        claim: kept.member.clone(),
+        snapshot: format!("{}@{}", kept.volume_id, kept.snapshot),
+        backup_id: kept.backup.to_string(),
+    });
+    status.kept = kept.collect();
+}
+
+/// `status` has learned from the report.
+pub fn judge(
+    mirror: &VolumeMirror,
+    status: &VolumeMirrorStatus,
+    (report, result): (&Report, Result<(), Failure>),
+    now: Timestamp,
+) -> Conditions {
+    let mut conditions = Conditions::default();
+    let has_role = report.point.is_some_and(|point| match mirror.spec.role {
+        MirrorRole::Primary => status.role == Some(MirrorStanding::Primary) && Some(point.id.term) == report.term,
+        MirrorRole::Standby => status.role == Some(MirrorStanding::Standby),
+    });
+    let is_resolved = result.is_ok() || status.role != Some(MirrorStanding::Fenced);
+    match result {
+        Err(Failure { reason, message }) if !(has_role && reason == Reason::Copying) => {
+            conditions.hindered(Place::Mirror, Obstacle::new(reason, message + &remedy(mirror, status, reason)));
+        }
+        _ if mirror.spec.role == MirrorRole::Primary => conditions.ready(Reason::Mirroring, "points are committed"),
+        _ if status.primary.is_some() => conditions.ready(Reason::Following, "the claims follow those of the primary"),
+        _ => conditions
+            .ready(Reason::Following, "no site is primary; to use the claims, set spec.role to Primary at one"),
+    }
+    // It stays while the store is away, and the volumes are not examined.
+    let had_diverged =
+        mirror.status.as_ref().and_then(|last| condition::holding(&last.conditions, condition::DIVERGED));
+    if !is_resolved && (!report.diverged.is_empty() || had_diverged.is_some()) {
+        let message =
+            format!("this site has writes that the primary lacks{}", remedy(mirror, status, Reason::Diverged));
+        conditions.set(condition::DIVERGED, true, Reason::Diverged, message);
+    }
+    let limit = interval(mirror).unwrap_or(INTERVAL_DEFAULT) * BEHIND_AFTER_INTERVALS;
+    if let Some(ahead) = report.point.and_then(|point| point.skew_ms(now.as_millisecond().unsigned_abs())) {
+        let ahead = format_age(Duration::from_millis(ahead));
+        let message =
+            format!("the last point is {ahead} in the future, so the lag is not known; set the clocks of both sites");
+        conditions.set(condition::DEGRADED, true, Reason::ClockSkew, message);
+    } else if lag(mirror, status, now).is_some_and(|lag| lag.is_positive() && lag.unsigned_abs() > limit) {
+        let message =
+            format!("this site has had no new point for {}; see the other site, and its clock", format_age(limit));
+        conditions.set(condition::DEGRADED, true, Reason::MirrorBehind, message);
+    }
+    conditions
+}
+
+/// Begins with a semicolon, unless the message of the reason has its remedy.
+fn remedy(mirror: &VolumeMirror, status: &VolumeMirrorStatus, reason: Reason) -> String {
+    let term = status.term.unwrap_or_default();
+    let force = format!("set spec.role to Primary and spec.takeOverAfter to {term}");
+    let is_forced = mirror.spec.take_over_after >= Some(term) && mirror.spec.role == MirrorRole::Primary;
+    match reason {
+        Reason::Diverged => format!(
+            "; to follow the primary, set spec.role to Standby and spec.resyncAfter to {term}; to continue with the data of \
+             this site, {force}"
+        ),
+        Reason::OtherPrimary if status.role == Some(MirrorStanding::Fenced) => "; to follow it, set spec.role to Standby".into(),
+        Reason::OtherPrimary => "; set spec.role to Standby at one site, or use another name".into(),
+        Reason::WaitingForRelease => format!("; set spec.role to Standby there, or if that site is lost, {force} here"),
+        Reason::MembersInUse => "; stop these pods".into(),
+        Reason::NameTaken => "; save the data of the claim if it is needed, and delete it".into(),
+        Reason::StandbyUnfit => "; first set spec.storageClassName to a class like that of the primary".into(),
+        Reason::BackupGone | Reason::BackupDamaged if status.role == Some(MirrorStanding::Standby) && !is_forced => {
+            format!("; the next point of the primary repairs that; without a primary, {force}")
+        }
+        Reason::StoreNotReady | Reason::StoreFailing if status.role == Some(MirrorStanding::Primary) => {
+            "; the claims can be used, but nothing is mirrored, and a takeover of either site is not noticed by the other".into()
+        }
+        _ => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_backup_mirror::{Divergence, Held};
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::kind::Kind as _;
+
+    const NOW_S: i64 = 1_000_000;
+
+    fn mirror(spec: Value) -> VolumeMirror {
+        serde_json::from_value(json!({ "metadata": { "name": "db" }, "spec": spec })).unwrap()
+    }
+
+    fn report(standing: Standing, age_s: i64) -> Report {
+        let point = Held { id: "2-01a3185c5000ffffffffffff".parse().unwrap(), unix_ms: (NOW_S - age_s) as u64 * 1000 };
+        Report {
+            standing: Some(standing),
+            term: Some(2),
+            owner: Some("a".into()),
+            point: Some(point),
+            ..Report::default()
+        }
+    }
+
+    /// Also stores the status in the object.
+    fn reconcile(mirror: &mut VolumeMirror, report: &Report, reason: Option<Reason>) -> Vec<String> {
+        let (mut status, now) = (mirror.last_status(), Timestamp::from_second(NOW_S).unwrap());
+        learn(&mut status, report);
+        let result = reason.map_or(Ok(()), |reason| Err(Failure::new(reason, "cause")));
+        let conditions = judge(mirror, &status, (report, result), now);
+        let status = mirror.status.insert(mirror.complete_status(status, &conditions, now));
+        status
+            .conditions
+            .iter()
+            .filter(|of| of.status == "True")
+            .map(|of| format!("{}={}", of.type_, of.reason))
+            .collect()
+    }
+
+    #[test]
+    fn an_interval_is_understood_in_ordinary_spellings_and_refused_by_name() {
+        let parse = |text: &str| interval(&mirror(json!({ "store": "s", "role": "Primary", "interval": text })));
+        for text in ["90s", " 1m30s", "1M 30S", "90 seconds", "1.5m"] {
+            assert_eq!(parse(text), Ok(Duration::from_secs(90)), "{text}");
+        }
+        for text in ["90", "9s", "25h", "-5m", "soon"] {
+            assert!(parse(text).unwrap_err().message.contains("spec.interval"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_forced_takeover_gives_up_the_last_point_only_after_a_while_and_in_a_term_that_has_begun() {
+        let lasting = |term, reason, seconds| {
+            let mut forced = mirror(json!({ "store": "s", "role": "Primary", "takeOverAfter": term }));
+            forced.status.get_or_insert_default().term = Some(2);
+            intent(&forced, INTERVAL_DEFAULT, Some((reason, Duration::from_secs(seconds)))).lasting != Lasting::None
+        };
+        assert!(lasting(2, Reason::StoreNotReady, 15) && lasting(2, Reason::ClaimPending, 60));
+        assert!(!lasting(2, Reason::StoreNotReady, 14) && !lasting(2, Reason::ClaimPending, 59));
+        assert!(!lasting(3, Reason::StoreNotReady, 600));
+    }
+
+    #[test]
+    fn a_standby_stays_ready_while_it_copies_and_reports_a_lag_or_a_wrong_clock() {
+        let mut standby = mirror(json!({ "store": "s", "role": "Standby" }));
+        let mut at = |age_s| reconcile(&mut standby, &report(Standing::Standby, age_s), Some(Reason::Copying));
+        assert_eq!(at(900), ["Ready=Following"]);
+        assert_eq!(at(901), ["Ready=Following", "Degraded=MirrorBehind"]);
+        assert_eq!(at(-3 * 86_400), ["Ready=Following", "Degraded=ClockSkew"]);
+        standby.spec.role = MirrorRole::Primary;
+        assert_eq!(
+            reconcile(&mut standby, &report(Standing::Standby, 0), Some(Reason::Copying)),
+            ["Reconciling=Copying"]
+        );
+    }
+
+    #[test]
+    fn a_site_stays_diverged_while_the_store_is_away_and_until_it_follows() {
+        let mut former = mirror(json!({ "store": "s", "role": "Primary" }));
+        let fenced = report(Standing::Fenced, 0);
+        let diverged = Report { diverged: vec![Divergence { member: "data".into(), bytes: 1 }], ..fenced.clone() };
+        assert_eq!(
+            reconcile(&mut former, &diverged, Some(Reason::Diverged)),
+            ["Stalled=Diverged", "Diverged=Diverged"]
+        );
+        assert!(former.last_status().conditions[0].message.contains("spec.resyncAfter to 2"));
+        let away = Report { owner: None, term: Some(1), ..fenced };
+        assert!(reconcile(&mut former, &away, Some(Reason::StoreNotReady)).contains(&"Diverged=Diverged".into()));
+        assert_eq!(former.last_status().term, Some(2));
+        former.spec.role = MirrorRole::Standby;
+        assert_eq!(reconcile(&mut former, &report(Standing::Standby, 0), None), ["Ready=Following"]);
+    }
+}

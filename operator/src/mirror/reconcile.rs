@@ -1,0 +1,185 @@
+//! The controller of VolumeMirrors, and one reconcile.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use holdfast_backup_mirror::{Failure, Report};
+use holdfast_backup_site::ClusterSite;
+use holdfast_crds::names::{MIRROR_FINALIZER, condition};
+use holdfast_crds::{MirrorStanding, VolumeMirror, VolumeMirrorStatus, quantity};
+use holdfast_types::reason::{Place, Reason};
+use kube::core::Selector;
+use kube::runtime::controller::{Action, Config, Controller};
+use kube::runtime::watcher;
+use kube::{Api, Resource as _, ResourceExt as _};
+use tokio::time::Instant;
+
+use super::claims::Claims;
+use super::platform::Kubernetes;
+use super::{drill, plan};
+use crate::backup::source::{Sources, not_ready};
+use crate::backup_store::access;
+use crate::cluster::observe;
+use crate::conditions::{Conditions, Obstacle};
+use crate::context::{Context, MirrorMemory, cached};
+use crate::kind::Kind as _;
+use crate::metrics::Metrics;
+use crate::reconciler::{self, Outcome, RETRY_INTERVAL, Reconciler, Shutdown};
+
+/// A reconcile waits up to two seconds for its jobs.
+const CONCURRENT_RECONCILES_MAX: u16 = 32;
+/// While a job runs, or a person waits for a change of the role.
+const REQUEUE_WHILE_CHANGING: Duration = Duration::from_secs(1);
+
+type Site<'a> = ClusterSite<Kubernetes<'a>>;
+
+pub struct MirrorReconciler;
+
+impl Reconciler for MirrorReconciler {
+    type Object = VolumeMirror;
+    type Error = kube::Error;
+
+    const FINALIZER: Option<&'static str> = Some(MIRROR_FINALIZER);
+    /// An outdated role must not undo what the last reconcile has done.
+    const BYPASSES_CACHE: bool = true;
+    const IGNORES_NUMBERS_IN_MESSAGES: bool = true;
+
+    fn error_counter(metrics: &Metrics) -> &AtomicU64 {
+        &metrics.backup_errors
+    }
+
+    async fn apply(&self, context: &Arc<Context>, mirror: &VolumeMirror) -> Result<Outcome<VolumeMirror>, kube::Error> {
+        let (mut status, mut drill_obstacle) = (mirror.last_status(), None);
+        let advanced = async {
+            let interval = plan::interval(mirror)?;
+            let mut site = site(context, mirror, plan::selector(mirror)?).await?;
+            drill_obstacle = tend_drill(&site, &mut status).await.err();
+            let unready = status.drill.iter().filter(|drill| !drill.ready).flat_map(|drill| &drill.claims);
+            site.platform.needed_snapshots = unready.map(|claim| claim.snapshot.clone()).collect();
+            let failing = memory(context, mirror).failing;
+            let intent = plan::intent(mirror, interval, failing.map(|(reason, since)| (reason, since.elapsed())));
+            let advanced = holdfast_backup_mirror::advance(&site, intent).await;
+            let reason = advanced.1.as_ref().err().map(|failure| failure.reason);
+            let failing = failing.filter(|(former, _)| Some(*former) == reason).or(reason.zip(Some(Instant::now())));
+            let memory = MirrorMemory { record_number: site.record_number(), failing };
+            context.shared().mirrors.insert(mirror.uid().unwrap_or_default(), memory);
+            let (sent_bytes, _) = site.moved_bytes();
+            if sent_bytes > 0 && advanced.1.is_ok() {
+                status.point_size = Some(quantity::exact(sent_bytes));
+            }
+            Ok(advanced)
+        };
+        let (report, result) =
+            advanced.await.unwrap_or_else(|obstacle: Obstacle| (Report::default(), Err(obstacle.into())));
+        plan::learn(&mut status, &report);
+        let (now, delay) = (context.now(), delay(mirror, &status, &report, &result, context));
+        let mut conditions = plan::judge(mirror, &status, (&report, result), now);
+        if let Some(obstacle) = drill_obstacle.filter(|_| !conditions.holds(condition::DEGRADED)) {
+            conditions.set(condition::DEGRADED, true, Reason::DrillFailed, obstacle.message);
+        }
+        Ok(Outcome::WriteStatus(mirror.complete_status(status, &conditions, now), Action::requeue(delay)))
+    }
+
+    async fn clean_up(
+        &self,
+        context: &Arc<Context>,
+        mirror: &VolumeMirror,
+    ) -> Result<Outcome<VolumeMirror>, kube::Error> {
+        let dissolved = async {
+            // No volume is left without a StorageCluster.
+            if let Some(clusters) = context.clusters.get()
+                && clusters.wait_until_ready().await.is_ok()
+                && clusters.is_empty()
+            {
+                return Ok(());
+            }
+            let selector = plan::selector(mirror).unwrap_or_default();
+            let site = site(context, mirror, selector).await?;
+            drill::end_others(&site.platform.claims, None).await.map_err(not_ready)?;
+            for claim in holdfast_backup_mirror::dissolve(&site).await? {
+                let message = format!("the claim {claim} never got all its data, so no pod can use it; delete it");
+                context.warn(&mirror.object_ref(&()), Reason::NoPoint, "Delete", &message).await;
+            }
+            Ok(())
+        };
+        let Err(Failure { reason, message }) = dissolved.await else {
+            context.shared().mirrors.remove(&mirror.uid().unwrap_or_default());
+            return Ok(Outcome::Release);
+        };
+        let mut conditions = Conditions::default();
+        conditions.hindered(Place::Mirror, Obstacle::new(reason, format!("its volumes are being released: {message}")));
+        let status = mirror.complete_status(mirror.last_status(), &conditions, context.now());
+        Ok(Outcome::WriteStatus(status, Action::requeue(RETRY_INTERVAL)))
+    }
+}
+
+/// Reconciles a VolumeMirror when it changes, and every few seconds, because the store reports no changes.
+pub fn controller(context: &Arc<Context>, shutdown: Shutdown) -> impl Future<Output = ()> + use<> {
+    let controller = Controller::new(Api::<VolumeMirror>::all(context.client.clone()), watcher::Config::default())
+        .with_config(Config::default().concurrency(CONCURRENT_RECONCILES_MAX));
+    context.mirrors.get_or_init(|| controller.store());
+    reconciler::run(MirrorReconciler, controller, Arc::clone(context), shutdown)
+}
+
+fn memory(context: &Context, mirror: &VolumeMirror) -> MirrorMemory {
+    context.shared().mirrors.get(&mirror.uid().unwrap_or_default()).copied().unwrap_or_default()
+}
+
+async fn site<'a>(context: &'a Context, mirror: &'a VolumeMirror, selector: Selector) -> Result<Site<'a>, Obstacle> {
+    // With an empty cache, a member that is no longer selected would not be found.
+    if let Some((volumes, stores)) = context.volumes.get().zip(context.stores.get()) {
+        _ = futures::join!(volumes.wait_until_ready(), stores.wait_until_ready());
+    }
+    let cluster = match context.store(&mirror.spec.store) {
+        Some(store) => access::cluster_of(context, &store),
+        None => observe::chosen(context, &cached(&context.clusters)),
+    };
+    let found = cluster.and_then(|cluster| {
+        let id = context.cluster(&cluster)?.status.as_ref()?.cluster_id.clone()?;
+        Some((context.running(&cluster).filter(|running| !running.paused)?.client, cluster, id))
+    });
+    let (client, cluster, cluster_id) =
+        found.ok_or_else(|| not_ready("the StorageCluster is not ready, or is paused"))?;
+    let namespace = mirror.metadata.namespace.as_deref().unwrap_or_default();
+    let claims = Claims { sources: Sources { context, namespace, cluster, client: client.clone() }, mirror, selector };
+    let number = memory(context, mirror).record_number;
+    let (platform, name) =
+        (Kubernetes { claims, needed_snapshots: Vec::new() }, format!("{namespace}/{}", mirror.name_any()));
+    Ok(ClusterSite::new(platform, client, cluster_id, name, number))
+}
+
+async fn tend_drill(site: &Site<'_>, status: &mut VolumeMirrorStatus) -> Result<(), Obstacle> {
+    let claims = &site.platform.claims;
+    let requested = claims.mirror.spec.drill.as_deref();
+    if status.drill.as_ref().map(|drill| drill.name.as_str()) != requested {
+        drill::end_others(claims, requested).await.map_err(Obstacle::of(Reason::DrillFailed))?;
+        status.drill = None;
+        if let Some(name) = requested {
+            let held = holdfast_backup_mirror::held_snapshots(site).await.map_err(Obstacle::of(Reason::DrillFailed))?;
+            status.drill = Some(drill::begin(name, held));
+        }
+    } else if let Some(drill) = status.drill.as_mut().filter(|drill| !drill.ready) {
+        drill.ready = drill::create(claims, drill).await?;
+    }
+    Ok(())
+}
+
+fn delay(
+    mirror: &VolumeMirror,
+    status: &VolumeMirrorStatus,
+    report: &Report,
+    result: &Result<(), Failure>,
+    context: &Context,
+) -> Duration {
+    use Reason::{ClaimPending, Copying, MembersInUse, WaitingForRelease};
+    let is_changing =
+        |failure: &Failure| matches!(failure.reason, Copying | ClaimPending | MembersInUse | WaitingForRelease);
+    if result.as_ref().is_err_and(is_changing) || status.drill.as_ref().is_some_and(|drill| !drill.ready) {
+        return REQUEUE_WHILE_CHANGING;
+    }
+    let committed = report.point.filter(|_| result.is_ok() && status.role == Some(MirrorStanding::Primary));
+    let age = committed.map(|point| Duration::from_millis(point.age_ms(context.now().as_millisecond().unsigned_abs())));
+    let until_due = plan::interval(mirror).ok().zip(age).map(|(interval, age)| interval.saturating_sub(age));
+    until_due.unwrap_or(RETRY_INTERVAL).min(RETRY_INTERVAL)
+}

@@ -19,7 +19,10 @@ pub async fn collect(environment: &Environment<'_>, name: &str) -> Result<PathBu
     let questions: [(&str, &[&str]); 10] = [
         ("buckets.yaml", &["get", "s3stores,bucketclaims", "-A", "-o", "yaml"]),
         ("keyspaces.yaml", &["get", "keyspaces", "-A", "-o", "yaml"]),
-        ("backups.yaml", &["get", "backupstores,volumebackups,volumebackupschedules", "-A", "-o", "yaml"]),
+        (
+            "backups.yaml",
+            &["get", "backupstores,volumebackups,volumebackupschedules,volumemirrors", "-A", "-o", "yaml"],
+        ),
         (
             "objects.txt",
             &["get", "stc,volumes,storagenodes,storagedisks,pods,pvc,pv,volumeattachments,nodes", "-A", "-o", "wide"],

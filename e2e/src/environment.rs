@@ -198,6 +198,7 @@ impl<'a> Environment<'a> {
             "backupstores.holdfast.dev",
             "volumebackups.holdfast.dev",
             "volumebackupschedules.holdfast.dev",
+            "volumemirrors.holdfast.dev",
             "volumesnapshots.snapshot.storage.k8s.io",
             "volumesnapshotcontents.snapshot.storage.k8s.io",
             "volumesnapshotclasses.snapshot.storage.k8s.io",

@@ -5,6 +5,7 @@
 
 mod disaster;
 mod encryption;
+pub mod mirrors;
 mod objects;
 mod outages;
 mod restores;

@@ -59,6 +59,7 @@ pub async fn run(run: &Run) -> Result<()> {
                 Lane::Shares => shares::run(&cases).await,
                 Lane::Keyspaces => keyspaces::run(&cases).await,
                 Lane::Buckets => buckets::run(&cases).await,
+                Lane::Mirrors => backup::mirrors::run(&cases).await,
                 Lane::Console => console::run(&cases).await,
                 Lane::Faults => faults::run(&cases).await,
                 Lane::Node => node::run(&cases).await,

@@ -15,7 +15,7 @@ use crate::tasks::{alerts, chart, console, e2e, packages, s3_clients, test, tool
 use crate::workspace::Workspace;
 
 /// The lanes that every change must pass.
-const LANES: [&str; 6] = ["smoke", "kills", "shares", "keyspaces", "buckets", "console"];
+const LANES: [&str; 7] = ["smoke", "kills", "shares", "keyspaces", "buckets", "mirrors", "console"];
 /// The lanes of `--long`. The others take longer still, and run with `cargo xtask e2e`.
 const LONG_LANES: [&str; 1] = ["sanity"];
 /// The arguments of the simulator. A seed takes about a second on two processors.

@@ -16,7 +16,8 @@ pub const SERVERS: &str = "e2e-servers";
 pub async fn apply(objects: &[Value]) -> Result<()> {
     let mut file = tempfile::NamedTempFile::new()?;
     write!(file, "{}", json!({"apiVersion": "v1", "kind": "List", "items": objects}))?;
-    kubectl(&["apply", "--filename", &file.path().to_string_lossy()]).await.map(drop)
+    // To validate, kubectl downloads the whole schema, which times out on a busy host.
+    kubectl(&["apply", "--validate=false", "--filename", &file.path().to_string_lossy()]).await.map(drop)
 }
 
 pub async fn new_key(environment: &Environment<'_>) -> Result<String> {

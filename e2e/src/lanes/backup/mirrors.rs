@@ -1,0 +1,194 @@
+//! The lane `mirrors`. One site is this Kubernetes cluster, and the other a cluster of `dev up` in a pod, which shares the
+//! directory of the store with the mover. Each is primary once and standby once.
+
+use anyhow::{Context, Result, ensure};
+use holdfast_crds::Keyspace;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::PostParams;
+use serde_json::{Value, json};
+
+use super::objects::{apply, new_key, secret};
+use super::world::{World, run_plugin};
+use crate::command::{kubectl, on_node, run as command};
+use crate::environment::{Environment, STEP_TIMEOUT};
+use crate::lanes::secret_client::SecretClient;
+use crate::lanes::{Cases, services};
+use crate::objects::{self, Mode, SYSTEM};
+use crate::wait::{Seen, until};
+
+/// The name of the BackupStore, of its claim, its Secret and its PersistentVolume, and of the pod of the second site.
+const STORE: &str = "second-site";
+const DIRECTORY: &str = "/var/lib/e2e-mirrors";
+const MIRROR: &str = "volumemirror/db";
+const KEYSPACE: &str = "config";
+
+pub async fn run(cases: &Cases<'_>) {
+    let world = &World::new(cases.environment.clone(), STORE);
+    if cases.case("mirrors begin", async || begin(world).await).await
+        && cases.case("mirrors are taken over by force", async || lose(world).await).await
+        && cases.case("mirrors create their claims, and are handed back", async || hand_back(world).await).await
+    {
+        cases.case("mirrors end", async || end(world).await).await;
+    }
+}
+
+async fn begin(world: &World<'_>) -> Result<()> {
+    let environment = &world.environment;
+    let data = async {
+        environment.create_claim("data", Mode::Ext4, "64Mi").await?;
+        start_pod(environment, "data").await?;
+        in_pod(environment, "data", "echo mirrored > /volume/file").await
+    };
+    let keyspace = async {
+        create_keyspace(environment).await?;
+        client(environment).start("config-etcd").await?;
+        client(environment).succeeds(&["put", "colour", "blue"]).await
+    };
+    tokio::try_join!(start_second_site(environment), data, keyspace)?;
+    world.wait_for_reason(&format!("backupstore/{STORE}"), "Ready", "StoreOpen").await?;
+    set(world, json!({ "role": "Primary" }), "Mirroring").await?;
+    let standby = at_second_site(world, &["create", "--standby"]).await?;
+    ensure!(standby["volumes"] == json!(["config-etcd", "data"]), "the standby has other members: {standby}");
+    Ok(())
+}
+
+async fn lose(world: &World<'_>) -> Result<()> {
+    let environment = &world.environment;
+    set(world, json!({ "role": "Standby" }), "MembersInUse").await?;
+    set(world, json!({ "role": "Primary" }), "Mirroring").await?;
+    in_pod(environment, "data", "echo diverged > /volume/file && sync /volume/file").await?;
+    at_second_site(world, &["promote", "--take-over-after", "1"]).await?;
+    world.wait_for_reason(MIRROR, "Diverged", "Diverged").await?;
+    let late = in_pod(environment, "data", "echo late > /volume/late && sync /volume/late").await;
+    ensure!(late.is_err(), "the pod of the former primary is not fenced");
+    let explained = run_plugin(&["explain", "mirror", &format!("{}/db", environment.namespace)]).await?;
+    print!("{explained}{}", kubectl(&["get", "volumemirrors", "--namespace", environment.namespace]).await?);
+    ensure!(explained.contains("spec.resyncAfter to 2") && explained.contains("kept of data"), "{explained}");
+    set(world, json!({ "role": "Standby", "resyncAfter": 2 }), "Following").await
+}
+
+/// The claims are deleted with what had diverged, so the data can only come from the second site.
+async fn hand_back(world: &World<'_>) -> Result<()> {
+    let environment = &world.environment;
+    for snapshot in world.field(MIRROR, ".status.kept[*].snapshot").await?.split_whitespace() {
+        let (volume, name) = snapshot.split_once('@').context("VOLUME@SNAPSHOT")?;
+        environment.holdfast(&["snapshot", "delete", volume, name]).await?;
+    }
+    world.delete(&["pod/data", "pod/config", "pvc/data", "keyspace/config"]).await?;
+    world.wait_for_reason(MIRROR, "Ready", "ClaimPending").await?;
+    let waiting = json!({ "apiVersion": "holdfast.dev/v1alpha1", "kind": "Keyspace", "spec": keyspace_spec(),
+        "metadata": { "name": KEYSPACE, "namespace": environment.namespace } });
+    apply(&[waiting]).await?;
+    set(world, json!({ "role": "Standby", "drill": "try" }), "Following").await?;
+    world.wait_for_field(MIRROR, ".status.drill.ready", "true").await?;
+    // The number is that of an old manifest.
+    set(world, json!({ "role": "Primary", "takeOverAfter": 1, "drill": "try" }), "WaitingForRelease").await?;
+    let drill = async {
+        start_pod(environment, "data-try").await?;
+        has_mirrored_file(environment, "data-try").await
+    };
+    let promotion = async {
+        at_second_site(world, &["demote"]).await?;
+        world.wait_for_reason(MIRROR, "Ready", "Mirroring").await?;
+        start_pod(environment, "data").await?;
+        client(environment).start("config-etcd").await?;
+        ensure!(client(environment).succeeds(&["get", "colour"]).await? == "blue", "the keyspace has another value");
+        has_mirrored_file(environment, "data").await
+    };
+    tokio::try_join!(drill, promotion).map(drop)
+}
+
+async fn end(world: &World<'_>) -> Result<()> {
+    let environment = &world.environment;
+    world.delete(&["pod/data", "pod/data-try", "pod/config", MIRROR, "pvc/data", "keyspace/config"]).await?;
+    let objects = ["pod", "backupstore", "pvc", "pv", "secret"].map(|kind| format!("{kind}/{STORE}"));
+    let objects = objects.each_ref().map(String::as_str);
+    command("kubectl", &[&["delete", "--namespace", SYSTEM], &objects[..]].concat(), STEP_TIMEOUT).await?;
+    environment.on_workers(&format!("rm -rf {DIRECTORY}")).await?;
+    environment.no_volume_is_left().await
+}
+
+async fn start_second_site(environment: &Environment<'_>) -> Result<()> {
+    let node = environment.workers().await?.pop().context("no worker")?;
+    on_node(&node, &format!("rm -rf {DIRECTORY} && install -d -o 65534 -g 65534 {DIRECTORY}")).await?;
+    let object = |kind: &str, spec: Value| json!({ "apiVersion": "v1", "kind": kind, "metadata": { "name": STORE, "namespace": SYSTEM }, "spec": spec });
+    let on_node =
+        json!({ "matchExpressions": [{ "key": "kubernetes.io/hostname", "operator": "In", "values": [node] }] });
+    let (modes, size) = (json!(["ReadWriteOnce"]), json!({ "storage": "1Gi" }));
+    let disk = json!({ "capacity": size, "accessModes": modes, "hostPath": { "path": DIRECTORY },
+        "nodeAffinity": { "required": { "nodeSelectorTerms": [on_node] } } });
+    let claim =
+        json!({ "accessModes": modes, "resources": { "requests": size }, "storageClassName": "", "volumeName": STORE });
+    let variables = [("CLUSTER", "/site/cluster"), ("BACKUP_STORE", "/site/store"), ("BACKUP_KEY_FILE", "/key/key")];
+    let container = json!({
+        "name": "site", "image": environment.run.tests_image, "imagePullPolicy": "IfNotPresent",
+        "command": ["holdfast", "dev", "up", "--dir", "/site/cluster", "--nodes", "1", "--disk-size", "2GiB", "--sparse"],
+        "env": variables.map(|(name, value)| json!({ "name": format!("HOLDFAST_{name}"), "value": value })),
+        "securityContext": { "runAsUser": 65534, "runAsGroup": 65534 },
+        "volumeMounts": [{ "name": "site", "mountPath": "/site" }, { "name": "key", "mountPath": "/key" }],
+    });
+    let volumes = json!([
+        { "name": "site", "persistentVolumeClaim": { "claimName": STORE } },
+        { "name": "key", "secret": { "secretName": STORE } },
+    ]);
+    let store = json!({ "apiVersion": "holdfast.dev/v1alpha1", "kind": "BackupStore", "metadata": { "name": STORE },
+        "spec": { "claim": { "name": STORE, "prefix": "store" }, "keySecret": STORE } });
+    apply(&[
+        secret(STORE, &json!({ "key": new_key(environment).await? })),
+        object("PersistentVolume", disk),
+        object("PersistentVolumeClaim", claim),
+        object("Pod", json!({ "terminationGracePeriodSeconds": 1, "containers": [container], "volumes": volumes })),
+        store,
+    ])
+    .await?;
+    let ready = ["wait", "--namespace", SYSTEM, "--for=condition=Ready", &format!("pod/{STORE}"), "--timeout=300s"];
+    command("kubectl", &ready, STEP_TIMEOUT).await.map(drop)
+}
+
+/// Runs `holdfast mirror`. The first word is the verb.
+async fn at_second_site(world: &World<'_>, words: &[&str]) -> Result<Value> {
+    let name = format!("{}/db", world.environment.namespace);
+    let exec = ["exec", "--namespace", SYSTEM, STORE, "--", "holdfast", "mirror", words[0], &name, "--json"];
+    Ok(serde_json::from_str(&command("kubectl", &[&exec, &words[1..]].concat(), STEP_TIMEOUT).await?)?)
+}
+
+/// Replaces the spec of the mirror, and waits until `Ready` has this reason.
+async fn set(world: &World<'_>, mut spec: Value, reason: &str) -> Result<()> {
+    spec["store"] = json!(STORE);
+    services::apply(&world.environment.work::<holdfast_crds::VolumeMirror>(), "db", &spec, reason).await.map(drop)
+}
+
+fn keyspace_spec() -> Value {
+    json!({ "size": "16Mi", "deletionPolicy": "Delete" })
+}
+
+async fn create_keyspace(environment: &Environment<'_>) -> Result<Value> {
+    services::apply(&environment.work::<Keyspace>(), KEYSPACE, &keyspace_spec(), "Serving").await
+}
+
+fn client<'a>(environment: &'a Environment<'a>) -> SecretClient<'a> {
+    SecretClient { environment, pod: KEYSPACE, verb: "etcd" }
+}
+
+/// The pod is named like its claim.
+async fn start_pod(environment: &Environment<'_>, claim: &str) -> Result<()> {
+    let mut pod = serde_json::to_value(objects::idle(claim, &environment.run.tests_image)?)?;
+    pod["spec"]["securityContext"] = json!({ "runAsUser": 0 });
+    let pods = environment.work::<Pod>();
+    pods.create(&PostParams::default(), &serde_json::from_value(pod)?).await?;
+    let runs = async || {
+        let phase = pods.get(claim).await?.status.and_then(|status| status.phase).unwrap_or_default();
+        Ok(if phase == "Running" { Seen::Done(()) } else { Seen::Not(phase) })
+    };
+    until(&format!("the pod {claim} runs"), STEP_TIMEOUT, runs).await
+}
+
+async fn in_pod(environment: &Environment<'_>, pod: &str, script: &str) -> Result<String> {
+    kubectl(&["exec", "--namespace", environment.namespace, pod, "--", "sh", "-c", script]).await
+}
+
+async fn has_mirrored_file(environment: &Environment<'_>, pod: &str) -> Result<()> {
+    let content = in_pod(environment, pod, "cat /volume/file").await?;
+    ensure!(content.trim() == "mirrored", "the file of the claim {pod} has {content:?}");
+    Ok(())
+}

@@ -46,7 +46,7 @@ impl Ceph {
         Ok(ceph)
     }
 
-    fn configuration(&self) -> PathBuf {
+    pub fn configuration(&self) -> PathBuf {
         self.dir.join("ceph.conf")
     }
 
@@ -81,7 +81,7 @@ rbd cache = false
         )
     }
 
-    fn run(&self, program: &str, arguments: &[&str]) -> Result<String> {
+    pub fn run(&self, program: &str, arguments: &[&str]) -> Result<String> {
         output(Command::new(program).args(arguments).env("CEPH_CONF", self.configuration()))
     }
 

@@ -89,6 +89,13 @@ pub fn rate(target: &dyn Target, dir: &Path, size_mib: u64, options: &str) -> Re
     ["read", "write"].into_iter().map(|way| report[way]["iops"].as_f64().context("fio's report has no rate")).sum()
 }
 
+/// As [`rate`], and returns the 99th percentile of the latency of the writes, in microseconds.
+pub fn p99_of_writes(target: &dyn Target, dir: &Path, size_mib: u64, options: &str) -> Result<f64> {
+    let report = fio(target, dir, size_mib, 1, &options.split(' ').map(str::to_owned).collect::<Vec<_>>())?;
+    Ok(report["write"]["clat_ns"]["percentile"]["99.000000"].as_f64().context("fio's report has no latencies")?
+        / 1000.0)
+}
+
 /// Runs one job and returns its report.
 fn fio(target: &dyn Target, dir: &Path, size_mib: u64, depth: u32, arguments: &[String]) -> Result<Value> {
     let output = dir.join("fio.json");

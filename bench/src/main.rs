@@ -17,6 +17,7 @@ mod garage;
 mod gluster;
 mod jobs;
 mod keyspaces;
+mod mirrors;
 mod pgbench;
 mod processes;
 mod report;
@@ -105,6 +106,9 @@ struct Arguments {
     /// Instead measure an S3 store beside three nodes of Garage and a volume; needs the program garage
     #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
     buckets: bool,
+    /// Instead measure a mirror between two clusters; with --peer ceph beside rbd-mirror, from the package of that name
+    #[arg(long, group = "mode", conflicts_with = "json")]
+    mirrors: bool,
     /// Instead count the allocations, copies and system calls of an operation; needs root, perf and rustc
     #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
     counts: bool,
@@ -138,6 +142,13 @@ fn main() -> Result<()> {
     fio::require(&["fio"])?;
     if arguments.counts {
         return counts::run(&options, arguments.size_mib);
+    }
+    if arguments.mirrors {
+        return mirrors::run(
+            &options,
+            arguments.size_mib,
+            arguments.peer.iter().any(|peer| matches!(peer, Peer::Ceph)),
+        );
     }
     if arguments.slow_leader {
         return slow_leader::run(&options, arguments.size_mib);

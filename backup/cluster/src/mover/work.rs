@@ -14,7 +14,7 @@ use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::run_job_request::Work;
 use holdfast_wire_transport::TlsConfigs;
 use holdfast_wire_transport::pki::Identity;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
 use super::check::Checks;
 use super::config::Config;
@@ -26,7 +26,8 @@ use crate::process::unix_ms;
 
 /// Backups at the same time, and restores besides them: a restore does not wait for a long backup.
 const JOBS_MAX: usize = 2;
-/// More, so that the first copies of a few large members do not stop all other mirrors.
+/// Members of mirrors whose changes are copied at the same time. Whole members take hours, and have turns of their own, so that
+/// no point and no takeover waits for them.
 const MIRROR_JOBS_MAX: usize = 4;
 
 pub struct Worker {
@@ -38,6 +39,7 @@ pub struct Worker {
     /// Restore tests, for which no restore waits.
     tests: Semaphore,
     mirrors: Semaphore,
+    whole_members: Semaphore,
     rollbacks: Semaphore,
     pub checks: Checks,
 }
@@ -55,6 +57,7 @@ impl Worker {
             restores: Semaphore::new(JOBS_MAX),
             tests: Semaphore::new(1),
             mirrors: Semaphore::new(MIRROR_JOBS_MAX),
+            whole_members: Semaphore::new(MIRROR_JOBS_MAX),
             rollbacks: Semaphore::new(JOBS_MAX),
             checks: Checks::default(),
         }
@@ -116,17 +119,7 @@ impl Worker {
         is_running: impl Fn(BackupId) -> bool + Sync,
     ) -> Result<v1::RunJobResponse, Failure> {
         let work = request.work.ok_or_else(|| Failure::invalid("the job has no work"))?;
-        let _turn = match &work {
-            // A forced promotion must not wait for jobs that wait for the store.
-            Work::Converge(job) if job.backup_id.is_empty() => self.rollbacks.acquire().await.ok(),
-            Work::Backup(v1::BackupJob { mirror: Some(_), .. }) | Work::Converge(_) => {
-                self.mirrors.acquire().await.ok()
-            }
-            Work::Backup(_) => self.backups.acquire().await.ok(),
-            Work::Restore(job) if job.read_back || job.target.is_none() => self.tests.acquire().await.ok(),
-            Work::Restore(_) => self.restores.acquire().await.ok(),
-            Work::Check(_) => None,
-        };
+        let _turn = self.wait_for_turn(&work).await;
         if let Work::Converge(job) = &work
             && job.backup_id.is_empty()
         {
@@ -139,6 +132,21 @@ impl Worker {
             Work::Restore(job) => self.restore(&store, &job, done_bytes).await,
             Work::Check(job) => self.checks.run(&store, job, self.config.options.read_only, is_running).await,
         }
+    }
+
+    async fn wait_for_turn(&self, work: &Work) -> Option<SemaphorePermit<'_>> {
+        let of_mirror = |has_base| if has_base { &self.mirrors } else { &self.whole_members };
+        let turns = match work {
+            // A forced promotion must not wait for jobs that wait for the store.
+            Work::Converge(job) if job.backup_id.is_empty() => &self.rollbacks,
+            Work::Converge(job) => of_mirror(job.base.is_some()),
+            Work::Backup(v1::BackupJob { mirror: Some(parent), .. }) => of_mirror(!parent.snapshot_id.is_empty()),
+            Work::Backup(_) => &self.backups,
+            Work::Restore(job) if job.read_back || job.target.is_none() => &self.tests,
+            Work::Restore(_) => &self.restores,
+            Work::Check(_) => return None,
+        };
+        turns.acquire().await.ok()
     }
 
     async fn back_up(
@@ -306,6 +314,20 @@ mod tests {
             let job = v1::RestoreJob { target: Some(v1::VolumeGrant::default()), read_back, ..Default::default() };
             assert_eq!(attempt(&worker, &id, Work::Restore(job)).await.unwrap_err().reason, Reason::InvalidArgument);
         }
+    }
+
+    #[tokio::test]
+    async fn the_changes_of_a_mirror_do_not_wait_for_copies_of_whole_members() {
+        let directory = tempfile::tempdir().unwrap();
+        let worker = worker(directory.path(), &UserKey::generate(), Vec::new());
+        let download = |base| Work::Converge(v1::ConvergeJob { backup_id: "point".into(), base, ..Default::default() });
+        let try_turn = async |work| tokio::time::timeout(std::time::Duration::ZERO, worker.wait_for_turn(&work)).await;
+        let mut turns = Vec::new();
+        while let Ok(turn) = try_turn(download(None)).await {
+            turns.push(turn.unwrap());
+        }
+        assert_eq!(turns.len(), MIRROR_JOBS_MAX);
+        assert!(try_turn(download(Some(v1::Snapshot::default()))).await.is_ok());
     }
 
     #[tokio::test]

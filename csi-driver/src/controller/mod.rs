@@ -169,6 +169,10 @@ impl Inner {
         match self.objects.done(&name, outcome::of).await {
             Ok(bytes) => {
                 let accessible_topology = self.accessible_from(request.accessibility_requirements.as_ref()).await?;
+                // Like a clone, a standby has the file system of its origin, whatever its class says.
+                if self.objects.volume(&name).await?.is_some_and(|volume| outcome::is_held_by_mirror(&volume)) {
+                    desired.volume_context.insert(crate::context::HAS_SOURCE.into(), "true".into());
+                }
                 let volume = csi_volume(name, bytes, &desired.spec, desired.volume_context);
                 Ok(csi::CreateVolumeResponse { volume: Some(csi::Volume { accessible_topology, ..volume }) })
             }

@@ -3,6 +3,7 @@
 use holdfast_crds::names::condition;
 use holdfast_crds::{Qos, Volume, VolumeStatus, quantity};
 use holdfast_types::reason::Reason;
+use holdfast_types::service::MIRROR_HOLDER_PREFIX;
 use tonic::Code;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +42,12 @@ pub fn of_replicas(volume: &Volume, desired: i32) -> Outcome {
 /// Whether the cluster has recorded these limits.
 pub fn of_limits(volume: &Volume, desired: &Qos) -> Outcome {
     judge(volume, |status| *desired == status.qos.clone().unwrap_or_default())
+}
+
+/// A new volume for a standby is held before it counts as created.
+pub fn is_held_by_mirror(volume: &Volume) -> bool {
+    let attachment = volume.status.as_ref().and_then(|status| status.attachment.as_ref());
+    attachment.is_some_and(|attachment| attachment.node.starts_with(MIRROR_HOLDER_PREFIX))
 }
 
 fn judge(volume: &Volume, done: impl Fn(&VolumeStatus) -> bool) -> Outcome {

@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use holdfast_testkit_cluster::Cluster;
 use serde_json::Value;
 
@@ -40,50 +40,52 @@ struct Figures {
     failback_seconds: f64,
 }
 
+/// `--only` chooses among the parts `lag`, `failback` and `promotion`.
 pub fn run(options: &Options<'_>, size_mib: u64, with_ceph: bool) -> Result<()> {
+    let [with_lag, with_failback, with_promotion] =
+        ["lag", "failback", "promotion"].map(|part| part.contains(options.only));
+    ensure!(with_lag || with_failback || with_promotion, "--only has to be lag, failback or promotion");
     let bench = Bench { options, size_mib };
-    let first = bench.start_site("Holdfast")?;
+    let (first, second) = (bench.start_site("Holdfast")?, bench.start_cluster()?);
     first.cluster.run(&["backup", "key", "new", "--output", &bench.path("key")])?;
     bench.json(&first.cluster, &["backup", "store", "create"])?;
-    let own = bench.lag_and_failback(first)?;
-    bench.promotions()?;
+    fio::fill(&first, options.dir, size_mib)?;
+    let alone_us = with_lag.then(|| load(&first, options.dir, size_mib, INTERVAL)).transpose()?;
+    bench.json(&first.cluster, &["mirror", "create", "m", NAME])?;
+    bench.json(&second, &["mirror", "create", "m", "--standby"])?;
+    let lag = alone_us.map(|alone_us| bench.lag(&first, &second, alone_us)).transpose()?;
+    let failback = with_failback.then(|| bench.failback(&first, &second)).transpose()?;
+    drop((first, second));
+    if with_promotion {
+        bench.promotions()?;
+    }
     if with_ceph {
         wait_until_quiet()?;
         let peer = rbd::measure(options.dir, size_mib)?;
-        let (lag, failback) = (peer.lag_seconds, peer.failback_seconds);
-        println!("rbd-mirror: longest lag {lag:.1} s; Holdfast has {:.2} of it (must: 1.25)", own.lag_seconds / lag);
-        println!(
-            "rbd-mirror: resync {failback:.1} s; Holdfast takes {:.3} of it (must: 0.2)",
-            own.failback_seconds / failback
-        );
+        for (what, own, peer, must) in
+            [("longest lag", lag, peer.lag_seconds, 1.25), ("resync", failback, peer.failback_seconds, 0.2)]
+        {
+            let ratio = own.map(|own| format!("; Holdfast has {:.3} of it (must: {must})", own / peer));
+            println!("rbd-mirror: {what} {peer:.1} s{}", ratio.unwrap_or_default());
+        }
     }
     Ok(())
 }
 
 impl Bench<'_> {
-    fn lag_and_failback(&self, first: Volume) -> Result<Figures> {
-        let (a, b, dir) = (&first.cluster, &self.start_cluster()?, self.options.dir);
-        fio::fill(&first, dir, self.size_mib)?;
-        let alone_us = load(&first, dir, self.size_mib, INTERVAL)?;
-        self.json(a, &["mirror", "create", "m", NAME])?;
-        self.json(b, &["mirror", "create", "m", "--standby"])?;
-        let (lag_seconds, beside_us) = self.lag(&first, b)?;
-        println!(
-            "longest lag: {lag_seconds:.1} s, {:.2} of the interval (must: 1.5)",
-            lag_seconds / INTERVAL.as_secs_f64()
-        );
-        println!("p99 of writes: {beside_us:.0} µs, {:.2} of that without a mirror (must: 1.25)", beside_us / alone_us);
-
+    /// Returns the seconds of a failback.
+    fn failback(&self, first: &Volume, b: &Cluster) -> Result<f64> {
+        let a = &first.cluster;
         self.json(a, &["mirror", "sync", "m"])?;
         self.json(b, &["mirror", "sync", "m"])?;
-        let changed = self.change_a_hundredth(&first)?;
+        let changed = self.change_a_hundredth(first)?;
         self.json(a, &["mirror", "sync", "m"])?;
         let fetched = fetched_bytes(&self.json(b, &["mirror", "sync", "m"])?)?;
         println!("a standby fetches {:.3} of the slots that differ (must: 1.15)", fetched / changed);
         self.points_with_deletion_marks(a)?;
 
         self.json(b, &["mirror", "promote", "m", "--take-over-after", "1"])?;
-        let diverged = self.change_a_hundredth(&first)?;
+        let diverged = self.change_a_hundredth(first)?;
         let (resynced, failback_seconds) = timed(|| self.json(a, &["mirror", "resync", "m", "--after", "2"]))?;
         let backup = resynced["kept"][0]["backup"].as_str().context("nothing has diverged")?;
         let (_, restore_seconds) = timed(|| self.json(a, &["backup", "restore", backup, "--volume", "restored"]))?;
@@ -95,11 +97,11 @@ impl Bench<'_> {
             "failback with 1 % diverged: {failback_seconds:.2} s, {:.3} of a full restore, which takes {restore_seconds:.1} s (must: 0.1)",
             failback_seconds / restore_seconds
         );
-        Ok(Figures { lag_seconds, failback_seconds })
+        Ok(failback_seconds)
     }
 
-    /// Returns the longest lag in seconds, and the p99 of the writes meanwhile.
-    fn lag(&self, primary: &Volume, standby: &Cluster) -> Result<(f64, f64)> {
+    /// Returns the longest lag in seconds. `alone_us`: the p99 of writes without a mirror.
+    fn lag(&self, primary: &Volume, standby: &Cluster, alone_us: f64) -> Result<f64> {
         self.json(&primary.cluster, &["mirror", "sync", "m"])?;
         let every = ["mirror", "sync", "m", "--every", &INTERVAL.as_secs().to_string()].map(str::to_owned);
         let spawn =
@@ -117,7 +119,10 @@ impl Bench<'_> {
         });
         let p99_us = load(primary, self.options.dir, self.size_mib, LOAD_FOR)?;
         let points = (0..=POINTS).map(|_| arrivals.recv_timeout(LOAD_FOR)).collect::<Result<Vec<_>, _>>();
-        Ok((longest_lag(&points.context("the standby has not received a point")?), p99_us))
+        let seconds = longest_lag(&points.context("the standby has not received a point")?);
+        println!("longest lag: {seconds:.1} s, {:.2} of the interval (must: 1.5)", seconds / INTERVAL.as_secs_f64());
+        println!("p99 of writes: {p99_us:.0} µs, {:.2} of that without a mirror (must: 1.25)", p99_us / alone_us);
+        Ok(seconds)
     }
 
     fn points_with_deletion_marks(&self, primary: &Cluster) -> Result<()> {

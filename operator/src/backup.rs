@@ -9,7 +9,7 @@
 
 mod act;
 mod observe;
-mod plan;
+pub mod plan;
 pub mod reconcile;
 pub mod snapshot;
 pub mod source;

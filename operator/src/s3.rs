@@ -4,5 +4,5 @@
 
 pub mod bucket;
 mod disks;
-mod plan;
+pub mod plan;
 pub mod store;

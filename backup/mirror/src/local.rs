@@ -86,6 +86,18 @@ impl Local {
             && !holdfast_testkit_planted::is(Bug::AbandonedPointOverwritten)
     }
 
+    /// Its newest point, if it was abandoned together with the point that was being written over it.
+    pub(crate) fn abandoned_base(&self, state: &State) -> Option<PointId> {
+        let ((_, target), (base, _)) = (self.works().last()?, self.points().last()?);
+        let are_abandoned = [base, target].iter().all(|point| !state.member_descends_from(self.name(), *point));
+        (are_abandoned && self.is_standby() && !self.is_given_up()).then_some(base)
+    }
+
+    /// Whether it had diverged and was parked by a resync, and no download has begun since.
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.is_standby() && self.snapshots.iter().any(|(purpose, _)| matches!(purpose, Purpose::Probe { .. }))
+    }
+
     /// The point that it is known to equal.
     pub(crate) fn resting_point(&self) -> Option<PointId> {
         let is_resting = self.hold == Hold::Parked && self.passing().next().is_none();

@@ -110,6 +110,11 @@ impl State {
         self.descends_from(id) && since_unix_ms <= id.stamp.unix_ms()
     }
 
+    /// Whether that holds for each member of the point.
+    pub(crate) fn members_descend_from(&self, point: &Point) -> bool {
+        point.members.iter().all(|member| self.member_descends_from(&member.name, point.id))
+    }
+
     pub(crate) fn has_point_of_term(&self) -> bool {
         self.lineage.last().is_some_and(|last| last.term == self.term)
     }
@@ -138,6 +143,13 @@ impl State {
         let point = point.filter(|point| self.kept(point.id).is_none());
         self.points.extend(point);
         self
+    }
+}
+
+impl Member {
+    /// The pool whose servers hold the volume.
+    pub fn pool(&self) -> Option<&str> {
+        self.service.as_ref()?.split('/').next()
     }
 }
 

@@ -115,8 +115,9 @@ pub trait Site {
     fn unix_ms(&self) -> u64;
     fn random(&self) -> u64;
 
-    /// The volumes that are selected, or [have traces](Names::has_traces) of the mirror. Fails if one of them has no leader.
-    async fn volumes(&self) -> Result<Vec<Volume>, Failure>;
+    /// The volumes that are selected, or [have traces](Names::has_traces) of the mirror. One that is lost or has no leader
+    /// is a failure in the list.
+    async fn volumes(&self) -> Result<Vec<Result<Volume, Failure>>, Failure>;
     /// Creates the volume of a member, or grows it.
     async fn provide(&self, member: &Member, volume: Option<&Volume>) -> Result<(), Failure>;
     /// The pods or hosts that use a volume, without the servers of services.

@@ -44,8 +44,9 @@ type Stepped = Result<Next, Failure>;
 pub async fn advance<S: Site>(site: &S, mut intent: Intent) -> (Report, Result<(), Failure>) {
     let mut report = Report::default();
     for _ in 0..STEPS_MAX {
-        let next = match Step::observe(site, intent).await {
-            Ok(step) => step.run(&mut report).await,
+        let next = match Step::observe_available(site, intent).await {
+            Ok((step, None)) => step.run(&mut report).await,
+            Ok((step, Some(unavailable))) => step.fence_if_superseded().await.and(Err(unavailable)),
             Err(failure) => Err(failure),
         };
         match next {
@@ -113,7 +114,8 @@ pub async fn dissolve<S: Site>(site: &S) -> Result<Vec<String>, Failure> {
 
 /// The volumes of the last point that the site has whole, with their snapshots of it.
 pub async fn held_snapshots<S: Site>(site: &S) -> Result<Vec<(Volume, Snapshot)>, Failure> {
-    let locals: Vec<Local> = site.volumes().await?.into_iter().map(|volume| Local::new(site.names(), volume)).collect();
+    let volumes = site.volumes().await?.into_iter();
+    let locals = volumes.map(|volume| Ok(Local::new(site.names(), volume?))).collect::<Result<Vec<_>, Failure>>()?;
     let point = complete_points(&locals).pop().ok_or_else(no_point_here)?;
     Ok(locals.iter().filter_map(|local| Some((local.volume.clone(), local.point(point)?.clone()))).collect())
 }
@@ -124,8 +126,16 @@ fn no_point_here() -> Failure {
 
 impl<'a, S: Site> Step<'a, S> {
     async fn observe(site: &'a S, intent: Intent) -> Result<Step<'a, S>, Failure> {
-        let locals = site.volumes().await?.into_iter().map(|volume| Local::new(site.names(), volume)).collect();
-        Ok(Step { site, intent, locals })
+        let (step, unavailable) = Step::observe_available(site, intent).await?;
+        unavailable.map_or(Ok(step), Err)
+    }
+
+    /// Also returns why a volume is left out, if one is.
+    async fn observe_available(site: &'a S, intent: Intent) -> Result<(Step<'a, S>, Option<Failure>), Failure> {
+        let volumes = site.volumes().await?;
+        let unavailable = volumes.iter().find_map(|volume| volume.as_ref().err()).cloned();
+        let locals = volumes.into_iter().flatten().map(|volume| Local::new(site.names(), volume)).collect();
+        Ok((Step { site, intent, locals }, unavailable))
     }
 
     async fn run(&self, report: &mut Report) -> Stepped {
@@ -140,14 +150,10 @@ impl<'a, S: Site> Step<'a, S> {
             Ok(None) => return self.begin().await,
             Err(failure) => return self.without_store(failure).await,
         };
-        let is_forced = self
-            .intent
-            .take_over_after
-            .is_some_and(|term| term == record.state.term || holdfast_testkit_planted::is(Bug::OldForceRepeated));
         match self.intent.role {
             Role::Primary if self.owns(&record.state) => self.lead(&record).await,
             Role::Standby if self.owns(&record.state) => self.demote(&record).await,
-            Role::Primary if is_forced => self.force(&record, report).await,
+            Role::Primary if self.is_forced(&record.state) => self.force(&record, report).await,
             Role::Primary => self.promote(&record, report).await,
             Role::Standby => self.follow(&record, report).await,
         }
@@ -183,7 +189,9 @@ impl<'a, S: Site> Step<'a, S> {
         let time = |id: PointId| state.and_then(|state| state.kept(id)).map_or(id.stamp.unix_ms(), |of| of.unix_ms);
         let is_former = |local: &&Local| local.is_standby() && id.is_some_and(|id| local.point(id).is_none());
         let members = || self.locals.iter().filter(|local| !is_former(local) && local.volume.is_selected);
-        let standing = match members().map(|local| local.hold).find(|hold| *hold != Hold::Open) {
+        // One fenced member stops the whole site, so it goes before the standbys.
+        let held = members().filter(|local| local.hold != Hold::Open).min_by_key(|local| local.is_standby());
+        let standing = match held.map(|local| local.hold) {
             Some(Hold::Parked | Hold::Writing(_)) => Some(Standing::Standby),
             Some(_) => Some(Standing::Fenced),
             None if state.is_some_and(|state| is_owner && self.awaits_point(state)) => Some(Standing::Standby),
@@ -217,6 +225,12 @@ impl<'a, S: Site> Step<'a, S> {
 
     fn owns(&self, state: &State) -> bool {
         state.owner == self.site.id() && !state.is_released
+    }
+
+    /// Whether a person has asked this site to end the present term.
+    fn is_forced(&self, state: &State) -> bool {
+        let is_present = |term| term == state.term || holdfast_testkit_planted::is(Bug::OldForceRepeated);
+        self.intent.role == Role::Primary && self.intent.take_over_after.is_some_and(is_present)
     }
 
     /// Whether the owner has taken over from a point, and users could not have the members since.

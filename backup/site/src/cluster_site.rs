@@ -75,6 +75,24 @@ impl<P: Platform> ClusterSite<P> {
         })
     }
 
+    /// `None`: the volume is being created, restored or deleted.
+    async fn observe(&self, candidate: Candidate) -> Result<Option<Volume>, Failure> {
+        let volume = &candidate.volume;
+        let label = volume.labels.get(RESTORE_LABEL);
+        if volume.state() != v1::VolumeState::Ready || label.is_some_and(|label| label != RESERVED_FOR_MIRROR) {
+            return Ok(None);
+        }
+        if volume.leader_node_id.is_empty() {
+            let message = format!("the volume {} of {} has no quorum", volume.name, candidate.name);
+            return Err(Failure::new(Reason::SourceNotReady, message));
+        }
+        if label.is_some() && volume.is_held_by_mirror() {
+            self.end_reservation(&volume.volume_id).await?;
+        }
+        self.seen().volumes.insert(volume.volume_id.clone(), volume.clone());
+        Ok(Some(describe(candidate)))
+    }
+
     async fn end_reservation(&self, volume_id: &str) -> Result<(), Failure> {
         let request = v1::UpdateVolumeRequest {
             volume: volume_id.into(),
@@ -86,20 +104,18 @@ impl<P: Platform> ClusterSite<P> {
 
     async fn run(
         &self,
-        name: String,
+        name: &str,
         volume: &Volume,
         work: impl Future<Output = Result<Work, Failure>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<v1::RunJobResponse, Failure> {
         let member = &volume.member;
         let about = |Failure { reason, message }| Failure::new(reason, format!("{}: {message}", member.name));
-        let state = self.platform.run(&name, work).await.map_err(about)?;
+        let state = self.platform.run(name, work).await.map_err(about)?;
         if !state.done {
             let (done, size) = (format_size(state.done_bytes), format_size(member.size_bytes));
             return Err(Failure::new(Reason::Copying, format!("{} is being copied, at {done} of {size}", member.name)));
         }
-        let moved = if name.starts_with("backup/") { (state.sent_bytes, 0) } else { (0, state.read_bytes) };
-        self.seen().moved_bytes.entry(name).or_insert(moved);
-        Ok(())
+        Ok(state)
     }
 }
 
@@ -120,23 +136,10 @@ impl<P: Platform> Site for ClusterSite<P> {
         self.platform.random()
     }
 
-    async fn volumes(&self) -> Result<Vec<Volume>, Failure> {
+    async fn volumes(&self) -> Result<Vec<Result<Volume, Failure>>, Failure> {
         let mut volumes = Vec::new();
         for candidate in self.platform.candidates(&self.names).await? {
-            let volume = &candidate.volume;
-            let label = volume.labels.get(RESTORE_LABEL);
-            if volume.state() != v1::VolumeState::Ready || label.is_some_and(|label| label != RESERVED_FOR_MIRROR) {
-                continue;
-            }
-            if volume.leader_node_id.is_empty() {
-                let message = format!("the volume {} of {} has no quorum", volume.name, candidate.name);
-                return Err(Failure::new(Reason::SourceNotReady, message));
-            }
-            if label.is_some() && volume.is_held_by_mirror() {
-                self.end_reservation(&volume.volume_id).await?;
-            }
-            self.seen().volumes.insert(volume.volume_id.clone(), volume.clone());
-            volumes.push(describe(candidate));
+            volumes.extend(async { self.observe(candidate?).await }.await.transpose());
         }
         Ok(volumes)
     }
@@ -241,7 +244,10 @@ impl<P: Platform> Site for ClusterSite<P> {
                 }),
             }))
         };
-        self.run(format!("backup/{}", job.to.backup), job.volume, work).await
+        let name = format!("backup/{}", job.to.backup);
+        let sent_bytes = self.run(&name, job.volume, work).await?.sent_bytes;
+        self.seen().moved_bytes.entry(name).or_insert((sent_bytes, 0));
+        Ok(())
     }
 
     async fn download(&self, job: Download<'_>) -> Result<(), Failure> {
@@ -268,7 +274,10 @@ impl<P: Platform> Site for ClusterSite<P> {
                 backup_id: job.from.map(|from| from.backup.to_string()).unwrap_or_default(),
             }))
         };
-        self.run(download_name(job.volume, job.epoch), job.volume, work).await
+        let name = download_name(job.volume, job.epoch);
+        let fetched_bytes = self.run(&name, job.volume, work).await?.read_bytes;
+        self.seen().moved_bytes.entry(name).or_insert((0, fetched_bytes));
+        Ok(())
     }
 
     async fn is_downloading(&self, volume: &Volume) -> Result<bool, Failure> {

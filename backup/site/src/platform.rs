@@ -20,7 +20,8 @@ pub trait Platform {
     fn unix_ms(&self) -> u64;
     fn random(&self) -> u64;
 
-    async fn candidates(&self, names: &Names) -> Result<Vec<Candidate>, Failure>;
+    /// A volume that is lost is a failure in the list.
+    async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Failure>>, Failure>;
     /// Creates the volume of a member, with the label that reserves it, or grows it.
     async fn provide(&self, member: &Member, volume: Option<&v1::Volume>) -> Result<(), Failure>;
     /// The pods or hosts that use the volume.

@@ -107,7 +107,7 @@ impl Platform for Standalone<'_> {
         u64::from_le_bytes(holdfast_encryption_cipher::seal::random())
     }
 
-    async fn candidates(&self, names: &Names) -> Result<Vec<Candidate>, Failure> {
+    async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Failure>>, Failure> {
         let (Spec { volumes, former_volumes, .. }, mut candidates) = (self.spec(), Vec::new());
         for name in volumes.iter().chain(&former_volumes) {
             let volume = calls::volume(self.cluster.client(), name).await.map_err(failed)?;
@@ -115,7 +115,7 @@ impl Platform for Standalone<'_> {
             let is_concerned = |volume: &v1::Volume| {
                 is_selected || names.has_traces(&volume.attached_to, volume.snapshots.iter().map(|of| of.name.as_str()))
             };
-            let candidate = |volume| Candidate { name: name.clone(), volume, claim: None, is_selected };
+            let candidate = |volume| Ok(Candidate { name: name.clone(), volume, claim: None, is_selected });
             candidates.extend(volume.filter(is_concerned).map(candidate));
         }
         Ok(candidates)
@@ -219,8 +219,7 @@ pub async fn service_labels(
     name: &str,
     suffix: Option<&str>,
 ) -> Result<HashMap<String, String>> {
-    let Some((service, (pool, _))) = member.service.as_ref().and_then(|label| Some((label, label.split_once('/')?)))
-    else {
+    let Some((service, pool)) = member.service.as_ref().zip(member.pool()) else {
         return Ok(HashMap::new());
     };
     let part = part_in(S3_POOL, service);

@@ -76,8 +76,7 @@ pub fn list(specs: &[Spec], format: Format) -> Result<()> {
 pub fn outcome(spec: &Spec, outcome: &Outcome, format: Format) -> Result<()> {
     let Outcome { report, sent_bytes, fetched_bytes, .. } = outcome;
     if let Err(failure) = &outcome.result {
-        let is_away =
-            report.owner.is_none() && !matches!(failure.reason, Reason::SourceNotReady | Reason::InvalidMirror);
+        let is_away = !outcome.is_owner && !matches!(failure.reason, Reason::SourceNotReady | Reason::InvalidMirror);
         if !(is_away
             && report.standing == Some(Standing::Primary)
             && report.term <= spec.take_over_after
@@ -145,6 +144,9 @@ fn remedy(Spec { name, .. }: &Spec, report: &Report, reason: Reason) -> String {
     match reason {
         Reason::Diverged => format!(
             "\nto follow the primary:       holdfast mirror resync {name} --after {term}\nto continue with this data:  {force}"
+        ),
+        Reason::NoPoint if !report.diverged.is_empty() => format!(
+            "\nto take over from the last point of the primary, first run: holdfast mirror resync {name} --after {term}"
         ),
         Reason::OtherPrimary if report.standing == Some(Standing::Fenced) => {
             format!("; to follow it, run: holdfast mirror demote {name}")

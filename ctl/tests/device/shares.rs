@@ -1,5 +1,6 @@
 //! Shares, mounted by two agents as if they were two hosts.
 
+mod mirror;
 mod needs_suites;
 mod take_over;
 
@@ -34,12 +35,20 @@ impl Share {
 
     /// `options`: those of `share create`.
     fn on(cluster: Cluster, options: &[&str]) -> Share {
-        let share = Share { mounts: AGENTS.map(|agent| cluster.dir().join(agent)), cluster };
+        let share = Share::unmounted(cluster);
         share.run(&[&["share", "create", "s"], options].concat());
-        for (agent, mount) in AGENTS.iter().zip(&share.mounts) {
-            share.run(&["attach", "s", "--share", mount.to_str().unwrap(), "--agent", agent]);
-        }
+        share.mount();
         share
+    }
+
+    fn unmounted(cluster: Cluster) -> Share {
+        Share { mounts: AGENTS.map(|agent| cluster.dir().join(agent)), cluster }
+    }
+
+    fn mount(&self) {
+        for (agent, mount) in AGENTS.iter().zip(&self.mounts) {
+            self.run(&["attach", "s", "--share", mount.to_str().unwrap(), "--agent", agent]);
+        }
     }
 
     #[track_caller]

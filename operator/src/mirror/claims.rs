@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_backup_mirror::{Claim, Member, Names};
+use holdfast_backup_mirror::{Claim, Failure, Member, Names};
 use holdfast_backup_site::Candidate;
 use holdfast_crds::names::{CREATED_BY_MIRROR, CSI_DRIVER};
-use holdfast_crds::{MirrorRole, MirrorStanding, Volume, VolumeMirror, quantity};
+use holdfast_crds::{MirrorRole, MirrorStanding, S3Store, Volume, VolumeMirror, quantity};
 use holdfast_types::reason::Reason;
 use holdfast_types::service::{KEYSPACE_POOL, S3_POOL, SHARE_POOL};
 use holdfast_wire_api::calls;
@@ -23,7 +23,8 @@ use crate::backup::source::{Sources, not_ready};
 use crate::conditions::Obstacle;
 use crate::context::{Context, cached};
 use crate::persistent_volumes::{SELECTED_NODE, some_node};
-use crate::pods;
+use crate::service::owner::Stop;
+use crate::{pods, s3};
 
 const CACHE_READY_WITHIN: Duration = Duration::from_secs(2);
 
@@ -65,7 +66,7 @@ impl Claims<'_> {
         Api::namespaced(self.sources.context.client.clone(), self.sources.namespace)
     }
 
-    pub async fn candidates(&self, names: &Names) -> Result<Vec<Candidate>, Obstacle> {
+    pub async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Failure>>, Obstacle> {
         let mut candidates = Vec::new();
         for claim in self.api().list(&ListParams::default()).await.map_err(not_ready)? {
             let (name, is_selected) = (claim.name_any(), self.selector.matches(claim.labels()));
@@ -73,11 +74,7 @@ impl Claims<'_> {
             // The provisioner names a volume before its claim is bound.
             let named = disk.clone().unwrap_or_else(|| format!("pvc-{}", claim.uid().unwrap_or_default()));
             let object = self.volume_object(&named);
-            let status = object.as_ref().and_then(|object| object.status.as_ref());
-            let has_traces = status.is_some_and(|status| {
-                let holder = status.attachment.as_ref().map_or("", |attachment| &attachment.node);
-                names.has_traces(holder, status.snapshots.iter().map(|snapshot| snapshot.name.as_str()))
-            });
+            let has_traces = object.as_ref().is_some_and(|object| has_traces(names, object));
             // Kubernetes keeps a deleted claim for its pods, which go on writing.
             let is_deleted = claim.metadata.deletion_timestamp.is_some();
             if !(is_selected || has_traces) || is_deleted && self.pods(&name).await?.is_empty() {
@@ -90,12 +87,17 @@ impl Claims<'_> {
             let handle = if object.is_some() || disk.is_none() { Some(named) } else { self.handle(&named).await? };
             let Some(handle) = handle else { continue };
             match calls::volume(&self.sources.client, &handle).await.map_err(not_ready)? {
-                Some(volume) => candidates.push(Candidate { name, volume, claim: Some(describe(claim)), is_selected }),
+                Some(volume) => {
+                    candidates.push(Ok(Candidate { name, volume, claim: Some(describe(claim)), is_selected }))
+                }
                 None if disk.is_some() => {
-                    return Err(not_ready(format!("the volume {handle} of the claim {name} is lost")));
+                    candidates.push(Err(not_ready(format!("the volume {handle} of the claim {name} is lost")).into()));
                 }
                 None => {}
             }
+        }
+        if self.mirror.metadata.deletion_timestamp.is_some() {
+            self.add_retained_volumes(names, &mut candidates).await?;
         }
         Ok(candidates)
     }
@@ -122,6 +124,22 @@ impl Claims<'_> {
         self.sources.context.volumes.get()?.get(&ObjectRef::new(name))
     }
 
+    /// Adds the volumes that have outlived their claims, so that the end of the mirror releases them too.
+    async fn add_retained_volumes(
+        &self,
+        names: &Names,
+        candidates: &mut Vec<Result<Candidate, Failure>>,
+    ) -> Result<(), Obstacle> {
+        for object in cached(&self.sources.context.volumes) {
+            let name = object.name_any();
+            if has_traces(names, &object) && candidates.iter().flatten().all(|other| other.volume.name != name) {
+                let volume = calls::volume(&self.sources.client, &name).await.map_err(not_ready)?;
+                candidates.extend(volume.map(|volume| Ok(Candidate { name, volume, claim: None, is_selected: false })));
+            }
+        }
+        Ok(())
+    }
+
     /// `None`: the PersistentVolume is not of Holdfast.
     async fn handle(&self, disk: &str) -> Result<Option<String>, Obstacle> {
         let disk =
@@ -143,6 +161,9 @@ impl Claims<'_> {
         }
         let node = async || some_node(self.sources.context, name).await.map_err(refused)?;
         let Some(claim) = self.api().get_opt(name).await.map_err(refused)? else {
+            if member.pool() == Some(S3_POOL) && self.request_part(member).await? {
+                return Ok(());
+            }
             let mut claim = self.object(member).await?;
             claim["metadata"]["annotations"] =
                 json!({ CREATED_BY_MIRROR: self.mirror.name_any(), SELECTED_NODE: node().await? });
@@ -165,6 +186,32 @@ impl Claims<'_> {
         patch(json!({ "metadata": { "annotations": { SELECTED_NODE: node().await? } } })).await.map_err(refused)
     }
 
+    /// An S3Store adds data volumes only while it is served, so the mirror creates those of a standby. Returns whether this
+    /// site has the S3Store.
+    async fn request_part(&self, member: &Member) -> Result<bool, Obstacle> {
+        let (context, namespace) = (self.sources.context, self.sources.namespace);
+        let part = s3::plan::part_of_claim(&member.name).filter(|_| namespace == self.sources.cluster.namespace);
+        let Some((store, part)) = part else { return Ok(false) };
+        let store = Api::<S3Store>::all(context.client.clone()).get_opt(store).await.map_err(not_ready)?;
+        let Some(store) = store.filter(|store| store.metadata.deletion_timestamp.is_none()) else { return Ok(false) };
+        // The S3Store creates its first claim itself, and takes a gap for a loss.
+        let Some(previous) = part.checked_sub(1) else { return Ok(true) };
+        let previous = self.api().get_opt(&s3::plan::claim_name(&store, previous)).await.map_err(not_ready)?;
+        if previous.as_ref().and_then(bound_disk).is_none() {
+            return Ok(true);
+        }
+        let mut claim = s3::plan::claim(&store, namespace, part, member.size_bytes, None);
+        // It gets its data from the mirror, so it may replace one that was deleted.
+        claim.had_volume = false;
+        match claim.provide(context).await {
+            Err(Stop::Kubernetes(error)) => {
+                Err(Obstacle::new(Reason::ClaimPending, format!("the claim {}: {error}", member.name)))
+            }
+            Err(Stop::Obstacle(obstacle)) => Err(obstacle),
+            Ok(_) => Ok(true),
+        }
+    }
+
     async fn is_of_other_driver(&self, claim: &PersistentVolumeClaim) -> Result<bool, Obstacle> {
         let disk = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
         Ok(self.handle(disk.unwrap_or_default()).await?.is_none())
@@ -173,7 +220,7 @@ impl Claims<'_> {
     /// Without its size and its annotations.
     async fn object(&self, member: &Member) -> Result<Value, Obstacle> {
         let name = &member.name;
-        let pool = member.service.as_deref().and_then(|service| service.split('/').next());
+        let pool = member.pool();
         if let Some(pool @ (KEYSPACE_POOL | S3_POOL)) = pool {
             let kind = if pool == S3_POOL { "S3Store" } else { "Keyspace" };
             let message =
@@ -213,6 +260,13 @@ impl Claims<'_> {
 pub fn bound_disk(claim: &PersistentVolumeClaim) -> Option<String> {
     let phase = claim.status.as_ref()?.phase.as_deref();
     claim.spec.as_ref()?.volume_name.clone().filter(|_| matches!(phase, Some("Bound" | "Lost")))
+}
+
+fn has_traces(names: &Names, object: &Volume) -> bool {
+    object.status.as_ref().is_some_and(|status| {
+        let holder = status.attachment.as_ref().map_or("", |attachment| &attachment.node);
+        names.has_traces(holder, status.snapshots.iter().map(|snapshot| snapshot.name.as_str()))
+    })
 }
 
 fn describe(claim: PersistentVolumeClaim) -> Claim {

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::claims::{Claims, bound_disk};
 use crate::apply::{self, fingerprint};
+use crate::backup::plan::volume_of;
 use crate::conditions::Obstacle;
 
 const DISK_PREFIX: &str = "drill-";
@@ -89,6 +90,12 @@ async fn create_one(
     }
     let source = disk.csi.get_or_insert_default();
     let origin = volumes.get(&std::mem::replace(&mut source.volume_handle, own.clone())).await?;
+    // Whoever may write the status must not get a clone of another volume.
+    let volume_id = origin.status.as_ref().and_then(|status| status.volume_id.as_deref());
+    anyhow::ensure!(
+        volume_id == Some(volume_of(snapshot)),
+        "its snapshot is of another volume; choose another spec.drill"
+    );
     let mut reference = claim.object_ref(&());
     reference.resource_version = None;
     (disk.claim_ref, disk.persistent_volume_reclaim_policy) = (Some(reference), Some("Delete".into()));

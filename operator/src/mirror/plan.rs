@@ -147,11 +147,14 @@ fn remedy(mirror: &VolumeMirror, status: &VolumeMirrorStatus, reason: Reason) ->
             "; to follow the primary, set spec.role to Standby and spec.resyncAfter to {term}; to continue with the data of \
              this site, {force}"
         ),
+        Reason::NoPoint if status.role == Some(MirrorStanding::Fenced) => format!(
+            "; to take over from the last point of the primary, set spec.resyncAfter to {term} and spec.role to Standby first"
+        ),
         Reason::OtherPrimary if status.role == Some(MirrorStanding::Fenced) => "; to follow it, set spec.role to Standby".into(),
         Reason::OtherPrimary => "; set spec.role to Standby at one site, or use another name".into(),
         Reason::WaitingForRelease => format!("; set spec.role to Standby there, or if that site is lost, {force} here"),
         Reason::MembersInUse => "; stop these pods".into(),
-        Reason::NameTaken => "; save the data of the claim if it is needed, and delete it".into(),
+        Reason::NameTaken => "; save the data of the claim if it is needed, and delete it; a claim of a standby must have no data source".into(),
         Reason::StandbyUnfit => "; first set spec.storageClassName to a class like that of the primary".into(),
         Reason::BackupGone | Reason::BackupDamaged if status.role == Some(MirrorStanding::Standby) && !is_forced => {
             format!("; the next point of the primary repairs that; without a primary, {force}")

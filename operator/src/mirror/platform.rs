@@ -47,7 +47,7 @@ impl Platform for Kubernetes<'_> {
         u64::from_le_bytes(holdfast_encryption_cipher::seal::random())
     }
 
-    async fn candidates(&self, names: &Names) -> Result<Vec<Candidate>, Failure> {
+    async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Failure>>, Failure> {
         Ok(self.claims.candidates(names).await?)
     }
 

@@ -43,6 +43,11 @@ pub fn claim_name(store: &S3Store, part: usize) -> String {
     format!("{}-{part}", service_name(store))
 }
 
+/// The name of the store and the number of the part.
+pub fn part_of_claim(claim: &str) -> Option<(&str, usize)> {
+    claim.rsplit_once("-s3-").and_then(|(store, part)| Some((store, part.parse().ok()?)))
+}
+
 pub fn service_name(store: &S3Store) -> String {
     format!("{}-s3", store.name_any())
 }
@@ -63,11 +68,10 @@ pub fn sources(backups: &[VolumeBackup]) -> Result<Vec<Source>, Obstacle> {
         let size = size
             .ok_or_else(|| Obstacle::new(Reason::ClaimPending, format!("the VolumeBackup {name} is not complete")))?;
         let claim = status.claim.unwrap_or_default();
-        let part =
-            claim.rsplit_once("-s3-").and_then(|(store, part)| Some((store.to_owned(), part.parse::<usize>().ok()?)));
-        let (store, part) = part.ok_or_else(|| invalid(&format!("{name} is no backup of a claim of a store")))?;
+        let (store, part) =
+            part_of_claim(&claim).ok_or_else(|| invalid(&format!("{name} is no backup of a claim of a store")))?;
         parts.insert(part, (name, size));
-        groups.push((store, status.snapshot_id.and_then(|id| Some(id.split_once('@')?.1.to_owned()))));
+        groups.push((store.to_owned(), status.snapshot_id.and_then(|id| Some(id.split_once('@')?.1.to_owned()))));
     }
     groups.dedup();
     if !matches!(groups[..], [(_, Some(_))]) {

@@ -59,7 +59,6 @@ impl<S: Site> Step<'_, S> {
     async fn provide(&self, member: &Member) -> Result<Option<&Local>, Failure> {
         let Some(local) = self.local(&member.name) else { return self.site.provide(member, None).await.map(|()| None) };
         let (name, here) = (&member.name, &local.volume.member);
-        let pool = |member: &Member| Some(member.service.as_ref()?.split('/').next()?.to_owned());
         let unfit = |why: String| {
             Err(Failure::new(Reason::StandbyUnfit, format!("{name} {why}; delete it, and the mirror creates it again")))
         };
@@ -70,9 +69,10 @@ impl<S: Site> Step<'_, S> {
         if member.is_encrypted && !here.is_encrypted {
             return unfit("is encrypted at the primary, and not here".to_owned());
         }
-        if pool(here) != pool(member) {
-            let kind =
-                |member| pool(member).map_or("a plain volume".to_owned(), |pool| format!("one of the pool {pool}"));
+        if here.pool() != member.pool() {
+            let kind = |member: &Member| {
+                member.pool().map_or("a plain volume".to_owned(), |pool| format!("one of the pool {pool}"))
+            };
             return unfit(format!("is {} here, and {} at the primary", kind(here), kind(member)));
         }
         if !local.is_standby() {

@@ -7,9 +7,9 @@ use holdfast_types::units::format_size;
 
 use super::{Next, Step, Stepped, all};
 use crate::failure::Failure;
-use crate::local::Local;
+use crate::local::{Hold, Local};
 use crate::names::{Purpose, diverged_backup};
-use crate::record::State;
+use crate::record::{Record, State};
 use crate::report::{Divergence, Report};
 use crate::site::{Site, Snapshot};
 
@@ -26,6 +26,27 @@ impl<S: Site> Step<'_, S> {
     /// The volumes that have to be examined before the site can follow.
     pub(super) fn unexamined(&self, state: &State) -> Vec<&Local> {
         self.locals.iter().filter(|local| local.is_exposed() || local.is_abandoned(state)).collect()
+    }
+
+    /// Undoes the downloads that the primary has abandoned with their bases, so that these bases are examined. Returns
+    /// whether there were any.
+    pub(super) async fn undo_abandoned_downloads(&self, state: &State) -> Result<bool, Failure> {
+        let undo = |local| Some(self.roll_back(local, Local::abandoned_base(local, state)?));
+        Ok(!all(self.locals.iter().filter_map(undo)).await?.is_empty())
+    }
+
+    /// Fences a former primary of which only some volumes can be observed. They are examined once all can be.
+    pub(super) async fn fence_if_superseded(&self) -> Result<(), Failure> {
+        let is_open = |local: &&Local| local.hold == Hold::Open && local.is_exposed();
+        let open: Vec<&Local> = self.locals.iter().filter(is_open).collect();
+        if !open.is_empty()
+            && let Some(Record { state, .. }) = self.site.last_record().await?
+            && !self.owns(&state)
+            && !self.is_forced(&state)
+        {
+            self.fence(&open, &state, None).await?;
+        }
+        Ok(())
     }
 
     /// Is done if the volumes stay fenced and have not diverged. Fails with [`Reason::Diverged`] if they have.

@@ -6,7 +6,6 @@ use super::examine::Parking;
 use super::{Next, Step, Stepped, all, no_point_here};
 use crate::failure::Failure;
 use crate::local::{Hold, Local, complete_points};
-use crate::names::Purpose;
 use crate::record::{Record, State};
 use crate::report::Report;
 use crate::site::{Role, Site};
@@ -15,6 +14,10 @@ impl<S: Site> Step<'_, S> {
     /// Is done when the site has the last point.
     pub(super) async fn follow(&self, Record { state, .. }: &Record, report: &mut Report) -> Stepped {
         let unexamined = self.unexamined(state);
+        // Fencing needs no mover, so it comes first.
+        if unexamined.iter().all(|local| local.hold != Hold::Open) && self.undo_abandoned_downloads(state).await? {
+            return Ok(Next::Again);
+        }
         if !unexamined.is_empty() {
             let parking = if self.intent.resync_after == Some(state.term) { Parking::All } else { Parking::Unchanged };
             return self.examine(&unexamined, state, parking, report).await;
@@ -29,7 +32,8 @@ impl<S: Site> Step<'_, S> {
         let is_begun = |id| {
             self.locals.iter().any(|local| local.point(id).is_some() || local.works().any(|(_, target)| target == id))
         };
-        let candidates = state.points.iter().filter(|point| Some(point.id) > whole && state.descends_from(point.id));
+        let candidates =
+            state.points.iter().filter(|point| Some(point.id) > whole && state.members_descend_from(point));
         let begun = candidates.filter(|point| is_begun(point.id)).max_by_key(|point| point.id);
         if let Some(begun) = begun.filter(|begun| begun.id != last.id) {
             match self.reach(state, begun).await {
@@ -78,30 +82,46 @@ impl<S: Site> Step<'_, S> {
         let state = &record.state;
         let (taken, unexamined) = (state.taken_over(self.site.id(), true), self.unexamined(state));
         let is_in_use = unexamined.iter().any(|local| local.hold == Hold::Open && local.has_own_data());
-        if (!is_in_use || self.is_taken_apart(state)) && !unexamined.is_empty() {
-            let has_probe =
-                |local: &Local| local.snapshots.iter().any(|(purpose, _)| matches!(purpose, Purpose::Probe { .. }));
-            let has_begun_resync = self.locals.iter().any(|local| local.is_standby() && has_probe(local));
-            let is_torn = unexamined.iter().any(|local| local.is_torn()) || self.is_taken_apart(state);
-            // A volume that was fenced with a point which the others have not reached does not go with them.
-            let whole = complete_points(&self.locals);
-            let is_ahead = |local: &&Local| local.points().last().is_some_and(|(id, _)| !whole.contains(&id));
-            let is_mixed = has_begun_resync || is_torn || unexamined.iter().any(is_ahead);
-            let parking = if is_mixed { Parking::All } else { Parking::Unchanged };
-            match self.examine(&unexamined, state, parking, report).await {
-                Err(failure) if failure.reason == Reason::Diverged => {}
+        if !is_in_use || self.is_taken_apart(state) {
+            if self.undo_abandoned_downloads(state).await? {
+                return Ok(Next::Again);
+            }
+            if unexamined.is_empty() {
+                let no_point = || Failure::new(Reason::NoPoint, "the primary has never completed a point");
+                self.check_names(state.point().ok_or_else(no_point)?)?;
+                return self.take_over(record, taken).await;
+            }
+            match self.examine(&unexamined, state, Parking::Unchanged, report).await {
+                Err(failure) if failure.reason == Reason::Diverged => self.check_one_instant(state)?,
                 result => return result,
             }
         }
-        if unexamined.is_empty() {
-            let point = state
-                .point()
-                .ok_or_else(|| Failure::new(Reason::NoPoint, "the primary has never completed a point"))?;
-            self.check_names(point)?;
-            return self.append(record, taken).await;
-        }
         let own = complete_points(&self.locals).pop().map(|id| self.describe(id, &taken));
-        self.append(record, taken.continued_from(own)).await
+        self.take_over(record, taken.continued_from(own)).await
+    }
+
+    /// A store that can be read but not written is as good as away.
+    async fn take_over(&self, record: &Record, taken: State) -> Stepped {
+        match self.append(record, taken).await {
+            Err(failure) => self.without_store(failure).await,
+            appended => appended,
+        }
+    }
+
+    /// A site can continue with its own data only if each member continues from the site's last whole point: a standby can go
+    /// back to it, and only users have changed the others since.
+    fn check_one_instant(&self, state: &State) -> Result<(), Failure> {
+        let whole = complete_points(&self.locals).pop();
+        let is_apart = |local: &Local| match local.is_standby() {
+            true => local.is_given_up(),
+            false => local.is_torn() || local.points().last().is_some_and(|(id, _)| Some(id) != whole),
+        };
+        if !self.locals.iter().any(is_apart) && !self.is_taken_apart(state) {
+            return Ok(());
+        }
+        let message = "this site has data that the primary lacks, but its members may not be of one instant, so it does not \
+                       continue with them; they are kept as snapshots and backups";
+        Err(Failure::new(Reason::NoPoint, message))
     }
 
     /// Lets a standby that is forced serve its last whole point. The takeover is written when the store is back.

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure of a test's own set-up needs no words")]
 
+mod directed;
 mod site;
 #[path = "../../../repository/tests/simulation/store.rs"]
 mod store;
@@ -12,14 +13,12 @@ use std::ops::RangeInclusive;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
-use holdfast_backup_mirror::{
-    Failure, Intent, Lasting, Report, Role, Snapshot, Standing, WRITER, advance, dissolve, inspect,
-};
+use holdfast_backup_mirror::{Failure, Intent, Lasting, Report, Role, advance, dissolve};
 use holdfast_testkit_seeds::for_each_seed;
 use holdfast_types::reason::Reason;
 
 use self::site::Simulated;
-use self::world::{Disk, PAIR, POD, World};
+use self::world::{Disk, PAIR, POD, THIRD, World};
 
 const SEEDS: RangeInclusive<u64> = 1..=100;
 /// The search for a planted bug ends with its first failure.
@@ -58,6 +57,11 @@ fn finish<T>(world: &World, future: impl Future<Output = T>) -> T {
 fn start(world: &World, number: usize) -> Process<'_> {
     let intent = world.places[number].intent.get();
     Box::pin(async move { advance(&Simulated { world, number, intent }, intent).await })
+}
+
+/// Advances a site once.
+fn obstacle(world: &World, site: usize) -> Option<Reason> {
+    finish(world, start(world, site)).1.err().map(|failure| failure.reason)
 }
 
 /// The application writes if it can have its volumes.
@@ -100,11 +104,11 @@ fn change_intent(world: &World, site: usize, people: People) {
 }
 
 fn change_members(world: &World, site: usize) {
-    let has_third = world.places.iter().any(|place| place.disks.borrow().contains_key("c"));
+    let has_third = world.places.iter().any(|place| place.disks.borrow().contains_key(THIRD));
     if world.pair(site).is_some() {
         let mut disks = world.places[site].disks.borrow_mut();
         disks.get_mut(PAIR[0]).unwrap().size_bytes += 1;
-        disks.extend((!has_third && world.store.percent(30)).then(|| ("c".to_owned(), Disk::default())));
+        disks.extend((!has_third && world.store.percent(30)).then(|| (THIRD.to_owned(), Disk::default())));
     }
 }
 
@@ -132,7 +136,10 @@ fn run(world: &World, people: People) {
     world.store.failure_percent.set([0, 1, 3][world.below(3)]);
     world.store.stale_percent.set([0, 20][world.below(2)]);
     let mut processes: Vec<Process<'_>> = (0..world.places.len()).map(|number| start(world, number)).collect();
-    let (mut paused, loses_backups) = (None, world.store.percent(30));
+    let mut paused = None;
+    // Like `writes`, these are events in a thousand steps.
+    let losses = [0, 0, 1, 6][world.below(4)];
+    let meddling = if people == People::Meddle { [2, 8][world.below(2)] } else { 0 };
     // In some runs the application is mostly idle, so that sites differ only in their points.
     let writes = [2, 40][world.below(2)];
     for _ in 0..STEPS {
@@ -155,8 +162,9 @@ fn run(world: &World, people: People) {
             95 => place.clock_offset_ms.set(world.below(5) as u64 * DAY_MS),
             96 => change_members(world, site),
             97 => place.known_record.set(None),
-            98 if loses_backups => lose_a_backup(world, site),
-            99..101 if people == People::Meddle => meddle(world, site),
+            98..100 => place.is_read_only.set(world.store.percent(20)),
+            draw if (100..100 + losses).contains(&draw) => lose_a_backup(world, site),
+            draw if (110..110 + meddling).contains(&draw) => meddle(world, site),
             _ if paused == Some(site) => continue,
             _ => {
                 if let Poll::Ready((_, result)) = poll(processes[site].as_mut()) {
@@ -190,25 +198,43 @@ fn request(world: &World, site: usize, role: Role, is_forced: bool) -> bool {
     attempt() || attempt()
 }
 
+/// Forces a site, after a resync if it cannot continue with its own data.
+fn take_over(world: &World, site: usize) -> bool {
+    request(world, site, Role::Primary, true) || {
+        request(world, site, Role::Standby, false);
+        request(world, site, Role::Primary, true)
+    }
+}
+
+/// A third member that was in no point of a former primary is not overwritten. A person saves and deletes it.
+fn follow(world: &World, site: usize) -> bool {
+    request(world, site, Role::Standby, false) || {
+        assert_eq!(obstacle(world, site), Some(Reason::NameTaken), "site {site} does not follow");
+        let third = world.places[site].disks.borrow_mut().remove(THIRD).unwrap();
+        assert!(third.is_usable(), "the mirror refuses a volume that it holds");
+        world.saved.borrow_mut().insert(site.to_string(), third);
+        request(world, site, Role::Standby, false)
+    }
+}
+
 /// Without faults, some site becomes primary, all others follow, and a planned handover keeps everything.
 fn recover(world: &World, people: People) {
     world.store.failure_percent.set(0);
     world.store.stale_percent.set(0);
-    world.places.iter().for_each(|place| place.is_cut_off.set(false));
+    for place in &world.places {
+        place.is_cut_off.set(false);
+        place.is_read_only.set(false);
+    }
     let sites = world.places.len();
     let owner =
         world.last_record().and_then(|record| world.places.iter().position(|place| place.id == record.state.owner));
     let mut candidates = (0..sites).map(|turn| (owner.unwrap_or(0) + turn) % sites);
-    let primary =
-        candidates.find(|site| request(world, *site, Role::Primary, true)).expect("some site can become primary");
+    let primary = candidates.find(|site| take_over(world, *site)).expect("some site can become primary");
     use_volumes(world, primary, people);
     assert!(request(world, primary, Role::Primary, false));
     let (next, content) = ((primary + 1) % sites, world.pair(primary).expect("the primary serves"));
     for site in (0..sites).filter(|site| *site != primary) {
-        assert!(
-            request(world, site, Role::Standby, false) && world.pair(site).is_none(),
-            "site {site} does not follow"
-        );
+        assert!(follow(world, site) && world.pair(site).is_none(), "site {site} does not follow");
     }
     stop_pods(world, primary);
     assert!(request(world, primary, Role::Standby, false) && request(world, next, Role::Primary, false));
@@ -255,45 +281,4 @@ fn planted_bugs_are_found() {
     ] {
         holdfast_testkit_planted::must_find(bug, || simulate(PLANTED_SEEDS));
     }
-}
-
-#[test]
-fn a_member_that_is_created_again_at_the_primary_does_not_wipe_the_standby() {
-    let world = World::new(1, 2);
-    use_volumes(&world, 0, People::Plan);
-    world.write(0, PAIR[0]);
-    assert!(request(&world, 0, Role::Primary, false) && request(&world, 1, Role::Standby, false));
-    let content = world.pair(0);
-    world.places[0].disks.borrow_mut().insert(PAIR[0].into(), Disk::default());
-    world.places[1].intent.update(|intent| Intent { resync_after: None, ..intent });
-    finish(&world, start(&world, 0)).1.unwrap();
-    let (report, result) = finish(&world, start(&world, 1));
-    assert_eq!((result.unwrap_err().reason, report.kept.len()), (Reason::Diverged, 1));
-    assert!(request(&world, 1, Role::Primary, true));
-    assert_eq!(world.pair(1), content);
-}
-
-#[test]
-fn a_forced_site_is_no_primary_before_it_has_the_data() {
-    let world = World::new(1, 2);
-    assert!(request(&world, 0, Role::Primary, false));
-    world.backups.borrow_mut().values_mut().for_each(|content| *content = None);
-    assert!(!request(&world, 1, Role::Primary, true));
-    world.places[1].disks.borrow_mut().clear();
-    let site = Simulated { world: &world, number: 1, intent: world.places[1].intent.get() };
-    assert_eq!(finish(&world, inspect(&site, site.intent)).0.standing, Some(Standing::Standby));
-}
-
-#[test]
-fn a_volume_of_another_mirror_is_refused_and_stays_with_its_mover() {
-    let world = World::new(1, 2);
-    assert!(request(&world, 0, Role::Primary, false));
-    {
-        let mut disks = world.places[0].disks.borrow_mut();
-        let disk = disks.get_mut(PAIR[0]).unwrap();
-        let name = format!("mirror-{:016x}-work-{}-1-{:024x}", 7, disk.attach(WRITER), 7);
-        disk.snapshots.push((Snapshot { name, ..Snapshot::default() }, disk.image.clone()));
-    }
-    assert_eq!(finish(&world, start(&world, 0)).1.unwrap_err().reason, Reason::InvalidMirror);
-    assert_eq!(world.places[0].disks.borrow()[PAIR[0]].holder, WRITER);
 }

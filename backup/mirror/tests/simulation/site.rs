@@ -108,7 +108,7 @@ impl Site for Simulated<'_> {
         self.world.store.dice.borrow_mut().next_u64()
     }
 
-    async fn volumes(&self) -> Result<Vec<Volume>, Failure> {
+    async fn volumes(&self) -> Result<Vec<Result<Volume, Failure>>, Failure> {
         let (names, mut volumes): (Vec<String>, _) =
             (self.place().disks.borrow().keys().cloned().collect(), Vec::new());
         for name in names {
@@ -128,7 +128,11 @@ impl Site for Simulated<'_> {
                     snapshots
                 },
             };
-            volumes.push(self.call(String::new(), || Ok(describe(&self.place().disks.borrow()[&name]))).await?);
+            let observe = || match &self.place().disks.borrow()[&name] {
+                disk if disk.lacks_quorum => Err(Failure::new(Reason::SourceNotReady, "the volume has no quorum")),
+                disk => Ok(describe(disk)),
+            };
+            volumes.push(self.call(String::new(), observe).await);
         }
         Ok(volumes)
     }
@@ -232,6 +236,9 @@ impl Site for Simulated<'_> {
                 "nobody has asked for this takeover"
             );
             assert_eq!(state.term, last.term + 1);
+        }
+        if self.place().is_read_only.get() {
+            return Err(away(()));
         }
         self.world.log(
             self.number,

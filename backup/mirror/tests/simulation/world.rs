@@ -12,8 +12,10 @@ use crate::store::Model;
 
 pub const SLOTS: usize = 3;
 pub const POD: &str = "pod";
-/// The members that the application needs. A third one may be added.
+/// The members that the application needs.
 pub const PAIR: [&str; 2] = ["a", "b"];
+/// A member that may be added.
+pub const THIRD: &str = "c";
 
 /// Each slot has all writes to it that it descends from.
 pub type Content = [Vec<u32>; SLOTS];
@@ -31,6 +33,7 @@ pub struct Disk {
     pub holder: String,
     pub epoch: u64,
     pub is_reserved: bool,
+    pub lacks_quorum: bool,
     pub size_bytes: u64,
     pub snapshots: Vec<(Snapshot, Image)>,
 }
@@ -49,6 +52,8 @@ pub struct Place {
     pub disks: RefCell<BTreeMap<String, Disk>>,
     pub intent: Cell<Intent>,
     pub is_cut_off: Cell<bool>,
+    /// The store refuses its records.
+    pub is_read_only: Cell<bool>,
     pub clock_offset_ms: Cell<u64>,
     pub known_record: Cell<Option<u64>>,
 }
@@ -70,6 +75,8 @@ pub struct World {
     pub instants: RefCell<BTreeSet<[Content; 2]>>,
     /// Member, slot and number.
     pub writes: RefCell<Vec<(String, usize, u32)>>,
+    /// Volumes that a person has saved and deleted.
+    pub saved: RefCell<BTreeMap<String, Disk>>,
     pub ticks: Cell<u64>,
 }
 
@@ -101,13 +108,22 @@ impl World {
             let intent =
                 Intent { role, take_over_after: None, resync_after: None, interval_ms: 0, lasting: Lasting::All }
                     .into();
-            let (disks, is_cut_off, clock_offset_ms, known_record) = Default::default();
-            Place { id: format!("site-{number}"), disks, intent, is_cut_off, clock_offset_ms, known_record }
+            let (disks, is_cut_off, is_read_only, clock_offset_ms, known_record) = Default::default();
+            Place {
+                id: format!("site-{number}"),
+                disks,
+                intent,
+                is_cut_off,
+                is_read_only,
+                clock_offset_ms,
+                known_record,
+            }
         };
-        let (backups, jobs, late_holds, records, points, instants, writes, ticks) = Default::default();
+        let (backups, jobs, late_holds, records, points, instants, writes, saved, ticks) = Default::default();
         let (store, names, places) =
             (Model::new(Prng::new(seed)), Names::new("shop/db"), (0..sites).map(place).collect());
-        let world = World { store, names, places, backups, jobs, late_holds, records, points, instants, writes, ticks };
+        let world =
+            World { store, names, places, backups, jobs, late_holds, records, points, instants, writes, saved, ticks };
         world.places[0].disks.borrow_mut().extend(PAIR.map(|name| (name.to_owned(), Disk::default())));
         world.instants.borrow_mut().insert(Default::default());
         world
@@ -175,17 +191,18 @@ impl World {
 
     /// Each write is in a volume, or in a snapshot that is kept for a person.
     pub fn check_no_write_is_lost(&self) {
-        let mut present = BTreeSet::new();
-        for place in &self.places {
-            for disk in place.disks.borrow().values() {
+        let mut is_present = vec![false; self.writes.borrow().len()];
+        for disks in self.places.iter().map(|place| &place.disks).chain([&self.saved]) {
+            for disk in disks.borrow().values() {
                 let kept = disk.snapshots.iter().filter(|(snapshot, _)| snapshot.name.starts_with("diverged-"));
                 let images = kept.map(|(_, image)| image).chain([&disk.image]);
-                present.extend(images.flat_map(|image| image.content.iter().flatten().copied()));
+                let numbers = images.flat_map(|image| image.content.iter().flatten());
+                numbers.for_each(|number| is_present[*number as usize] = true);
                 let own = disk.snapshots.iter().filter(|(snapshot, _)| snapshot.name.starts_with("mirror-"));
                 assert!(own.count() <= 12, "snapshots pile up");
             }
         }
-        let lost = self.writes.borrow().iter().find(|(.., number)| !present.contains(number)).cloned();
+        let lost = is_present.iter().position(|is_present| !is_present).map(|at| self.writes.borrow()[at].clone());
         assert_eq!(lost, None, "an acknowledged write is lost");
     }
 

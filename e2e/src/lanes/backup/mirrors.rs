@@ -2,9 +2,9 @@
 //! directory of the store with the mover. Each is primary once and standby once.
 
 use anyhow::{Context, Result, ensure};
-use holdfast_crds::Keyspace;
+use holdfast_crds::{Keyspace, S3Store, VolumeMirror};
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::PostParams;
+use kube::api::{Api, PostParams};
 use serde_json::{Value, json};
 
 use super::objects::{apply, new_key, secret};
@@ -21,12 +21,18 @@ const STORE: &str = "second-site";
 const DIRECTORY: &str = "/var/lib/e2e-mirrors";
 const MIRROR: &str = "volumemirror/db";
 const KEYSPACE: &str = "config";
+/// The name of the S3Store, and of its mirror.
+const S3_STORE: &str = "mirrored";
 
 pub async fn run(cases: &Cases<'_>) {
     let world = &World::new(cases.environment.clone(), STORE);
-    if cases.case("mirrors begin", async || begin(world).await).await
-        && cases.case("mirrors are taken over by force", async || lose(world).await).await
-        && cases.case("mirrors create their claims, and are handed back", async || hand_back(world).await).await
+    let of_claims = async {
+        cases.case("mirrors are taken over by force", async || lose(world).await).await
+            && cases.case("mirrors create their claims, and are handed back", async || hand_back(world).await).await
+    };
+    let of_s3 =
+        cases.case("mirrors create the claims of an S3 store", async || restore_s3_store(cases.environment).await);
+    if cases.case("mirrors begin", async || begin(world).await).await && tokio::join!(of_claims, of_s3) == (true, true)
     {
         cases.case("mirrors end", async || end(world).await).await;
     }
@@ -98,6 +104,48 @@ async fn hand_back(world: &World<'_>) -> Result<()> {
     tokio::try_join!(drill, promotion).map(drop)
 }
 
+/// The store has two data volumes. It is deleted after its last point, and returns as the standby of that point.
+async fn restore_s3_store(environment: &Environment<'_>) -> Result<()> {
+    let (stores, mirrors) = (Api::<S3Store>::all(environment.client.clone()), environment.system::<VolumeMirror>());
+    let store = json!({ "size": "512Mi", "deletionPolicy": "Delete" });
+    let set_role = async |role: &str, reason: &str| {
+        let selector = json!({ "matchLabels": { "holdfast.dev/s3-store": S3_STORE } });
+        services::apply(&mirrors, S3_STORE, &json!({ "store": STORE, "role": role, "selector": selector }), reason)
+            .await
+    };
+    let delete_store = async || {
+        environment.holdfast(&["s3", "bucket", "delete", S3_STORE, "photos"]).await?;
+        command("kubectl", &["delete", "s3store", S3_STORE], STEP_TIMEOUT).await
+    };
+    let end_mirror = ["delete", "--namespace", SYSTEM, "volumemirror", S3_STORE];
+    services::apply(&stores, S3_STORE, &store, "Serving").await?;
+    environment.holdfast(&["s3", "bucket", "create", S3_STORE, "photos"]).await?;
+    set_role("Primary", "Mirroring").await?;
+    let claims = set_role("Standby", "Following").await?["claims"].take();
+    ensure!(claims[2].is_string(), "the store has too few claims: {claims}");
+    command("kubectl", &end_mirror, STEP_TIMEOUT).await?;
+    wait_for_bucket(environment).await?;
+    delete_store().await?;
+
+    set_role("Standby", "ClaimPending").await?;
+    services::apply(&stores, S3_STORE, &store, "NoServer").await?;
+    set_role("Standby", "Following").await?;
+    set_role("Primary", "Mirroring").await?;
+    services::wait_for_reason(&stores, S3_STORE, "Serving").await?;
+    wait_for_bucket(environment).await?;
+    command("kubectl", &end_mirror, STEP_TIMEOUT).await?;
+    delete_store().await.map(drop)
+}
+
+async fn wait_for_bucket(environment: &Environment<'_>) -> Result<()> {
+    until("the store has its bucket", STEP_TIMEOUT, async || {
+        let listed = environment.holdfast(&["s3", "bucket", "list", S3_STORE]).await;
+        let listed = listed.unwrap_or_else(|error| error.to_string());
+        Ok(if listed.contains("photos") { Seen::Done(()) } else { Seen::Not(listed) })
+    })
+    .await
+}
+
 async fn end(world: &World<'_>) -> Result<()> {
     let environment = &world.environment;
     world.delete(&["pod/data", "pod/data-try", "pod/config", MIRROR, "pvc/data", "keyspace/config"]).await?;
@@ -155,7 +203,9 @@ async fn at_second_site(world: &World<'_>, words: &[&str]) -> Result<Value> {
 /// Replaces the spec of the mirror, and waits until `Ready` has this reason.
 async fn set(world: &World<'_>, mut spec: Value, reason: &str) -> Result<()> {
     spec["store"] = json!(STORE);
-    services::apply(&world.environment.work::<holdfast_crds::VolumeMirror>(), "db", &spec, reason).await.map(drop)
+    // The claim that the mirror creates has the ext4 of the primary all the same.
+    spec["storageClassName"] = json!("holdfast-xfs");
+    services::apply(&world.environment.work::<VolumeMirror>(), "db", &spec, reason).await.map(drop)
 }
 
 fn keyspace_spec() -> Value {

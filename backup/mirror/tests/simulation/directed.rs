@@ -1,0 +1,132 @@
+//! Histories that the random runs do not have, or whose outcome their checks leave open.
+
+use holdfast_backup_mirror::{Intent, Role, Snapshot, Standing, WRITER, inspect};
+use holdfast_types::reason::Reason;
+
+use crate::site::Simulated;
+use crate::world::{Disk, PAIR, THIRD, World};
+use crate::{People, finish, follow, obstacle, poll, request, start, use_volumes};
+
+/// Site 0 is primary, and site 1 has its point, with a write in each member. Nobody has asked for a resync.
+fn mirrored_pair() -> World {
+    let world = World::new(1, 2);
+    PAIR.iter().for_each(|member| world.write(0, member));
+    assert_eq!([0, 1].map(|site| obstacle(&world, site)), [None, None]);
+    world
+}
+
+fn force(world: &World, site: usize) -> Option<Reason> {
+    world.places[site].intent.update(|intent| Intent { role: Role::Primary, take_over_after: Some(1), ..intent });
+    obstacle(world, site)
+}
+
+fn create_first_member_again(world: &World) {
+    world.places[0].disks.borrow_mut().insert(PAIR[0].into(), Disk::default());
+    assert_eq!(obstacle(world, 0), None);
+}
+
+#[test]
+fn a_member_that_is_created_again_during_a_download_does_not_wipe_the_standby() {
+    for follows_first in [true, false] {
+        let world = mirrored_pair();
+        let content = world.pair(0);
+        world.write(0, PAIR[0]);
+        assert_eq!(obstacle(&world, 0), None);
+        let mut download = start(&world, 1);
+        while world.places[1].disks.borrow()[PAIR[0]].holder != WRITER {
+            assert!(poll(download.as_mut()).is_pending());
+        }
+        drop(download);
+        world.backups.borrow_mut().values_mut().for_each(|content| *content = None);
+        create_first_member_again(&world);
+        if follows_first {
+            assert_eq!(obstacle(&world, 1), Some(Reason::Diverged));
+        }
+        assert_eq!((force(&world, 1), world.pair(1)), (None, content));
+    }
+}
+
+#[test]
+fn a_site_whose_members_are_of_different_points_is_not_forced_before_a_resync() {
+    let world = mirrored_pair();
+    let deleted = world.places[0].disks.borrow_mut().remove(PAIR[0]).unwrap();
+    assert_eq!([0, 1].map(|site| obstacle(&world, site)), [None, None]);
+    create_first_member_again(&world);
+    assert_eq!((force(&world, 1), world.last_record().unwrap().state.term), (Some(Reason::NoPoint), 1));
+    assert_eq!(world.places[1].disks.borrow()[PAIR[0]].image.content, deleted.image.content);
+    assert!(request(&world, 1, Role::Standby, false));
+    assert_eq!((force(&world, 1), world.pair(1)), (None, world.pair(0)));
+}
+
+#[test]
+fn a_standby_is_forced_while_the_store_refuses_its_records() {
+    let world = mirrored_pair();
+    world.places[1].is_read_only.set(true);
+    assert_eq!((force(&world, 1), world.pair(1)), (Some(Reason::StoreFailing), world.pair(0)));
+    world.places[1].is_read_only.set(false);
+    assert_eq!([1, 0].map(|site| obstacle(&world, site)), [None, Some(Reason::OtherPrimary)]);
+}
+
+#[test]
+fn a_former_primary_is_fenced_although_one_member_has_no_quorum() {
+    let world = mirrored_pair();
+    let is_usable = || world.places[0].disks.borrow()[PAIR[1]].is_usable();
+    world.places[0].disks.borrow_mut().get_mut(PAIR[0]).unwrap().lacks_quorum = true;
+    assert_eq!((obstacle(&world, 0), is_usable()), (Some(Reason::SourceNotReady), true));
+    assert_eq!(force(&world, 1), None);
+    assert_eq!((obstacle(&world, 0), is_usable()), (Some(Reason::SourceNotReady), false));
+}
+
+#[test]
+fn a_member_that_is_created_again_at_the_primary_does_not_wipe_the_standby() {
+    let world = World::new(1, 2);
+    use_volumes(&world, 0, People::Plan);
+    world.write(0, PAIR[0]);
+    assert!(request(&world, 0, Role::Primary, false) && request(&world, 1, Role::Standby, false));
+    let content = world.pair(0);
+    world.places[0].disks.borrow_mut().insert(PAIR[0].into(), Disk::default());
+    world.places[1].intent.update(|intent| Intent { resync_after: None, ..intent });
+    finish(&world, start(&world, 0)).1.unwrap();
+    let (report, result) = finish(&world, start(&world, 1));
+    assert_eq!((result.unwrap_err().reason, report.kept.len()), (Reason::Diverged, 1));
+    assert!(request(&world, 1, Role::Primary, true));
+    assert_eq!(world.pair(1), content);
+}
+
+#[test]
+fn a_volume_that_was_in_no_point_of_a_former_primary_is_not_overwritten() {
+    let world = mirrored_pair();
+    assert_eq!(force(&world, 1), None);
+    for site in [0, 1] {
+        world.places[site].disks.borrow_mut().insert(THIRD.into(), Disk::default());
+        world.write(site, THIRD);
+    }
+    assert_eq!(obstacle(&world, 1), None);
+    assert!(!request(&world, 0, Role::Standby, false));
+    assert!(follow(&world, 0));
+}
+
+#[test]
+fn a_forced_site_is_no_primary_before_it_has_the_data() {
+    let world = World::new(1, 2);
+    assert!(request(&world, 0, Role::Primary, false));
+    world.backups.borrow_mut().values_mut().for_each(|content| *content = None);
+    assert!(!request(&world, 1, Role::Primary, true));
+    world.places[1].disks.borrow_mut().clear();
+    let site = Simulated { world: &world, number: 1, intent: world.places[1].intent.get() };
+    assert_eq!(finish(&world, inspect(&site, site.intent)).0.standing, Some(Standing::Standby));
+}
+
+#[test]
+fn a_volume_of_another_mirror_is_refused_and_stays_with_its_mover() {
+    let world = World::new(1, 2);
+    assert!(request(&world, 0, Role::Primary, false));
+    {
+        let mut disks = world.places[0].disks.borrow_mut();
+        let disk = disks.get_mut(PAIR[0]).unwrap();
+        let name = format!("mirror-{:016x}-work-{}-1-{:024x}", 7, disk.attach(WRITER), 7);
+        disk.snapshots.push((Snapshot { name, ..Snapshot::default() }, disk.image.clone()));
+    }
+    assert_eq!(finish(&world, start(&world, 0)).1.unwrap_err().reason, Reason::InvalidMirror);
+    assert_eq!(world.places[0].disks.borrow()[PAIR[0]].holder, WRITER);
+}

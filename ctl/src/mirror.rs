@@ -52,9 +52,7 @@ pub fn run(cluster: ClusterOptions, Mirror { store, verb }: Mirror) -> Result<()
             MirrorVerb::Status(mirror) => on(mirror).status().await,
             MirrorVerb::Set { mirror, volumes } => on(mirror).set(volumes).await,
             MirrorVerb::Demote(mirror) => on(mirror).change(|spec| spec.set_role(false, None, None)).await,
-            MirrorVerb::Promote { mirror, take_over_after } => {
-                on(mirror).change(|spec| spec.set_role(true, *take_over_after, None)).await
-            }
+            MirrorVerb::Promote { mirror, take_over_after } => on(mirror).promote(*take_over_after).await,
             MirrorVerb::Resync { mirror, after } => on(mirror).resync(*after).await,
             MirrorVerb::Drill { mirror, suffix } => on(mirror).drill(suffix).await,
             MirrorVerb::Delete(mirror) => on(mirror).delete().await,
@@ -83,6 +81,12 @@ impl Command<'_> {
         self.change(|spec| spec.set_volumes(volumes)).await
     }
 
+    async fn promote(&self, take_over_after: Option<u64>) -> Result<()> {
+        self.file.read()?;
+        let _announcement = self.file.announce_promotion()?;
+        self.change(|spec| spec.set_role(true, take_over_after, None)).await
+    }
+
     /// Unlike a demotion, this must not hand the mirror over if the command is typed at the wrong site.
     async fn resync(&self, term: u64) -> Result<()> {
         let Outcome { report, result, .. } = self.inspect().await?;
@@ -102,10 +106,21 @@ impl Command<'_> {
     }
 
     /// A change that is refused is taken back, so that no later `sync` carries it out.
-    async fn apply(&self, before: Option<Spec>, spec: Spec) -> Result<()> {
-        let site = self.site(spec.clone(), self.open().await?, 0)?;
+    async fn apply(&self, before: Option<Spec>, mut spec: Spec) -> Result<()> {
+        let store = self.open().await?;
+        match &store {
+            Ok(store) => _ = spec.store_id.get_or_insert_with(|| store.id().to_string()),
+            Err(failure) => ensure!(before.is_some(), "{failure} ({})", failure.reason),
+        }
+        let site = self.site(spec.clone(), store, 0)?;
+        if spec.take_over_after != before.as_ref().and_then(|before| before.take_over_after) {
+            check_term(&site, &spec).await?;
+        }
         self.file.write(&spec)?;
-        let outcome = advance(&site, spec.intent(Duration::ZERO)).await;
+        // A demotion makes its last point in any case, and one that is refused needs none.
+        let interval = if spec.is_primary { Duration::ZERO } else { Duration::MAX };
+        let outcome = advance(&site, spec.intent(interval)).await;
+        let may_serve = matches!(outcome.report.standing, None | Some(Standing::Primary));
         let has_no_effect = |failure: &Failure| match failure.reason {
             Reason::InvalidMirror
             | Reason::InvalidStore
@@ -113,12 +128,11 @@ impl Command<'_> {
             | Reason::NoMembers
             | Reason::OtherPrimary => true,
             // A promotion that has failed before the takeover.
-            _ => {
-                spec.is_primary
-                    && before.is_some()
-                    && !outcome.is_owner
-                    && outcome.report.standing != Some(Standing::Primary)
+            _ if spec.is_primary => {
+                before.is_some() && !outcome.is_owner && outcome.report.standing != Some(Standing::Primary)
             }
+            // A demotion that has failed before the volumes were fenced.
+            _ => may_serve && before.as_ref().is_some_and(|before| before.is_primary),
         };
         if outcome.result.as_ref().is_err_and(has_no_effect) {
             match before {
@@ -139,8 +153,17 @@ impl Command<'_> {
             let lock = self.file.lock()?;
             let spec = self.file.read()?;
             let site = self.site(spec.clone(), store.clone(), record_number)?;
-            let outcome = advance(&site, spec.intent(interval)).await;
+            // A step can be broken off anywhere, and a promotion must not wait for a store that hangs.
+            let outcome = tokio::select! {
+                biased;
+                () = self.file.wait_for_promotion() => None,
+                outcome = advance(&site, spec.intent(interval)) => Some(outcome),
+            };
             drop(lock);
+            let Some(outcome) = outcome else {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            };
             record_number = site.record_number();
             let state = Some((outcome.report.point, outcome.result.as_ref().err().map(|failure| failure.reason)));
             if std::mem::replace(&mut printed, state) != state
@@ -187,7 +210,7 @@ impl Command<'_> {
                 v1::CreateVolumeRequest { name, from_snapshot: snapshot.id, replicas, labels, ..Default::default() };
             volume::create(self.cluster, request).await?;
         }
-        let message = format!("created {}; delete them when the drill is over", names.join(", "));
+        let message = format!("created {}; delete each clone when the drill is over", names.join(", "));
         print_result(self.mirror.format, &message, &json!({ "volumes": names }))
     }
 
@@ -246,6 +269,16 @@ impl Command<'_> {
         record_number: u64,
     ) -> Result<ClusterSite<Standalone<'_>>> {
         let (cluster, name) = (self.cluster, spec.name.clone());
+        // In another store a former primary would find no takeover, and begin a second journal.
+        if let (Ok(store), Some(expected)) = (&store, &spec.store_id) {
+            ensure!(
+                store.id().to_string() == *expected,
+                "the mirror {name} uses the backup store {expected}, and this one is {}; correct --store, or to move the \
+                 mirror, delete it and create it again ({})",
+                store.id(),
+                Reason::OtherStore
+            );
+        }
         let platform = Standalone::new(cluster, &self.mirror.keys, store, &self.file, spec);
         Ok(ClusterSite::new(platform, cluster.client().clone(), self.cluster_id()?, name, record_number))
     }
@@ -253,6 +286,18 @@ impl Command<'_> {
     fn cluster_id(&self) -> Result<String> {
         Ok(self.cluster.home()?.0.cluster.to_string())
     }
+}
+
+/// A term that has not begun would force a takeover as soon as another site begins it.
+async fn check_term(site: &ClusterSite<Standalone<'_>>, spec: &Spec) -> Result<()> {
+    let Some(named) = spec.take_over_after else { return Ok(()) };
+    let (report, result) = holdfast_backup_mirror::inspect(site, spec.intent(Duration::ZERO)).await;
+    let Some(term) = report.term else {
+        result?;
+        bail!("the mirror has no term yet; start its primary");
+    };
+    ensure!(named <= term, "the mirror is in term {term}, not {named}; name the present term, not the next one");
+    Ok(())
 }
 
 async fn advance(site: &ClusterSite<Standalone<'_>>, intent: Intent) -> Outcome {

@@ -4,9 +4,10 @@ pub mod attaching;
 pub mod local_agent;
 
 use anyhow::{Context, Result, bail, ensure};
+use holdfast_backup_mirror::is_passing_snapshot;
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_types::units::format_size;
-use holdfast_wire_api::v1;
+use holdfast_wire_api::{calls, v1};
 use serde_json::{Value, json};
 
 use crate::args::{Changes, ClusterOptions, Format, Volume, WrappingKeys};
@@ -83,9 +84,29 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
             if let Some((store, _)) = volume.s3_part().filter(|_| !force) {
                 bail!("volume {name} is a part of an S3 store: delete that with: holdfast s3 delete {store}");
             }
+            if volume.is_held_by_mirror() {
+                ensure!(force, "a mirror holds volume {name}: see `holdfast mirror status`, or delete it with --force");
+                block_on(take_from_mirror(&cluster, &volume))?;
+            }
             print_deletion(block_on(delete(&cluster, &name, force))?, format)
         }
     }
+}
+
+/// The hold ends first: a mirror takes a volume that it holds without snapshots for an empty one.
+async fn take_from_mirror(cluster: &Cluster, volume: &v1::Volume) -> Result<()> {
+    let v1::Volume { name, volume_id, epoch, snapshots, .. } = volume;
+    if let Some(kept) = snapshots.iter().find(|snapshot| !is_passing_snapshot(&snapshot.name)) {
+        bail!(
+            "volume {name} has the snapshot {0}: delete that first with: holdfast snapshot delete {name} {0}",
+            kept.name
+        );
+    }
+    cluster.client().detach_volume(volume_id, *epoch).await?;
+    for snapshot in snapshots {
+        calls::delete_snapshot(cluster.client(), volume_id, &snapshot.snapshot_id).await?;
+    }
+    Ok(())
 }
 
 /// Prints what [`delete`] has returned.

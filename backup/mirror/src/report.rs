@@ -24,6 +24,8 @@ pub struct Report {
     pub diverged: Vec<Divergence>,
     /// What was kept of such writes, now or earlier.
     pub kept: Vec<Kept>,
+    /// If a forced takeover has just given up the last point in the store: why, and what the members have instead.
+    pub fallback: Option<String>,
 }
 
 /// What a site is, whatever it is asked to be.

@@ -100,8 +100,8 @@ pub struct Download<'a> {
 
 impl Lasting {
     pub(crate) fn includes(self, Failure { reason, .. }: &Failure) -> bool {
-        // An older point needs the storage cluster too.
-        !matches!(reason, Reason::Copying | Reason::SourceNotReady)
+        // An older point needs the storage cluster and the keys of the volumes too.
+        !matches!(reason, Reason::Copying | Reason::SourceNotReady | Reason::KeyUnavailable)
             && [Lasting::All, Lasting::Reason(*reason)].contains(&self)
     }
 }

@@ -35,6 +35,8 @@ enum Next {
     Again,
     /// The same, after the snapshots of a point were taken.
     AgainAfterSnapshot,
+    /// The same, after a forced takeover has given up the last point; see [`Report::fallback`].
+    AgainAfterFallback(String),
     Done,
 }
 
@@ -52,6 +54,7 @@ pub async fn advance<S: Site>(site: &S, mut intent: Intent) -> (Report, Result<(
         match next {
             Ok(Next::Again) => {}
             Ok(Next::AgainAfterSnapshot) => intent.interval_ms = u64::MAX,
+            Ok(Next::AgainAfterFallback(message)) => report.fallback = Some(message),
             Ok(Next::Done) => return (report, Ok(())),
             Err(failure) => return (report, Err(failure)),
         }
@@ -140,8 +143,10 @@ impl<'a, S: Site> Step<'a, S> {
 
     async fn run(&self, report: &mut Report) -> Stepped {
         let record = self.site.last_record().await;
-        *report = self.report(record.as_ref().ok().and_then(Option::as_ref).map(|record| &record.state));
+        let state = record.as_ref().ok().and_then(Option::as_ref).map(|record| &record.state);
+        *report = Report { fallback: report.fallback.take(), ..self.report(state) };
         if let Some(local) = self.locals.iter().find(|local| local.hold == Hold::Foreign) {
+            self.fence_if_superseded().await?;
             let message = format!("{} belongs to another mirror, whose holder or snapshots it has", local.name());
             return Err(Failure::new(Reason::InvalidMirror, message));
         }
@@ -220,6 +225,7 @@ impl<'a, S: Site> Step<'a, S> {
             former_members: self.locals.iter().filter(is_former).map(|local| local.name().to_owned()).collect(),
             diverged: Vec::new(),
             kept: self.locals.iter().flat_map(kept).collect(),
+            fallback: None,
         }
     }
 

@@ -106,7 +106,7 @@ pub enum Volume {
     Delete {
         /// Name or identifier of the volume
         name: String,
-        /// Delete the volume even if too few replicas answer to know whether it is attached or has snapshots
+        /// Delete the volume even if a mirror holds it, or too few replicas answer to know whether it is attached or has snapshots
         #[arg(long)]
         force: bool,
         #[command(flatten)]

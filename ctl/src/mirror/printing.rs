@@ -38,7 +38,7 @@ impl Outcome {
     }
 
     fn json(&self, spec: &Spec) -> Value {
-        let Report { standing, term, owner, point, members, former_members, diverged, kept } = &self.report;
+        let Report { standing, term, owner, point, members, former_members, diverged, kept, fallback } = &self.report;
         let diverged = diverged.iter().map(|of| json!({ "volume": of.member, "bytes": of.bytes }));
         let kept = kept
             .iter()
@@ -54,6 +54,7 @@ impl Outcome {
             "formerVolumes": former_members,
             "diverged": diverged.collect::<Value>(),
             "kept": kept.collect::<Value>(),
+            "fallback": fallback,
             "sentBytes": self.sent_bytes,
             "fetchedBytes": self.fetched_bytes,
             "problem": self.result.as_ref().err().map(|failure| json!({ "code": failure.reason.code(), "message": failure.message })),
@@ -75,6 +76,9 @@ pub fn list(specs: &[Spec], format: Format) -> Result<()> {
 /// Prints what a command has achieved, or fails with what is in its way.
 pub fn outcome(spec: &Spec, outcome: &Outcome, format: Format) -> Result<()> {
     let Outcome { report, sent_bytes, fetched_bytes, .. } = outcome;
+    if let Some(fallback) = &report.fallback {
+        print_error(&format!("warning: {fallback}"));
+    }
     if let Err(failure) = &outcome.result {
         let is_away = !outcome.is_owner && !matches!(failure.reason, Reason::SourceNotReady | Reason::InvalidMirror);
         if !(is_away
@@ -114,7 +118,9 @@ pub fn status(spec: &Spec, outcome: &Outcome, format: Format) -> Result<()> {
     print_line!("point:    {}", outcome.point().unwrap_or("none yet".into()));
     print_line!("volumes:  {}", report.members.join(", "));
     for name in &report.former_members {
-        print_line!("held:     {name}, which the last point does not have");
+        print_line!(
+            "held:     {name}, which the last point does not have; to delete it: holdfast volume delete {name} --force"
+        );
     }
     for kept in &report.kept {
         print_line!("kept:     {}@{}, and the backup {}", kept.member, kept.snapshot, kept.backup);
@@ -125,7 +131,7 @@ pub fn status(spec: &Spec, outcome: &Outcome, format: Format) -> Result<()> {
     } else if !report.diverged.is_empty() {
         let bytes = format_size(report.diverged.iter().map(|of| of.bytes).sum());
         print_line!(
-            "problem:  up to {bytes} written here are not at the primary{}",
+            "problem:  up to {bytes} are at this site and not at the primary{}",
             remedy(spec, report, Reason::Diverged)
         );
     } else if is_superseded {

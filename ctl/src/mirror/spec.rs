@@ -10,6 +10,8 @@ use holdfast_backup_mirror::{Intent, Lasting, Role};
 use serde::{Deserialize, Serialize};
 
 const DIRECTORY: &str = "mirrors";
+/// How often `sync --every` checks whether a promotion waits for it.
+const PROMOTION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -22,6 +24,8 @@ pub struct Spec {
     pub volumes: Vec<String>,
     /// They may still have snapshots of the mirror.
     pub former_volumes: Vec<String>,
+    /// Of the backup store that the first command has opened.
+    pub store_id: Option<String>,
 }
 
 pub struct SpecFile {
@@ -33,7 +37,8 @@ impl Spec {
     pub fn intent(&self, interval: Duration) -> Intent {
         let Spec { take_over_after, resync_after, .. } = *self;
         let role = if self.is_primary { Role::Primary } else { Role::Standby };
-        Intent { role, take_over_after, resync_after, interval_ms: interval.as_millis() as u64, lasting: Lasting::All }
+        let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);
+        Intent { role, take_over_after, resync_after, interval_ms, lasting: Lasting::All }
     }
 
     /// A takeover that is not written yet stays in force if the promotion is repeated without it.
@@ -74,12 +79,28 @@ impl SpecFile {
 
     /// Only one process works on a mirror at a time: until the returned file is closed.
     pub fn lock(&self) -> Result<File> {
-        let path = self.path.with_extension("lock");
+        self.lock_file("lock")
+    }
+
+    /// Until the returned file is closed, [`SpecFile::wait_for_promotion`] returns in all processes.
+    pub fn announce_promotion(&self) -> Result<File> {
+        self.lock_file("promotion")
+    }
+
+    pub async fn wait_for_promotion(&self) {
+        let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        while !File::open(self.path.with_extension("promotion")).is_ok_and(is_locked) {
+            tokio::time::sleep(PROMOTION_POLL_INTERVAL).await;
+        }
+    }
+
+    fn lock_file(&self, extension: &str) -> Result<File> {
+        let path = self.path.with_extension(extension);
         let lock = || {
             fs::create_dir_all(self.directory())?;
             let file = File::create(&path)?;
             if let Err(TryLockError::WouldBlock) = file.try_lock() {
-                eprintln!("waiting for another command on the mirror {}", self.name);
+                eprintln!("waiting for another command on the mirror {}, which is safe to stop", self.name);
             }
             file.lock().map(|()| file)
         };

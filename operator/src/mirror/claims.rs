@@ -1,8 +1,8 @@
 //! Finds the claims of a mirror, and creates those of a standby. I/O.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use futures::FutureExt as _;
 use holdfast_backup_mirror::{Claim, Failure, Member, Names};
 use holdfast_backup_site::Candidate;
 use holdfast_crds::names::{CREATED_BY_MIRROR, CSI_DRIVER};
@@ -26,8 +26,6 @@ use crate::persistent_volumes::{SELECTED_NODE, some_node};
 use crate::service::owner::Stop;
 use crate::{pods, s3};
 
-const CACHE_READY_WITHIN: Duration = Duration::from_secs(2);
-
 pub struct Claims<'a> {
     pub sources: Sources<'a>,
     pub mirror: &'a VolumeMirror,
@@ -38,11 +36,7 @@ pub struct Claims<'a> {
 /// `claim`: its namespace and its name.
 pub async fn is_awaited(context: &Context, claim: Option<(String, String)>) -> Result<bool, Obstacle> {
     let Some((namespace, name)) = claim else { return Ok(false) };
-    // The cache stays empty if the definition of the kind was not installed with an update.
-    if let Some(mirrors) = context.mirrors.get() {
-        _ = tokio::time::timeout(CACHE_READY_WITHIN, mirrors.wait_until_ready()).await;
-    }
-    let mut mirrors = cached(&context.mirrors);
+    let mut mirrors = known_mirrors(context, &namespace).await.map_err(Obstacle::of(Reason::Standby))?;
     mirrors.retain(|mirror| {
         mirror.namespace().as_ref() == Some(&namespace) && mirror.metadata.deletion_timestamp.is_none()
     });
@@ -59,6 +53,18 @@ pub async fn is_awaited(context: &Context, claim: Option<(String, String)>) -> R
             || claim.annotations().get(CREATED_BY_MIRROR) == Some(&mirror.name_any());
         is_standby && plan::selector(mirror).is_ok_and(|selector| selector.matches(claim.labels()))
     }))
+}
+
+/// Those of the cache. While that is not filled, those of the namespace from the API server.
+async fn known_mirrors(context: &Context, namespace: &str) -> kube::Result<Vec<Arc<VolumeMirror>>> {
+    if context.mirrors.get().is_none_or(|mirrors| matches!(mirrors.wait_until_ready().now_or_never(), Some(Ok(())))) {
+        return Ok(cached(&context.mirrors));
+    }
+    match Api::<VolumeMirror>::namespaced(context.client.clone(), namespace).list(&ListParams::default()).await {
+        // The definition of the kind, or the right to it, was not installed with an update.
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(Vec::new()),
+        listed => Ok(listed?.into_iter().map(Arc::new).collect()),
+    }
 }
 
 impl Claims<'_> {

@@ -106,6 +106,15 @@ pub fn judge(
         MirrorRole::Standby => status.role == Some(MirrorStanding::Standby),
     });
     let is_resolved = result.is_ok() || status.role != Some(MirrorStanding::Fenced);
+    // It would force a takeover as soon as another site begins that term.
+    let future_term = mirror.spec.take_over_after.zip(status.term).filter(|(named, term)| named > term);
+    let result = match future_term.filter(|_| result.is_ok()) {
+        Some((named, term)) => Err(Failure::new(
+            Reason::InvalidMirror,
+            format!("spec.takeOverAfter is {named}, but the mirror is in term {term}; remove the field"),
+        )),
+        None => result,
+    };
     match result {
         Err(Failure { reason, message }) if !(has_role && reason == Reason::Copying) => {
             conditions.hindered(Place::Mirror, Obstacle::new(reason, message + &remedy(mirror, status, reason)));
@@ -227,6 +236,15 @@ mod tests {
         assert!(lasting(2, Reason::StoreNotReady, 15) && lasting(2, Reason::ClaimPending, 60));
         assert!(!lasting(2, Reason::StoreNotReady, 14) && !lasting(2, Reason::ClaimPending, 59));
         assert!(!lasting(3, Reason::StoreNotReady, 600));
+    }
+
+    #[test]
+    fn a_takeover_after_a_term_that_has_not_begun_is_reported() {
+        let conditions = |term| {
+            let mut primary = mirror(json!({ "store": "s", "role": "Primary", "takeOverAfter": term }));
+            reconcile(&mut primary, &report(Standing::Primary, 0), None)
+        };
+        assert_eq!([conditions(2), conditions(3)], [["Ready=Mirroring"], ["Stalled=InvalidMirror"]]);
     }
 
     #[test]

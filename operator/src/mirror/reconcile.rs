@@ -72,6 +72,9 @@ impl Reconciler for MirrorReconciler {
         };
         let (report, result) =
             advanced.await.unwrap_or_else(|obstacle: Obstacle| (Report::default(), Err(obstacle.into())));
+        if let Some(fallback) = &report.fallback {
+            context.warn(&mirror.object_ref(&()), Reason::NoPoint, "TakeOver", fallback).await;
+        }
         plan::learn(&mut status, &report);
         let (now, delay) = (context.now(), delay(mirror, &status, &report, &result, context));
         let mut conditions = plan::judge(mirror, &status, (&report, result), now);

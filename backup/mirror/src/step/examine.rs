@@ -35,7 +35,7 @@ impl<S: Site> Step<'_, S> {
         Ok(!all(self.locals.iter().filter_map(undo)).await?.is_empty())
     }
 
-    /// Fences a former primary of which only some volumes can be observed. They are examined once all can be.
+    /// Fences a former primary of which some volume is unavailable or foreign. The volumes are examined once none is.
     pub(super) async fn fence_if_superseded(&self) -> Result<(), Failure> {
         let is_open = |local: &&Local| local.hold == Hold::Open && local.is_exposed();
         let open: Vec<&Local> = self.locals.iter().filter(is_open).collect();
@@ -130,7 +130,7 @@ fn diverged(report: &Report, snapshot: &str) -> Failure {
     let members: Vec<&str> = report.diverged.iter().map(|divergence| divergence.member.as_str()).collect();
     let bytes = format_size(report.diverged.iter().map(|divergence| divergence.bytes).sum());
     let message = format!(
-        "up to {bytes} of {} were written here and are not at the primary; the volumes are fenced, and kept as the \
+        "up to {bytes} of {} are at this site and not at the primary; the volumes are fenced, and kept as the \
          snapshot {snapshot} and as backups",
         members.join(", ")
     );

@@ -1,7 +1,10 @@
 //! What the owner does: it completes its promotion, commits points, and releases the mirror.
 
+use std::time::Duration;
+
 use holdfast_testkit_planted::Bug;
 use holdfast_types::reason::Reason;
+use holdfast_types::units::format_age;
 
 use super::examine::Parking;
 use super::{Next, Step, Stepped, all, stored};
@@ -18,8 +21,9 @@ const POINTS_KEPT: usize = 2;
 impl<S: Site> Step<'_, S> {
     pub(super) async fn lead(&self, record: &Record) -> Stepped {
         let state = &record.state;
-        if let Next::Again = self.take_up(record).await? {
-            return Ok(Next::Again);
+        match self.take_up(record).await? {
+            Next::Done => {}
+            next => return Ok(next),
         }
         let is_closed =
             |local: &&Local| local.volume.is_reserved || matches!(local.hold, Hold::Fenced(_) | Hold::Stale);
@@ -53,8 +57,9 @@ impl<S: Site> Step<'_, S> {
         if self.awaits_point(state) || holdfast_testkit_planted::is(Bug::ReleasedWithoutLastPoint) {
             return self.append(record, State { is_released: true, ..state.clone() }).await;
         }
-        if let Next::Again = self.take_up(record).await? {
-            return Ok(Next::Again);
+        match self.take_up(record).await? {
+            Next::Done => {}
+            next => return Ok(next),
         }
         let selected = self.selected()?;
         let open: Vec<&Local> = selected.iter().copied().filter(|local| local.hold == Hold::Open).collect();
@@ -63,7 +68,13 @@ impl<S: Site> Step<'_, S> {
         let in_use: Vec<String> =
             in_use.map(|(local, users)| format!("{} by {}", local.name(), users.join(", "))).collect();
         if !in_use.is_empty() {
-            return Err(Failure::new(Reason::MembersInUse, format!("members are still used: {}", in_use.join("; "))));
+            // The users may stay for long, and their writes still need points.
+            return match self.lead(record).await {
+                Ok(Next::Done) | Err(Failure { reason: Reason::Copying, .. }) => {
+                    Err(Failure::new(Reason::MembersInUse, format!("members are still used: {}", in_use.join("; "))))
+                }
+                result => result,
+            };
         }
         let newest = state.points.iter().map(|point| point.id.stamp).max();
         let Some(stamp) = self.fence(&selected, state, newest).await? else { return Ok(Next::Again) };
@@ -102,7 +113,9 @@ impl<S: Site> Step<'_, S> {
                             && (failure.is_loss() || self.intent.lasting.includes(&failure))
                             && whole.last().is_some_and(|id| *id != point.id) =>
                     {
-                        return self.append(record, continue_here()).await;
+                        let state = continue_here();
+                        let message = describe_fallback(point, state.point().expect("it has one"), &failure);
+                        return self.append(record, state).await.map(|_| Next::AgainAfterFallback(message));
                     }
                     result => return result,
                 }
@@ -167,4 +180,12 @@ impl<S: Site> Step<'_, S> {
         }
         self.append(record, next).await
     }
+}
+
+fn describe_fallback(last: &Point, used: &Point, cause: &Failure) -> String {
+    let age = format_age(Duration::from_millis(last.unix_ms.saturating_sub(used.unix_ms)));
+    let names = last.members.iter().map(|member| member.name.as_str());
+    let missing: Vec<&str> = names.filter(|name| used.member(name).is_none()).collect();
+    let lack = if missing.is_empty() { String::new() } else { format!(" and lacks {}", missing.join(", ")) };
+    format!("the takeover continues from a point that is {age} older than the last one{lack}, because: {cause}")
 }

@@ -118,15 +118,38 @@ fn a_forced_site_is_no_primary_before_it_has_the_data() {
 }
 
 #[test]
-fn a_volume_of_another_mirror_is_refused_and_stays_with_its_mover() {
-    let world = World::new(1, 2);
-    assert!(request(&world, 0, Role::Primary, false));
+fn a_primary_commits_points_while_its_users_delay_a_handover() {
+    let world = mirrored_pair();
+    world.places[0].intent.update(|intent| Intent { role: Role::Standby, ..intent });
+    world.write(0, PAIR[0]);
+    assert_eq!(obstacle(&world, 0), Some(Reason::MembersInUse));
+    assert_eq!((force(&world, 1), world.pair(1)), (None, world.pair(0)));
+}
+
+#[test]
+fn a_takeover_that_gives_up_the_last_point_says_why_and_what_is_missing() {
+    let world = mirrored_pair();
+    world.places[0].disks.borrow_mut().insert(THIRD.into(), Disk::default());
+    assert_eq!(obstacle(&world, 0), None);
+    world.backups.borrow_mut().values_mut().for_each(|content| *content = None);
+    world.places[1].intent.update(|intent| Intent { role: Role::Primary, take_over_after: Some(1), ..intent });
+    let fallback = finish(&world, start(&world, 1)).0.fallback.unwrap();
+    assert!(fallback.contains("older than the last one and lacks c, because: "), "{fallback}");
+    assert_eq!(finish(&world, start(&world, 1)).0.fallback, None);
+}
+
+#[test]
+fn a_volume_of_another_mirror_is_refused_and_stays_with_its_mover_while_the_others_are_fenced() {
+    let world = mirrored_pair();
     {
         let mut disks = world.places[0].disks.borrow_mut();
         let disk = disks.get_mut(PAIR[0]).unwrap();
         let name = format!("mirror-{:016x}-work-{}-1-{:024x}", 7, disk.attach(WRITER), 7);
         disk.snapshots.push((Snapshot { name, ..Snapshot::default() }, disk.image.clone()));
     }
-    assert_eq!(finish(&world, start(&world, 0)).1.unwrap_err().reason, Reason::InvalidMirror);
+    let is_usable = || world.places[0].disks.borrow()[PAIR[1]].is_usable();
+    assert_eq!((obstacle(&world, 0), is_usable()), (Some(Reason::InvalidMirror), true));
+    assert_eq!(force(&world, 1), None);
+    assert_eq!((obstacle(&world, 0), is_usable()), (Some(Reason::InvalidMirror), false));
     assert_eq!(world.places[0].disks.borrow()[PAIR[0]].holder, WRITER);
 }

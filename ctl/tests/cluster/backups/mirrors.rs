@@ -93,6 +93,9 @@ fn an_encrypted_volume_moves_to_another_cluster_and_back_by_the_slots_that_diffe
     assert_eq!(slots(&b.json("sync", &keys_b)["fetchedBytes"]), 32);
     refused(&b.cluster.run(&["attach", "v", "--nbd-socket", "socket", "--take-over"]), "a mirror holds it");
     refused(&b.run("promote", &keys_b), "--take-over-after 1");
+    refused(&a.run("promote", &["--take-over-after", "2"]), "in term 1, not 2");
+    while_store_is_away(&store, || refused(&a.run("demote", &keys_a), "there is no backup store"));
+    assert_eq!(a.json("sync", &keys_a)["role"], "primary", "the demotion that has failed is not carried out later");
     refused(&a.run("demote", &keys_a), "v by local");
     assert_eq!([&a, &b].map(|site| site.json("status", &[])["role"].clone()), ["primary", "standby"]);
 
@@ -109,9 +112,16 @@ fn an_encrypted_volume_moves_to_another_cluster_and_back_by_the_slots_that_diffe
     b.json("demote", &keys_b);
     let back = a.json("promote", &keys_a);
     assert_eq!((slots(&back["fetchedBytes"]), &back["kept"]), (3, &json!([])));
-    a.open(&volume.content, &keys_a, 3);
+    let mut volume = a.open(&volume.content, &keys_a, 3);
     assert_eq!(a.snapshots("v").len(), 1);
     assert!(store.listed("complete").len() <= 3, "the backups of older points are deleted");
+
+    // A forgotten key is no reason to give up the last point.
+    volume.write(0, SLOT);
+    a.json("sync", &keys_a);
+    refused(&b.run("promote", &["--take-over-after", "3"]), "(KeyUnavailable)");
+    assert!(b.json("promote", &keys_b)["fallback"].is_null());
+    b.open(&volume.content, &keys_b, 4);
     a.json("delete", &[]);
     assert_eq!((a.snapshots("v"), a.cluster.json(&["mirror", "list", "--json"])), (vec![], json!([])));
 }
@@ -140,6 +150,7 @@ fn a_standby_that_is_forced_without_the_store_serves_its_point_and_the_primary_k
 
     while_store_is_away(&store, || {
         refused(&b.run("promote", &[]), "there is no backup store");
+        refused(&b.run("promote", &["--take-over-after", "2"]), "in term 1, not 2");
         assert_eq!(b.json("promote", &["--take-over-after", "1"])["role"], "primary");
     });
     let mut at_b = b.open(&point, &[], 2);
@@ -240,6 +251,10 @@ fn what_a_site_cannot_do_is_refused_by_name_and_changes_no_data() {
     a.json("create", &["v"]);
     assert!(store.run(None, &["key", "new", "--output", "other.key"]).status.success());
     refused(&b.run("create", &["--standby", "--key-file", "other.key"]), "does not open the backup store");
+    refused(&b.run("create", &["--standby", "--store", "other"]), "there is no backup store");
+    assert_eq!(b.cluster.json(&["mirror", "list", "--json"]), json!([]));
+    store.json(None, &["store", "create", "--store", "other"]);
+    refused(&a.run("sync", &["--store", "other"]), "correct --store");
     refused(&b.run("create", &["v"]), "(OtherPrimary)");
     refused(&b.run("create", &["--standby"]), "v exists at this site");
     refused(&b.run("promote", &["--take-over-after", "1"]), "(NameTaken)");
@@ -262,12 +277,35 @@ fn what_a_site_cannot_do_is_refused_by_name_and_changes_no_data() {
     a.json("sync", &[]);
     assert_eq!(slots(&b.json("sync", &[])["fetchedBytes"]), 1);
 
+    refused(&b.cluster.run(&["volume", "delete", "v"]), "a mirror holds volume v");
+    b.cluster.must(&["volume", "delete", "v", "--force"]);
+    wait_for("the standby has its volume again", || b.run("sync", &[]).status.success().then_some(()));
+
     a.cluster.must(&["volume", "create", "large", "--size", "512Mi", "--replicas", "1"]);
     a.json("set", &["v", "large"]);
     refused(&b.run("sync", &[]), "cannot create volume large");
     // The standby that is too small takes over with the members that it has.
-    b.json("promote", &["--take-over-after", "1"]);
+    let fallback = b.json("promote", &["--take-over-after", "1"])["fallback"].to_string();
+    assert!(fallback.contains("lacks large, because: cannot create volume large"), "{fallback}");
     b.open(&at_a.content, &[], 3);
+}
+
+#[test]
+fn a_promotion_does_not_wait_for_a_download_of_a_repeated_sync() {
+    let store = Store::in_directory();
+    let (a, b) = (Site::start(&store, &["--nodes", "1"]), Site::start(&store, &["--nodes", "1"]));
+    a.cluster.must(&["volume", "create", "v", "--size", "8Mi", "--replicas", "1"]);
+    let mut volume = a.open(&vec![0; BYTES], &[], 1);
+    a.json("create", &["v"]);
+    b.json("create", &["--standby"]);
+    volume.write(0, BYTES);
+    a.json("sync", &[]);
+    // The download would take two hours.
+    let _slow = b.spawn("sync", &["--every", "1m", "--max-download-bps", "1Ki"]);
+    wait_for("the standby writes", || (b.cluster.volume("v")["attachedTo"] == "mirror/writer").then_some(()));
+    let mut promotion = b.spawn("promote", &["--take-over-after", "1"]);
+    assert!(wait_for("the promotion ends", || promotion.0.try_wait().expect("it was started")).success());
+    b.open(&volume.content, &[], 2);
 }
 
 #[test]

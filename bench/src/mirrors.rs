@@ -4,7 +4,7 @@ mod rbd;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::fio;
 use crate::processes::{Server, output, wait_until_quiet};
 use crate::targets::Target;
-use crate::turns::{Options, median};
+use crate::turns::{Options, in_turn, median};
 use crate::volume::{Access, NAME, Volume, start_cluster};
 
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -26,12 +26,17 @@ const POINTS: u32 = 2;
 const LOAD_FOR: Duration = Duration::from_secs(60 * POINTS as u64 + 20);
 const SLOT_BYTES: u64 = 65_536;
 const DELETION_MARKS: u32 = 100_000;
+/// A point without changes takes less than a tenth of a second, and varies by more than its limit allows.
+const POINTS_PER_TURN: u32 = 20;
+/// A tmpfs on every Linux.
+const MEMORY: &str = "/dev/shm";
 /// A disk has space for the data, its changes, and a restored copy.
 const DISK_SIZES: u64 = 4;
 
 struct Bench<'a> {
     options: &'a Options<'a>,
     size_mib: u64,
+    store: PathBuf,
 }
 
 /// What both systems are measured for.
@@ -40,22 +45,30 @@ struct Figures {
     failback_seconds: f64,
 }
 
-/// `--only` chooses among the parts `lag`, `failback` and `promotion`.
+/// `--only` chooses among the parts `lag`, `failback`, `latency`, `marks` and `promotion`.
 pub fn run(options: &Options<'_>, size_mib: u64, with_ceph: bool) -> Result<()> {
-    let [with_lag, with_failback, with_promotion] =
-        ["lag", "failback", "promotion"].map(|part| part.contains(options.only));
-    ensure!(with_lag || with_failback || with_promotion, "--only has to be lag, failback or promotion");
-    let bench = Bench { options, size_mib };
+    let parts = ["lag", "failback", "latency", "marks", "promotion"].map(|part| part.contains(options.only));
+    ensure!(parts.contains(&true), "--only has to be lag, failback, latency, marks or promotion");
+    let [with_lag, with_failback, with_latency, with_marks, with_promotion] = parts;
+    let bench = Bench { options, size_mib, store: options.dir.join("store") };
     let (first, second) = (bench.start_site("Holdfast")?, bench.start_cluster()?);
-    first.cluster.run(&["backup", "key", "new", "--output", &bench.path("key")])?;
+    first.cluster.run(&["backup", "key", "new", "--output", &bench.key()])?;
     bench.json(&first.cluster, &["backup", "store", "create"])?;
-    fio::fill(&first, options.dir, size_mib)?;
-    let alone_us = with_lag.then(|| load(&first, options.dir, size_mib, INTERVAL)).transpose()?;
-    bench.json(&first.cluster, &["mirror", "create", "m", NAME])?;
-    bench.json(&second, &["mirror", "create", "m", "--standby"])?;
-    let lag = alone_us.map(|alone_us| bench.lag(&first, &second, alone_us)).transpose()?;
+    if with_marks {
+        bench.points_with_deletion_marks(&first.cluster)?;
+    }
+    if with_lag || with_failback {
+        fio::fill(&first, options.dir, size_mib)?;
+        bench.json(&first.cluster, &["mirror", "create", "m", NAME])?;
+        bench.json(&second, &["mirror", "create", "m", "--standby"])?;
+    }
+    let lag = with_lag.then(|| bench.lag(&first, &second)).transpose()?;
     let failback = with_failback.then(|| bench.failback(&first, &second)).transpose()?;
     drop((first, second));
+    if with_latency {
+        let memory = tempfile::tempdir_in(MEMORY).with_context(|| format!("create a directory in {MEMORY}"))?;
+        Bench { store: memory.path().join("store"), ..bench }.latency()?;
+    }
     if with_promotion {
         bench.promotions()?;
     }
@@ -82,7 +95,6 @@ impl Bench<'_> {
         self.json(a, &["mirror", "sync", "m"])?;
         let fetched = fetched_bytes(&self.json(b, &["mirror", "sync", "m"])?)?;
         println!("a standby fetches {:.3} of the slots that differ (must: 1.15)", fetched / changed);
-        self.points_with_deletion_marks(a)?;
 
         self.json(b, &["mirror", "promote", "m", "--take-over-after", "1"])?;
         let diverged = self.change_a_hundredth(first)?;
@@ -100,8 +112,8 @@ impl Bench<'_> {
         Ok(failback_seconds)
     }
 
-    /// Returns the longest lag in seconds. `alone_us`: the p99 of writes without a mirror.
-    fn lag(&self, primary: &Volume, standby: &Cluster, alone_us: f64) -> Result<f64> {
+    /// Returns the longest lag in seconds.
+    fn lag(&self, primary: &Volume, standby: &Cluster) -> Result<f64> {
         self.json(&primary.cluster, &["mirror", "sync", "m"])?;
         let every = ["mirror", "sync", "m", "--every", &INTERVAL.as_secs().to_string()].map(str::to_owned);
         let spawn =
@@ -121,23 +133,58 @@ impl Bench<'_> {
         let points = (0..=POINTS).map(|_| arrivals.recv_timeout(LOAD_FOR)).collect::<Result<Vec<_>, _>>();
         let seconds = longest_lag(&points.context("the standby has not received a point")?);
         println!("longest lag: {seconds:.1} s, {:.2} of the interval (must: 1.5)", seconds / INTERVAL.as_secs_f64());
-        println!("p99 of writes: {p99_us:.0} µs, {:.2} of that without a mirror (must: 1.25)", p99_us / alone_us);
+        println!("p99 of writes meanwhile, with both sites and the store on one disk: {p99_us:.0} µs");
         Ok(seconds)
     }
 
-    fn points_with_deletion_marks(&self, primary: &Cluster) -> Result<()> {
-        let point = || {
-            let times =
-                (0..3 * self.options.turns).map(|_| Ok(timed(|| self.json(primary, &["mirror", "sync", "m"]))?.1));
-            Ok::<_, anyhow::Error>(median(times.collect::<Result<_>>()?, |seconds| *seconds))
+    /// Compares the writes to a primary with those to a volume without a mirror, one interval at a time. A standby and a store
+    /// share no disk with their primary, so no standby runs, and the store is in memory.
+    fn latency(&self) -> Result<()> {
+        let (dir, size_mib) = (self.options.dir, self.size_mib);
+        let volumes = [self.start_site("plain")?, self.start_site("mirrored")?];
+        let primary = &volumes[1].cluster;
+        volumes.iter().try_for_each(|volume| fio::fill(volume, dir, size_mib).map(drop))?;
+        self.json(primary, &["backup", "store", "create"])?;
+        self.json(primary, &["mirror", "create", "m", NAME])?;
+        // The point of each interval has the writes of the one before.
+        load(&volumes[1], dir, size_mib, INTERVAL)?;
+        let interval = |volume: &Volume| {
+            thread::scope(|scope| {
+                let point = std::ptr::eq(&volume.cluster, primary).then(|| {
+                    scope.spawn(|| {
+                        thread::sleep(INTERVAL / 6);
+                        self.json(primary, &["mirror", "sync", "m"])
+                    })
+                });
+                let p99_us = load(volume, dir, size_mib, INTERVAL);
+                point.map(|point| point.join().expect("the thread does not panic")).transpose().and(p99_us)
+            })
         };
-        let line = fs::read_dir(self.options.dir.join("store/l"))?.next().context("the store has no line")??.path();
-        let without = point()?;
-        let marks = || (0..DELETION_MARKS).map(|number| line.join(format!("x/{number:024x}")));
-        marks().try_for_each(|mark| fs::File::create(mark).map(drop))?;
+        let p99_us = in_turn(&volumes, self.options.turns, interval, |p99_us| *p99_us)?;
+        let (plain, mirrored) = (p99_us[0], p99_us[1]);
+        println!(
+            "p99 of writes at a primary: {mirrored:.0} µs, {:.2} of that without a mirror (must: 1.25)",
+            mirrored / plain
+        );
+        Ok(())
+    }
+
+    /// Compares points of two mirrors that differ only in their marks.
+    fn points_with_deletion_marks(&self, primary: &Cluster) -> Result<()> {
+        let create = |name| {
+            primary.run(&["volume", "create", name, "--size", "64Mi"])?;
+            self.json(primary, &["mirror", "create", name, name])
+        };
+        create("marked")?;
+        let marks = fs::read_dir(self.store.join("l"))?.next().context("the store has no line")??.path().join("x");
+        create("unmarked")?;
+        fs::create_dir_all(&marks)?;
+        (0..DELETION_MARKS).try_for_each(|number| fs::File::create(marks.join(format!("{number:024x}"))).map(drop))?;
         output(&mut Command::new("sync"))?;
-        let with = point()?;
-        marks().try_for_each(fs::remove_file)?;
+        let point = |name: &&str| Ok(timed(|| self.json(primary, &["mirror", "sync", name]))?.1);
+        let seconds =
+            in_turn(&["marked", "unmarked"], POINTS_PER_TURN * self.options.turns, point, |seconds| *seconds)?;
+        let (with, without) = (seconds[0], seconds[1]);
         println!(
             "a point with {DELETION_MARKS} deletion marks: {with:.3} s, {:.2} of one without (must: 1.1)",
             with / without
@@ -186,14 +233,14 @@ impl Bench<'_> {
         cluster.run(&["cluster", "set", "--overcommit", "300"]).map(|_| cluster)
     }
 
-    fn path(&self, name: &str) -> String {
-        self.options.dir.join(name).display().to_string()
+    fn key(&self) -> String {
+        self.options.dir.join("key").display().to_string()
     }
 
     fn command(&self, cluster: &Cluster, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.options.holdfast);
         command.arg("--cluster").arg(cluster.dir()).args(arguments).stdin(Stdio::null());
-        command.args(["--store", &self.path("store"), "--key-file", &self.path("key"), "--json"]);
+        command.arg("--store").arg(&self.store).args(["--key-file", &self.key(), "--json"]);
         command
     }
 

@@ -16,6 +16,7 @@ mod health;
 mod keys;
 mod keyspace;
 mod mirror;
+mod mirror_spec;
 mod nbd_client;
 mod node;
 mod output;

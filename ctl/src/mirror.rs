@@ -2,25 +2,24 @@
 
 mod platform;
 mod printing;
-mod spec;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_backup_cluster::{mover, yield_to_volumes};
-use holdfast_backup_mirror::{Failure, Intent, MEMBERS_MAX, Standing};
+use holdfast_backup_mirror::{Failure, Intent, MEMBERS_MAX, Site as _, Standing};
 use holdfast_backup_mover::{BackupStore, Error};
 use holdfast_backup_site::ClusterSite;
 use holdfast_types::reason::Reason;
 use holdfast_wire_api::v1;
 use serde_json::json;
 
-use self::platform::Standalone;
+use self::platform::{OpenedStore, Standalone};
 use self::printing::Outcome;
-use self::spec::{Spec, SpecFile};
 use crate::args::{BackupOptions, ClusterOptions, Mirror, MirrorVerb, NamedMirror};
 use crate::client::{self, Cluster, block_on_two_threads};
+use crate::mirror_spec::{Spec, SpecFile};
 use crate::output::{print_error, print_result};
 use crate::{show, volume};
 
@@ -112,10 +111,9 @@ impl Command<'_> {
             Ok(store) => _ = spec.store_id.get_or_insert_with(|| store.id().to_string()),
             Err(failure) => ensure!(before.is_some(), "{failure} ({})", failure.reason),
         }
+        let is_new_term = spec.take_over_after != before.as_ref().and_then(|before| before.take_over_after);
+        self.check_term(&mut spec, &store, is_new_term).await?;
         let site = self.site(spec.clone(), store, 0)?;
-        if spec.take_over_after != before.as_ref().and_then(|before| before.take_over_after) {
-            check_term(&site, &spec).await?;
-        }
         self.file.write(&spec)?;
         // A demotion makes its last point in any case, and one that is refused needs none.
         let interval = if spec.is_primary { Duration::ZERO } else { Duration::MAX };
@@ -144,6 +142,24 @@ impl Command<'_> {
         printing::outcome(&spec, &outcome, self.mirror.format)
     }
 
+    /// A term that has not begun would force a takeover as soon as another site begins it, so it is refused. Without the store
+    /// nobody knows the term, and the volumes may be in use when it is back, so the term is lowered then.
+    async fn check_term(&self, spec: &mut Spec, store: &OpenedStore, is_new: bool) -> Result<()> {
+        let is_due = std::mem::take(&mut spec.is_term_unchecked) || is_new;
+        let Some(named) = spec.take_over_after.filter(|_| is_due) else { return Ok(()) };
+        let record = self.site(spec.clone(), store.clone(), 0)?.last_record().await;
+        spec.is_term_unchecked = record.is_err();
+        if let Ok(record) = record {
+            let term = record.map_or(0, |record| record.state.term);
+            ensure!(
+                named <= term || !is_new,
+                "the mirror is in term {term}, not {named}; name the present term, not the next one"
+            );
+            spec.take_over_after = Some(named.min(term));
+        }
+        Ok(())
+    }
+
     async fn repeat(&self, interval: Duration) -> Result<()> {
         let (mut store, mut record_number, mut printed) = (self.open().await?, 0, None);
         loop {
@@ -151,7 +167,11 @@ impl Command<'_> {
                 store = self.open().await?;
             }
             let lock = self.file.lock()?;
-            let spec = self.file.read()?;
+            let mut spec = self.file.read()?;
+            if spec.is_term_unchecked {
+                self.check_term(&mut spec, &store, false).await?;
+                self.file.write(&spec)?;
+            }
             let site = self.site(spec.clone(), store.clone(), record_number)?;
             // A step can be broken off anywhere, and a promotion must not wait for a store that hangs.
             let outcome = tokio::select! {
@@ -247,7 +267,7 @@ impl Command<'_> {
     }
 
     /// Fails for wrong arguments. If the store is only away, a promotion can still be forced.
-    async fn open(&self) -> Result<Result<Arc<BackupStore>, Failure>> {
+    async fn open(&self) -> Result<OpenedStore> {
         let (location, key, options) = self.store.access()?;
         match BackupStore::open(location, &key, options).await {
             Ok(store) => Ok(Ok(Arc::new(store))),
@@ -262,12 +282,7 @@ impl Command<'_> {
         self.site(self.file.read()?, Err(Failure::new(Reason::StoreNotReady, "this command uses no store")), 0)
     }
 
-    fn site(
-        &self,
-        spec: Spec,
-        store: Result<Arc<BackupStore>, Failure>,
-        record_number: u64,
-    ) -> Result<ClusterSite<Standalone<'_>>> {
+    fn site(&self, spec: Spec, store: OpenedStore, record_number: u64) -> Result<ClusterSite<Standalone<'_>>> {
         let (cluster, name) = (self.cluster, spec.name.clone());
         // In another store a former primary would find no takeover, and begin a second journal.
         if let (Ok(store), Some(expected)) = (&store, &spec.store_id) {
@@ -286,18 +301,6 @@ impl Command<'_> {
     fn cluster_id(&self) -> Result<String> {
         Ok(self.cluster.home()?.0.cluster.to_string())
     }
-}
-
-/// A term that has not begun would force a takeover as soon as another site begins it.
-async fn check_term(site: &ClusterSite<Standalone<'_>>, spec: &Spec) -> Result<()> {
-    let Some(named) = spec.take_over_after else { return Ok(()) };
-    let (report, result) = holdfast_backup_mirror::inspect(site, spec.intent(Duration::ZERO)).await;
-    let Some(term) = report.term else {
-        result?;
-        bail!("the mirror has no term yet; start its primary");
-    };
-    ensure!(named <= term, "the mirror is in term {term}, not {named}; name the present term, not the next one");
-    Ok(())
 }
 
 async fn advance(site: &ClusterSite<Standalone<'_>>, intent: Intent) -> Outcome {

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::args::{Changes, ClusterOptions, Format, Volume, WrappingKeys};
 use crate::client::{self, Cluster, block_on};
+use crate::mirror_spec::SpecFile;
 use crate::output::{print_json, print_result, print_table};
 use crate::{keys, show};
 
@@ -86,7 +87,9 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
             }
             if volume.is_held_by_mirror() {
                 ensure!(force, "a mirror holds volume {name}: see `holdfast mirror status`, or delete it with --force");
-                block_on(take_from_mirror(&cluster, &volume))?;
+                let (_, dir) = cluster.home().context("a mirror holds the volume; on Kubernetes, delete its claim")?;
+                let _locks = SpecFile::lock_those_of(dir, &volume.name)?;
+                return print_deletion(block_on(delete_from_mirror(&cluster, &name))?, format);
             }
             print_deletion(block_on(delete(&cluster, &name, force))?, format)
         }
@@ -94,19 +97,20 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
 }
 
 /// The hold ends first: a mirror takes a volume that it holds without snapshots for an empty one.
-async fn take_from_mirror(cluster: &Cluster, volume: &v1::Volume) -> Result<()> {
-    let v1::Volume { name, volume_id, epoch, snapshots, .. } = volume;
-    if let Some(kept) = snapshots.iter().find(|snapshot| !is_passing_snapshot(&snapshot.name)) {
+async fn delete_from_mirror(cluster: &Cluster, name: &str) -> Result<bool> {
+    let volume = get(cluster, name).await?;
+    ensure!(volume.is_held_by_mirror(), "the mirror has released volume {name} meanwhile, so it is not deleted");
+    if let Some(kept) = volume.snapshots.iter().find(|snapshot| !is_passing_snapshot(&snapshot.name)) {
         bail!(
             "volume {name} has the snapshot {0}: delete that first with: holdfast snapshot delete {name} {0}",
             kept.name
         );
     }
-    cluster.client().detach_volume(volume_id, *epoch).await?;
-    for snapshot in snapshots {
-        calls::delete_snapshot(cluster.client(), volume_id, &snapshot.snapshot_id).await?;
+    cluster.client().detach_volume(&volume.volume_id, volume.epoch).await?;
+    for snapshot in &volume.snapshots {
+        calls::delete_snapshot(cluster.client(), &volume.volume_id, &snapshot.snapshot_id).await?;
     }
-    Ok(())
+    delete(cluster, name, true).await
 }
 
 /// Prints what [`delete`] has returned.

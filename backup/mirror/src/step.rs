@@ -8,9 +8,12 @@ mod examine;
 mod follow;
 mod lead;
 
+use std::time::Duration;
+
 use holdfast_backup_repository::BackupId;
 use holdfast_testkit_planted::Bug;
 use holdfast_types::reason::Reason;
+use holdfast_types::units::format_age;
 
 use crate::failure::Failure;
 use crate::local::{Hold, Local, complete_points};
@@ -125,6 +128,18 @@ pub async fn held_snapshots<S: Site>(site: &S) -> Result<Vec<(Volume, Snapshot)>
 
 fn no_point_here() -> Failure {
     Failure::new(Reason::NoPoint, "this site has no whole point of the mirror yet")
+}
+
+impl Next {
+    fn after_fallback(last: &Point, used: &Point, cause: &Failure) -> Next {
+        let age = format_age(Duration::from_millis(last.unix_ms.saturating_sub(used.unix_ms)));
+        let names = last.members.iter().map(|member| member.name.as_str());
+        let missing: Vec<&str> = names.filter(|name| used.member(name).is_none()).collect();
+        let lack = if missing.is_empty() { String::new() } else { format!(" and lacks {}", missing.join(", ")) };
+        Next::AgainAfterFallback(format!(
+            "the takeover continues from a point that is {age} older than the last one{lack}, because: {cause}"
+        ))
+    }
 }
 
 impl<'a, S: Site> Step<'a, S> {

@@ -19,20 +19,22 @@ use holdfast_wire_api::v1::run_job_request::Work;
 use holdfast_wire_api::{calls, v1};
 use tokio::sync::Semaphore;
 
-use super::spec::{Spec, SpecFile};
 use crate::args::WrappingKeys;
 use crate::client::Cluster;
 use crate::dev::bootstrap;
+use crate::mirror_spec::{Spec, SpecFile};
 use crate::{keys, progress, show, volume};
 
 /// Volumes that are copied at the same time.
 const JOBS_MAX: usize = 2;
 
+/// The store, or why it is away.
+pub type OpenedStore = Result<Arc<BackupStore>, Failure>;
+
 pub struct Standalone<'a> {
     cluster: &'a Cluster,
     keys: &'a WrappingKeys,
-    /// Or why it is away.
-    store: Result<Arc<BackupStore>, Failure>,
+    store: OpenedStore,
     file: &'a SpecFile,
     spec: Mutex<Spec>,
     turns: Semaphore,
@@ -44,7 +46,7 @@ impl<'a> Standalone<'a> {
     pub fn new(
         cluster: &'a Cluster,
         keys: &'a WrappingKeys,
-        store: Result<Arc<BackupStore>, Failure>,
+        store: OpenedStore,
         file: &'a SpecFile,
         spec: Spec,
     ) -> Standalone<'a> {
@@ -80,7 +82,7 @@ impl<'a> Standalone<'a> {
         let mut labels = service_labels(self.cluster, member, name, None).await?;
         labels.insert(RESTORE_LABEL.into(), RESERVED_FOR_MIRROR.into());
         let wrapped_key = match member.is_encrypted {
-            true => keys::wrap(self.keys, &VolumeKey::generate()).await?.to_string(),
+            true => keys::wrap(self.keys, &VolumeKey::generate()).await.map_err(key_unavailable)?.to_string(),
             false => String::new(),
         };
         let replicas = member.replicas.min(show::list_nodes(self.cluster).await?.nodes.len() as u32);
@@ -128,7 +130,8 @@ impl Platform for Standalone<'_> {
         };
         let verb = if volume.is_some() { "grow" } else { "create" };
         provided.map_err(|error| {
-            Failure::new(Reason::StandbyUnfit, format!("cannot {verb} volume {}: {error:#}", member.name))
+            let reason = error.downcast_ref::<Failure>().map_or(Reason::StandbyUnfit, |failure| failure.reason);
+            Failure::new(reason, format!("cannot {verb} volume {}: {error:#}", member.name))
         })
     }
 
@@ -146,8 +149,7 @@ impl Platform for Standalone<'_> {
     }
 
     async fn volume_key(&self, volume: &v1::Volume) -> Result<Vec<u8>, Failure> {
-        let key = keys::unwrap(self.keys, volume).await;
-        let key = key.map_err(|error| Failure::new(Reason::KeyUnavailable, format!("{error:#}")))?;
+        let key = keys::unwrap(self.keys, volume).await.map_err(key_unavailable)?;
         Ok(key.map(|key| key.reveal().to_vec()).unwrap_or_default())
     }
 
@@ -205,6 +207,10 @@ impl Platform for Standalone<'_> {
     async fn knows_job(&self, _: &str) -> Result<bool, Failure> {
         Ok(false)
     }
+}
+
+fn key_unavailable(error: anyhow::Error) -> Failure {
+    Failure::new(Reason::KeyUnavailable, format!("{error:#}"))
 }
 
 pub fn failure(mover::Failure { reason, message }: mover::Failure) -> Failure {

@@ -10,8 +10,8 @@ use holdfast_types::reason::Reason;
 use holdfast_types::units::{format_age, format_size};
 use serde_json::{Value, json};
 
-use super::spec::Spec;
 use crate::args::Format;
+use crate::mirror_spec::Spec;
 use crate::output::{print_error, print_json, print_line, print_result, print_table};
 
 pub struct Outcome {

@@ -45,9 +45,11 @@ pub fn selector(mirror: &VolumeMirror) -> Result<Selector, Obstacle> {
 /// `failing`: why the last reconciles have failed, and for how long.
 pub fn intent(mirror: &VolumeMirror, interval: Duration, failing: Option<(Reason, Duration)>) -> Intent {
     let has_lasted = |(reason, time): &(Reason, Duration)| match reason {
-        Reason::StoreNotReady | Reason::StoreFailing | Reason::OtherStore | Reason::MoverNotReady => {
-            *time >= STORE_AWAY_AFTER
-        }
+        Reason::StoreNotReady
+        | Reason::StoreFailing
+        | Reason::StoreDenied
+        | Reason::OtherStore
+        | Reason::MoverNotReady => *time >= STORE_AWAY_AFTER,
         _ => *time >= POINT_UNREACHABLE_AFTER,
     };
     // The store cannot refuse a term that has not begun while it is away.
@@ -233,7 +235,11 @@ mod tests {
             forced.status.get_or_insert_default().term = Some(2);
             intent(&forced, INTERVAL_DEFAULT, Some((reason, Duration::from_secs(seconds)))).lasting != Lasting::None
         };
-        assert!(lasting(2, Reason::StoreNotReady, 15) && lasting(2, Reason::ClaimPending, 60));
+        assert!(
+            lasting(2, Reason::StoreNotReady, 15)
+                && lasting(2, Reason::StoreDenied, 15)
+                && lasting(2, Reason::ClaimPending, 60)
+        );
         assert!(!lasting(2, Reason::StoreNotReady, 14) && !lasting(2, Reason::ClaimPending, 59));
         assert!(!lasting(3, Reason::StoreNotReady, 600));
     }

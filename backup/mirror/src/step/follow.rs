@@ -102,19 +102,26 @@ impl<S: Site> Step<'_, S> {
 
     /// A store that can be read but not written is as good as away.
     async fn take_over(&self, record: &Record, taken: State) -> Stepped {
-        match self.append(record, taken).await {
-            Err(failure) => self.without_store(failure).await,
-            appended => appended,
-        }
+        let Err(failure) = self.append(record, taken).await else { return Ok(Next::Again) };
+        let next = self.without_store(failure.clone()).await?;
+        let own = complete_points(&self.locals).pop().map(|id| self.describe(id, &record.state));
+        Ok(match record.state.point().zip(own).filter(|(last, own)| last.id != own.id) {
+            Some((last, own)) => Next::after_fallback(last, &own, &failure),
+            None => next,
+        })
     }
 
-    /// A site can continue with its own data only if each member continues from the site's last whole point: a standby can go
-    /// back to it, and only users have changed the others since.
+    /// A site can continue with its own data only if all members continue from one point: a standby can go back to it, and only
+    /// users have changed the others since. Without a standby the point need not be whole, because a member may be deleted.
     fn check_one_instant(&self, state: &State) -> Result<(), Failure> {
-        let whole = complete_points(&self.locals).pop();
+        let newest = |local: &Local| local.points().last().map(|(id, _)| id);
+        let common = match self.standbys().is_empty() {
+            true => self.locals.iter().filter_map(newest).max(),
+            false => complete_points(&self.locals).pop(),
+        };
         let is_apart = |local: &Local| match local.is_standby() {
             true => local.is_given_up(),
-            false => local.is_torn() || local.points().last().is_some_and(|(id, _)| Some(id) != whole),
+            false => local.is_torn() || newest(local).is_some_and(|id| Some(id) != common),
         };
         if !self.locals.iter().any(is_apart) && !self.is_taken_apart(state) {
             return Ok(());

@@ -1,10 +1,7 @@
 //! What the owner does: it completes its promotion, commits points, and releases the mirror.
 
-use std::time::Duration;
-
 use holdfast_testkit_planted::Bug;
 use holdfast_types::reason::Reason;
-use holdfast_types::units::format_age;
 
 use super::examine::Parking;
 use super::{Next, Step, Stepped, all, stored};
@@ -114,8 +111,8 @@ impl<S: Site> Step<'_, S> {
                             && whole.last().is_some_and(|id| *id != point.id) =>
                     {
                         let state = continue_here();
-                        let message = describe_fallback(point, state.point().expect("it has one"), &failure);
-                        return self.append(record, state).await.map(|_| Next::AgainAfterFallback(message));
+                        let next = Next::after_fallback(point, state.point().expect("it has one"), &failure);
+                        return self.append(record, state).await.map(|_| next);
                     }
                     result => return result,
                 }
@@ -180,12 +177,4 @@ impl<S: Site> Step<'_, S> {
         }
         self.append(record, next).await
     }
-}
-
-fn describe_fallback(last: &Point, used: &Point, cause: &Failure) -> String {
-    let age = format_age(Duration::from_millis(last.unix_ms.saturating_sub(used.unix_ms)));
-    let names = last.members.iter().map(|member| member.name.as_str());
-    let missing: Vec<&str> = names.filter(|name| used.member(name).is_none()).collect();
-    let lack = if missing.is_empty() { String::new() } else { format!(" and lacks {}", missing.join(", ")) };
-    format!("the takeover continues from a point that is {age} older than the last one{lack}, because: {cause}")
 }

@@ -61,10 +61,29 @@ fn a_site_whose_members_are_of_different_points_is_not_forced_before_a_resync() 
 #[test]
 fn a_standby_is_forced_while_the_store_refuses_its_records() {
     let world = mirrored_pair();
+    let content = world.pair(0);
+    world.write(0, PAIR[0]);
+    assert_eq!(obstacle(&world, 0), None);
     world.places[1].is_read_only.set(true);
-    assert_eq!((force(&world, 1), world.pair(1)), (Some(Reason::StoreFailing), world.pair(0)));
+    world.places[1].intent.update(|intent| Intent { role: Role::Primary, take_over_after: Some(1), ..intent });
+    let (report, result) = finish(&world, start(&world, 1));
+    assert_eq!((result.unwrap_err().reason, world.pair(1)), (Reason::StoreFailing, content));
+    assert!(report.fallback.is_some(), "nothing says that the store has a later point");
     world.places[1].is_read_only.set(false);
-    assert_eq!([1, 0].map(|site| obstacle(&world, site)), [None, Some(Reason::OtherPrimary)]);
+    assert_eq!([1, 0].map(|site| obstacle(&world, site)), [None, Some(Reason::Diverged)]);
+}
+
+#[test]
+fn a_fenced_primary_that_has_deleted_a_member_continues_with_the_others() {
+    let world = mirrored_pair();
+    world.places[0].disks.borrow_mut().insert(THIRD.into(), Disk::default());
+    assert_eq!([obstacle(&world, 0), force(&world, 1)], [None, None]);
+    world.places[0].disks.borrow_mut().remove(THIRD);
+    world.write(0, PAIR[0]);
+    let content = world.pair(0);
+    assert_eq!(obstacle(&world, 0), Some(Reason::Diverged));
+    assert!(request(&world, 0, Role::Primary, true));
+    assert_eq!(world.pair(0), content);
 }
 
 #[test]

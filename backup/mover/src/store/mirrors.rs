@@ -14,8 +14,10 @@ impl BackupStore {
         Ok(self.journal(&self.impatient(), mirror)?.last(known).await?)
     }
 
+    /// It fails as soon as [`BackupStore::last_record`], for the same reason.
     pub async fn append_record(&self, mirror: &str, last: Option<&Record>, state: State) -> Result<(), Error> {
-        self.with_reserve(|| async { self.journal(&self.objects, mirror)?.append(last, state.clone()).await }).await
+        let objects = &self.impatient();
+        self.with_reserve(|| async { self.journal(objects, mirror)?.append(last, state.clone()).await }).await
     }
 
     pub async fn hints(&self, mirror: &str) -> Result<Vec<Hint>, Error> {

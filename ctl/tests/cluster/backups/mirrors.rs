@@ -89,7 +89,8 @@ fn an_encrypted_volume_moves_to_another_cluster_and_back_by_the_slots_that_diffe
     let mut volume = a.open(&vec![0; BYTES], &keys_a, 1);
     volume.write(512, 2 * MIB);
     a.json("create", &[&["v"], &keys_a[..]].concat());
-    refused(&b.run("create", &["--standby"]), "needs a wrapping key");
+    let without_key = b.run("create", &["--standby"]);
+    ["needs a wrapping key", "(KeyUnavailable)"].iter().for_each(|words| refused(&without_key, words));
     assert_eq!(slots(&b.json("sync", &keys_b)["fetchedBytes"]), 32);
     refused(&b.cluster.run(&["attach", "v", "--nbd-socket", "socket", "--take-over"]), "a mirror holds it");
     refused(&b.run("promote", &keys_b), "--take-over-after 1");
@@ -150,8 +151,8 @@ fn a_standby_that_is_forced_without_the_store_serves_its_point_and_the_primary_k
 
     while_store_is_away(&store, || {
         refused(&b.run("promote", &[]), "there is no backup store");
-        refused(&b.run("promote", &["--take-over-after", "2"]), "in term 1, not 2");
-        assert_eq!(b.json("promote", &["--take-over-after", "1"])["role"], "primary");
+        // The term is 1, which nobody can check now.
+        assert_eq!(b.json("promote", &["--take-over-after", "2"])["role"], "primary");
     });
     let mut at_b = b.open(&point, &[], 2);
     at_b.write(7 * MIB, SLOT);

@@ -19,6 +19,9 @@ pub struct Spec {
     pub name: String,
     pub is_primary: bool,
     pub take_over_after: Option<u64>,
+    /// `take_over_after` was given while the store was away.
+    #[serde(default)]
+    pub is_term_unchecked: bool,
     pub resync_after: Option<u64>,
     /// Sorted. A standby adds those that it creates.
     pub volumes: Vec<String>,
@@ -66,6 +69,13 @@ impl SpecFile {
         let mut specs = files.map(|path| read(&path)).collect::<Result<Vec<Spec>>>()?;
         specs.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(specs)
+    }
+
+    /// Locks the mirrors that have or had this volume.
+    pub fn lock_those_of(cluster_dir: &Path, volume: &str) -> Result<Vec<File>> {
+        let has_volume = |spec: &Spec| spec.volumes.iter().chain(&spec.former_volumes).any(|name| name == volume);
+        let specs = SpecFile::all(cluster_dir)?.into_iter().filter(has_volume);
+        specs.map(|spec| SpecFile::of(cluster_dir, &spec.name).lock()).collect()
     }
 
     pub fn exists(&self) -> bool {

@@ -90,7 +90,7 @@ async fn create_one(
     }
     let source = disk.csi.get_or_insert_default();
     let origin = volumes.get(&std::mem::replace(&mut source.volume_handle, own.clone())).await?;
-    // Whoever may write the status must not get a clone of another volume.
+    // A user who may write the status must not get a clone of another volume.
     let volume_id = origin.status.as_ref().and_then(|status| status.volume_id.as_deref());
     anyhow::ensure!(
         volume_id == Some(volume_of(snapshot)),

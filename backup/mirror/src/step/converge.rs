@@ -109,9 +109,11 @@ impl<S: Site> Step<'_, S> {
             self.snapshot(local, purpose).await?;
             self.attach(local, &self.site.names().holder(epoch, None), epoch).await?;
         }
-        // The last whole point stays until the site has this one whole.
+        // The last whole point stays until the site has this one whole. A rollback leaves all older ones: its point may never
+        // have been committed, and the store may have lost the one that was.
         let whole = complete_points(&self.locals).pop();
-        let others = local.points().filter(|(id, _)| *id > target || *id < target && Some(*id) != whole);
+        let is_outdated = |id| source.is_some() && id < target && Some(id) != whole;
+        let others = local.points().filter(|(id, _)| *id > target || is_outdated(*id));
         let others: Vec<&Snapshot> = others.map(|(_, snapshot)| snapshot).collect();
         self.delete(local, others).await?;
         self.site.delete_snapshot(&local.volume, &before).await

@@ -87,6 +87,27 @@ fn a_fenced_primary_that_has_deleted_a_member_continues_with_the_others() {
 }
 
 #[test]
+fn a_rollback_to_a_point_that_was_never_committed_keeps_the_committed_one() {
+    let world = mirrored_pair();
+    let former = &world.places[0];
+    PAIR.iter().for_each(|member| world.write(0, member));
+    former.is_read_only.set(true);
+    assert_eq!([obstacle(&world, 0), force(&world, 1)], [Some(Reason::StoreFailing), None]);
+    former.is_read_only.set(false);
+    former.intent.update(|intent| Intent { role: Role::Standby, resync_after: Some(2), ..intent });
+    let mut resync = start(&world, 0);
+    let is_parked = |disk: &Disk| disk.holder == format!("mirror/shop/db/{}", disk.epoch);
+    while !former.disks.borrow().values().all(is_parked) {
+        assert!(poll(resync.as_mut()).is_pending());
+    }
+    drop(resync);
+    former.is_cut_off.set(true);
+    assert!(force(&world, 0).is_some() && world.pair(0).is_some());
+    let points = |disk: &Disk| disk.snapshots.iter().filter(|(of, _)| of.name.starts_with("mirror-")).count();
+    assert_eq!(former.disks.borrow().values().map(points).collect::<Vec<_>>(), [2, 2]);
+}
+
+#[test]
 fn a_former_primary_is_fenced_although_one_member_has_no_quorum() {
     let world = mirrored_pair();
     let is_usable = || world.places[0].disks.borrow()[PAIR[1]].is_usable();

@@ -390,8 +390,13 @@ impl<'a, S: Site> Step<'a, S> {
     }
 
     /// Deletes the snapshots of all other points, and the backups of those that were never committed.
-    async fn keep_only(&self, local: &Local, state: &State, point: Option<PointId>) -> Result<(), Failure> {
-        let others: Vec<(PointId, &Snapshot)> = local.points().filter(|(id, _)| Some(*id) != point).collect();
+    async fn keep_only<const N: usize>(
+        &self,
+        local: &Local,
+        state: &State,
+        points: [Option<PointId>; N],
+    ) -> Result<(), Failure> {
+        let others: Vec<(PointId, &Snapshot)> = local.points().filter(|(id, _)| !points.contains(&Some(*id))).collect();
         for (id, snapshot) in others {
             if state.kept(id).is_none() {
                 self.site.delete_backup(stored(state, id, local.name())).await?;

@@ -19,7 +19,7 @@ impl<S: Site> Step<'_, S> {
         if locals.iter().all(|local| local.resting_point() == Some(point.id)) {
             if locals.iter().any(|local| local.points().count() > 1) {
                 self.site.set_hints(&[point.id]).await?;
-                all(locals.iter().map(|local| self.keep_only(local, state, Some(point.id)))).await?;
+                all(locals.iter().map(|local| self.keep_only(local, state, [Some(point.id)]))).await?;
             }
             return Ok(Next::Done);
         }

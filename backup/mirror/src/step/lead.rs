@@ -36,7 +36,7 @@ impl<S: Site> Step<'_, S> {
         }
         let open = self.locals.iter().filter(|local| !local.is_standby());
         let base = |local: &Local| state.lineage.last().copied().filter(|_| local.volume.is_selected || last.is_none());
-        all(open.map(|local| self.keep_only(local, state, base(local)))).await?;
+        all(open.map(|local| self.keep_only(local, state, [base(local)]))).await?;
         let is_due = last.is_none_or(|last| {
             self.site.unix_ms().abs_diff(last.unix_ms) >= self.intent.interval_ms
                 || last.members.len() != selected.len()
@@ -77,6 +77,9 @@ impl<S: Site> Step<'_, S> {
         let Some(stamp) = self.fence(&selected, state, newest).await? else { return Ok(Next::Again) };
         let id = PointId { term: state.term, stamp };
         if selected.iter().all(|local| local.point(id).is_none()) {
+            // Each attempt that was not committed has left a point. The record of the newest may still be on its way.
+            let needed = [state.lineage.last().copied(), complete_points(&self.locals).pop()];
+            all(selected.iter().map(|local| self.keep_only(local, state, needed))).await?;
             return self.take_point(&selected, id).await;
         }
         if !complete_points(&self.locals).contains(&id) || selected.iter().any(|local| local.point(id).is_none()) {

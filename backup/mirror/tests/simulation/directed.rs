@@ -5,7 +5,7 @@ use holdfast_types::reason::Reason;
 
 use crate::site::Simulated;
 use crate::world::{Disk, PAIR, THIRD, World};
-use crate::{People, finish, follow, obstacle, poll, request, start, use_volumes};
+use crate::{People, finish, follow, obstacle, poll, request, start, stop_pods, use_volumes};
 
 /// Site 0 is primary, and site 1 has its point, with a write in each member. Nobody has asked for a resync.
 fn mirrored_pair() -> World {
@@ -164,6 +164,17 @@ fn a_primary_commits_points_while_its_users_delay_a_handover() {
     world.write(0, PAIR[0]);
     assert_eq!(obstacle(&world, 0), Some(Reason::MembersInUse));
     assert_eq!((force(&world, 1), world.pair(1)), (None, world.pair(0)));
+}
+
+#[test]
+fn handovers_that_the_store_refuses_do_not_pile_up_snapshots() {
+    let world = mirrored_pair();
+    world.places[0].is_read_only.set(true);
+    for _ in 0..10 {
+        stop_pods(&world, 0);
+        assert!(!request(&world, 0, Role::Standby, false) && !request(&world, 0, Role::Primary, false));
+    }
+    assert_eq!(world.places[0].disks.borrow()[PAIR[0]].snapshots.len(), 3);
 }
 
 #[test]

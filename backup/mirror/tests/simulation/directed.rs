@@ -1,6 +1,6 @@
 //! Histories that the random runs do not have, or whose outcome their checks leave open.
 
-use holdfast_backup_mirror::{Intent, Role, Snapshot, Standing, WRITER, inspect};
+use holdfast_backup_mirror::{Intent, Role, Site as _, Snapshot, Standing, WRITER, inspect};
 use holdfast_types::reason::Reason;
 
 use crate::site::Simulated;
@@ -56,6 +56,17 @@ fn a_site_whose_members_are_of_different_points_is_not_forced_before_a_resync() 
     assert_eq!(world.places[1].disks.borrow()[PAIR[0]].image.content, deleted.image.content);
     assert!(request(&world, 1, Role::Standby, false));
     assert_eq!((force(&world, 1), world.pair(1)), (None, world.pair(0)));
+}
+
+/// Few random runs let a site sleep for so many records.
+#[test]
+pub fn a_primary_that_wakes_after_its_records_were_deleted_commits_nothing() {
+    let world = mirrored_pair();
+    let outdated = world.last_record().unwrap();
+    (0..10).for_each(|_| assert_eq!(force(&world, 1), None));
+    let site = Simulated { world: &world, number: 0, intent: world.places[0].intent.get() };
+    finish(&world, site.append(Some(&outdated), outdated.state.clone())).unwrap();
+    assert_eq!(obstacle(&world, 0), Some(Reason::OtherPrimary));
 }
 
 #[test]

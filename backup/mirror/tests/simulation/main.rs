@@ -269,8 +269,9 @@ fn no_order_of_steps_loses_a_write_or_mixes_two_points() {
 #[test]
 fn planted_bugs_are_found() {
     use holdfast_testkit_planted::Bug;
+    let wake_late = directed::a_primary_that_wakes_after_its_records_were_deleted_commits_nothing;
+    holdfast_testkit_planted::must_find(Bug::RecreatedRecordBelieved, wake_late);
     for bug in [
-        Bug::RecreatedRecordBelieved,
         Bug::OldForceRepeated,
         Bug::DivergenceOverwritten,
         Bug::AbandonedPointOverwritten,

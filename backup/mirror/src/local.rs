@@ -88,7 +88,7 @@ impl Local {
 
     /// Its newest point, if it was abandoned together with the point that was being written over it.
     pub(crate) fn abandoned_base(&self, state: &State) -> Option<PointId> {
-        let ((_, target), (base, _)) = (self.works().last()?, self.points().last()?);
+        let ((_, target), base) = (self.works().last()?, self.newest_point()?);
         let are_abandoned = [base, target].iter().all(|point| !state.member_descends_from(self.name(), *point));
         (are_abandoned && self.is_standby() && !self.is_given_up()).then_some(base)
     }
@@ -101,7 +101,11 @@ impl Local {
     /// The point that it is known to equal.
     pub(crate) fn resting_point(&self) -> Option<PointId> {
         let is_resting = self.hold == Hold::Parked && self.passing().next().is_none();
-        self.points().last().map(|(id, _)| id).filter(|_| is_resting)
+        self.newest_point().filter(|_| is_resting)
+    }
+
+    pub(crate) fn newest_point(&self) -> Option<PointId> {
+        self.points().next_back().map(|(id, _)| id)
     }
 
     pub(crate) fn points(&self) -> impl DoubleEndedIterator<Item = (PointId, &Snapshot)> {

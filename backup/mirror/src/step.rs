@@ -100,7 +100,7 @@ pub async fn dissolve<S: Site>(site: &S) -> Result<Vec<String>, Failure> {
     let step = Step::observe(site, intent).await?;
     let complete = complete_points(&step.locals).pop();
     for local in step.standbys() {
-        let own = complete.filter(|point| local.point(*point).is_some()).or(local.points().last().map(|(id, _)| id));
+        let own = complete.filter(|point| local.point(*point).is_some()).or(local.newest_point());
         if let Some(point) = own {
             step.roll_back(local, point).await?;
         }
@@ -390,13 +390,8 @@ impl<'a, S: Site> Step<'a, S> {
     }
 
     /// Deletes the snapshots of all other points, and the backups of those that were never committed.
-    async fn keep_only<const N: usize>(
-        &self,
-        local: &Local,
-        state: &State,
-        points: [Option<PointId>; N],
-    ) -> Result<(), Failure> {
-        let others: Vec<(PointId, &Snapshot)> = local.points().filter(|(id, _)| !points.contains(&Some(*id))).collect();
+    async fn keep_only(&self, local: &Local, state: &State, points: &[PointId]) -> Result<(), Failure> {
+        let others: Vec<(PointId, &Snapshot)> = local.points().filter(|(id, _)| !points.contains(id)).collect();
         for (id, snapshot) in others {
             if state.kept(id).is_none() {
                 self.site.delete_backup(stored(state, id, local.name())).await?;

@@ -1,5 +1,7 @@
 //! Makes the volumes of a standby equal a point.
 
+use std::slice;
+
 use holdfast_testkit_planted::Bug;
 use holdfast_types::reason::Reason;
 
@@ -19,7 +21,7 @@ impl<S: Site> Step<'_, S> {
         if locals.iter().all(|local| local.resting_point() == Some(point.id)) {
             if locals.iter().any(|local| local.points().count() > 1) {
                 self.site.set_hints(&[point.id]).await?;
-                all(locals.iter().map(|local| self.keep_only(local, state, [Some(point.id)]))).await?;
+                all(locals.iter().map(|local| self.keep_only(local, state, slice::from_ref(&point.id)))).await?;
             }
             return Ok(Next::Done);
         }

@@ -118,7 +118,7 @@ impl<S: Site> Step<'_, S> {
         let base = local.shared_point(state).map(|(id, _)| id);
         // The probe of a volume that has diverged stays, and shows that the volume equals none of its points.
         if !has_diverged {
-            self.keep_only(local, state, [base]).await?;
+            self.keep_only(local, state, base.as_slice()).await?;
             let probe = self.snapshot(local, Purpose::Probe { epoch: local.volume.epoch }).await?;
             self.site.delete_snapshot(&local.volume, &probe).await?;
         }

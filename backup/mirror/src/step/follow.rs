@@ -114,14 +114,13 @@ impl<S: Site> Step<'_, S> {
     /// A site can continue with its own data only if all members continue from one point: a standby can go back to it, and only
     /// users have changed the others since. Without a standby the point need not be whole, because a member may be deleted.
     fn check_one_instant(&self, state: &State) -> Result<(), Failure> {
-        let newest = |local: &Local| local.points().last().map(|(id, _)| id);
         let common = match self.standbys().is_empty() {
-            true => self.locals.iter().filter_map(newest).max(),
+            true => self.locals.iter().filter_map(Local::newest_point).max(),
             false => complete_points(&self.locals).pop(),
         };
         let is_apart = |local: &Local| match local.is_standby() {
             true => local.is_given_up(),
-            false => local.is_torn() || newest(local).is_some_and(|id| Some(id) != common),
+            false => local.is_torn() || local.newest_point().is_some_and(|id| Some(id) != common),
         };
         if !self.locals.iter().any(is_apart) && !self.is_taken_apart(state) {
             return Ok(());

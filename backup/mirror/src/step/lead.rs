@@ -35,8 +35,9 @@ impl<S: Site> Step<'_, S> {
             return self.commit(record, pending, false).await;
         }
         let open = self.locals.iter().filter(|local| !local.is_standby());
-        let base = |local: &Local| state.lineage.last().copied().filter(|_| local.volume.is_selected || last.is_none());
-        all(open.map(|local| self.keep_only(local, state, [base(local)]))).await?;
+        let base = state.lineage.last().copied();
+        let needed = |local: &Local| if local.volume.is_selected || last.is_none() { base.as_slice() } else { &[] };
+        all(open.map(|local| self.keep_only(local, state, needed(local)))).await?;
         let is_due = last.is_none_or(|last| {
             self.site.unix_ms().abs_diff(last.unix_ms) >= self.intent.interval_ms
                 || last.members.len() != selected.len()
@@ -78,8 +79,9 @@ impl<S: Site> Step<'_, S> {
         let id = PointId { term: state.term, stamp };
         if selected.iter().all(|local| local.point(id).is_none()) {
             // Each attempt that was not committed has left a point. The record of the newest may still be on its way.
-            let needed = [state.lineage.last().copied(), complete_points(&self.locals).pop()];
-            all(selected.iter().map(|local| self.keep_only(local, state, needed))).await?;
+            let needed: Vec<PointId> =
+                state.lineage.last().copied().into_iter().chain(complete_points(&self.locals).pop()).collect();
+            all(selected.iter().map(|local| self.keep_only(local, state, &needed))).await?;
             return self.take_point(&selected, id).await;
         }
         if !complete_points(&self.locals).contains(&id) || selected.iter().any(|local| local.point(id).is_none()) {

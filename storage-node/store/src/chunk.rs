@@ -389,7 +389,7 @@ impl Chunks {
         let found = found.ok_or(StoreError::UnknownGroup)?;
         // A checkpoint that waits for space may be waiting for what this deletion frees.
         if found.committing && !self.waiting_cuts.remove(&group) && !self.drop_waiting(group) {
-            return Err(StoreError::Busy);
+            return Err(self.refuse_as_busy(group));
         }
         let found = self.groups.get_mut(&group).expect("it was found above");
         self.reserved_blocks -= found.cuts.drain(..).map(|cut| cut.layer.blocks_needed()).sum::<u64>();
@@ -463,7 +463,7 @@ impl Chunks {
             return Err(StoreError::Installing);
         }
         if found.committing {
-            return Err(StoreError::Busy);
+            return Err(self.refuse_as_busy(group));
         }
         assert!(index >= found.applied, "a checkpoint of {group} at {index} is behind {}", found.applied);
         let GroupState { hard_state, position, state } = state;

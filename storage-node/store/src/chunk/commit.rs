@@ -23,7 +23,7 @@ use crate::chunk::layout::{BlockNumber, Named, SLOT_BLOCKS, SLOT_BYTES};
 use crate::chunk::snapshot_table::Snapshot;
 use crate::chunk::{Chunks, Pending};
 use crate::device::BLOCK_BYTES;
-use crate::group::StoreEvent;
+use crate::group::{StoreError, StoreEvent};
 use crate::ops::{AlignedBuffer, DeviceError, DeviceOp, WriteBytes};
 
 /// Operations of a checkpoint in flight. Few, because the WAL and reads share the disk.
@@ -306,6 +306,13 @@ impl Chunks {
         }
     }
 
+    /// Refuses a call that will be repeated. A checkpoint of the group that is under way then ends as soon as it can.
+    pub(super) fn refuse_as_busy(&mut self, group: GroupId) -> StoreError {
+        let found = self.groups.get_mut(&group).expect("the caller has found the group");
+        found.is_commit_awaited = found.committing;
+        StoreError::Busy
+    }
+
     pub(super) fn advance_commit(&mut self) {
         let Some(mut commit) = self.commit.take().or_else(|| self.next_commit()) else { return };
         if commit.stage == Stage::Queued {
@@ -455,9 +462,15 @@ impl Chunks {
     /// How much the commit may have written by now.
     fn paced_bytes(&self, commit: &Commit) -> u64 {
         let group = &self.groups[&commit.group()];
-        let is_awaited =
-            commit.snapshot.is_some() || group.installing || !group.cuts.is_empty() || !self.commits.is_empty();
-        let is_paced = self.log_is_busy && commit.kind == Kind::Checkpoint && !is_awaited && self.shortage.is_empty();
+        let is_awaited = group.is_commit_awaited
+            || commit.snapshot.is_some()
+            || group.installing
+            || !group.cuts.is_empty()
+            || !self.commits.is_empty()
+            || !self.shortage.is_empty();
+        // In a large volume, the pages of the map can make a checkpoint several times as large as its layer.
+        let is_late = group.active.bytes() > self.limits.group_overlay_bytes / PACE_FACTOR;
+        let is_paced = self.log_is_busy && commit.kind == Kind::Checkpoint && !is_awaited && !is_late;
         if is_paced { PACED_FROM_BYTES + PACE_FACTOR * group.active.bytes() } else { u64::MAX }
     }
 
@@ -536,6 +549,7 @@ impl Chunks {
         let group = self.groups.get_mut(&id).expect("a commit belongs to a group");
         if commit.kind != Kind::Part {
             group.committing = false;
+            group.is_commit_awaited = false;
             group.snapshot_under_way = None;
         }
         let mut freed = group.retire_blocks(commit.taken, commit.freed);

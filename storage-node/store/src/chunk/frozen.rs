@@ -88,7 +88,7 @@ impl Chunks {
         }
         let interrupted = found.installing || found.header.write_back_to > found.header.index;
         if found.committing || interrupted || found.freezes.len() == FREEZES_MAX {
-            return Err(StoreError::Busy);
+            return Err(self.refuse_as_busy(group));
         }
         self.next_frozen += 1;
         let hash = found.header.counts.map(|counts| counts.hash);

@@ -60,6 +60,8 @@ pub struct Group {
     /// A creation, checkpoint or deletion is under way or queued, or a cut waits for its turn. While it is set, no other
     /// checkpoint is accepted; `commit` clears it.
     pub committing: bool,
+    /// A call was refused because of `committing`, so the checkpoint is not paced. `commit` sets and clears it.
+    pub is_commit_awaited: bool,
     /// The deletion is queued or under way. The group then accepts no call, and exists until the deletion is durable.
     pub deleting: bool,
     /// `CheckpointNeeded` was sent since the last `CheckpointDone`, so it is not sent again. `space` sets it, and
@@ -128,6 +130,7 @@ impl Group {
             payloads: BTreeMap::new(),
             freezes: Vec::new(),
             committing: false,
+            is_commit_awaited: false,
             deleting: false,
             requested: false,
             damaged: false,

@@ -62,7 +62,7 @@ impl Chunks {
         let layers = found.active.is_empty() && found.repaired.is_empty();
         let idle = !found.committing && layers && found.applied == found.header.index;
         if !found.installing && !idle {
-            return Err(StoreError::Busy);
+            return Err(self.refuse_as_busy(group));
         }
         // Entries up to `towards` will not be applied. A slot without data needs no more space than a discard.
         let reserved =
@@ -127,7 +127,7 @@ impl Chunks {
             return Err(StoreError::Damaged.into());
         }
         if found.committing || !found.active.is_empty() || found.applied != found.header.index {
-            return Err(StoreError::Busy.into());
+            return Err(self.refuse_as_busy(group).into());
         }
         assert!(index >= found.header.index, "{group} is installed at {index}, behind {}", found.header.index);
         let Some(counts) = found.header.counts else {
@@ -176,7 +176,7 @@ impl Chunks {
     ) -> Result<(), StoreError> {
         let found = self.groups.get_mut(&group).ok_or(StoreError::UnknownGroup)?;
         if found.committing {
-            return Err(StoreError::Busy);
+            return Err(self.refuse_as_busy(group));
         }
         let (applied, bytes) = (header.index, found.active.bytes());
         let layer = std::mem::take(&mut found.active);

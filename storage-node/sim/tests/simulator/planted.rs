@@ -37,7 +37,7 @@ macro_rules! planted {
 }
 
 planted! {
-    planted_committed_alone: CommittedAlone, Some(FaultKind::Kill), 4;
+    planted_committed_alone: CommittedAlone, Some(FaultKind::Kill), 30;
     planted_state_left_out_of_delta: StateLeftOutOfDelta, None, 1;
     planted_fence_only_at_admission: FenceOnlyAtAdmission, None, 1;
     planted_earlier_holder_fenced: EarlierHolderFenced, Some(FaultKind::Sharing), 1;
@@ -54,5 +54,5 @@ planted! {
     planted_boot_epoch_falls: BootEpochFalls, Some(FaultKind::DiskWiped), 2;
     planted_no_room_below_fails: NoRoomBelowFails, Some(FaultKind::FullBelow), 1;
     planted_unreadable_superblock_copy: UnreadableSuperblockCopy, Some(FaultKind::RottenCopy), 1;
-    planted_damaged_replica_frees: DamagedReplicaFrees, Some(FaultKind::LostCopy), 8;
+    planted_damaged_replica_frees: DamagedReplicaFrees, Some(FaultKind::LostCopy), 38;
 }

@@ -548,8 +548,7 @@ impl Chunks {
         let (id, replica, family) = (header.group, header.replica, header.family);
         let group = self.groups.get_mut(&id).expect("a commit belongs to a group");
         if commit.kind != Kind::Part {
-            group.committing = false;
-            group.is_commit_awaited = false;
+            (group.committing, group.is_commit_awaited) = (false, false);
             group.snapshot_under_way = None;
         }
         let mut freed = group.retire_blocks(commit.taken, commit.freed);

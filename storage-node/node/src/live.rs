@@ -28,6 +28,8 @@ use crate::sockets::Sockets;
 /// Most steps per wake-up: there is another one if the disk has completed operations by the time the last one is
 /// carried out.
 const ROUNDS_MAX: usize = 4;
+/// From this length on, a write starts before the messages of its step are sent: encrypting it takes longer than a system call.
+const LONG_WRITE_BYTES: usize = 64 << 10;
 
 pub(crate) struct Live {
     cluster: ClusterId,
@@ -116,7 +118,7 @@ impl Live {
         let mut effects = std::mem::take(&mut self.effects);
         for round in 1..=ROUNDS_MAX {
             let now = self.step(disk_ready && round == 1, &mut effects);
-            self.start_long_reads(&mut effects)?;
+            self.start_long_operations(&mut effects)?;
             if let Some(number) = self.first.as_ref().map(|first| first.number) {
                 self.carry_out(number, &mut effects, publisher)?;
             }
@@ -124,7 +126,7 @@ impl Live {
             self.flush(now);
             self.deliver();
             let Some(first) = &mut self.first else { break };
-            // The followers come first: the way to their disks is longer than that to this one.
+            // Short writes follow the messages to the followers: the way to their disks is longer than that to this one.
             first.disk.submit(&mut effects.device);
             // After the other nodes were notified that this node leads no more: a broken disk may take long.
             if let Some(reason) = effects.failed.take() {
@@ -155,10 +157,14 @@ impl Live {
         now
     }
 
-    /// The disk would be idle while the replies to earlier reads are copied or encrypted.
-    fn start_long_reads(&mut self, effects: &mut Effects) -> Result<()> {
-        let is_long_read = |operation: &DeviceOp| matches!(operation, DeviceOp::Read { cached: false, .. });
-        let Some(first) = self.first.as_mut().filter(|_| effects.device.iter().any(is_long_read)) else {
+    /// The disk would be idle while the replies to earlier reads, or the same data for the followers, are copied or encrypted.
+    fn start_long_operations(&mut self, effects: &mut Effects) -> Result<()> {
+        let is_long = |operation: &DeviceOp| match operation {
+            DeviceOp::Read { cached, .. } => !cached,
+            DeviceOp::Write { data, .. } => data.len() >= LONG_WRITE_BYTES,
+            DeviceOp::Flush { .. } => false,
+        };
+        let Some(first) = self.first.as_mut().filter(|_| effects.device.iter().any(is_long)) else {
             return Ok(());
         };
         first.disk.submit(&mut effects.device);

@@ -3,6 +3,8 @@
 //! Free memory that the allocator keeps is the pool from which the buffers of the data path come. If it went to the kernel
 //! after a few seconds, a busy process would fault it in again and again, which costs a tenth of the rate of writes.
 
+pub mod huge_pages;
+
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,9 +16,9 @@ use mimalloc::sys::{mi_option_arena_purge_mult, mi_option_purge_delay};
 /// How long a busy process keeps memory that it does not use.
 const KEPT_WHILE_BUSY: Duration = Duration::from_secs(60);
 /// How often the process checks whether it is idle.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// An idle process uses less processor time than this between two checks.
-const IDLE_PROCESSOR_TIME_MAX: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// An idle process uses less processor time than this between two checks. A follower that waits for a slow disk uses more.
+const IDLE_PROCESSOR_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The data path allocates buffers at page boundaries and frees them in another order, which glibc's allocator is slow at.
 #[global_allocator]
@@ -31,12 +33,14 @@ struct Counted;
 unsafe impl GlobalAlloc for Counted {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count();
+        huge_pages::on_allocation(layout.size());
         // SAFETY: the caller keeps the contract of this method.
         unsafe { MiMalloc.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count();
+        huge_pages::on_allocation(layout.size());
         // SAFETY: as above.
         unsafe { MiMalloc.alloc_zeroed(layout) }
     }
@@ -73,9 +77,10 @@ pub fn return_free_memory_when_idle() {
         loop {
             let used_before = processor_time();
             std::thread::sleep(CHECK_INTERVAL);
-            if processor_time() - used_before < IDLE_PROCESSOR_TIME_MAX {
-                mimalloc::collect(true);
-            }
+            huge_pages::turn_off_if_unused();
+            let is_idle = processor_time() - used_before < IDLE_PROCESSOR_TIME_MAX;
+            // A busy process returns only what has been free for `KEPT_WHILE_BUSY`.
+            mimalloc::collect(is_idle);
         }
     });
     if let Err(error) = returning {

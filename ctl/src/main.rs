@@ -50,6 +50,14 @@ fn main() -> ExitCode {
         _ => "warn",
     };
     logging::init(Format::Text, default_level, &[]);
+    if matches!(arguments.verb, Verb::StorageNode(_))
+        && let Err(error) = allocator::huge_pages::prepare()
+    {
+        tracing::info!(
+            error = format!("{error:#}"),
+            "long buffers use small pages, which some disks write more slowly"
+        );
+    }
     if matches!(arguments.verb, Verb::StorageNode(_) | Verb::Serve(Serve::Etcd(_) | Serve::S3(_))) {
         allocator::return_free_memory_when_idle();
     }

@@ -20,6 +20,7 @@ mod hosts;
 mod keyspaces;
 mod limits;
 mod membership;
+mod memory;
 mod mixture;
 mod model;
 mod nbd;

@@ -46,7 +46,8 @@ const SLOT_BLOCKS: u32 = 16;
 /// free some first.
 const SPACE_RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Time without appends until the store counts as idle. The store's own limit is 100 ms.
+/// Time from the flush of the log's last batch until the store marks it as flushed. Until then, damage of that batch
+/// cannot be told from a torn write, so nothing but another batch may postpone the mark. The store's own limit is 100 ms.
 const STORE_IDLE_AFTER: Duration = Duration::from_millis(50);
 
 /// Limit for the memory of all writes on this node that are not in a log yet: paused for a snapshot, queued behind
@@ -218,8 +219,8 @@ pub(crate) struct Core {
     operations: QueueMap<OpId, Timestamp>,
     /// When a disk operation last completed, or the first one in flight was submitted.
     progress_at: Timestamp,
-    /// When the store last requested a disk operation.
-    busy_at: Timestamp,
+    /// When the last batch of the log became durable.
+    batch_flushed_at: Timestamp,
     /// When a write last failed because the storage below the disk was out of space, or was last retried.
     refused_at: Timestamp,
     /// Since when writes of the log or of a checkpoint wait for space below the disk.
@@ -263,7 +264,7 @@ impl Core {
             turned_away: BTreeSet::new(),
             operations: QueueMap::new(),
             progress_at: now,
-            busy_at: now,
+            batch_flushed_at: now,
             refused_at: now,
             refused_since: None,
             next_token: 0,
@@ -344,8 +345,8 @@ impl Core {
         assert!(self.effects.device.is_empty(), "operations are collected once in a step");
         self.store.take_ops_into(&mut self.effects.device);
         let operations = &self.effects.device;
-        if !operations.is_empty() {
-            self.busy_at = self.now;
+        if !operations.is_empty() && holdfast_testkit_planted::is(Bug::ReadsPostponeMark) {
+            self.batch_flushed_at = self.now;
         }
         if self.operations.is_empty() {
             self.progress_at = self.now;
@@ -360,7 +361,11 @@ impl Core {
         if matches!(result, Err(DeviceError::NoSpaceBelow { .. })) {
             self.refused_at = self.now;
         }
+        let flushed_before = self.store.flushed_sequence();
         self.store.on_completion(id, result);
+        if self.store.flushed_sequence() > flushed_before && !holdfast_testkit_planted::is(Bug::ReadsPostponeMark) {
+            self.batch_flushed_at = self.now;
+        }
         self.refused_since = self.store.lacks_space_below().then(|| self.refused_since.unwrap_or(self.now));
     }
 
@@ -371,7 +376,7 @@ impl Core {
 
     /// When to let the store record how far its log is whole.
     pub(crate) fn idle_at(&self) -> Option<Timestamp> {
-        self.store.wants_idle().then(|| self.busy_at + STORE_IDLE_AFTER)
+        self.store.wants_idle().then(|| self.batch_flushed_at + STORE_IDLE_AFTER)
     }
 
     /// Whether the disk hangs, or the log waits for space below the disk. The node must then give up its leaderships

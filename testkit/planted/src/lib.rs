@@ -180,6 +180,8 @@ bugs! {
     StrangersFillMemory,
     /// An operation that never completes goes unnoticed while other operations of the disk complete.
     CompletionsHideHang,
+    /// The time until the log's last batch is marked as flushed counts from the submission of any disk operation.
+    ReadsPostponeMark,
     /// One of two voters refuses the other for entries that it has lost and that nobody else ever had.
     LostEndBlocksPair,
     /// A leader that stops asks one successor once.

@@ -9,6 +9,7 @@ mod deposed;
 mod failing;
 mod host;
 mod hostile;
+mod last_batch;
 mod replacing;
 mod setback;
 mod slow_leader;

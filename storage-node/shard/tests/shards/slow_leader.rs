@@ -15,15 +15,15 @@ const BLOCK: Bytes = Bytes::from_static(&[7; 4096]);
 /// Long enough for messages, and too short for the slow disk.
 const AT_ONCE: Duration = SLOW_OPERATION.checked_div(2).unwrap();
 
-/// A cluster with an open session.
-struct Scene {
-    cluster: Cluster,
-    leader: usize,
+/// A cluster with an open session, whose leader has a slow disk.
+pub struct Scene {
+    pub cluster: Cluster,
+    pub leader: usize,
     stamp: Stamp,
 }
 
 impl Scene {
-    fn new() -> Scene {
+    pub fn new() -> Scene {
         let mut cluster = Cluster::new();
         let leader = cluster.leader().unwrap();
         let epoch = attach(&mut cluster, leader, HOST, 1);
@@ -35,7 +35,7 @@ impl Scene {
     }
 
     /// Returns the result, and how long it took.
-    fn perform(&mut self, operation: Operation) -> (Result<Bytes, Error>, Duration) {
+    pub fn perform(&mut self, operation: Operation) -> (Result<Bytes, Error>, Duration) {
         let Scene { cluster, leader, stamp } = self;
         stamp.sequence += 1;
         let request = Request::Io { volume: cluster.volume, stamp: *stamp, seen: Position::default(), operation };

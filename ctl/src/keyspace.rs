@@ -114,8 +114,11 @@ async fn create(
     .await;
     volume.context("create its volume, which is thin and has four times the size and 192MiB")?;
     let configured = configure(cluster, &name, settings, false).await;
-    configured
-        .with_context(|| format!("keyspace {name} was created, but is not set up; repeat this command, or delete it"))
+    configured.with_context(|| {
+        format!(
+            "keyspace {name} exists, but its settings are not confirmed; give them with `holdfast keyspace set {name}`"
+        )
+    })
 }
 
 async fn configure(cluster: &Cluster, name: &str, changes: &KeyspaceSettings, revokes: bool) -> Result<server::Served> {

@@ -99,7 +99,10 @@ async fn create(store: &Store<'_>, options: &CreateStore) -> Result<store::Descr
     volumes::create(store, options).await?;
     let configured = configure(store, &options.settings).await;
     configured.with_context(|| {
-        format!("the store {} was created, but is not set up; repeat this command, or delete it", store.name)
+        format!(
+            "the store {0} exists, but its settings are not confirmed; give them with `holdfast s3 set {0}`",
+            store.name
+        )
     })
 }
 

@@ -9,28 +9,34 @@ use holdfast_wire_api::v1;
 
 use super::SIZE_DEFAULT;
 use super::snapshots::volumes_with_snapshots;
-use super::store::Store;
+use super::store::{Store, is_index};
 use crate::args::{CreateStore, WrappingKeys};
 use crate::{keys, service, show, volume};
 
 const OVERCOMMIT: &str = "if space is lacking, add disks or allow more with `holdfast cluster set --overcommit`";
 
 pub async fn create(store: &Store<'_>, options: &CreateStore) -> Result<()> {
-    let (name, all) = (&store.name, show::volumes(store.cluster, false).await?);
+    let name = &store.name;
+    let all = show::volumes(store.cluster, false).await?;
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let is_name =
         (1..=STORE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) && !name.starts_with('-');
-    ensure!(is_name, "the name of a store has 1 to {STORE_NAME_BYTES_MAX} lower-case letters, digits and hyphens");
+    ensure!(
+        is_name,
+        "the name of a store must have 1 to {STORE_NAME_BYTES_MAX} lower-case letters, digits and hyphens"
+    );
     let sources = sources(store, options).await?;
     let present: Vec<_> = sources.iter().map(|source| source.size_bytes).collect();
     let size = options.size.map(checked_size).transpose()?.unwrap_or(if sources.is_empty() { SIZE_DEFAULT } else { 0 });
     let sizes = volume_sizes(size, show::list_nodes(store.cluster).await?.nodes.len(), &present);
-    let (port, own) = (service::choose_port(&all, &volume_name(store, 0), options.port)?, store.own(all));
-    let is_repeated = own
+    let port = service::choose_port(&all, &volume_name(store, 0), options.port)?;
+    let own = store.own(all);
+    let has_same_sizes = own
         .iter()
         .all(|volume| volume.s3_part().and_then(|(_, part)| sizes.get(usize::from(part))) == Some(&volume.size_bytes));
+    let would_extend_store = own.iter().any(is_index) && own.len() != sizes.len();
     ensure!(
-        is_repeated,
+        has_same_sizes && !would_extend_store,
         "a store {name} exists already, with another size: choose another name, or grow it with `s3 set`"
     );
     let is_encrypted = options.encrypt || sources.iter().any(|source| source.is_encrypted);
@@ -43,15 +49,28 @@ pub async fn create(store: &Store<'_>, options: &CreateStore) -> Result<()> {
         };
         request.labels.extend((part == 0).then(|| (PORT_LABEL.to_owned(), port.to_string())));
         let created = create_part(store, part, v1::CreateVolumeRequest { size_bytes, replicas, ..request }).await;
-        created.with_context(|| {
-            format!(
-                "cannot create all volumes of the store, which claim {} for each replica ({OVERCOMMIT}); \
-                 `holdfast s3 delete {name} --force` removes those that were created",
-                format_size(sizes.iter().sum())
-            )
-        })?;
+        if let Err(error) = created {
+            return Err(error.context(describe_failed_creation(store, sizes.iter().sum()).await));
+        }
     }
     Ok(())
+}
+
+/// Advises a deletion only if the store is seen to have no index, without which it has never taken an object.
+async fn describe_failed_creation(store: &Store<'_>, claimed_bytes: u64) -> String {
+    let name = &store.name;
+    let own = store.own(show::volumes(store.cluster, false).await.unwrap_or_default());
+    if own.iter().any(is_index) {
+        return format!("a store {name} exists already: choose another name, or see it with `holdfast s3 get {name}`");
+    }
+    let failure = format!(
+        "cannot create all volumes of the store, which claim {} for each replica ({OVERCOMMIT})",
+        format_size(claimed_bytes)
+    );
+    if own.is_empty() {
+        return failure;
+    }
+    format!("{failure}; `holdfast s3 delete {name} --force` removes those that were created")
 }
 
 /// `keys`: for further volumes of an encrypted store.

@@ -1,5 +1,6 @@
 //! S3 stores, through the API of S3.
 
+mod creation;
 mod kills;
 
 use std::cell::Cell;

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tonic::Code;
 
 use crate::harness::{Cluster, Process, holdfast, signal, temporary_directory, until, wait_for};
-use crate::refusals::refused;
+use crate::refusals::{refused, refused_without_deletion};
 
 const SERVE: [&str; 2] = ["--serve", "etcd"];
 
@@ -152,6 +152,8 @@ async fn a_full_keyspace_refuses_puts_until_it_grows_and_others_do_not_notice() 
     assert!(cluster.must(&["keyspace", "list"]).contains("full"));
     credentials(&cluster, "default")?.client(0)?.put("key", "a").await?;
 
+    let created_again = cluster.run(&["keyspace", "create", "small", "--size", "2Mi", "--server-name", "no name"]);
+    refused_without_deletion(&created_again, "`holdfast keyspace set small`");
     refused(&cluster.run(&["keyspace", "set", "small", "--size", "1Mi"]), "cannot shrink");
     cluster.must(&["keyspace", "set", "small", "--size", "8Mi"]);
     until("puts succeed again", async || other.put("key", "b").await.is_ok()).await

@@ -20,6 +20,13 @@ pub fn refused(output: &Output, expected: &str) {
     assert!(printed.contains(expected), "{expected:?} is not in {printed:?}");
 }
 
+/// Like [`refused`], and the message must not advise to delete anything.
+pub fn refused_without_deletion(output: &Output, expected: &str) {
+    refused(output, expected);
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(!printed.contains("delete"), "{printed}");
+}
+
 #[test]
 fn invalid_volumes_are_refused() {
     let cluster = Cluster::start(&[]);

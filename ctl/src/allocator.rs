@@ -57,7 +57,7 @@ unsafe impl GlobalAlloc for Counted {
     }
 }
 
-/// Counts allocations if the library of `testkit/cluster/examples/counter.rs` is preloaded. Unlike `memcpy`, the allocator is
+/// Counts allocations if the library of `e2e/testkit/cluster/examples/counter.rs` is preloaded. Unlike `memcpy`, the allocator is
 /// a part of this program, where a library cannot observe it.
 pub fn count_if_measured() {
     // SAFETY: the name ends with a zero byte. Only that library defines it, as a function of this type.

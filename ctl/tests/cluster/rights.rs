@@ -21,9 +21,9 @@ use tonic_prost::ProstCodec;
 use crate::harness::Cluster;
 
 const PROTOS: [(&str, &str); 3] = [
-    ("Cluster", include_str!("../../../wire/api/proto/holdfast/v1/cluster.proto")),
-    ("Node", include_str!("../../../wire/api/proto/holdfast/v1/node.proto")),
-    ("Pools", include_str!("../../../wire/api/proto/holdfast/v1/pool.proto")),
+    ("Cluster", include_str!("../../../base/api/proto/holdfast/v1/cluster.proto")),
+    ("Node", include_str!("../../../base/api/proto/holdfast/v1/node.proto")),
+    ("Pools", include_str!("../../../base/api/proto/holdfast/v1/pool.proto")),
 ];
 /// Number of idle connections: more than the server accepts for the TLS handshake at a time.
 const SILENT: usize = 200;

@@ -229,7 +229,7 @@ const COMMON: &str = "`Ready`, `Reconciling` and `Stalled` mean the same for eve
                       run `kubectl holdfast` instead of `holdfast`.";
 
 fn page() -> String {
-    let mut page = "# Conditions and reason codes\n\n<!-- Generated from types/src/reason/table.rs. To write it anew: \
+    let mut page = "# Conditions and reason codes\n\n<!-- Generated from base/types/src/reason/table.rs. To write it anew: \
                     REWRITE=1 cargo test -p holdfast-operator conditions -->\n"
         .to_owned();
     for part in [&wrapped(INTRODUCTION), COMMANDS, &wrapped(COMMON)] {

@@ -106,9 +106,9 @@ mod tests {
     fn the_table_has_every_method_and_no_other_may_be_called() {
         let mut methods = Vec::new();
         for (service, text) in [
-            ("Cluster", include_str!("../../../../wire/api/proto/holdfast/v1/cluster.proto")),
-            ("Node", include_str!("../../../../wire/api/proto/holdfast/v1/node.proto")),
-            ("Pools", include_str!("../../../../wire/api/proto/holdfast/v1/pool.proto")),
+            ("Cluster", include_str!("../../../../base/api/proto/holdfast/v1/cluster.proto")),
+            ("Node", include_str!("../../../../base/api/proto/holdfast/v1/node.proto")),
+            ("Pools", include_str!("../../../../base/api/proto/holdfast/v1/pool.proto")),
         ] {
             // Servers have that service, not storage nodes.
             let text = text.split("service Shares").next().unwrap();

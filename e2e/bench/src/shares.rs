@@ -74,7 +74,7 @@ fn beside_gluster(share: &Path, options: &Options<'_>) -> Result<()> {
         options
             .row(work, "GlusterFS", must, &mounts, |mount| create_files(&new_directory(mount)?, processes, length))?;
     }
-    let repository = concat!("file://", env!("CARGO_MANIFEST_DIR"), "/..");
+    let repository = concat!("file://", env!("CARGO_MANIFEST_DIR"), "/../..");
     options.row("files of git clone", "GlusterFS", 1.0, &mounts, |mount| {
         let clone = new_directory(&mount.join("clones"))?;
         let seconds =

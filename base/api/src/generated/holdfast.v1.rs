@@ -8521,7 +8521,7 @@ pub struct S3Message {
     /// The version of `content`, in a call: 1.
     #[prost(uint32, tag = "2")]
     pub version: u32,
-    /// As `s3/engine` encodes it for an index, and `s3/data` for a data volume.
+    /// As `services/s3/engine` encodes it for an index, and `services/s3/data` for a data volume.
     #[prost(bytes = "bytes", tag = "3")]
     pub content: ::prost::bytes::Bytes,
     /// What is to be written, or was read.

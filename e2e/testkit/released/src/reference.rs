@@ -27,7 +27,7 @@ pub use metrics::metrics;
 /// # Panics
 /// The part is outdated, or the page does not have it.
 pub fn check(page: &str, part: &str, generated: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference").join(page);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference").join(page);
     let rewrite = env::var_os("REWRITE").is_some();
     let mut file = File::options().read(true).write(rewrite).open(&path).expect("the page exists");
     if rewrite {

@@ -10,7 +10,7 @@ use holdfast_testkit_released::{Names, lists};
 /// Kinds of names, with the directories whose code defines them.
 const KINDS: [(&str, &[&str]); 7] = [
     ("conditions", &["crds/src"]),
-    ("json", &["attach/agent/src", "attach/control/src", "attach/peers/src", "ctl/src", "views/src"]),
+    ("json", &["attach/agent/src", "attach/control/src", "attach/peers/src", "ctl/src", "console/views/src"]),
     (
         "keys",
         &[
@@ -18,9 +18,9 @@ const KINDS: [(&str, &[&str]); 7] = [
             "crds/src",
             "csi-driver/src",
             "ctl/src",
-            "daemon/process/src",
+            "base/process/src",
             "operator/src",
-            "wire/transport/src",
+            "base/transport/src",
             "backup/cluster/src",
         ],
     ),
@@ -38,16 +38,16 @@ const KINDS: [(&str, &[&str]); 7] = [
             "operator/src",
             "storage-node/metadata/src",
             "storage-node/node/src",
-            "types/src",
-            "wire/api/src",
+            "base/types/src",
+            "base/api/src",
         ],
     ),
-    ("states", &["attach/daemon/src", "ctl/src", "operator/src", "types/src"]),
+    ("states", &["attach/daemon/src", "ctl/src", "operator/src", "base/types/src"]),
 ];
 
 #[test]
 fn released_names_still_occur_in_production_code() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     let mut missing = Vec::new();
     for (kind, directories) in KINDS {
         let mut words = BTreeSet::new();

@@ -9,7 +9,7 @@ use holdfast_attach_agent::{AgentConfig, KeeperConfig};
 use holdfast_attach_peers::{IdentityPaths, PeersConfig};
 use holdfast_backup_cluster::mover;
 use holdfast_daemon_enrollment::{Bearer, Enrolment};
-use holdfast_types::service::{KEYSPACE_POOL, KEYSPACES_API_PORT, S3_API_PORT, S3_POOL, SHARES_API_PORT};
+use holdfast_service_names::{KEYSPACE_POOL, KEYSPACES_API_PORT, S3_API_PORT, S3_POOL, SHARES_API_PORT};
 use holdfast_wire_api::channel;
 
 use crate::args::{Agent, Enrollment, Keeper, Mover, PoolServer, Serve, StorageNode};

@@ -1,7 +1,7 @@
 //! The problems that single nodes report.
 
 use anyhow::Result;
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
 

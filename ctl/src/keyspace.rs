@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt as _;
 use holdfast_encryption_cipher::VolumeKey;
-use holdfast_types::service::{KEYSPACE_POOL, PORT_LABEL, keyspace_quota_bytes, keyspace_volume_bytes, service_label};
+use holdfast_service_names::{KEYSPACE_POOL, PORT_LABEL, keyspace_quota_bytes, keyspace_volume_bytes, service_label};
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 

@@ -11,7 +11,7 @@ use holdfast_backup_cluster::{mover, yield_to_volumes};
 use holdfast_backup_mirror::{Failure, Intent, MEMBERS_MAX, Site as _, Standing};
 use holdfast_backup_mover::{BackupStore, Error};
 use holdfast_backup_site::ClusterSite;
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::v1;
 use serde_json::json;
 

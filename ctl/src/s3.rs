@@ -10,7 +10,7 @@ mod volumes;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_types::s3::STORE_BYTES;
+use holdfast_service_names::s3::STORE_BYTES;
 use holdfast_wire_api::v1;
 
 use self::store::Store;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use holdfast_types::reason::Reason;
-use holdfast_types::service::{free_port, port_of};
+use holdfast_reasons::Reason;
+use holdfast_service_names::{free_port, port_of};
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
 use tonic::Code;

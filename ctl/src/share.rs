@@ -4,8 +4,8 @@ pub mod mounting;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_encryption_cipher::VolumeKey;
-use holdfast_types::reason::Reason;
-use holdfast_types::service::{SHARE_BYTES_MIN, SHARE_POOL, service_label};
+use holdfast_reasons::Reason;
+use holdfast_service_names::{SHARE_BYTES_MIN, SHARE_POOL, service_label};
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 

@@ -1,7 +1,7 @@
 //! Conditions as values: what is true now is merged with the conditions of the previous status.
 
 use holdfast_crds::names::condition;
-use holdfast_types::reason::{Place, Reason, ReasonCode};
+use holdfast_reasons::{Place, Reason, ReasonCode};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 

@@ -7,7 +7,7 @@ use holdfast_crds::names::condition;
 use holdfast_crds::{
     BackupStore, ClusterRef, KeyProvider, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule, VolumeMirror,
 };
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::Client as ClusterClient;
 use holdfast_wire_api::v1::mover_client::MoverClient;
 use holdfast_wire_transport::pki::Identity;

@@ -1,7 +1,7 @@
 //! Changes of PersistentVolumes, and how a claim without a pod gets one.
 
 use holdfast_crds::names::TOPOLOGY_NODE;
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams, Patch, PatchParams};

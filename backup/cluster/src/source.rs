@@ -99,7 +99,7 @@ impl Source {
                 Code::InvalidArgument | Code::OutOfRange => break,
                 // Only the leader says that a snapshot does not exist.
                 _ if holdfast_wire_api::refusal::reason(&status)
-                    == Some(holdfast_types::reason::Reason::UnknownSnapshot.into()) =>
+                    == Some(holdfast_reasons::Reason::UnknownSnapshot.into()) =>
                 {
                     break;
                 }

@@ -1,6 +1,6 @@
 //! [`Failure`]: why a site is not where its intent wants it.
 
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 
 /// Also work that is under way, with [`Reason::Copying`]. The message has the cause. What a person has to type differs
 /// between Kubernetes and the command line, so these add it.

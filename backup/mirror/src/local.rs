@@ -1,8 +1,8 @@
 //! [`Local`]: a volume of the site, with what its holder and its snapshots say about it.
 
 use holdfast_backup_repository::BackupId;
+use holdfast_service_names::MIRROR_HOLDER_PREFIX;
 use holdfast_testkit_planted::Bug;
-use holdfast_types::service::MIRROR_HOLDER_PREFIX;
 
 use crate::names::{Names, PointId, Purpose, WRITER, is_passing_snapshot};
 use crate::record::State;

@@ -21,7 +21,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use holdfast_backup_repository::BackupId;
-use holdfast_types::service::MIRROR_HOLDER_PREFIX;
+use holdfast_service_names::MIRROR_HOLDER_PREFIX;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 

@@ -1,8 +1,8 @@
 //! [`Site`]: what a mirror needs of a storage cluster and of its access to the store.
 
 use holdfast_backup_repository::BackupId;
+use holdfast_reasons::Reason;
 use holdfast_types::id::VolumeId;
-use holdfast_types::reason::Reason;
 
 use crate::failure::Failure;
 use crate::journal::Hint;

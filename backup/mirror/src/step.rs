@@ -11,8 +11,8 @@ mod lead;
 use std::time::Duration;
 
 use holdfast_backup_repository::BackupId;
+use holdfast_reasons::Reason;
 use holdfast_testkit_planted::Bug;
-use holdfast_types::reason::Reason;
 use holdfast_types::units::format_age;
 
 use crate::failure::Failure;

@@ -6,8 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use holdfast_backup_mirror::{
     Claim, Download, Failure, Hint, Member, Names, PointId, Record, Site, Snapshot, State, Stored, Upload, Volume,
 };
-use holdfast_types::reason::Reason;
-use holdfast_types::service::SERVICE_LABEL;
+use holdfast_reasons::Reason;
+use holdfast_service_names::SERVICE_LABEL;
 use holdfast_types::units::format_size;
 use holdfast_wire_api::cluster_client::{CallError, Client};
 use holdfast_wire_api::labels::{RESERVED_FOR_MIRROR, RESTORE_LABEL};

@@ -1,7 +1,7 @@
 //! The holders of a volume, also as nodes of versions report and grant them that cannot share volumes.
 
-use holdfast_types::reason::{Reason, ReasonCode};
-use holdfast_types::service::MIRROR_HOLDER_PREFIX;
+use holdfast_reasons::{Reason, ReasonCode};
+use holdfast_service_names::MIRROR_HOLDER_PREFIX;
 use tonic::Code;
 
 use crate::cluster_client::{CallError, Client};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_types::service::{KEYSPACE_POOL, pool_of};
+use holdfast_service_names::{KEYSPACE_POOL, pool_of};
 use holdfast_wire_transport::PeerRole;
 use tonic::transport::Channel;
 

@@ -1,4 +1,4 @@
-//! Labels of volumes that several programs use. That of services is in [`holdfast_types::service`].
+//! Labels of volumes that several programs use. That of services is in [`holdfast_service_names`].
 
 use crate::v1;
 

@@ -2,7 +2,7 @@
 //!
 //! Both are text in the metadata, so that any client can read them without our message types.
 
-use holdfast_types::reason::{Reason, ReasonCode};
+use holdfast_reasons::{Reason, ReasonCode};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_types::service::{S3_POOL, SERVICE_LABEL, part_in};
+use holdfast_service_names::{S3_POOL, SERVICE_LABEL, part_in};
 use holdfast_wire_transport::PeerRole;
 use tonic::transport::Channel;
 use tonic::{Response, Status};

@@ -1,7 +1,7 @@
 //! The server that holds the volume of a service.
 
-use holdfast_types::reason::{Reason, ReasonCode};
-use holdfast_types::service::{KEYSPACE_POOL, S3_POOL, pool_of, server_address};
+use holdfast_reasons::{Reason, ReasonCode};
+use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, pool_of, server_address};
 use tonic::{Code, Response, Status};
 
 use crate::cluster_client::CallError;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use holdfast_types::reason::Reason;
-use holdfast_types::service::{SHARE_POOL, pool_of, server_address};
+use holdfast_reasons::Reason;
+use holdfast_service_names::{SHARE_POOL, pool_of, server_address};
 use holdfast_wire_transport::PeerRole;
 use tonic::transport::Channel;
 

@@ -1,5 +1,5 @@
 //! Types that storage nodes, attach agents and control planes share: identifiers, requests to a volume, positions in a log,
-//! time, reason codes, the reader of encoded fields, and containers for the path of requests. Values only: no I/O, clock
+//! time, the reader of encoded fields, and containers for the path of requests. Values only: no I/O, clock
 //! or randomness.
 
 #![forbid(unsafe_code)]
@@ -12,9 +12,11 @@ pub mod id;
 pub mod log;
 pub mod memory;
 pub mod paths;
-pub mod reason;
-pub mod s3;
-pub mod service;
 pub mod support;
 pub mod time;
 pub mod units;
+
+// Released clients of the API name these by their former paths. The workspace itself is built without them, so that a
+// new reason or service does not compile every user of this crate again.
+#[cfg(not(any(holdfast_workspace, doc)))]
+pub use {holdfast_reasons as reason, holdfast_service_names as service, holdfast_service_names::s3};

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::future::join_all;
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_views::outage::{self, KnownNode};
 use holdfast_views::{Node, NodeState};
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};

@@ -5,7 +5,7 @@ mod fields;
 mod page;
 mod parse;
 
-use holdfast_types::service::{S3_POOL, SHARE_POOL, pool_of};
+use holdfast_service_names::{S3_POOL, SHARE_POOL, pool_of};
 use holdfast_views::{Node, Volume, VolumeState};
 
 pub use page::{form, review};

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use holdfast_types::reason::{Place, Reason as Code};
+use holdfast_reasons::{Place, Reason as Code};
 use holdfast_views::Reason;
 
 use crate::inventory::{Inventory, Issue};

@@ -1,6 +1,6 @@
 //! [`Service`]: a share, a keyspace or an S3 store, as its server reports it.
 
-use holdfast_types::service::{KEYSPACE_POOL, S3_POOL, SERVICE_LABEL, SHARE_POOL, part_in, pool_of, server_address};
+use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SERVICE_LABEL, SHARE_POOL, part_in, pool_of, server_address};
 use holdfast_views::Volume;
 use holdfast_wire_api::cluster_client::{CallError, Client};
 use holdfast_wire_api::v1;

@@ -1,6 +1,6 @@
 //! [`Severity`]: how much attention something needs.
 
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 
 /// In rising order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

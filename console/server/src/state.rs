@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant, SystemTime};
 
-use holdfast_types::reason::Reason as Code;
+use holdfast_reasons::Reason as Code;
 use holdfast_types::units::format_size;
 use holdfast_views::{Node, NodeState, Reason, Volume, VolumeHealth, VolumeState};
 

@@ -1,6 +1,6 @@
 //! [`Reason`]: a problem, and what to do about it.
 
-use holdfast_types::reason::{self, Place};
+use holdfast_reasons::Place;
 use holdfast_wire_api::v1;
 use serde::Serialize;
 
@@ -33,7 +33,7 @@ impl Reason {
         if !self.action.is_empty() {
             return Some(&self.action);
         }
-        let known: reason::Reason = self.code.parse().ok()?;
+        let known: holdfast_reasons::Reason = self.code.parse().ok()?;
         Some(known.meaning_at(Place::Explain).action)
     }
 }
@@ -46,7 +46,7 @@ mod tests {
     fn a_reason_without_an_action_gets_the_general_one_of_its_code() {
         let reason =
             |code: &str, action: &str| Reason { code: code.into(), action: action.into(), ..Reason::default() };
-        let general = reason::Reason::Resizing.meaning_at(Place::Explain).action;
+        let general = holdfast_reasons::Reason::Resizing.meaning_at(Place::Explain).action;
         assert_eq!(reason("Resizing", "").remedy(), Some(general));
         assert_eq!(reason("Resizing", "start node n1").remedy(), Some("start node n1"));
         assert_eq!(reason("OfTheNextVersion", "").remedy(), None);

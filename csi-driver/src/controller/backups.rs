@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_crds::names::condition;
 use holdfast_crds::{BackupSource, Volume, VolumeBackup, VolumeBackupSpec, quantity};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::v1;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, ResourceExt as _};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use tonic::{Code, Status};
 
 use super::cluster::ClusterError;

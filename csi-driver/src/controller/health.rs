@@ -1,7 +1,7 @@
 //! Health of volumes, as CSI represents it. Pure, from the status of their objects.
 
 use holdfast_crds::Volume;
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 
 use crate::csi::VolumeHealthErrorType;
 use crate::csi::volume_health::VolumeHealthEntry;

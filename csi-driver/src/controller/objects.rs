@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures::TryStreamExt;
 use holdfast_crds::names::{CSI_DRIVER, LABEL_CLUSTER, VOLUME_FINALIZER, condition};
 use holdfast_crds::{ClusterRef, Qos, StorageNode, Volume, pods, quantity};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use k8s_openapi::api::core::v1::{
     Event, EventSource, Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod,
 };

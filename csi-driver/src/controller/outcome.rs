@@ -2,8 +2,8 @@
 
 use holdfast_crds::names::condition;
 use holdfast_crds::{Qos, Volume, VolumeStatus, quantity};
-use holdfast_types::reason::Reason;
-use holdfast_types::service::MIRROR_HOLDER_PREFIX;
+use holdfast_reasons::Reason;
+use holdfast_service_names::MIRROR_HOLDER_PREFIX;
 use tonic::Code;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use holdfast_crds::names::{CSI_DRIVER, DECRYPT, GROUP, condition};
 use holdfast_crds::{Volume, VolumeBackup, quantity};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim as Claim, PersistentVolumeClaimSpec};
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttributesClass};
 use kube::api::{ListParams, Patch, PatchParams, PostParams};

@@ -7,7 +7,7 @@ use holdfast_crds::{
     ClusterRef, KeyProvider, Placement, Qos, Service, Spread, Volume, VolumeSource, VolumeSpec, quantity,
 };
 use holdfast_host::file_system::FileSystem;
-use holdfast_types::service::SHARE_BYTES_MIN;
+use holdfast_service_names::SHARE_BYTES_MIN;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::{foreign, handle};

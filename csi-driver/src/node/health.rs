@@ -1,7 +1,7 @@
 //! Health of the volumes and of the storage behind them, as seen from this node. Pure.
 
 use holdfast_attach_control::{ShareStatus, VolumeState, VolumeStatus};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 
 use super::agent::AgentError;
 use super::error::NodeError;

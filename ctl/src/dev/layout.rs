@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use holdfast_service_names::SHARES_API_PORT;
 use holdfast_types::id::{ClusterId, NodeId};
-use holdfast_types::service::SHARES_API_PORT;
 use serde::{Deserialize, Serialize};
 
 const LAYOUT_VERSION: u32 = 1;

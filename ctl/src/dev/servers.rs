@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result};
 use holdfast_daemon_process::supervisor::end_with_this_thread;
-use holdfast_types::service::{KEYSPACE_POOL, KEYSPACES_API_PORT, S3_API_PORT, S3_POOL, SHARE_POOL};
+use holdfast_service_names::{KEYSPACE_POOL, KEYSPACES_API_PORT, S3_API_PORT, S3_POOL, SHARE_POOL};
 use tokio::process::{Child, Command};
 
 use super::bootstrap::pool_identity;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use holdfast_types::service::{keyspace_quota_bytes, port_of};
+use holdfast_service_names::{keyspace_quota_bytes, port_of};
 use holdfast_types::units::{format_age, format_size};
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};

@@ -10,8 +10,8 @@ use holdfast_backup_mirror::{Failure, Member, Names, Stored};
 use holdfast_backup_mover::BackupStore;
 use holdfast_backup_site::{Candidate, Platform, failed};
 use holdfast_encryption_cipher::VolumeKey;
-use holdfast_types::reason::Reason;
-use holdfast_types::service::{
+use holdfast_reasons::Reason;
+use holdfast_service_names::{
     KEYSPACE_POOL, PORT_LABEL, S3_POOL, free_port, part_in, part_label, port_of, service_label,
 };
 use holdfast_wire_api::labels::{RESERVED_FOR_MIRROR, RESTORE_LABEL};

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use chrono::{DateTime, SecondsFormat};
 use holdfast_backup_mirror::{Failure, Held, Report, Site as _, Standing};
 use holdfast_backup_site::{ClusterSite, Platform};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_types::units::{format_age, format_size};
 use serde_json::{Value, json};
 

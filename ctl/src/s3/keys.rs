@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_s3_signature::{Claim, Head, percent_encode};
-use holdfast_types::s3::REGION;
+use holdfast_service_names::s3::REGION;
 use holdfast_wire_api::v1;
 use holdfast_wire_transport::pki;
 use serde_json::json;

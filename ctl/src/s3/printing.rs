@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use holdfast_types::service::port_of;
+use holdfast_service_names::port_of;
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! [`Store`]: finds the volumes of a store, and calls the server of its index, also while that changes.
 
 use anyhow::{Context, Result, ensure};
-use holdfast_types::s3::size_of_store;
+use holdfast_service_names::s3::size_of_store;
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::s3_stores_client::S3StoresClient;

@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use holdfast_encryption_cipher::VolumeKey;
-use holdfast_types::s3::{DATA_VOLUMES_MAX, STORE_BYTES, STORE_NAME_BYTES_MAX, size_of_store, volume_sizes};
-use holdfast_types::service::{PORT_LABEL, S3_POOL, part_label};
+use holdfast_service_names::s3::{DATA_VOLUMES_MAX, STORE_BYTES, STORE_NAME_BYTES_MAX, size_of_store, volume_sizes};
+use holdfast_service_names::{PORT_LABEL, S3_POOL, part_label};
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 
@@ -83,7 +83,8 @@ pub async fn grow(store: &Store<'_>, size: u64, keys: &WrappingKeys) -> Result<(
     let present: Vec<_> = volumes.iter().map(|volume| volume.size_bytes).collect();
     let present_size = size_of_store(&present[1..]);
     // Each volume is rounded up to whole segments.
-    let is_growth = checked_size(size)? + present.len() as u64 * holdfast_types::s3::SEGMENT_BYTES >= present_size;
+    let is_growth =
+        checked_size(size)? + present.len() as u64 * holdfast_service_names::s3::SEGMENT_BYTES >= present_size;
     ensure!(
         is_growth,
         "the store {name} has {}, and cannot shrink: copy its objects to a smaller one",

@@ -13,7 +13,7 @@ use holdfast_console_server::{
     Action, Connection, Counters, Denial, Inventory, Issue, Kind, Platform, Readings, Refusal, Scope, Store, Viewer,
     scrape, shell,
 };
-use holdfast_types::service::{KEYSPACES_API_PORT, S3_API_PORT, SHARE_POOL};
+use holdfast_service_names::{KEYSPACES_API_PORT, S3_API_PORT, SHARE_POOL};
 use holdfast_views::Reason;
 use serde_json::json;
 use tokio::sync::{OnceCell, watch};

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client, tls_from_files};
 use holdfast_wire_api::v1;
 use holdfast_wire_transport::pki::{Authority, Validity};

@@ -6,8 +6,8 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use holdfast_reasons::Reason;
 use holdfast_testkit_cluster::WAIT_TIMEOUT;
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::channel;
 use holdfast_wire_api::cluster_client::tls_from_files;
 use holdfast_wire_api::refusal::reason;

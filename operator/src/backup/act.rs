@@ -3,7 +3,7 @@
 use holdfast_backup_repository::BackupId;
 use holdfast_crds::names::{BACKUP_ID, LABEL_SCHEDULE};
 use holdfast_crds::{ClaimSettings, VolumeBackup, VolumeBackupStatus, quantity};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::labels::line_of;
 use holdfast_wire_api::v1::run_job_request::Work;
 use holdfast_wire_api::{calls, v1};

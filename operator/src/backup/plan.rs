@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_crds::names::BACKUP_ID;
 use holdfast_crds::{BackupStore, VolumeBackup};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::v1;
 use kube::ResourceExt as _;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_crds::{Consistency, VolumeBackup};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::{calls, v1};
 use kube::{Resource as _, ResourceExt as _};

@@ -2,7 +2,7 @@
 
 use holdfast_crds::ClusterRef;
 use holdfast_crds::names::CSI_DRIVER;
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::{calls, v1};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_crds::names::condition;
 use holdfast_crds::{VolumeBackup, VolumeBackupStatus, quantity};
-use holdfast_types::reason::{Place, Reason};
+use holdfast_reasons::{Place, Reason};
 use holdfast_wire_api::v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;

@@ -1,7 +1,7 @@
 //! Which StorageCluster a BackupStore belongs to, and which namespaces may use it.
 
 use holdfast_crds::{BackupStore, ClusterRef};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 
 use crate::cluster::observe;
 use crate::conditions::Obstacle;

@@ -2,7 +2,7 @@
 
 use holdfast_crds::BackupStore;
 use holdfast_crds::names::condition;
-use holdfast_types::reason::{Reason, ReasonCode};
+use holdfast_reasons::{Reason, ReasonCode};
 use holdfast_wire_api::v1::run_job_request::Work;
 use holdfast_wire_api::{refusal, v1};
 use kube::ResourceExt as _;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use holdfast_crds::{BackupStoreStatus, Reading, quantity};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};

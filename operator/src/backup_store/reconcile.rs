@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use holdfast_crds::names::{LABEL_STORE, STORE_ID, condition};
 use holdfast_crds::{BackupStore, BackupStoreStatus};
-use holdfast_types::reason::{Place, Reason};
+use holdfast_reasons::{Place, Reason};
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::mover_client::MoverClient;
 use holdfast_wire_api::v1::run_job_request::Work;

@@ -1,7 +1,7 @@
 //! Executes the actions of a plan. I/O; all decisions are in the plan.
 
 use holdfast_crds::names::{LABEL_CLUSTER, LABEL_WITHOUT_DISK};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::Client;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};

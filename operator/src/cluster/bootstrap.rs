@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use serde::{Deserialize, Serialize};
 
 /// Number of initial members of the metadata plane. It is odd; three tolerate the loss of one, five the loss of two.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use holdfast_crds::names::{CSI_DRIVER, KEYSPACES, LABEL_CLUSTER, S3, S3_CACHE, SHARES};
 use holdfast_crds::{DeletionPolicy, StorageCluster, Volume};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret};
 use kube::ResourceExt as _;

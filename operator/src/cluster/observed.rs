@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_reasons::Reason;
+use holdfast_service_names::pool_of;
 use holdfast_testkit_planted::Bug;
 use holdfast_types::id::NodeId;
-use holdfast_types::reason::Reason;
-use holdfast_types::service::pool_of;
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
 use k8s_openapi::jiff::Timestamp;

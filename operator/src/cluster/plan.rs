@@ -9,8 +9,8 @@ mod disks;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use holdfast_reasons::Reason;
 use holdfast_types::id::NodeId;
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::v1::NodeState;
 use k8s_openapi::jiff::Timestamp;
 

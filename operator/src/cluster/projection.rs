@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use holdfast_crds::names::{LABEL_CLUSTER, LABEL_NODE, condition};
 use holdfast_crds::{StorageDisk, StorageDiskSpec, StorageDiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
-use holdfast_types::reason::{Reason, ReasonCode};
+use holdfast_reasons::{Reason, ReasonCode};
 use holdfast_wire_api::v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::stream;
 use holdfast_crds::names::{CLUSTER_FINALIZER, LABEL_CLUSTER, LABEL_STORE, condition};
 use holdfast_crds::{StorageCluster, StorageClusterStatus};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::controller::{Action, Config, Controller};

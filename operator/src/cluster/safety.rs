@@ -4,8 +4,8 @@
 //! Data is deleted only if the metadata plane reports that nothing needs it. If the metadata plane does not answer,
 //! the change is refused. A cluster that was never bootstrapped has no data.
 
+use holdfast_reasons::Reason;
 use holdfast_testkit_planted::Bug;
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::v1;
 
 use super::bootstrap::{Record, Reported};

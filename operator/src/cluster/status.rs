@@ -2,7 +2,7 @@
 
 use holdfast_crds::names::condition;
 use holdfast_crds::{MemberStatus, StorageClusterStatus, VolumeCounts};
-use holdfast_types::reason::{Reason, ReasonCode};
+use holdfast_reasons::{Reason, ReasonCode};
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
 

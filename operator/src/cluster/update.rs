@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_crds::UpdateType;
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 
 use super::observed::{Observed, Pod};
 use super::safety::{self, Change};

@@ -9,9 +9,9 @@ use std::time::Duration;
 use holdfast_crds::{
     DeletionPolicy, FormerMember, Members, RawDevice, Storage, StorageCluster, StorageClusterSpec, UpdateType,
 };
+use holdfast_reasons::Reason;
 use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::id::NodeId;
-use holdfast_types::reason::Reason;
 use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
 
 use super::layout::{Layout, MAIN_GROUP};

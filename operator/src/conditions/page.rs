@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use holdfast_crds::names::condition;
-use holdfast_types::reason::{Meaning, Place, Reason, ReasonCode};
+use holdfast_reasons::{Meaning, Place, Reason, ReasonCode};
 
 /// A kind of object, with its conditions in the order of the page, and what each means while it is true.
 struct Kind {
@@ -229,7 +229,7 @@ const COMMON: &str = "`Ready`, `Reconciling` and `Stalled` mean the same for eve
                       run `kubectl holdfast` instead of `holdfast`.";
 
 fn page() -> String {
-    let mut page = "# Conditions and reason codes\n\n<!-- Generated from base/types/src/reason/table.rs. To write it anew: \
+    let mut page = "# Conditions and reason codes\n\n<!-- Generated from base/reasons/src/table.rs. To write it anew: \
                     REWRITE=1 cargo test -p holdfast-operator conditions -->\n"
         .to_owned();
     for part in [&wrapped(INTRODUCTION), COMMANDS, &wrapped(COMMON)] {

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
 use holdfast_crds::StorageCluster;
-use holdfast_types::service::{SHARE_POOL, server_address};
+use holdfast_service_names::{SHARE_POOL, server_address};
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_api::v1;
 use holdfast_wire_transport::TlsConfigs;

@@ -2,7 +2,7 @@
 
 use holdfast_crds::names::{GROUP, KEYSPACES, LABEL_CLUSTER, LABEL_KEYSPACE};
 use holdfast_crds::{Keyspace, KeyspaceSource, KeyspaceSourceKind, KeyspaceTls, Volume};
-use holdfast_types::reason::Place;
+use holdfast_reasons::Place;
 use holdfast_wire_api::v1;
 use k8s_openapi::ByteString;
 use kube::ResourceExt as _;

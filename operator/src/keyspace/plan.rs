@@ -1,7 +1,7 @@
 //! Decides what the settings of a Keyspace have to be, and what its conditions are. Pure.
 
 use holdfast_crds::{Keyspace, KeyspaceTls};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 

@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicU64;
 
 use holdfast_crds::names::KEYSPACE_FINALIZER;
 use holdfast_crds::{DataPolicy, Keyspace, KeyspaceStatus, quantity};
-use holdfast_types::reason::Reason;
-use holdfast_types::service::keyspace_volume_bytes;
+use holdfast_reasons::Reason;
+use holdfast_service_names::keyspace_volume_bytes;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::{ByteString, NamespaceResourceScope};
 use kube::api::{Api, DeleteParams, Patch};

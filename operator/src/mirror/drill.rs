@@ -6,7 +6,7 @@
 use holdfast_backup_mirror::{Snapshot, Volume as Member};
 use holdfast_crds::names::{CSI_DRIVER, LABEL_DRILL_OF, condition};
 use holdfast_crds::{Drill, DrillClaim, Service, Volume, VolumeSource, VolumeSpec};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use kube::{Resource as _, ResourceExt as _};

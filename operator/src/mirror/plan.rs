@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_backup_mirror::{Failure, Intent, Lasting, Report, Role, Standing};
 use holdfast_crds::names::{LABEL_DRILL_OF, condition};
 use holdfast_crds::{KeptData, MirrorRole, MirrorStanding, VolumeMirror, VolumeMirrorStatus};
-use holdfast_types::reason::{Place, Reason};
+use holdfast_reasons::{Place, Reason};
 use holdfast_types::units::format_age;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};

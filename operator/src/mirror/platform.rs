@@ -2,7 +2,7 @@
 
 use holdfast_backup_mirror::{Failure, Member, Names, Stored};
 use holdfast_backup_site::{Candidate, Platform};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::run_job_request::Work;
 use kube::Resource as _;

@@ -8,7 +8,7 @@ use holdfast_backup_mirror::{Failure, Report};
 use holdfast_backup_site::ClusterSite;
 use holdfast_crds::names::{MIRROR_FINALIZER, condition};
 use holdfast_crds::{MirrorStanding, VolumeMirror, VolumeMirrorStatus, quantity};
-use holdfast_types::reason::{Place, Reason};
+use holdfast_reasons::{Place, Reason};
 use kube::core::Selector;
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::watcher;

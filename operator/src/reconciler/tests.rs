@@ -1,8 +1,8 @@
 use std::sync::Mutex;
 
 use holdfast_crds::VolumeBackup;
+use holdfast_reasons::Reason;
 use holdfast_testkit_kubernetes::api_server::ApiServer;
-use holdfast_types::reason::Reason;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 

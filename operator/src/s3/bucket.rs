@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use holdfast_crds::names::S3_FINALIZER;
 use holdfast_crds::{BucketClaim, BucketClaimStatus, DataPolicy, S3Store};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::s3_stores_client::S3StoresClient;
 use k8s_openapi::api::core::v1::Secret;

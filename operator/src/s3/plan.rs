@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use holdfast_crds::names::{GROUP, LABEL_BUCKET_CLAIM, LABEL_CLUSTER, LABEL_S3_GATEWAY, LABEL_S3_STORE, S3_PART};
 use holdfast_crds::{BucketAccess, BucketClaim, BucketKey, ClusterRef, S3Store, VolumeBackup, quantity};
-use holdfast_types::reason::{Place, Reason};
-use holdfast_types::s3::{REGION, volume_sizes};
+use holdfast_reasons::{Place, Reason};
+use holdfast_service_names::s3::{REGION, volume_sizes};
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 use k8s_openapi::ByteString;
@@ -250,7 +250,7 @@ pub fn rounded_usage(bytes: u64) -> Quantity {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_types::s3::size_of_store;
+    use holdfast_service_names::s3::size_of_store;
     use serde_json::Value;
 
     use super::*;

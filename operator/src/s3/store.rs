@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicU64;
 
 use holdfast_crds::names::S3_FINALIZER;
 use holdfast_crds::{BucketClaim, ClusterRef, DataPolicy, S3Store, S3StoreStatus, VolumeBackup, quantity};
-use holdfast_types::reason::Reason;
-use holdfast_types::s3::{DATA_VOLUMES_MAX, size_of_store};
+use holdfast_reasons::Reason;
+use holdfast_service_names::s3::{DATA_VOLUMES_MAX, size_of_store};
 use holdfast_wire_api::v1;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret, Service};
 use kube::ResourceExt as _;

@@ -1,7 +1,7 @@
 //! Creates and deletes the backups of a schedule. I/O.
 
 use holdfast_crds::{ClaimProtection, VolumeBackup};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use kube::ResourceExt as _;
 use kube::api::{Api, DeleteParams, PostParams};
 

@@ -56,7 +56,7 @@ async fn clean(context: &Context, tests: &Tests, volume: &Volume) -> anyhow::Res
     }
     // Only then is it decided that the volume is not kept for a PersistentVolume.
     let mut blocked = status.conditions.iter();
-    if blocked.any(|condition| condition.reason == holdfast_types::reason::Reason::HasSnapshots.code()) {
+    if blocked.any(|condition| condition.reason == holdfast_reasons::Reason::HasSnapshots.code()) {
         for kept in status.snapshots.iter().filter(|kept| {
             is_passing_snapshot(&kept.name)
                 || snapshot::is_for_backup(&kept.name) && !snapshot::is_needed(context, &kept.name)

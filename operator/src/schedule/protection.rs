@@ -6,8 +6,8 @@ use holdfast_crds::names::{LABEL_SCHEDULE, condition};
 use holdfast_crds::{
     BackupGroup, ClaimProtection, RestoreTest, RestoreTestResult, VolumeBackup, VolumeBackupSchedule, VolumeBackupSpec,
 };
+use holdfast_reasons::Reason;
 use holdfast_testkit_planted::Bug;
-use holdfast_types::reason::Reason;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_crds::names::{LABEL_SCHEDULE, condition};
 use holdfast_crds::{VolumeBackup, VolumeBackupSchedule, VolumeBackupScheduleStatus};
-use holdfast_types::reason::{Place, Reason};
+use holdfast_reasons::{Place, Reason};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::reflector::ObjectRef;

@@ -13,7 +13,7 @@ use holdfast_crds::{
     BackupSource, ClaimProtection, KeyProvider, Placement, RestoreTest, RestoreTestResult, Volume, VolumeBackup,
     VolumeBackupSchedule, VolumeSource, VolumeSpec, quantity,
 };
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::v1::run_job_request::Work;
 use holdfast_wire_api::{calls, v1};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;

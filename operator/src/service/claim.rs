@@ -1,7 +1,7 @@
 //! [`Claim`]: one claim of a service. What it needs next is decided purely.
 
 use holdfast_crds::quantity;
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt as _;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use holdfast_crds::names::condition;
-use holdfast_types::reason::{Place, Reason};
+use holdfast_reasons::{Place, Reason};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::SignedDuration;

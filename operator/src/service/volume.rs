@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_crds::names::{CSI_DRIVER, condition};
 use holdfast_crds::{Service, Volume};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client};
 use holdfast_wire_api::{calls, v1};
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -64,7 +64,7 @@ impl ServiceVolume {
 
     pub fn port(&self) -> Result<u16, Obstacle> {
         let no_port = || Obstacle::new(Reason::ServerFailed, format!("volume {} has no port", self.volume.name));
-        holdfast_types::service::port_of(&self.volume.labels).ok_or_else(no_port)
+        holdfast_service_names::port_of(&self.volume.labels).ok_or_else(no_port)
     }
 
     /// Why a call of its server has failed.

@@ -2,8 +2,8 @@
 
 use holdfast_crds::names::{S3_PART, VOLUME_FINALIZER, VOLUME_ID};
 use holdfast_crds::{Service, Volume, VolumeStatus};
-use holdfast_types::reason::Reason;
-use holdfast_types::service::{KEYSPACE_POOL, PORT_LABEL, S3_POOL, SERVICE_LABEL, SHARE_POOL, service_label};
+use holdfast_reasons::Reason;
+use holdfast_service_names::{KEYSPACE_POOL, PORT_LABEL, S3_POOL, SERVICE_LABEL, SHARE_POOL, service_label};
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};
 use holdfast_wire_api::{calls, v1};
 use kube::api::{Api, PostParams};

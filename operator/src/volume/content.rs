@@ -6,7 +6,7 @@
 use holdfast_crds::{Volume, quantity};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_encryption_keyring::WrappedKey;
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client};
 use holdfast_wire_api::labels::{LINE_LABEL, RESERVED_FOR_MIRROR, RESTORE_LABEL};
 use holdfast_wire_api::v1::run_job_request::Work;

@@ -4,8 +4,8 @@ use std::fmt;
 
 use holdfast_crds::names::{ADOPTED, CSI_DRIVER, VOLUME_FINALIZER, VOLUME_ID};
 use holdfast_crds::{Qos, Service, Spread, Volume, VolumeSource, quantity};
+use holdfast_reasons::{Reason, ReasonCode};
 use holdfast_testkit_planted::Bug;
-use holdfast_types::reason::{Reason, ReasonCode};
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
 use k8s_openapi::api::core::v1::PersistentVolume;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_crds::ClusterRef;
-use holdfast_types::reason::Reason;
-use holdfast_types::service::{CLIENT_PORTS, free_port, port_of};
+use holdfast_reasons::Reason;
+use holdfast_service_names::{CLIENT_PORTS, free_port, port_of};
 use holdfast_wire_api::cluster_client::{CallError, Client};
 use kube::runtime::reflector::ObjectRef;
 use tonic::Code;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use holdfast_crds::names::{CSI_DRIVER, VOLUME_FINALIZER, condition};
 use holdfast_crds::{Volume, VolumeStatus};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use k8s_openapi::jiff::SignedDuration;
 use kube::Api;

@@ -6,7 +6,7 @@ use holdfast_crds::{
     VolumeUsage, quantity,
 };
 use holdfast_encryption_keyring::WrappedKey;
-use holdfast_types::reason::{Place, Reason};
+use holdfast_reasons::{Place, Reason};
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;

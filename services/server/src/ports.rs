@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use holdfast_types::service::PORT_LABEL;
+use holdfast_service_names::PORT_LABEL;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream};
 

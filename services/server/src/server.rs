@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use holdfast_attach_handle::Volumes;
 use holdfast_daemon_standby::{Standby, Tasks};
+use holdfast_reasons::Reason;
 use holdfast_types::id::VolumeId;
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::v1;
 use tokio::sync::watch;
 

@@ -11,8 +11,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use holdfast_service_names::server_name;
 use holdfast_types::id::VolumeId;
-use holdfast_types::service::server_name;
 use holdfast_wire_api::v1::pools_client::PoolsClient;
 use holdfast_wire_api::{channel, v1};
 use holdfast_wire_transport::TlsConfigs;

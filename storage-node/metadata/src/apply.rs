@@ -1,7 +1,7 @@
 //! Applies one command of the log: checks it, then refuses or executes it, with the same result on every replica.
 
+use holdfast_reasons::Reason;
 use holdfast_types::id::{DiskId, NODE_DISKS_MAX, NodeId, ReplicaId, VolumeId};
-use holdfast_types::reason::Reason;
 
 use crate::catalogue::{
     Catalogue, DISKS_MAX, Disk, DiskState, LEFT_BEHIND_MAX, NODES_MAX, Node, NodeState, ReplicaLocation, Volume,

@@ -12,8 +12,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_reasons::Reason;
 use holdfast_types::id::{DiskId, NodeId, ReplicaId};
-use holdfast_types::reason::Reason;
 use holdfast_types::units::{format_size_down, format_size_up};
 
 use crate::catalogue::{

@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use holdfast_reasons::Reason;
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
-use holdfast_types::reason::Reason;
 use holdfast_types::units::{format_size_down, format_size_up};
 
 use crate::catalogue::{Catalogue, DiskState, Member, NodeState, Placed, Placement, ReplicaLocation};

@@ -1,7 +1,7 @@
 //! Explains the state of volumes, nodes and the metadata plane in words, for people and programs.
 
+use holdfast_reasons::Reason;
 use holdfast_types::id::VolumeId;
-use holdfast_types::reason::Reason;
 use holdfast_types::units::format_size_down;
 
 use crate::catalogue::{Catalogue, DiskState, NodeState, Obstacle, Replacement, ReplicaLocation, VolumeState};

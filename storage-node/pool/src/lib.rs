@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use holdfast_service_names::server_address;
 use holdfast_types::id::VolumeId;
-use holdfast_types::service::server_address;
 use holdfast_types::time::Timestamp;
 
 /// The most servers of one pool.

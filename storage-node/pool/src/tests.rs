@@ -1,5 +1,5 @@
+use holdfast_service_names::server_name;
 use holdfast_testkit_random::Prng;
-use holdfast_types::service::server_name;
 
 use super::*;
 

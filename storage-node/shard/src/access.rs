@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
+use holdfast_service_names::server_address;
 use holdfast_storage_node_volume::Volume;
-use holdfast_types::service::server_address;
 use holdfast_wire_protocol::session::{Claim, Epoch, Request};
 
 /// The role of the client at the other end of a connection; decides what the client may do.

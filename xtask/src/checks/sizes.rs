@@ -13,7 +13,7 @@ use crate::workspace::Workspace;
 const FUNCTION_LINES_MAX: usize = 80;
 const FILE_LINES_MAX: usize = 700;
 /// Files that may be longer because they are tables, each with the reason.
-const TABLES: [(&str, &str); 1] = [("base/types/src/reason/table.rs", "one entry for each reason code")];
+const TABLES: [(&str, &str); 1] = [("base/reasons/src/table.rs", "one entry for each reason code")];
 
 pub fn check(workspace: &Workspace) -> Result<Vec<String>> {
     let mut violations = Vec::new();

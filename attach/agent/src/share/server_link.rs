@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use holdfast_attach_peers::IdentityPaths;
 use holdfast_attach_share::Client;
-use holdfast_types::service::SHARE_POOL;
+use holdfast_service_names::SHARE_POOL;
 use holdfast_wire_share::message::{Reply, Request};
 use holdfast_wire_share::{FRAME_KIND, VERSION, decode, encode};
 use holdfast_wire_transport::{

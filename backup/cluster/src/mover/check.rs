@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use holdfast_backup_mover::{BackupStore, Depth, Error};
 use holdfast_backup_repository::BackupId;
+use holdfast_reasons::Reason;
 use holdfast_types::id::VolumeId;
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::v1;
 
 use super::convert::Failure;

@@ -10,8 +10,8 @@ use holdfast_backup_format::Manifest;
 use holdfast_backup_mover::{BackupState, BackupStore, Copied, Error, ListedBackup, Rewrite, Run};
 use holdfast_backup_repository::{BackupId, State};
 use holdfast_encryption_cipher::{Cipher, VolumeKey};
+use holdfast_reasons::Reason;
 use holdfast_types::id::VolumeId;
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_api::v1;
 

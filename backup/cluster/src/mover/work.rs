@@ -8,7 +8,7 @@ use holdfast_attach_peers::{IdentityPaths, PeersConfig};
 use holdfast_backup_format::Manifest;
 use holdfast_backup_mover::{BackupStore, Error, OnDamage, Target};
 use holdfast_backup_repository::BackupId;
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::{Client, CredentialsError, tls_from_files};
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::run_job_request::Work;

@@ -2,8 +2,8 @@
 
 use std::slice;
 
+use holdfast_reasons::Reason;
 use holdfast_testkit_planted::Bug;
-use holdfast_types::reason::Reason;
 
 use super::{Next, Step, Stepped, all, stored};
 use crate::failure::Failure;

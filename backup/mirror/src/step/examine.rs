@@ -1,8 +1,8 @@
 //! Fences the volumes that users may have written to, and keeps what the primary lacks of them.
 
 use holdfast_backup_repository::BackupId;
+use holdfast_reasons::Reason;
 use holdfast_testkit_planted::Bug;
-use holdfast_types::reason::Reason;
 use holdfast_types::units::format_size;
 
 use super::{Next, Step, Stepped, all};

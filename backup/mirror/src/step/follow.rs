@@ -1,6 +1,6 @@
 //! What a site does that is not the owner: it follows, takes over, or is fenced.
 
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 
 use super::examine::Parking;
 use super::{Next, Step, Stepped, all, no_point_here};

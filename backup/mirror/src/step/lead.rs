@@ -1,7 +1,7 @@
 //! What the owner does: it completes its promotion, commits points, and releases the mirror.
 
+use holdfast_reasons::Reason;
 use holdfast_testkit_planted::Bug;
-use holdfast_types::reason::Reason;
 
 use super::examine::Parking;
 use super::{Next, Step, Stepped, all, stored};

@@ -1,7 +1,7 @@
 //! Histories that the random runs do not have, or whose outcome their checks leave open.
 
 use holdfast_backup_mirror::{Intent, Role, Site as _, Snapshot, Standing, WRITER, inspect};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 
 use crate::site::Simulated;
 use crate::world::{Disk, PAIR, THIRD, World};

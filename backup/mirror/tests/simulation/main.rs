@@ -14,8 +14,8 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
 use holdfast_backup_mirror::{Failure, Intent, Lasting, Report, Role, advance, dissolve};
+use holdfast_reasons::Reason;
 use holdfast_testkit_seeds::for_each_seed;
-use holdfast_types::reason::Reason;
 
 use self::site::Simulated;
 use self::world::{Disk, PAIR, POD, THIRD, World};

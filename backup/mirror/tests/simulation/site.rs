@@ -4,7 +4,7 @@ use holdfast_backup_mirror::{
     Download, Failure, Hint, Intent, Journal, Member, Names, PointId, Record, Seal, Site, Snapshot, State, Stored,
     Upload, Volume,
 };
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 
 use crate::store::{Failed, Model, pause};
 use crate::world::{Disk, Job, POD, Place, SLOTS, World};

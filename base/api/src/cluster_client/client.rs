@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::v1::cluster_client::ClusterClient;
 use crate::v1::node_client::NodeClient;
 use crate::{channel, refusal, v1};
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_transport::{PeerRole, TlsConfigs};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;

@@ -1,7 +1,7 @@
 //! [`CallError`]: why a call failed.
 
 use crate::refusal;
-use holdfast_types::reason::{Reason, ReasonCode};
+use holdfast_reasons::{Reason, ReasonCode};
 use tonic::{Code, Status};
 
 #[derive(Clone, Debug, thiserror::Error)]

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};
 use holdfast_wire_api::refusal::{self, LeaderHint};
 use holdfast_wire_api::v1::cluster_server::{Cluster, ClusterServer};

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_types::units::format_size;
 use holdfast_views::{Disk, DiskLife, Node, NodeState, Volume};
 use maud::{Markup, html};

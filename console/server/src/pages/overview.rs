@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_types::units::format_size;
 use holdfast_views::NodeState;
 use maud::{Markup, html};

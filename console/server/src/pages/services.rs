@@ -1,6 +1,6 @@
 //! The pages of shares, keyspaces and buckets.
 
-use holdfast_types::service::{KEYSPACE_POOL, S3_POOL, SHARE_POOL, pool_of};
+use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SHARE_POOL, pool_of};
 use holdfast_views::Volume;
 use maud::html;
 

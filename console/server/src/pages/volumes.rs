@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use holdfast_types::service::pool_of;
+use holdfast_service_names::pool_of;
 use holdfast_views::Volume;
 use maud::{Markup, html};
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::mover_server::{self, MoverServer};

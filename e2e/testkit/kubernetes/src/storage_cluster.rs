@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::command::{DeleteVolume, ResizeVolume, SetVolumeReplicas};
 use holdfast_storage_node_metadata::{Command, Outcome};
 use holdfast_types::id::{NodeId, VolumeId};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::{not_leader, refuse};
 use holdfast_wire_api::v1;
 use prost::Message;

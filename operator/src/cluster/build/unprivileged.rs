@@ -2,7 +2,7 @@
 //! of a KMS plugin.
 
 use holdfast_crds::names::{KEYSPACES, LABEL_S3_GATEWAY, S3, S3_CACHE};
-use holdfast_types::service::{KEYSPACES_API_PORT, S3_API_PORT};
+use holdfast_service_names::{KEYSPACES_API_PORT, S3_API_PORT};
 use serde_json::{Value, json};
 
 use super::Inputs;

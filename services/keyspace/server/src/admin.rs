@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_keyspace_engine::State;
+use holdfast_reasons::Reason;
 use holdfast_types::id::VolumeId;
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1::keyspaces_server::{Keyspaces, KeyspacesServer};
 use holdfast_wire_api::{channel, v1};

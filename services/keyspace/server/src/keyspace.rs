@@ -10,8 +10,8 @@ use holdfast_attach_handle::Handle;
 use holdfast_daemon_standby::View;
 use holdfast_keyspace_engine::{Memory, State, StreamId, Watchers};
 use holdfast_service_index::Index;
+use holdfast_service_names::{KEYSPACE_POOL, keyspace_quota_bytes, server_address};
 use holdfast_types::id::VolumeId;
-use holdfast_types::service::{KEYSPACE_POOL, keyspace_quota_bytes, server_address};
 use holdfast_wire_api::v1;
 use tokio::sync::{Notify, Semaphore, watch};
 

@@ -9,8 +9,8 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_service_names::{KEYSPACE_POOL, server_address};
 use holdfast_service_server::prepare_connection;
-use holdfast_types::service::{KEYSPACE_POOL, server_address};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};

@@ -14,7 +14,7 @@ use holdfast_s3_engine::segments::{FreeSegments, Grant, ListDead, SetDataVolume}
 use holdfast_s3_engine::sessions::{EndSession, ListSessions};
 use holdfast_s3_engine::state::{GetStatus, SaveDate};
 use holdfast_s3_engine::trash::EmptyTrash;
-use holdfast_types::s3::segments_of;
+use holdfast_service_names::s3::segments_of;
 use tokio::time::sleep;
 
 use crate::client::Client;

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::bodies::{BODY_BYTES_MAX, PIECE_BYTES_MAX, Piece};
 use holdfast_s3_engine::{Call, Code, Result};
-use holdfast_types::s3::SEGMENT_BYTES;
+use holdfast_service_names::s3::SEGMENT_BYTES;
 use tokio::task::JoinHandle;
 
 use crate::buffers::{Room, Share};

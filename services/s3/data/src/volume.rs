@@ -19,8 +19,8 @@ use holdfast_s3_engine::bodies::PIECE_BYTES_MAX;
 use holdfast_s3_engine::segments::Grant;
 use holdfast_s3_engine::{Code, Error, decode, encode};
 use holdfast_service_index::Device;
+use holdfast_service_names::s3::{DATA_HEAD_BYTES, SEGMENT_BYTES, SEGMENTS_MAX, segments_of};
 use holdfast_testkit_planted::{self as planted, Bug};
-use holdfast_types::s3::{DATA_HEAD_BYTES, SEGMENT_BYTES, SEGMENTS_MAX, segments_of};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedMutexGuard, RwLock};
 

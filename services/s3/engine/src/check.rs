@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_service_journal::Rows;
-use holdfast_types::s3::SEGMENT_BYTES;
+use holdfast_service_names::s3::SEGMENT_BYTES;
 use serde::de::DeserializeOwned;
 use twox_hash::XxHash3_64;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_types::s3::SEGMENT_BYTES;
+use holdfast_service_names::s3::SEGMENT_BYTES;
 use serde::{Deserialize, Serialize};
 
 use crate::bodies::PIECE_BYTES_MAX;

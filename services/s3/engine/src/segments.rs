@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use holdfast_service_names::s3::{DATA_VOLUMES_MAX, RESERVED_SEGMENTS, SEGMENT_BYTES};
 use holdfast_testkit_planted::{self as planted, Bug};
-use holdfast_types::s3::{DATA_VOLUMES_MAX, RESERVED_SEGMENTS, SEGMENT_BYTES};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Code, Error, Result, damaged};

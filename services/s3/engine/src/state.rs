@@ -1,6 +1,6 @@
 //! [`State`]: the row that every change writes, and the settings.
 
-use holdfast_types::s3::{RESERVED_SEGMENTS, SEGMENT_BYTES};
+use holdfast_service_names::s3::{RESERVED_SEGMENTS, SEGMENT_BYTES};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;

@@ -6,7 +6,7 @@ use holdfast_s3_engine::buckets::{
     PutConfiguration, SetVersioning, Versioning,
 };
 use holdfast_s3_engine::{Code, Result};
-use holdfast_types::s3::REGION;
+use holdfast_service_names::s3::REGION;
 
 use crate::attributes::PRIVATE_ACLS;
 use crate::request::Request;

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join;
+use holdfast_reasons::Reason;
 use holdfast_s3_data::{Client, verify_data, verify_generations};
 use holdfast_s3_engine::access::{Access, Caller, DeleteKey, KeyDescription, ListKeys, PutKey};
 use holdfast_s3_engine::buckets::{Bucket, DropBucket, GetBucket, ListBuckets, PutBucket, Usage, Versioning};
 use holdfast_s3_engine::state::GetStatus;
 use holdfast_s3_engine::{self as engine, Call};
+use holdfast_service_names::{S3_POOL, part_in, server_address};
 use holdfast_types::id::VolumeId;
-use holdfast_types::reason::Reason;
-use holdfast_types::service::{S3_POOL, part_in, server_address};
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::s3_stores_server::{S3Stores, S3StoresServer};

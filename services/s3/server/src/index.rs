@@ -14,9 +14,9 @@ use holdfast_s3_engine::state::{GetStatus, Status};
 use holdfast_s3_engine::{CHANGES_BYTES_MAX, Context, Millis, Report, Request, decode, execute};
 use holdfast_service_index::{Config, Index};
 use holdfast_service_journal::{Changes, Limits, View};
+use holdfast_service_names::s3::index_quota_bytes;
 use holdfast_service_server::Attached;
 use holdfast_types::id::VolumeId;
-use holdfast_types::s3::index_quota_bytes;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{block_in_place, spawn_blocking};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use holdfast_types::service::{S3_POOL, part_in};
+use holdfast_service_names::{S3_POOL, part_in};
 use tokio::sync::mpsc;
 
 use crate::process::{Part, Process, Volume};

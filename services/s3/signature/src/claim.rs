@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use chrono::{DateTime, NaiveDateTime};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use holdfast_s3_engine::{Code, Error, Millis, Result};
-use holdfast_types::s3::REGION;
+use holdfast_service_names::s3::REGION;
 use sha2::{Digest as _, Sha256};
 
 use crate::canonical::Head;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_reasons::Reason;
 use holdfast_share_server::{Order, Status as ShareStatus};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1::shares_server::{Shares, SharesServer};
 use holdfast_wire_api::{channel, v1};

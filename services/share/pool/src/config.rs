@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use holdfast_attach_peers::IdentityPaths;
 use holdfast_encryption_keyring::KeySources;
+use holdfast_service_names::SHARE_POOL;
 use holdfast_types::id::VolumeId;
-use holdfast_types::service::SHARE_POOL;
 use holdfast_wire_api::cluster_client::tls_from_files;
 use holdfast_wire_transport::TlsConfigs;
 

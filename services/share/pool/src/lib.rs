@@ -20,8 +20,8 @@ use std::sync::{Arc, Mutex};
 use anyhow::{Context, Result, ensure};
 use futures::future::maybe_done;
 use holdfast_daemon_standby::{Standby, Tasks};
+use holdfast_service_names::{SHARE_POOL, server_address};
 use holdfast_share_server::Directory;
-use holdfast_types::service::{SHARE_POOL, server_address};
 use holdfast_wire_api::{http, v1};
 use holdfast_wire_share::message::directory_of;
 

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use holdfast_daemon_standby::Assignment;
+use holdfast_reasons::Reason;
 use holdfast_share_server::{Order, Status};
 use holdfast_types::id::VolumeId;
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::v1;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;

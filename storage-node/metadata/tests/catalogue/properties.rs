@@ -13,7 +13,7 @@ use holdfast_storage_node_metadata::upkeep::{self, Observations};
 use holdfast_storage_node_metadata::{Catalogue, Command, Outcome, executor, lint, planner};
 use holdfast_types::id::{ClusterId, DiskId, NodeId, ReplicaId, VolumeId};
 
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use proptest::prelude::*;
 
 use crate::ids::{disk, id, node, replica, volume};

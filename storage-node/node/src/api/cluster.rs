@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::catalogue::{NodeState, Volume, VolumeState};
 use holdfast_storage_node_metadata::command::{
     Command, DeleteVolume, ResizeVolume, SetNodeState, SetOvercommit, SetVolumeLimits, SetVolumeReplicas,
 };
 use holdfast_storage_node_metadata::spec::{Limits, Name};
 use holdfast_types::id::{NodeId, VolumeId};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::cluster_server::Cluster;

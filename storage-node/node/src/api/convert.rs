@@ -1,5 +1,6 @@
 //! Conversions between the types of the API and those of the layers below.
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_consensus::Standing;
 use holdfast_storage_node_metadata::catalogue::{
     Catalogue, Disk, DiskState, Node, NodeState, Placed, Volume, VolumeState,
@@ -11,7 +12,6 @@ use holdfast_storage_node_replica::rebuild::{RebuildPhase, RebuildProgress};
 use holdfast_storage_node_shard::{AdminError, AdminReply, NodeAddress, ReplicaReport};
 use holdfast_storage_node_volume::{Access, Attachment};
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, SnapshotId, VolumeId};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use std::str::FromStr;

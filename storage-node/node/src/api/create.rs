@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::catalogue::VolumeState;
 use holdfast_storage_node_metadata::command::{Command, UpdateVolume};
 use holdfast_storage_node_metadata::spec::{LABELS_BYTES_MAX, Name, SpecError, VolumeSpec, WrappedKey, check_labels};
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, NewOrigin, NewVolume};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use tokio::time::Instant;

@@ -1,9 +1,9 @@
 //! Takes disks out of use, and back. The disks of the shards of one device change together.
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::catalogue::{Catalogue, DiskState};
 use holdfast_storage_node_metadata::command::{Command, SetDiskState};
 use holdfast_types::id::{DiskId, NodeId};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use tonic::{Code, Status};

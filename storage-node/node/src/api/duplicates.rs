@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use holdfast_reasons::Reason;
 use holdfast_types::id::NodeId;
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::v1;
 
 use super::convert;

@@ -1,10 +1,10 @@
 //! Explains why a volume, a node, a disk or the cluster is not in its desired state. Runs at the metadata leader.
 
+use holdfast_reasons::Reason;
+use holdfast_service_names::pool_of;
 use holdfast_storage_node_metadata::catalogue::{Catalogue, DiskState, ReplicaLocation};
 use holdfast_storage_node_metadata::reason::{Explanation, explain_metadata, explain_nodes, explain_volume};
 use holdfast_types::id::DiskId;
-use holdfast_types::reason::Reason;
-use holdfast_types::service::pool_of;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use tonic::{Code, Status};

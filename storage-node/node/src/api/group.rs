@@ -8,9 +8,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::catalogue::VolumeState;
 use holdfast_types::id::{SnapshotId, VolumeId};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::{pass_on, refuse};
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::node_client::NodeClient;

@@ -1,9 +1,9 @@
 //! Checks before data is given up: a volume is deleted, or a disk is declared lost.
 
+use holdfast_reasons::Reason;
+use holdfast_service_names::{pool_of, server_address};
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Volume, VolumeState};
 use holdfast_types::id::{DiskId, VolumeId};
-use holdfast_types::reason::Reason;
-use holdfast_types::service::{pool_of, server_address};
 use holdfast_wire_api::refusal::refuse;
 use tonic::{Code, Status};
 

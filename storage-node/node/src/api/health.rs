@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_shard::{RepairReport, ShardReport, Stall, VolumeReport};
-use holdfast_types::reason::Reason;
 use holdfast_types::units::format_age;
 use holdfast_types::units::format_size_down;
 use holdfast_wire_api::v1;

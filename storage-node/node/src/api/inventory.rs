@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::v1;
 
 use super::convert;

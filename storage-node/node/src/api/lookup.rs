@@ -1,9 +1,9 @@
 //! Finds the objects that requests name, and converts their simple values.
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Disk, DiskState, Volume};
 use holdfast_storage_node_metadata::spec::Name;
 use holdfast_types::id::{DiskId, NodeId, VolumeId};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
 use tonic::{Code, Status};
 

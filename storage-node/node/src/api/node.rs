@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::catalogue::{Catalogue, InitialMember};
 use holdfast_storage_node_metadata::command::COMMAND_VERSION;
 use holdfast_storage_node_shard::{AdminError, AdminReply, AdminRequest, AttachVolume, NodeAddress, ShardReport};
 use holdfast_types::id::{ClusterId, NodeId, VolumeId};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::node_server::Node;

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_consensus::{Member, Role};
 use holdfast_storage_node_metadata::catalogue::{Catalogue, NodeState};
 use holdfast_storage_node_shard::{BEHIND_MAX, ReplicaReport};
 use holdfast_types::id::DiskId;
 use holdfast_types::log::LogIndex;
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::channel;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::node_client::NodeClient;

@@ -1,9 +1,9 @@
 //! The snapshot that a new volume begins with, if any: an existing one, or one taken for this volume alone.
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Origin, Volume, VolumeState};
 use holdfast_storage_node_shard::NewOrigin;
 use holdfast_types::id::{NodeId, VolumeId};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::{pass_on, refuse};
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::node_client::NodeClient;

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use holdfast_reasons::Reason;
+use holdfast_service_names::{MIRROR_HOLDER_PREFIX, SERVICE_LABEL, part_in, pool_of, port_of, server_address};
 use holdfast_storage_node_metadata::spec::Description;
 use holdfast_storage_node_pool::{Heartbeat, Pool, Refusal, SERVERS_MAX};
 use holdfast_storage_node_shard::{AdminReply, VolumeReport};
 use holdfast_types::id::{NodeId, VolumeId};
-use holdfast_types::reason::Reason;
-use holdfast_types::service::{MIRROR_HOLDER_PREFIX, SERVICE_LABEL, part_in, pool_of, port_of, server_address};
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, NodeAddress};
 use holdfast_types::id::{DiskId, GroupId, ReplicaId};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::cluster_client::ClusterClient;

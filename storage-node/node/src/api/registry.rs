@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Disk, DiskState, NodeState};
 use holdfast_storage_node_metadata::command::{
     Command, RegisterDisk, RegisterNode, SetDiskState, SetNodeState, UpdateDisk,
 };
 use holdfast_storage_node_metadata::{Refusal, spec, upkeep};
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use tonic::{Code, Status};

@@ -6,7 +6,7 @@ use std::future::{Ready, ready};
 use std::task::{Context, Poll};
 
 use futures::future::Either;
-use holdfast_types::reason::Reason;
+use holdfast_reasons::Reason;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_transport::{Bearer, PeerIdentity, PeerRole};
 use tonic::Code;

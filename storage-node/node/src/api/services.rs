@@ -5,10 +5,10 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::{Catalogue, Command};
 use holdfast_storage_node_shard::{AdminError, AdminReply, AdminRequest};
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::channel;
 use holdfast_wire_api::refusal::{self, LeaderHint};
 use holdfast_wire_transport::TlsConfigs;

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use holdfast_reasons::{Reason, ReasonCode};
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Volume, VolumeState};
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, SnapshotReport, VolumeReport};
 use holdfast_storage_node_store::chunk::Space;
 use holdfast_storage_node_volume::volume::SNAPSHOTS_MAX;
 use holdfast_types::block::{PHYSICAL_BLOCK_BYTES, REQUEST_BYTES_MAX};
 use holdfast_types::id::{SnapshotId, VolumeId};
-use holdfast_types::reason::{Reason, ReasonCode};
 use holdfast_wire_api::refusal::{self, refuse};
 use holdfast_wire_api::v1;
 use tokio::time::Instant;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::catalogue::{Catalogue, ReplicaLocation, Volume};
 use holdfast_storage_node_shard::BEHIND_MAX;
-use holdfast_types::reason::Reason;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::ReplicaCondition as Condition;
 

@@ -38,11 +38,11 @@ const KINDS: [(&str, &[&str]); 7] = [
             "operator/src",
             "storage-node/metadata/src",
             "storage-node/node/src",
-            "base/types/src",
+            "base/reasons/src",
             "base/api/src",
         ],
     ),
-    ("states", &["attach/daemon/src", "ctl/src", "operator/src", "base/types/src"]),
+    ("states", &["attach/daemon/src", "ctl/src", "operator/src", "base/reasons/src"]),
 ];
 
 #[test]

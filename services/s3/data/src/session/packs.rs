@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_s3_engine::Result;
 use holdfast_s3_engine::bodies::{PIECE_BYTES_MAX, Piece};
+use holdfast_service_names::s3::SEGMENT_BYTES;
 use holdfast_testkit_planted::{self as planted, Bug};
-use holdfast_types::s3::SEGMENT_BYTES;
 use tokio::sync::{Semaphore, oneshot};
 use twox_hash::XxHash3_64;
 

@@ -16,9 +16,9 @@ use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::buckets::{DropBucket, PutBucket};
 use holdfast_s3_engine::check;
 use holdfast_s3_engine::state::Configure;
+use holdfast_service_names::s3::DATA_HEAD_BYTES;
 use holdfast_testkit_random::Prng;
 use holdfast_testkit_seeds::for_each_seed;
-use holdfast_types::s3::DATA_HEAD_BYTES;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 

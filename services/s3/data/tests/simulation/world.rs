@@ -11,8 +11,8 @@ use holdfast_attach_handle::Error;
 use holdfast_s3_data::{DataVolume, Holders, Message, Presence, Unanswered};
 use holdfast_s3_engine::{Context, Request, decode, execute};
 use holdfast_service_index::Device;
+use holdfast_service_names::s3::{DATA_HEAD_BYTES, SEGMENT_BYTES};
 use holdfast_testkit_random::Prng;
-use holdfast_types::s3::{DATA_HEAD_BYTES, SEGMENT_BYTES};
 use tokio::time::{Instant, sleep, sleep_until};
 
 pub const DATA_VOLUMES: u8 = 2;

@@ -15,7 +15,7 @@ use holdfast_s3_engine::state::{Configure, DAY};
 use holdfast_s3_engine::trash::EmptyTrash;
 use holdfast_s3_engine::versions::{Attributes, VersionId};
 use holdfast_s3_engine::{AnyCall, Call, Code, Context, Report, Request, Result, check, decode, execute};
-use holdfast_types::s3::SEGMENT_BYTES;
+use holdfast_service_names::s3::SEGMENT_BYTES;
 
 pub const BUCKET: &str = "data";
 

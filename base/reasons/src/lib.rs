@@ -2,9 +2,11 @@
 //!
 //! Every process that reports a reason uses these codes: refused requests to storage nodes, `holdfast explain`, the
 //! conditions of Kubernetes objects, and the health of volumes that the CSI driver reports. The table in
-//! `reason/table.rs` gives each code a meaning and an action. `docs/reference/conditions.md` is generated from it.
+//! `table.rs` gives each code a meaning and an action. `docs/reference/conditions.md` is generated from it.
 //!
 //! Codes are public: a code is never renamed or used for something else.
+
+#![forbid(unsafe_code)]
 
 use std::fmt;
 use std::str::FromStr;

@@ -3,6 +3,10 @@
 //! A volume of a service has the label [`SERVICE_LABEL`] with the value `POOL/NAME/PART`. A server holds volumes under the
 //! name `POOL/ADDRESS/LIFE`, so the holder of a volume says where its server is.
 
+#![forbid(unsafe_code)]
+
+pub mod s3;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::Range;

@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod authority;
+pub mod bugs;
 pub mod capability;
 pub mod controller;
 pub mod identity;

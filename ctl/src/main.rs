@@ -100,13 +100,14 @@ fn main() -> ExitCode {
     }
 }
 
-/// Activates the planted bug that a test selects, in this process and in those that it starts.
+/// Activates the planted bug of the store that a test selects, in this process and in those that it starts.
 #[cfg(debug_assertions)]
 fn plant() {
     if let Ok(name) = std::env::var("HOLDFAST_PLANTED") {
-        let bug =
-            holdfast_testkit_planted::Bug::named(&name).unwrap_or_else(|| panic!("no planted bug is called {name}"));
-        holdfast_testkit_planted::plant_everywhere(bug);
+        let bug = holdfast_storage_node_store::bugs::ALL.iter().find(|bug| bug.name() == name);
+        holdfast_testkit_planted::plant_everywhere(
+            *bug.unwrap_or_else(|| panic!("the store has no planted bug {name}")),
+        );
     }
 }
 

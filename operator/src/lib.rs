@@ -20,6 +20,7 @@
 mod apply;
 mod backup;
 mod backup_store;
+pub mod bugs;
 mod cluster;
 mod conditions;
 mod context;

@@ -1,11 +1,11 @@
 //! Facts of a status that guard data are also kept in an annotation, since programs such as Velero restore objects
 //! without their status. The value begins with the name of the object, so that a copy under another name is a new object.
 
-use holdfast_testkit_planted::Bug;
 use kube::ResourceExt as _;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
+use crate::bugs;
 use crate::kind::Kind;
 
 /// The users of the object can write it too, so it gives them no right that the spec would not give.
@@ -16,7 +16,7 @@ pub fn get<'a>(object: &'a impl Kind, annotation: &str) -> Option<&'a str> {
 
 /// As [`get`], for an object whose status lacks the fact.
 pub fn recover<'a>(object: &'a impl Kind, annotation: &str) -> Option<&'a str> {
-    get(object, annotation).filter(|_| !holdfast_testkit_planted::is(Bug::FactOnlyInStatus))
+    get(object, annotation).filter(|_| !bugs::FACT_ONLY_IN_STATUS.is_planted())
 }
 
 pub async fn set(client: &kube::Client, object: &impl Kind, annotation: &str, fact: &str) -> Result<(), kube::Error> {

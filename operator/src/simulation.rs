@@ -9,10 +9,10 @@ use std::fmt::Write as _;
 
 use holdfast_testkit_kubernetes::dice::Dice;
 use holdfast_testkit_kubernetes::kubernetes::{Kubernetes, WORKERS};
-use holdfast_testkit_planted::Bug;
 
 use self::backups::Backups;
 use self::controllers::{Controllers, World};
+use crate::bugs;
 
 const SEEDS: u64 = 20;
 const EVENTS: usize = 40;
@@ -164,7 +164,9 @@ fn a_seed_has_the_same_history_each_time() {
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [Bug::NeededVolumeDeleted, Bug::ForgottenAttachmentStays, Bug::FactOnlyInStatus] {
+    for bug in
+        [bugs::NEEDED_VOLUME_DELETED, holdfast_csi_driver::bugs::FORGOTTEN_ATTACHMENT_STAYS, bugs::FACT_ONLY_IN_STATUS]
+    {
         holdfast_testkit_planted::must_find(bug, events);
     }
 }
@@ -190,5 +192,5 @@ fn a_claim_that_is_not_bound_yet_after_a_restore_keeps_its_old_backups() {
     let test = || with_simulated_clock(backups::with_unbound_claim());
     test();
     #[cfg(debug_assertions)]
-    holdfast_testkit_planted::must_find(Bug::UnboundClaimIsFormer, test);
+    holdfast_testkit_planted::must_find(bugs::UNBOUND_CLAIM_IS_FORMER, test);
 }

@@ -11,9 +11,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
+
+use crate::bugs;
 
 /// Interval between attempts to reach or start a keeper for devices that have none.
 pub const KEEPER_RETRY: Duration = Duration::from_secs(1);
@@ -99,7 +100,7 @@ impl KeeperState {
     /// The connection has ended, in whichever way.
     pub fn on_lost(&mut self) {
         assert_ne!(self.connection, Connection::Closed, "a connection ends once");
-        if !(self.is_late() && holdfast_testkit_planted::is(Bug::HungKeeperNotReplaced)) {
+        if !(self.is_late() && bugs::HUNG_KEEPER_NOT_REPLACED.is_planted()) {
             self.restore_soon();
         }
         self.connection = Connection::Closed;

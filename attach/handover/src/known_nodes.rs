@@ -10,8 +10,9 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::NodeId;
+
+use crate::bugs;
 
 /// More nodes than a volume ever has replicas, including learners that are being added.
 pub const NODES_MAX: usize = 16;
@@ -127,7 +128,7 @@ impl<E: NodeEntry> KnownNodes<E> {
     fn update_note(&mut self) {
         let newest = newest(&self.entries);
         // Without any valid address, the former nodes are the best that the next agent can ask.
-        if newest.is_empty() || newest == self.noted || holdfast_testkit_planted::is(Bug::NoteKeepsFirstNodes) {
+        if newest.is_empty() || newest == self.noted || bugs::NOTE_KEEPS_FIRST_NODES.is_planted() {
             return;
         }
         self.noted = newest.to_vec();

@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod bugs;
 mod inheritance;
 mod keeper_state;
 mod known_nodes;

@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use holdfast_backup_repository::{MARK, Store};
-use holdfast_testkit_planted::Bug;
 
+use crate::bugs;
 use crate::names::PointId;
 use crate::record::{Record, State};
 
@@ -119,7 +119,7 @@ impl<S: Store, C: Seal<Error = S::Error>> Journal<'_, S, C> {
         let Some(content) = self.get(number).await? else { return Ok(None) };
         let record = self.seal.open(&self.record_key(number), &content)?;
         let is_valid = match number {
-            _ if holdfast_testkit_planted::is(Bug::RecreatedRecordBelieved) => true,
+            _ if bugs::RECREATED_RECORD_BELIEVED.is_planted() => true,
             1 => !self.is_trimmed().await?,
             // A predecessor that is damaged still proves that nothing was deleted up to here.
             _ => self.get(number - 1).await?.is_some_and(|content| {

@@ -12,6 +12,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod bugs;
 mod failure;
 mod journal;
 mod local;

@@ -2,8 +2,8 @@
 
 use holdfast_backup_repository::BackupId;
 use holdfast_service_names::MIRROR_HOLDER_PREFIX;
-use holdfast_testkit_planted::Bug;
 
+use crate::bugs;
 use crate::names::{Names, PointId, Purpose, WRITER, is_passing_snapshot};
 use crate::record::State;
 use crate::site::{Snapshot, Volume};
@@ -83,7 +83,7 @@ impl Local {
     /// Whether it has a point that the primary does not descend from, and that has not been kept.
     pub(crate) fn is_abandoned(&self, state: &State) -> bool {
         self.resting_point().is_some_and(|point| !state.member_descends_from(self.name(), point))
-            && !holdfast_testkit_planted::is(Bug::AbandonedPointOverwritten)
+            && !bugs::ABANDONED_POINT_OVERWRITTEN.is_planted()
     }
 
     /// Its newest point, if it was abandoned together with the point that was being written over it.
@@ -160,7 +160,7 @@ impl Local {
 pub(crate) fn complete_points(locals: &[Local]) -> Vec<PointId> {
     let is_complete = |id, members| {
         locals.iter().filter(|local| local.point(id).is_some()).count() == members
-            || holdfast_testkit_planted::is(Bug::HalfPointPromoted)
+            || bugs::HALF_POINT_PROMOTED.is_planted()
     };
     let purposes = locals.iter().flat_map(|local| &local.snapshots);
     let mut points: Vec<PointId> = purposes

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use holdfast_backup_repository::BackupId;
 use holdfast_reasons::Reason;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::units::format_age;
 
+use crate::bugs;
 use crate::failure::Failure;
 use crate::local::{Hold, Local, complete_points};
 use crate::names::{DIVERGED_PREFIX, PointId, Purpose, diverged_backup};
@@ -250,7 +250,7 @@ impl<'a, S: Site> Step<'a, S> {
 
     /// Whether a person has asked this site to end the present term.
     fn is_forced(&self, state: &State) -> bool {
-        let is_present = |term| term == state.term || holdfast_testkit_planted::is(Bug::OldForceRepeated);
+        let is_present = |term| term == state.term || bugs::OLD_FORCE_REPEATED.is_planted();
         self.intent.role == Role::Primary && self.intent.take_over_after.is_some_and(is_present)
     }
 

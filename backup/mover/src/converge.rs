@@ -9,9 +9,9 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_backup_format::{Entry, Hash, Manifest, SLOT_BYTES, Table};
 use holdfast_backup_repository::PackId;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::VolumeId;
 
+use crate::bugs;
 use crate::error::joined;
 use crate::restore::{Job, Part, WRITE_SLOTS_MAX, fetches};
 use crate::snapshot::{Cursor, PAGE, SLOT, has_turn, runs};
@@ -137,7 +137,7 @@ impl<S: Snapshot, T: Rewritable> Rewrite<S, T> {
             let hash = |manifest: &Manifest| manifest.pages.entries.get(&number).map(|entry| entry.hash);
             let base = base.filter(|base| !has_turn(number, &base.summary, &goal.summary));
             let changed = match base {
-                Some(_) if holdfast_testkit_planted::is(Bug::LocalChangesIgnored) => Some(BTreeSet::new()),
+                Some(_) if bugs::LOCAL_CHANGES_IGNORED.is_planted() => Some(BTreeSet::new()),
                 Some(_) => Some(changed.slots(&*self.before, number).await?),
                 None => None,
             };

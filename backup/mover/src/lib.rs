@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod backup;
+pub mod bugs;
 mod converge;
 mod direct;
 mod directory;

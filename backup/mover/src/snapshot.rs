@@ -58,7 +58,7 @@ impl<'a> Cursor<'a> {
             if next_offset.is_some_and(|next| next <= offset) {
                 return Err(Error::Snapshot(format!("its list of ranges does not continue after {offset}").into()));
             }
-            if self.base.is_some() && holdfast_testkit_planted::is(holdfast_testkit_planted::Bug::ChangedRangeOmitted) {
+            if self.base.is_some() && crate::bugs::CHANGED_RANGE_OMITTED.is_planted() {
                 ranges.pop();
             }
             self.ranges.extend(ranges);

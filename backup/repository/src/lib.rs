@@ -13,6 +13,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod bugs;
 mod error;
 mod id;
 mod line;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::VolumeId;
 
+use crate::bugs;
 use crate::{BackupId, Created, Error, Listed, PackId, Store};
 
 /// The directories of a line.
@@ -174,7 +174,7 @@ impl<S: Store> Line<'_, S> {
         let Some(parent) = parent else { return self.mark(&self.key(RUNS, backup)).await.map(|()| None) };
         assert!(parent < backup, "a parent sorts before its child");
         self.mark(&self.key(RUNS, format!("{backup}.{parent}"))).await?;
-        if holdfast_testkit_planted::is(Bug::DeletedParentUsed) {
+        if bugs::DELETED_PARENT_USED.is_planted() {
             return Ok(self.store.get(&self.manifest_key(parent)).await?.filter(|content| *content != MARK));
         }
         // The registration stays in any case: another process of this run may rely on it.
@@ -187,7 +187,7 @@ impl<S: Store> Line<'_, S> {
     /// Ends the run with this manifest, unless it has ended. All packs that the manifest names must exist.
     pub async fn commit(&self, backup: BackupId, manifest: Bytes) -> Result<Commit, S::Error> {
         let key = self.manifest_key(backup);
-        if holdfast_testkit_planted::is(Bug::CommitOverwrites) {
+        if bugs::COMMIT_OVERWRITES.is_planted() {
             self.store.delete(&key).await?;
         }
         self.end(backup, manifest).await
@@ -233,7 +233,7 @@ impl<S: Store> Line<'_, S> {
     pub(crate) async fn delete_manifest(&self, backup: BackupId) -> Result<Deletion, Error<S::Error>> {
         let runs = self.list_current(RUNS).await?.into_iter().filter_map(Run::parse);
         let mut children = runs.filter(|run| run.parent == Some(backup));
-        if let Some(child) = children.next().filter(|_| !holdfast_testkit_planted::is(Bug::ParentDeletedUnderRun)) {
+        if let Some(child) = children.next().filter(|_| !bugs::PARENT_DELETED_UNDER_RUN.is_planted()) {
             return Ok(Deletion::WaitsFor(child.backup));
         }
         self.store.delete(&self.manifest_key(backup)).await?;
@@ -247,7 +247,7 @@ impl<S: Store> Line<'_, S> {
         let listed = self.store.list(&directory).await;
         self.store.delete(&self.key(kind, &probe)).await?;
         let listed = listed?;
-        if listed.iter().any(|object| object.name == probe) || holdfast_testkit_planted::is(Bug::EmptyListingTrusted) {
+        if listed.iter().any(|object| object.name == probe) || bugs::EMPTY_LISTING_TRUSTED.is_planted() {
             return Ok(listed);
         }
         Err(Error::StaleListing { directory })

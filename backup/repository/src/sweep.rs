@@ -8,8 +8,8 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 
+use crate::bugs;
 use crate::line::{DAMAGED, DELETED, MANIFESTS, PROBE, RUNS, SWEEPS, parse_ids};
 use crate::{BackupId, Error, Line, PackId, State, Store};
 
@@ -52,7 +52,7 @@ impl<S: Store> Line<'_, S> {
         let mut deleted: BTreeSet<BackupId> = self.ids(DELETED).await?;
         self.complete_interrupted(&deleted).await?;
         let (ended, used) = self.read_manifests(packs_of).await?;
-        if holdfast_testkit_planted::is(Bug::ManifestsListedFirst) {
+        if bugs::MANIFESTS_LISTED_FIRST.is_planted() {
             deleted = self.ids(DELETED).await?;
         }
         for backup in last.ended.difference(&ended) {

@@ -13,6 +13,7 @@
 
 #![deny(unsafe_code)]
 
+pub mod bugs;
 pub mod clients;
 mod close;
 mod crypto;

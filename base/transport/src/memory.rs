@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use holdfast_testkit_planted::Bug;
 use memmap2::{MmapOptions, MmapRaw};
 use rustix::fs::{MemfdFlags, SealFlags};
 
+use crate::bugs;
 use crate::frame::{Frame, FrameError, KIND_MIN, KIND_SHARED, META_BYTES_MAX};
 use crate::inbox::aligned_buffer;
 
@@ -187,7 +187,7 @@ impl Region {
             return Err(FrameError::Malformed);
         }
         let occupied = Occupied { region: self.clone(), slot, length };
-        if holdfast_testkit_planted::is(Bug::SharedSlotFreedEarly) {
+        if bugs::SHARED_SLOT_FREED_EARLY.is_planted() {
             self.flag(slot).store(0, Ordering::Release);
         }
         let payload = match how {
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn a_planted_early_use_of_a_slot_is_found() {
         holdfast_testkit_planted::must_find(
-            Bug::SharedSlotFreedEarly,
+            bugs::SHARED_SLOT_FREED_EARLY,
             a_slot_is_used_again_only_when_its_payload_is_dropped,
         );
     }

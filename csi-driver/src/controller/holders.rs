@@ -12,13 +12,13 @@
 use std::collections::BTreeMap;
 
 use holdfast_crds::Volume;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::block::HOLDERS_MAX;
 use holdfast_wire_api::v1;
 use kube::ResourceExt as _;
 
 use super::error::ControllerError;
 use super::objects::{KnownEpochs, Objects};
+use crate::bugs;
 
 /// Annotation of a Volume: the epochs that were granted last, and the hosts that got them, as `EPOCH HOST` with commas
 /// between them.
@@ -112,8 +112,7 @@ pub async fn why_unneeded(
     attachment: &v1::Attachment,
 ) -> Result<String, ControllerError> {
     let holder = &attachment.holder;
-    if is_forgotten(objects, volume, attachment).await? && !holdfast_testkit_planted::is(Bug::ForgottenAttachmentStays)
-    {
+    if is_forgotten(objects, volume, attachment).await? && !bugs::FORGOTTEN_ATTACHMENT_STAYS.is_planted() {
         return Ok(format!("there is no VolumeAttachment for it on node {holder}"));
     }
     Err(ControllerError::Attached { name: volume.name_any(), node: holder.clone() })

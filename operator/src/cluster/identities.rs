@@ -8,13 +8,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::NodeId;
 
 use super::bootstrap::Reported;
 use super::certificates::{CertificateError, mint};
 use super::observed::{Catalogue, Disk, Observed};
 use super::validate::ValidCluster;
+use crate::bugs;
 
 /// Returns the identifiers by name. `stored`: those in the Secret. Storage nodes whose identifier cannot be determined
 /// yet are missing.
@@ -65,7 +65,7 @@ pub fn decide(
     let shown = shown.filter(|(name, _)| is_desired.contains(name));
     let listed = cluster.former_members.iter().map(|(name, (id, _))| (name.clone(), *id));
     let remembered = named.chain(of_disk).chain(shown).chain(listed).filter(|(_, id)| !retired.contains(id));
-    for (member, id) in remembered.filter(|_| !holdfast_testkit_planted::is(Bug::IdentityMintedAnew)) {
+    for (member, id) in remembered.filter(|_| !bugs::IDENTITY_MINTED_ANEW.is_planted()) {
         ids.entry(member).or_insert(id);
     }
     // The Secret may have been lost while the storage cluster exists. The catalogue may have these identifiers, so no

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_reasons::Reason;
 use holdfast_service_names::pool_of;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::NodeId;
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
@@ -13,6 +12,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::bootstrap::{Record, Reported};
 use super::layout::Layout;
 use super::validate::ValidCluster;
+use crate::bugs;
 
 /// Reclaim policy of a PersistentVolume that keeps the disk when its claim is deleted.
 pub const RETAIN: &str = "Retain";
@@ -189,7 +189,7 @@ impl Disk {
     /// Of the disks that were bound to one claim, the one with the latest time has the data.
     pub fn used_since(&self) -> Timestamp {
         let resumed = self.kept.as_ref().and_then(|kept| kept.resumed);
-        resumed.filter(|_| !holdfast_testkit_planted::is(Bug::NewestDiskClaimed)).unwrap_or(self.created)
+        resumed.filter(|_| !bugs::NEWEST_DISK_CLAIMED.is_planted()).unwrap_or(self.created)
     }
 }
 

@@ -5,12 +5,12 @@
 //! the change is refused. A cluster that was never bootstrapped has no data.
 
 use holdfast_reasons::Reason;
-use holdfast_testkit_planted::Bug;
 use holdfast_wire_api::v1;
 
 use super::bootstrap::{Record, Reported};
 use super::observed::{Catalogue, Disk, Observed};
 use super::validate::ValidCluster;
+use crate::bugs;
 
 /// Most names in one message.
 pub const NAMED_MAX: usize = 5;
@@ -92,7 +92,7 @@ pub fn may(change: Change<'_>, cluster: &ValidCluster, observed: &Observed) -> R
         Change::JoinEmpty { member } => {
             // Before the bootstrap is complete, empty disks are expected.
             let is_bootstrapped = observed.record.as_ref().is_some_and(Record::is_bootstrapped);
-            if !is_bootstrapped || holdfast_testkit_planted::is(Bug::EmptyDiskJoins) {
+            if !is_bootstrapped || bugs::EMPTY_DISK_JOINS.is_planted() {
                 return Ok(());
             }
             let catalogue = observed.known().ok_or(SILENT)?;
@@ -147,11 +147,11 @@ pub fn is_up(observed: &Observed, member: &str) -> bool {
 }
 
 fn whole(catalogue: &Catalogue) -> Result<(), String> {
-    if holdfast_testkit_planted::is(Bug::DrainsWhileDegraded) {
+    if bugs::DRAINS_WHILE_DEGRADED.is_planted() {
         return Ok(());
     }
     // The catalogue comes first: losing it would mean losing every volume.
-    if let Some(why) = catalogue.lacks.as_ref().filter(|_| !holdfast_testkit_planted::is(Bug::DrainsWithoutCatalogue)) {
+    if let Some(why) = catalogue.lacks.as_ref().filter(|_| !bugs::DRAINS_WITHOUT_CATALOGUE.is_planted()) {
         return Err(why.clone());
     }
     let lacks =

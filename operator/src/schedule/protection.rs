@@ -7,12 +7,12 @@ use holdfast_crds::{
     BackupGroup, ClaimProtection, RestoreTest, RestoreTestResult, VolumeBackup, VolumeBackupSchedule, VolumeBackupSpec,
 };
 use holdfast_reasons::Reason;
-use holdfast_testkit_planted::Bug;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
 use super::cron::Times;
+use crate::bugs;
 use crate::cluster::build::fingerprint;
 use crate::conditions::Conditions;
 
@@ -94,7 +94,7 @@ impl<'a> Observed<'a> {
         kept.extend(complete().filter(|backup| taken(backup).is_none_or(|taken| taken > limit)).map(source));
         // After a restore of Kubernetes, a claim is not bound at once, and its newest backup is not found at once.
         let is_unsettled = |claim: &String| {
-            (self.unbound.contains(claim) && !holdfast_testkit_planted::is(Bug::UnboundClaimIsFormer))
+            (self.unbound.contains(claim) && !bugs::UNBOUND_CLAIM_IS_FORMER.is_planted())
                 || self.of(claim).any(|backup| backup.is_under_way() && backup.backup_id().is_none())
         };
         let is_kept =

@@ -5,7 +5,6 @@ use std::fmt;
 use holdfast_crds::names::{ADOPTED, CSI_DRIVER, VOLUME_FINALIZER, VOLUME_ID};
 use holdfast_crds::{Qos, Service, Spread, Volume, VolumeSource, quantity};
 use holdfast_reasons::{Reason, ReasonCode};
-use holdfast_testkit_planted::Bug;
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -13,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use tonic::Code;
 
 use crate::backup_store::mover::HOLDER_PREFIX;
+use crate::bugs;
 
 /// The storage cluster allocates volumes in multiples of this size.
 const SIZE_UNIT: u64 = 4096;
@@ -282,8 +282,7 @@ fn next(
         return match (ours, needed_by) {
             (None, _) => Step::Release,
             (Some(volume), Some(owner))
-                if volume.state() != v1::VolumeState::Deleting
-                    && !holdfast_testkit_planted::is(Bug::NeededVolumeDeleted) =>
+                if volume.state() != v1::VolumeState::Deleting && !bugs::NEEDED_VOLUME_DELETED.is_planted() =>
             {
                 Step::Keep { volume_id: volume.volume_id.clone(), owner: owner.to_owned() }
             }
@@ -306,7 +305,7 @@ fn next(
                 other.volume_id
             ),
         },
-        (None, None, Some(_)) if holdfast_testkit_planted::is(Bug::LostVolumeMadeAgain) => Step::Create,
+        (None, None, Some(_)) if bugs::LOST_VOLUME_MADE_AGAIN.is_planted() => Step::Create,
         (None, None, Some(known)) => Step::Stuck {
             reason: Reason::VolumeLost,
             message: format!(

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::{self as planted, Bug};
 
+use crate::bugs;
 use crate::header::{BLOCK_BYTES, Header};
 use crate::record::{self, Position};
 use crate::rows::Tree;
@@ -131,7 +131,7 @@ impl Journal {
 
     /// It is up to date if a ticket was reached that was drawn after the question had come.
     pub fn durable_view(&self) -> View {
-        let sequence = if planted::is(Bug::JournalShowsUnwritten) { self.latest } else { self.durable };
+        let sequence = if bugs::JOURNAL_SHOWS_UNWRITTEN.is_planted() { self.latest } else { self.durable };
         View { layers: Arc::clone(&self.layers), sequence }
     }
 
@@ -147,7 +147,7 @@ impl Journal {
 
     /// Whether [`Journal::commit`] takes changes now.
     pub fn has_room(&self) -> bool {
-        let tail = if planted::is(Bug::JournalReusesRingEarly) { self.active_from } else { self.tail };
+        let tail = if bugs::JOURNAL_REUSES_RING_EARLY.is_planted() { self.active_from } else { self.tail };
         let bytes = self.head.offset - tail + self.unwritten.len() as u64;
         let rows = self.layers.active.len() + self.layers.frozen.as_ref().map_or(0, |table| table.len());
         bytes < CHECKPOINTS_BEHIND_MAX * self.limits.checkpoint_bytes
@@ -156,7 +156,7 @@ impl Journal {
 
     pub fn has_reached(&self, ticket: Ticket) -> bool {
         self.durable >= ticket.sequence
-            && (self.confirmed >= ticket.round || planted::is(Bug::JournalSkipsConfirmation))
+            && (self.confirmed >= ticket.round || bugs::JOURNAL_SKIPS_CONFIRMATION.is_planted())
     }
 
     /// The volume has carried out the whole request.

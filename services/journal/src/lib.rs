@@ -13,6 +13,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod bugs;
 mod header;
 mod journal;
 mod record;

@@ -16,9 +16,9 @@
 //! back those behind it. Therefore the next opening erases the first block of a torn record before it writes any other.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use holdfast_testkit_planted::{self as planted, Bug};
 use twox_hash::XxHash3_64;
 
+use crate::bugs;
 use crate::header::{BLOCK_BYTES, Header};
 
 pub(crate) const HEAD_BYTES: usize = 36;
@@ -78,7 +78,7 @@ pub(crate) fn decode<'a>(header: &Header, at: Position, bytes: &'a [u8]) -> Deco
     let Some(mut head) = bytes.get(..HEAD_BYTES) else { return Decoded::Incomplete };
     let [checksum, offset, predecessor, _opening] = std::array::from_fn(|_| head.get_u64_le());
     let changes_bytes = head.get_u32_le() as usize;
-    let follows = offset == at.offset && (predecessor == at.checksum || planted::is(Bug::JournalGapAccepted));
+    let follows = offset == at.offset && (predecessor == at.checksum || bugs::JOURNAL_GAP_ACCEPTED.is_planted());
     if !follows || padded(changes_bytes) as u64 > header.ring_bytes {
         return Decoded::End;
     }

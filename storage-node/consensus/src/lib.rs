@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod bugs;
 pub mod configuration;
 pub mod effect;
 pub mod entry;

@@ -25,10 +25,10 @@ mod recalling;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::ReplicaId;
 use holdfast_types::memory::recycle;
 
+use crate::bugs;
 use crate::effect::{Effect, PersistSequence};
 use crate::entry::{Command, Configuration, Entry, HardState};
 use crate::liveness::Liveness;
@@ -246,7 +246,7 @@ impl<C: Command> Raft<C> {
         if raft.hard_state.term < reached {
             raft.save_hard_state(HardState { term: reached, vote: None });
         }
-        if restored.distrusted || vote_lost && !holdfast_testkit_planted::is(Bug::OldHardStateTrusted) {
+        if restored.distrusted || vote_lost && !bugs::OLD_HARD_STATE_TRUSTED.is_planted() {
             raft.distrust = Some(raft.new_distrust());
         }
         raft.maybe_pass_forgotten();

@@ -11,8 +11,8 @@ use holdfast_storage_node_store::device::{BLOCK_BYTES, Device, Region, check_ran
 use holdfast_storage_node_store::group::OpenError;
 use holdfast_storage_node_store::ops::AlignedBuffer;
 use holdfast_storage_node_store::parts::Layout;
-use holdfast_testkit_planted::Bug;
 
+use crate::bugs;
 use crate::patience::{Attempt, PAUSE, retry_while_busy};
 
 /// The directory in which the system creates device nodes; no other program creates files there.
@@ -126,7 +126,7 @@ impl FileDevice {
     /// crash, would be mistaken for a small disk.
     pub fn create(path: &Path, bytes: u64) -> Result<FileDevice, FileDeviceError> {
         let failed = |action| move |source| FileDeviceError::Io { action, path: path.to_owned(), source };
-        if is_place_of_a_device(path) && !holdfast_testkit_planted::is(Bug::FileInPlaceOfDevice) {
+        if is_place_of_a_device(path) && !bugs::FILE_IN_PLACE_OF_DEVICE.is_planted() {
             return Err(FileDeviceError::NoDevice { path: path.to_owned() });
         }
         let new = path.with_added_extension("new");
@@ -304,7 +304,7 @@ fn mark_if_gone(error: io::Error) -> io::Error {
 /// Opens for direct I/O where the file system supports it; the second value states whether it does. For a device the
 /// error is EBUSY if another process has claimed it.
 fn open_exclusively(path: &Path, is_device: bool) -> io::Result<(File, bool)> {
-    let exclusive = if is_device && !holdfast_testkit_planted::is(Bug::DeviceOpenedTwice) { libc::O_EXCL } else { 0 };
+    let exclusive = if is_device && !bugs::DEVICE_OPENED_TWICE.is_planted() { libc::O_EXCL } else { 0 };
     let mut options = OpenOptions::new();
     options.read(true).write(true);
     match options.clone().custom_flags(libc::O_DIRECT | exclusive).open(path) {
@@ -446,16 +446,7 @@ mod tests {
     #[cfg(debug_assertions)]
     #[test]
     fn a_planted_file_in_place_of_a_device_is_found() {
-        finds(Bug::FileInPlaceOfDevice, a_missing_device_gets_no_file);
-    }
-
-    #[cfg(debug_assertions)]
-    fn finds(bug: Bug, check: fn()) {
-        holdfast_testkit_planted::plant(Some(bug));
-        let failure = std::panic::catch_unwind(check);
-        // The thread may serve another test.
-        holdfast_testkit_planted::plant(None);
-        failure.expect_err("the bug is not found");
+        holdfast_testkit_planted::must_find(bugs::FILE_IN_PLACE_OF_DEVICE, a_missing_device_gets_no_file);
     }
 
     /// A loop device with one partition of 2 MiB.
@@ -536,6 +527,6 @@ mod tests {
     #[cfg(debug_assertions)]
     #[test]
     fn a_planted_second_owner_of_a_device_is_found_needs_root() {
-        finds(Bug::DeviceOpenedTwice, a_device_has_one_owner);
+        holdfast_testkit_planted::must_find(bugs::DEVICE_OPENED_TWICE, a_device_has_one_owner);
     }
 }

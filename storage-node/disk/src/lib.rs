@@ -21,6 +21,7 @@
 //! operation completes, and every user of the store would name the driver. [`Device`](holdfast_storage_node_store::device::Device) is
 //! a trait object, but only where the caller waits for the disk, which takes far longer than the call.
 
+pub mod bugs;
 pub mod driver;
 mod event_fd;
 pub mod fault;

@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use holdfast_testkit_planted::Bug;
+use crate::bugs;
 
 /// Longest time for which an operation is retried. Linux waits as long for one command to a SCSI disk, so users of
 /// disks are used to such a delay.
@@ -29,7 +29,7 @@ impl Attempt {
     /// A flush can also report the failure of an earlier write, and it does so only once. So for a flush only those
     /// errors count that a write never ends with.
     fn was_not_done(self, error: &io::Error) -> bool {
-        if holdfast_testkit_planted::is(Bug::BusyKernelFailsDisk) {
+        if bugs::BUSY_KERNEL_FAILS_DISK.is_planted() {
             return false;
         }
         match error.raw_os_error() {

@@ -392,9 +392,11 @@ mod tests {
     #[cfg(debug_assertions)]
     #[test]
     fn a_planted_fault_of_a_busy_kernel_is_found() {
-        use holdfast_testkit_planted::{Bug, plant};
+        use holdfast_testkit_planted::plant;
 
-        plant(Some(Bug::BusyKernelFailsDisk));
+        use crate::bugs;
+
+        plant(Some(bugs::BUSY_KERNEL_FAILS_DISK));
         let failure = std::panic::catch_unwind(an_operation_is_retried_until_accepted);
         plant(None);
         failure.expect_err("the bug is not found");

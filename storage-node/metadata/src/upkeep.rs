@@ -12,9 +12,9 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
 
+use crate::bugs;
 use crate::catalogue::{
     Catalogue, Disk, DiskState, LEFT_BEHIND_MAX, Member, NodeState, Obstacle, Placement, ReplicaLocation, Tombstone,
     VOLUMES_MAX_AT_FIRST, Volume, VolumeMember, VolumeState,
@@ -49,7 +49,7 @@ pub struct Observations {
 impl Observations {
     /// Whether a replica at this place can take part in its group.
     fn sees(&self, catalogue: &Catalogue, location: &ReplicaLocation) -> bool {
-        if holdfast_testkit_planted::is(Bug::HopelessReplacementsQueue) {
+        if bugs::HOPELESS_REPLACEMENTS_QUEUE.is_planted() {
             return catalogue.counts(location);
         }
         let is_away = catalogue.nodes().get(&location.node).is_none_or(|node| node.state == NodeState::Away);
@@ -58,7 +58,7 @@ impl Observations {
 
     /// Whether the node is not expected back: it is away, removed, or absent while it is being removed.
     fn is_gone(&self, catalogue: &Catalogue, node: NodeId) -> bool {
-        if holdfast_testkit_planted::is(Bug::DeadNodeWaitedFor) {
+        if bugs::DEAD_NODE_WAITED_FOR.is_planted() {
             return false;
         }
         match catalogue.nodes().get(&node).map(|node| node.state) {
@@ -219,7 +219,7 @@ fn retarget_replacement(
     observations: &Observations,
     fresh_replica: ReplicaId,
 ) -> Option<Command> {
-    if holdfast_testkit_planted::is(Bug::LostTargetWaitedFor) {
+    if bugs::LOST_TARGET_WAITED_FOR.is_planted() {
         return None;
     }
     placements(catalogue).find_map(|placement| {
@@ -260,7 +260,7 @@ fn send_elsewhere(
 /// If the disk or node of a new replica is gone, and the replica is not needed any more or cannot be placed elsewhere,
 /// the group returns to its former members, so that the next change can start.
 fn cancel_replacement(catalogue: &Catalogue, observations: &Observations) -> Option<Command> {
-    if holdfast_testkit_planted::is(Bug::UnneededTargetStays) {
+    if bugs::UNNEEDED_TARGET_STAYS.is_planted() {
         return None;
     }
     placements(catalogue).find_map(|placement| {
@@ -323,9 +323,8 @@ fn retarget_removal(catalogue: &Catalogue, observations: &Observations) -> Optio
 /// A new volume starts without a replica whose node does not have the snapshot any more that the volume is created from,
 /// or is disconnected while the other replicas are a quorum. Another replica is added later.
 fn drop_uncreated_replica(catalogue: &Catalogue, observations: &Observations) -> Option<Command> {
-    let is_being_created = |volume: &Volume| {
-        volume.state == VolumeState::Creating && !holdfast_testkit_planted::is(Bug::SnapshotWaitedFor)
-    };
+    let is_being_created =
+        |volume: &Volume| volume.state == VolumeState::Creating && !bugs::SNAPSHOT_WAITED_FOR.is_planted();
     let new_volumes = catalogue.changing_volumes().filter(|(_, volume)| is_being_created(volume));
     new_volumes.filter(|(_, volume)| volume.replacement.is_none()).find_map(|(id, volume)| {
         let is_hopeless = |entry: &&VolumeMember| {

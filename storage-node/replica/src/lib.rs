@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod bugs;
 mod change;
 pub mod codec;
 pub mod rebuild;

@@ -34,12 +34,12 @@ use holdfast_storage_node_consensus::{
 };
 use holdfast_storage_node_store::group::RecoveredGroup;
 use holdfast_storage_node_store::store::Store;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{GroupId, NodeId, ReplicaId};
 use holdfast_types::log::{Position, Term};
 use holdfast_types::memory::recycle;
 use holdfast_types::time::Timestamp;
 
+use crate::bugs;
 use crate::codec::{DecodeError, Directory, LogCommand, Snapshot};
 use crate::replica::applying::AppliedState;
 use crate::replica::checkpoints::Checkpoints;
@@ -264,7 +264,7 @@ impl<S: StateMachine> Replica<S> {
             .into_iter()
             .flatten()
             .min(),
-            Some(_) if holdfast_testkit_planted::is(Bug::SuccessorAskedOnce) => None,
+            Some(_) if bugs::SUCCESSOR_ASKED_ONCE.is_planted() => None,
             Some(_) => self.raft.retiring_deadline(),
         }
     }

@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 mod backlog;
+pub mod bugs;
 mod client_queue;
 mod naming;
 mod network;

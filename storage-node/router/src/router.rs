@@ -14,7 +14,6 @@ mod sending;
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_storage_node_shard::{AdminRequest, ClientId, ClientRole, Event};
-use holdfast_testkit_planted::Bug;
 use holdfast_types::block::REQUEST_BYTES_MAX;
 use holdfast_types::id::{ClusterId, GroupId, NodeId};
 use holdfast_types::memory::Arena;
@@ -25,6 +24,7 @@ use holdfast_wire_protocol::peer::{PeerMessage, kind};
 use holdfast_wire_protocol::session::Request;
 use holdfast_wire_protocol::wire::{DecodeError, Encoded};
 
+use crate::bugs;
 use crate::client_queue::ClientQueue;
 use crate::network::{Class, CloseCause, Network};
 use crate::peer_queue::PeerQueue;
@@ -261,7 +261,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         let bytes = frame.payload.len();
         let request = Request::decode(frame.kind, frame.meta, frame.payload)?;
         let client = self.clients.get_mut(&id).expect("the client is connected");
-        let is_unlimited = holdfast_testkit_planted::is(Bug::RepliesUnlimited);
+        let is_unlimited = bugs::REPLIES_UNLIMITED.is_planted();
         let admitted = if is_unlimited { Some(request) } else { client.queue.on_request(now, request) };
         if !client.queue.is_empty() {
             self.reading_clients.insert(id);
@@ -298,7 +298,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
     fn close(&mut self, network: &mut impl Network<Connection = C>, connection: C, cause: CloseCause) {
         let is_replaced = matches!(cause, CloseCause::Replaced);
         network.close(connection, cause);
-        if is_replaced || !holdfast_testkit_planted::is(Bug::ClosedConnectionKept) {
+        if is_replaced || !bugs::CLOSED_CONNECTION_KEPT.is_planted() {
             self.on_closed(connection);
         }
     }

@@ -17,7 +17,6 @@ use holdfast_storage_node_store::group::StoreEvent;
 use holdfast_storage_node_store::ops::{DeviceError, DeviceOp, OpId};
 use holdfast_storage_node_store::store::Store;
 use holdfast_storage_node_volume::Outcome;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{GroupId, NodeId, ReplicaId, VolumeId};
 use holdfast_types::log::Term;
 use holdfast_types::memory::{QueueMap, recycle};
@@ -26,6 +25,7 @@ use holdfast_wire_protocol::peer::PeerMessage;
 use holdfast_wire_protocol::session::Reply;
 
 use crate::admin::{AdminError, AdminReply, Stall};
+use crate::bugs;
 use crate::lives::SetBack;
 
 /// If no disk operation completes for this long with some in flight, the disk hangs: no healthy disk takes half a
@@ -292,7 +292,7 @@ impl Core {
 
     /// Whether writes of this size may wait on this node.
     pub(crate) fn has_memory_for(&self, bytes: usize) -> bool {
-        self.waiting_bytes + bytes <= WAITING_BYTES_MAX || holdfast_testkit_planted::is(Bug::WaitingUnbounded)
+        self.waiting_bytes + bytes <= WAITING_BYTES_MAX || bugs::WAITING_UNBOUNDED.is_planted()
     }
 
     /// Takes the groups whose clients must send rejected writes again. Empty until half of the memory is free:
@@ -345,7 +345,7 @@ impl Core {
         assert!(self.effects.device.is_empty(), "operations are collected once in a step");
         self.store.take_ops_into(&mut self.effects.device);
         let operations = &self.effects.device;
-        if !operations.is_empty() && holdfast_testkit_planted::is(Bug::ReadsPostponeMark) {
+        if !operations.is_empty() && bugs::READS_POSTPONE_MARK.is_planted() {
             self.batch_flushed_at = self.now;
         }
         if self.operations.is_empty() {
@@ -363,7 +363,7 @@ impl Core {
         }
         let flushed_before = self.store.flushed_sequence();
         self.store.on_completion(id, result);
-        if self.store.flushed_sequence() > flushed_before && !holdfast_testkit_planted::is(Bug::ReadsPostponeMark) {
+        if self.store.flushed_sequence() > flushed_before && !bugs::READS_POSTPONE_MARK.is_planted() {
             self.batch_flushed_at = self.now;
         }
         self.refused_since = self.store.lacks_space_below().then(|| self.refused_since.unwrap_or(self.now));
@@ -384,8 +384,7 @@ impl Core {
     pub(crate) fn disk_stalled(&self) -> bool {
         let hangs = self.disk_is_busy() && self.now.since(self.progress_at) >= DISK_STALLED_AFTER;
         let is_overdue = |submitted_at: &Timestamp| self.now.since(*submitted_at) >= OPERATION_STALLED_AFTER;
-        let has_overdue =
-            || self.operations.values().any(is_overdue) && !holdfast_testkit_planted::is(Bug::CompletionsHideHang);
+        let has_overdue = || self.operations.values().any(is_overdue) && !bugs::COMPLETIONS_HIDE_HANG.is_planted();
         hangs || self.store.log_lacks_space() || has_overdue()
     }
 

@@ -9,6 +9,7 @@
 mod access;
 mod admin;
 mod attaching;
+pub mod bugs;
 mod core;
 mod lives;
 mod metadata_group;

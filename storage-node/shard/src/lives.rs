@@ -25,10 +25,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_testkit_planted::Bug;
 use holdfast_types::fields::{FieldError, Reader};
 use holdfast_types::id::{DiskId, NodeId};
 use holdfast_wire_protocol::peer::{DISK_LIVES_VERSION, DiskLife};
+
+use crate::bugs;
 
 /// Lives that are stored, including the present one. For an older life that a peer remembers, only the length of the
 /// log is compared.
@@ -192,7 +193,7 @@ impl Lives {
         let needs_space = self.remembered.len() == REMEMBERED_MAX && !self.remembered.contains_key(&node);
         if needs_space
             && watched.contains(&node)
-            && !holdfast_testkit_planted::is(Bug::StrangersFillMemory)
+            && !bugs::STRANGERS_FILL_MEMORY.is_planted()
             && let Some(stranger) = self.remembered.keys().copied().find(|known| !watched.contains(known))
         {
             self.remembered.remove(&stranger);
@@ -218,7 +219,7 @@ impl Lives {
 
     /// Whether what a peer remembers proves that this disk was set back, and this has not been handled yet.
     pub(crate) fn is_doubted_by(&self, peer: NodeId, remembered: &DiskLife) -> bool {
-        if holdfast_testkit_planted::is(Bug::SetBackDiskTrusted) {
+        if bugs::SET_BACK_DISK_TRUSTED.is_planted() {
             return false;
         }
         let DiskLife { disk, life, boot, flushed } = *remembered;
@@ -228,7 +229,7 @@ impl Lives {
         match self.past.iter().rposition(|past| past.life == life) {
             Some(place) if place + 1 == self.past.len() => {
                 let remembered_max = self.exchanges.get(&peer).and_then(|exchange| exchange.remembered_max);
-                remembered_max < Some(flushed) && !holdfast_testkit_planted::is(Bug::RestoredMemoryTrusted)
+                remembered_max < Some(flushed) && !bugs::RESTORED_MEMORY_TRUSTED.is_planted()
             }
             Some(place) => self.past[place + 1].began_at < flushed,
             // The life is older than all that are stored, or was lost.
@@ -249,7 +250,7 @@ impl Lives {
     /// that was needed; the caller uses the epoch once the notes are durable.
     pub(crate) fn pass_former_disk(&mut self, remembered: &DiskLife) -> bool {
         let is_behind = remembered.disk != self.disk && remembered.boot >= self.boot;
-        if !is_behind || holdfast_testkit_planted::is(Bug::BootEpochFalls) {
+        if !is_behind || bugs::BOOT_EPOCH_FALLS.is_planted() {
             return false;
         }
         self.boot = remembered.boot + 1;
@@ -472,7 +473,10 @@ mod tests {
     fn a_full_memory_keeps_the_peers_that_share_a_group() {
         assert!(remembers_a_late_peer_with_a_shared_group());
         #[cfg(debug_assertions)]
-        assert!(!holdfast_testkit_planted::with(Bug::StrangersFillMemory, remembers_a_late_peer_with_a_shared_group));
+        assert!(!holdfast_testkit_planted::with(
+            bugs::STRANGERS_FILL_MEMORY,
+            remembers_a_late_peer_with_a_shared_group
+        ));
     }
 
     #[test]

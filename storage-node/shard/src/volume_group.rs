@@ -23,7 +23,6 @@ use std::collections::BTreeSet;
 use holdfast_storage_node_metadata::spec::{self as metadata, Description};
 use holdfast_storage_node_replica::{Output, Replica};
 use holdfast_storage_node_volume::{Admission, Outcome, Volume};
-use holdfast_testkit_planted::Bug;
 use holdfast_types::block::Limits;
 use holdfast_types::id::{NodeId, SnapshotId, VolumeId};
 use holdfast_types::log::{LogIndex, Term};
@@ -34,6 +33,7 @@ use holdfast_wire_protocol::session::{self, Instance, Reply, Request};
 use crate::access::{self, ClientRole, Denial};
 use crate::admin::{AdminError, AdminReply};
 use crate::attaching::Attaching;
+use crate::bugs;
 use crate::core::{ClientId, Core, NotLeader, ReplicaNodes};
 use crate::state_machines::VolumeStateMachine;
 use crate::volume_group::attachments::Doubted;
@@ -189,7 +189,7 @@ impl VolumeGroup {
             core.effects.clients.push((client, Reply::Limited { volume, limits }));
         }
         match access::judge(role, self.state(), &request) {
-            Err(Denial::NotGranted { .. }) if !holdfast_testkit_planted::is(Bug::DeposedLeaderRefuses) => {
+            Err(Denial::NotGranted { .. }) if !bugs::DEPOSED_LEADER_REFUSES.is_planted() => {
                 self.doubt(core, Doubted { client, role: role.clone(), request });
             }
             Err(denial) => self.deny(core, client, &request, &denial),

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use holdfast_storage_node_replica::LogCommand;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::block::Operation;
 use holdfast_types::id::SnapshotId;
 use holdfast_types::log::Position;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::session::{Epoch, Session, Stamp};
 
+use crate::bugs;
 use crate::core::ClientId;
 
 /// Memory of a waiting request besides its data; an upper bound for its record and its entries in maps.
@@ -65,7 +65,7 @@ impl WritePause {
     }
 
     pub(crate) fn extend(&mut self, now: Timestamp, within: Duration) {
-        let endless = holdfast_testkit_planted::is(Bug::PauseWithoutLimit);
+        let endless = bugs::PAUSE_WITHOUT_LIMIT.is_planted();
         self.until = if endless { now + within } else { self.until_max.min(now + within) };
     }
 

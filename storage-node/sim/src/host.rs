@@ -20,13 +20,13 @@ use holdfast_storage_node_store::device::{BLOCK_BYTES, Device};
 use holdfast_storage_node_store::ops::{DeviceError, DeviceOp, OpId};
 use holdfast_storage_node_store::store::Store;
 use holdfast_storage_node_store::superblock::FormatOptions;
-use holdfast_testkit_planted::Bug;
 use holdfast_testkit_random::Prng;
 use holdfast_types::id::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::peer::DiskLife;
 use holdfast_wire_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN};
 
+use crate::bugs;
 use crate::clock::Clock;
 use crate::connections::End;
 use crate::disk::{CrashMode, CutDisk, DiskOptions, Image, SectorFault, SimDisk};
@@ -467,7 +467,7 @@ impl Host {
 
     /// When the clock is read: after the last event was received.
     fn sampled_at(&self, now: Timestamp, empty: bool) -> Timestamp {
-        if holdfast_testkit_planted::is(Bug::NowTakenBeforeStop) && !empty { self.waiting_since } else { now }
+        if bugs::NOW_TAKEN_BEFORE_STOP.is_planted() && !empty { self.waiting_since } else { now }
     }
 }
 

@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod bugs;
 pub mod clock;
 pub mod connections;
 pub mod disk;

@@ -116,15 +116,15 @@ fn panic_text(panic: &dyn Any) -> &str {
 
 #[cfg(debug_assertions)]
 fn planted(arguments: &Arguments, name: &str) -> ExitCode {
-    use holdfast_testkit_planted::Bug;
+    use holdfast_storage_node_sim::planted::{found_by, simulated_bugs};
 
-    let Some(bug) = Bug::named(name) else {
-        let names: Vec<String> = Bug::ALL.iter().map(|bug| bug.name()).collect();
+    let Some(bug) = simulated_bugs().find(|bug| bug.name() == name) else {
+        let names: Vec<String> = simulated_bugs().map(|bug| bug.name()).collect();
         eprintln!("error: unknown bug {name}; the known ones are {}", names.join(", "));
         return ExitCode::from(USAGE);
     };
     for seed in arguments.seeds() {
-        if let Some(failure) = holdfast_storage_node_sim::planted::found_by(bug, seed, arguments.options()) {
+        if let Some(failure) = found_by(bug, seed, arguments.options()) {
             println!("{name} is found by seed {seed}: {failure}");
             return ExitCode::SUCCESS;
         }

@@ -18,6 +18,7 @@
 //!
 //! Terms, votes, peers and the meaning of a record are outside this crate.
 
+pub mod bugs;
 mod bytes_at;
 pub mod chunk;
 pub mod device;

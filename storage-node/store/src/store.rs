@@ -16,10 +16,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{GroupId, ReplicaId};
 use holdfast_types::memory::recycle;
 
+use crate::bugs;
 use crate::chunk::{BlockNumber, Chunks, Conflict, Counters, Measured, Need, RepairEvent, SnapshotInfo};
 use crate::device::Device;
 use crate::group::{Append, AppendError, Footprint, GroupState, Mutation, StoreError, StoreEvent, Usage};
@@ -193,8 +193,8 @@ impl Store {
     /// # Panics
     /// If `id` is not in flight.
     pub fn on_completion(&mut self, id: OpId, result: Result<Bytes, DeviceError>) {
-        let refused = matches!(result, Err(DeviceError::NoSpaceBelow { .. }))
-            && !holdfast_testkit_planted::is(Bug::NoRoomBelowFails);
+        let refused =
+            matches!(result, Err(DeviceError::NoSpaceBelow { .. })) && !bugs::NO_ROOM_BELOW_FAILS.is_planted();
         if refused && !self.failed && !self.chunks.is_of_checkpoint(id) {
             return self.below.on_refused(id);
         }
@@ -296,7 +296,7 @@ impl Store {
                 let end = append.records.last().map_or(from, |record| record.index + 1);
                 self.chunks.unreserve(group, end);
                 let slots = self.chunks.truncate_payloads(group, from);
-                if holdfast_testkit_planted::is(Bug::ReuseSlotUnderLog) {
+                if bugs::REUSE_SLOT_UNDER_LOG.is_planted() {
                     self.chunks.free_slots(slots);
                 } else if !slots.is_empty() {
                     self.truncated.push_back((*sequence, slots));

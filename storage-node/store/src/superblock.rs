@@ -5,9 +5,9 @@
 
 use std::io;
 
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{ClusterId, DiskId, ID_BYTES, NodeId};
 
+use crate::bugs;
 use crate::bytes_at::{COUNT_MAX, put, take, u32_at, u64_at};
 use crate::device::{BLOCK_BYTES, Device, Region};
 use crate::group::{FormatError, OpenError};
@@ -229,7 +229,7 @@ impl Superblock {
         let copies = [0, 1].map(|copy| Self::read_copy(device, copy));
         let best = match copies {
             [Copy::Unreadable(error), _] | [_, Copy::Unreadable(error)]
-                if holdfast_testkit_planted::is(Bug::UnreadableSuperblockCopy) =>
+                if bugs::UNREADABLE_SUPERBLOCK_COPY.is_planted() =>
             {
                 return Err(OpenError::Io(error));
             }

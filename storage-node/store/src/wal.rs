@@ -30,7 +30,6 @@ mod scrub;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{DiskId, GroupId, ReplicaId};
 
 use self::batch::{Batch, encoded_bytes};
@@ -40,6 +39,7 @@ use self::groups::Groups;
 use self::payload::PayloadWrites;
 pub(crate) use self::recovery::{GroupBase, Inspection, RecoveredLog, Slots, Stretch, inspect};
 use self::scrub::Scrub;
+use crate::bugs;
 use crate::device::{BLOCK_BYTES, Device, Region};
 use crate::group::{
     APPEND_BYTES_MAX, Append, AppendError, HARD_STATE_BYTES_MAX, HEADER_BYTES_MAX, OpenError, PAYLOAD_BYTES_MAX,
@@ -254,7 +254,7 @@ impl Wal {
                 }
                 assert_ne!(stage, Stage::Written, "a batch that waits for payloads has no operation in flight");
                 self.on_batch_durable(&batch, oldest_generation);
-                if !holdfast_testkit_planted::is(Bug::AcknowledgeBeforeFlush) {
+                if !bugs::ACKNOWLEDGE_BEFORE_FLUSH.is_planted() {
                     self.report_flushed(&batch.batch);
                 }
             }
@@ -539,13 +539,13 @@ impl Wal {
         let oldest_generation = self.oldest_generation();
         let (offset, data) = self.finish(&mut placed, oldest_generation);
         let id = self.ids.take();
-        if holdfast_testkit_planted::is(Bug::AcknowledgeBeforeFlush) {
+        if bugs::ACKNOWLEDGE_BEFORE_FLUSH.is_planted() {
             self.report_flushed(&placed.batch);
         }
-        let flushed_later = placed.batch.slot_bytes > 0 && !holdfast_testkit_planted::is(Bug::SkipPayloadFlush);
+        let flushed_later = placed.batch.slot_bytes > 0 && !bugs::SKIP_PAYLOAD_FLUSH.is_planted();
         let stage = if flushed_later { Stage::Writing } else { Stage::Durable };
         self.in_flight = Some(InFlight::Batch { id, batch: placed, oldest_generation, stage });
-        let durable = stage == Stage::Durable && !holdfast_testkit_planted::is(Bug::SkipWalFlush);
+        let durable = stage == Stage::Durable && !bugs::SKIP_WAL_FLUSH.is_planted();
         DeviceOp::Write { id, offset, data: data.into(), durable }
     }
 
@@ -631,7 +631,7 @@ impl Wal {
         let data = AlignedBuffer::padded(&mark.encode()).into();
         let offset = mark.device_offset();
         self.in_flight = Some(InFlight::Mark { id, mark });
-        DeviceOp::Write { id, offset, data, durable: !holdfast_testkit_planted::is(Bug::SkipWalFlush) }
+        DeviceOp::Write { id, offset, data, durable: !bugs::SKIP_WAL_FLUSH.is_planted() }
     }
 
     fn on_mark_durable(&mut self, mark: &Mark) {

@@ -20,12 +20,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::block::{Error, Operation};
 use holdfast_types::memory::{Arena, QueueMap};
 use holdfast_wire_protocol::session::{Epoch, SESSION_WINDOW, Session, Stamp};
 use smallvec::{SmallVec, smallvec};
 
+use crate::bugs;
 use crate::change::{Change, Edge};
 use crate::range::{BLOCK, BlockRange};
 use crate::volume::attachments::Access;
@@ -268,9 +268,7 @@ impl<T> Admission<T> {
     /// The number of earlier requests that must be applied (for a read-modify-write) or proposed (for whole blocks)
     /// first.
     fn blockers(&self, blocks: BlockRange, edges: bool) -> usize {
-        if edges && holdfast_testkit_planted::is(Bug::ReadBeforeApplied)
-            || !edges && holdfast_testkit_planted::is(Bug::OvertakesReadModifyWrite)
-        {
+        if edges && bugs::READ_BEFORE_APPLIED.is_planted() || !edges && bugs::OVERTAKES_READ_MODIFY_WRITE.is_planted() {
             return 0;
         }
         let are_all_proposed = self.waiting.is_empty() && self.reads.is_empty();
@@ -421,7 +419,7 @@ fn key(stamp: &Stamp) -> (Epoch, Session, u64) {
 /// The answer to a request that needs no entry, because no later entry can change the answer: closed epochs and
 /// sessions stay closed, and effects of writes are permanent.
 fn early_answer(volume: &Volume, stamp: &Stamp) -> Option<Result<(), Error>> {
-    let is_hidden = stamp.epoch < volume.epoch() && holdfast_testkit_planted::is(Bug::EarlierHolderFenced);
+    let is_hidden = stamp.epoch < volume.epoch() && bugs::EARLIER_HOLDER_FENCED.is_planted();
     // If an epoch or a session is not known here yet, the order of the log decides.
     let Some(attachment) = volume.attachment(stamp.epoch).filter(|_| !is_hidden) else {
         let has_ended = stamp.epoch <= volume.epoch() || stamp.session < volume.session();

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admission;
+pub mod bugs;
 mod change;
 pub mod command;
 pub mod name;

@@ -19,13 +19,13 @@ pub mod attachments;
 mod state;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::block::Geometry;
 use holdfast_types::change::{Checksums, Mutation, Mutations};
 use holdfast_types::id::{SnapshotId, VolumeId};
 use holdfast_wire_protocol::session::{Epoch, Formatted, Instance, Session, Stamp};
 
 use self::attachments::{Access, Attachment, Attachments};
+use crate::bugs;
 use crate::command::{Command, DecodeError};
 use crate::name::Name;
 use crate::range::{BLOCK, BLOCK_U64};
@@ -306,8 +306,7 @@ impl Volume {
         }
         let may_write =
             |attachment: &&mut Attachment| attachment.session == stamp.session && attachment.access != Access::Reader;
-        let attachment = match holdfast_testkit_planted::is(Bug::FenceOnlyAtAdmission) && !self.attachments.is_shared()
-        {
+        let attachment = match bugs::FENCE_ONLY_AT_ADMISSION.is_planted() && !self.attachments.is_shared() {
             true => self.attachments.open.last_mut(),
             false => self.attachments.get_mut(stamp.epoch).filter(may_write),
         };
@@ -315,7 +314,7 @@ impl Volume {
         attachment.window.advance(stamp);
         match attachment.window.known(stamp) {
             Known::Forgotten => return Outcome::Forgotten,
-            Known::Applied if !holdfast_testkit_planted::is(Bug::DuplicateApplied) => return Outcome::Duplicate,
+            Known::Applied if !bugs::DUPLICATE_APPLIED.is_planted() => return Outcome::Duplicate,
             Known::Applied | Known::New => {}
         }
         if end_block > self.geometry.size_bytes / BLOCK_U64 {

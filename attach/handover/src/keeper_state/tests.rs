@@ -163,5 +163,5 @@ fn a_keeper_has_all_devices_one_interval_after_the_last_fault() {
 #[cfg(debug_assertions)]
 #[test]
 fn planted_hung_keeper_not_replaced() {
-    holdfast_testkit_planted::must_find(Bug::HungKeeperNotReplaced, || (1..=100).for_each(run));
+    holdfast_testkit_planted::must_find(bugs::HUNG_KEEPER_NOT_REPLACED, || (1..=100).for_each(run));
 }

@@ -3,9 +3,9 @@
 use std::slice;
 
 use holdfast_reasons::Reason;
-use holdfast_testkit_planted::Bug;
 
 use super::{Next, Step, Stepped, all, stored};
+use crate::bugs;
 use crate::failure::Failure;
 use crate::local::{Hold, Local, complete_points};
 use crate::names::{PointId, Purpose, WRITER};
@@ -131,7 +131,7 @@ impl<S: Site> Step<'_, S> {
             return Ok((epoch, before.clone()));
         }
         if local.hold != Hold::Parked {
-            if holdfast_testkit_planted::is(Bug::FormerDownloadNotFenced) {
+            if bugs::FORMER_DOWNLOAD_NOT_FENCED.is_planted() {
                 epoch -= 1;
             } else {
                 epoch = self.hold(local, epoch, None).await?;

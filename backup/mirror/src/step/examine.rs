@@ -2,10 +2,10 @@
 
 use holdfast_backup_repository::BackupId;
 use holdfast_reasons::Reason;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::units::format_size;
 
 use super::{Next, Step, Stepped, all};
+use crate::bugs;
 use crate::failure::Failure;
 use crate::local::{Hold, Local};
 use crate::names::{Purpose, diverged_backup};
@@ -111,7 +111,7 @@ impl<S: Site> Step<'_, S> {
         let base = local.shared_point(state).map(|(_, snapshot)| snapshot);
         let bytes = self.site.changed_bytes(&local.volume, base, &probe).await?;
         let has_diverged = bytes > 0 || base.is_none() || local.is_torn();
-        Ok((has_diverged && !holdfast_testkit_planted::is(Bug::DivergenceOverwritten)).then_some(bytes))
+        Ok((has_diverged && !bugs::DIVERGENCE_OVERWRITTEN.is_planted()).then_some(bytes))
     }
 
     async fn park(&self, local: &Local, state: &State, has_diverged: bool) -> Result<(), Failure> {

@@ -1,10 +1,10 @@
 //! What the owner does: it completes its promotion, commits points, and releases the mirror.
 
 use holdfast_reasons::Reason;
-use holdfast_testkit_planted::Bug;
 
 use super::examine::Parking;
 use super::{Next, Step, Stepped, all, stored};
+use crate::bugs;
 use crate::failure::Failure;
 use crate::local::{Hold, Local, complete_points};
 use crate::names::{PointId, Purpose};
@@ -52,7 +52,7 @@ impl<S: Site> Step<'_, S> {
     /// Fences the members once nobody uses them, and commits them with the release.
     pub(super) async fn demote(&self, record: &Record) -> Stepped {
         let state = &record.state;
-        if self.awaits_point(state) || holdfast_testkit_planted::is(Bug::ReleasedWithoutLastPoint) {
+        if self.awaits_point(state) || bugs::RELEASED_WITHOUT_LAST_POINT.is_planted() {
             return self.append(record, State { is_released: true, ..state.clone() }).await;
         }
         match self.take_up(record).await? {
@@ -121,7 +121,7 @@ impl<S: Site> Step<'_, S> {
                     }
                     result => return result,
                 }
-            } else if !whole.contains(&point.id) && !holdfast_testkit_planted::is(Bug::UnreachedPointClaimed) {
+            } else if !whole.contains(&point.id) && !bugs::UNREACHED_POINT_CLAIMED.is_planted() {
                 // The store went away after the takeover, and the site has served an older point. Or it has lost snapshots.
                 let earlier = whole.iter().rfind(|id| id.term < state.term).map(|id| self.describe(*id, state));
                 return self.append(record, state.clone().continued_from(earlier)).await;

@@ -268,17 +268,17 @@ fn no_order_of_steps_loses_a_write_or_mixes_two_points() {
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_are_found() {
-    use holdfast_testkit_planted::Bug;
+    use holdfast_backup_mirror::bugs;
     let wake_late = directed::a_primary_that_wakes_after_its_records_were_deleted_commits_nothing;
-    holdfast_testkit_planted::must_find(Bug::RecreatedRecordBelieved, wake_late);
+    holdfast_testkit_planted::must_find(bugs::RECREATED_RECORD_BELIEVED, wake_late);
     for bug in [
-        Bug::OldForceRepeated,
-        Bug::DivergenceOverwritten,
-        Bug::AbandonedPointOverwritten,
-        Bug::HalfPointPromoted,
-        Bug::FormerDownloadNotFenced,
-        Bug::ReleasedWithoutLastPoint,
-        Bug::UnreachedPointClaimed,
+        bugs::OLD_FORCE_REPEATED,
+        bugs::DIVERGENCE_OVERWRITTEN,
+        bugs::ABANDONED_POINT_OVERWRITTEN,
+        bugs::HALF_POINT_PROMOTED,
+        bugs::FORMER_DOWNLOAD_NOT_FENCED,
+        bugs::RELEASED_WITHOUT_LAST_POINT,
+        bugs::UNREACHED_POINT_CLAIMED,
     ] {
         holdfast_testkit_planted::must_find(bug, || simulate(PLANTED_SEEDS));
     }

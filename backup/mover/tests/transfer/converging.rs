@@ -117,7 +117,7 @@ fn exactly_the_slots_that_differ_are_fetched_whatever_was_written_or_deleted() {
 #[test]
 fn a_planted_disregard_of_local_changes_is_found() {
     holdfast_testkit_planted::must_find(
-        holdfast_testkit_planted::Bug::LocalChangesIgnored,
+        holdfast_backup_mover::bugs::LOCAL_CHANGES_IGNORED,
         follow_with_changes_at_both_sites,
     );
 }

@@ -121,7 +121,7 @@ async fn a_planted_bug_in_the_list_of_changes_is_found_and_the_next_backup_is_ri
     volume.write([0, 1, 2, 1500]);
     backups.create(&mut volume).await;
     volume.write([0, 2]);
-    holdfast_testkit_planted::plant(Some(holdfast_testkit_planted::Bug::ChangedRangeOmitted));
+    holdfast_testkit_planted::plant(Some(holdfast_backup_mover::bugs::CHANGED_RANGE_OMITTED));
     let wrong = backups.new_id();
     backups.attempt(wrong, volume.snapshot(), false).await.unwrap();
     holdfast_testkit_planted::plant(None);

@@ -266,13 +266,13 @@ fn no_order_of_steps_loses_a_backup() {
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_are_found() {
-    use holdfast_testkit_planted::Bug;
+    use holdfast_backup_repository::bugs;
     for bug in [
-        Bug::ManifestsListedFirst,
-        Bug::DeletedParentUsed,
-        Bug::CommitOverwrites,
-        Bug::ParentDeletedUnderRun,
-        Bug::EmptyListingTrusted,
+        bugs::MANIFESTS_LISTED_FIRST,
+        bugs::DELETED_PARENT_USED,
+        bugs::COMMIT_OVERWRITES,
+        bugs::PARENT_DELETED_UNDER_RUN,
+        bugs::EMPTY_LISTING_TRUSTED,
     ] {
         holdfast_testkit_planted::must_find(bug, simulate);
     }

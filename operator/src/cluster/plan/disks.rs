@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_reasons::Reason;
-use holdfast_testkit_planted::Bug;
 use k8s_openapi::jiff::Timestamp;
 
 use super::{Action, Effect, Note};
+use crate::bugs;
 use crate::cluster::bootstrap::Reported;
 use crate::cluster::build;
 use crate::cluster::observed::RETAIN;
@@ -30,7 +30,7 @@ pub fn to_claim(cluster: &ValidCluster, observed: &Observed, replicas: impl Fn(&
         let mut desired: BTreeSet<String> =
             (0..replicas(&group.name)).map(|ordinal| cluster.layout.claim(&group.name, ordinal)).collect();
         desired.retain(|claim| !observed.claims.contains_key(claim));
-        if observed.may_lack_members(&group.name) && !holdfast_testkit_planted::is(Bug::FormerDisksIgnored) {
+        if observed.may_lack_members(&group.name) && !bugs::FORMER_DISKS_IGNORED.is_planted() {
             // The disks of storage nodes that Kubernetes does not know any more. There may be more of them than the spec asks
             // for.
             let of_group = |claim: &&String| cluster.layout.ordinal(&group.name, claim).is_some();
@@ -98,7 +98,7 @@ pub fn to_mark(cluster: &ValidCluster, observed: &Observed) -> Vec<Action> {
             }
             (kept, Some(node)) if has_it && is_used && !retired.contains(node) => {
                 let known = kept.as_ref().is_some_and(|kept| kept.node == *node);
-                if (!known || disk.policy != RETAIN) && !holdfast_testkit_planted::is(Bug::ClaimTakesDisk) {
+                if (!known || disk.policy != RETAIN) && !bugs::CLAIM_TAKES_DISK.is_planted() {
                     let policy = kept.as_ref().map_or(&disk.policy, |kept| &kept.policy).clone();
                     actions.push(Action::KeepDisk {
                         disk: name.clone(),

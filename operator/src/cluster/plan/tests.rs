@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use holdfast_testkit_kubernetes::dice::Dice;
 use holdfast_testkit_kubernetes::script;
-use holdfast_testkit_planted::Bug;
 
 use super::*;
+use crate::bugs;
 
 mod world;
 use world::World;
@@ -99,18 +99,18 @@ fn ordinary_events_in_any_order_lose_nothing() {
 #[test]
 fn planted_bugs_are_found() {
     for bug in [
-        Bug::DrainsWhileDegraded,
-        Bug::DrainsWithoutCatalogue,
-        Bug::ClaimTakesDisk,
-        Bug::FormerDisksIgnored,
-        Bug::EmptyDiskJoins,
-        Bug::IdentityMintedAnew,
+        bugs::DRAINS_WHILE_DEGRADED,
+        bugs::DRAINS_WITHOUT_CATALOGUE,
+        bugs::CLAIM_TAKES_DISK,
+        bugs::FORMER_DISKS_IGNORED,
+        bugs::EMPTY_DISK_JOINS,
+        bugs::IDENTITY_MINTED_ANEW,
     ] {
         holdfast_testkit_planted::must_find(bug, events);
     }
     // The scripts would record what the bug does.
     if std::env::var_os("REWRITE").is_none() {
-        holdfast_testkit_planted::must_find(Bug::NewestDiskClaimed, scripts);
+        holdfast_testkit_planted::must_find(bugs::NEWEST_DISK_CLAIMED, scripts);
     }
 }
 

@@ -54,7 +54,8 @@ fn nothing_that_was_revealed_is_lost_and_no_read_is_stale() {
 
 #[cfg(debug_assertions)]
 mod planted {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_service_journal::bugs;
+    use holdfast_testkit_planted::must_find;
 
     fn search() {
         (1..=300).for_each(super::simulate);
@@ -62,21 +63,21 @@ mod planted {
 
     #[test]
     fn an_answer_without_a_confirmation_is_found() {
-        must_find(Bug::JournalSkipsConfirmation, search);
+        must_find(bugs::JOURNAL_SKIPS_CONFIRMATION, search);
     }
 
     #[test]
     fn a_view_of_unwritten_transactions_is_found() {
-        must_find(Bug::JournalShowsUnwritten, search);
+        must_find(bugs::JOURNAL_SHOWS_UNWRITTEN, search);
     }
 
     #[test]
     fn a_record_that_is_accepted_behind_a_gap_is_found() {
-        must_find(Bug::JournalGapAccepted, search);
+        must_find(bugs::JOURNAL_GAP_ACCEPTED, search);
     }
 
     #[test]
     fn a_ring_that_is_reused_before_its_checkpoint_is_found() {
-        must_find(Bug::JournalReusesRingEarly, search);
+        must_find(bugs::JOURNAL_REUSES_RING_EARLY, search);
     }
 }

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::hash::Hasher as _;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::{self as planted, Bug};
 use holdfast_wire_etcd::{Error, pb};
 use prost::Message as _;
 use twox_hash::XxHash3_64;
 
+use crate::bugs;
 use crate::key_range::KeyRange;
 use crate::rows::{ChangeHead, KEYS, Sweep, Version, change_row, changes_span, decode, history_row, row};
 use crate::store::{ITEM_BYTES, Store};
@@ -131,7 +131,7 @@ impl Store<'_> {
                 self.forget(key, &previous);
             }
         }
-        if version.is_deletion() && (version.modified < swept || planted::is(Bug::CompactionDropsLastDeletion)) {
+        if version.is_deletion() && (version.modified < swept || bugs::COMPACTION_DROPS_LAST_DELETION.is_planted()) {
             self.forget(key, version);
             if self.get::<Version>(&row(KEYS, key))? == Some(*version) {
                 self.rows.delete(row(KEYS, key));

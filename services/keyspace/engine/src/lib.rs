@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod access;
+pub mod bugs;
 mod history;
 mod key_range;
 mod leases;

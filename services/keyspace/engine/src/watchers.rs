@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::{self as planted, Bug};
 
+use crate::bugs;
 use crate::history::ChangedKeys;
 use crate::key_range::KeyRange;
 use crate::watch::Watch;
@@ -192,7 +192,7 @@ impl Watchers {
     pub fn next_step(&mut self, stream: StreamId) -> Option<Step> {
         let revision = self.revision;
         let Stream { watchers, behind, progress, .. } = self.stream(stream);
-        while (behind.is_empty() || planted::is(Bug::ProgressBeforeEvents))
+        while (behind.is_empty() || bugs::PROGRESS_BEFORE_EVENTS.is_planted())
             && let Some(due) = progress.first_entry().filter(|due| *due.get() <= revision)
         {
             let (id, _) = due.remove_entry();

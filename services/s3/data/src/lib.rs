@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod buffers;
+pub mod bugs;
 mod client;
 mod compaction;
 mod download;

@@ -20,10 +20,10 @@ use holdfast_s3_engine::segments::Grant;
 use holdfast_s3_engine::{Code, Error, decode, encode};
 use holdfast_service_index::Device;
 use holdfast_service_names::s3::{DATA_HEAD_BYTES, SEGMENT_BYTES, SEGMENTS_MAX, segments_of};
-use holdfast_testkit_planted::{self as planted, Bug};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedMutexGuard, RwLock};
 
+use crate::bugs;
 use crate::lock;
 use crate::message::{Message, Unanswered};
 
@@ -141,7 +141,7 @@ impl DataVolume {
             }
             Operation::Write(grant, offset) => {
                 let _in_use = self.segment_lock(grant).read().await;
-                if !planted::is(Bug::S3GenerationUnchecked) {
+                if !bugs::S3_GENERATION_UNCHECKED.is_planted() {
                     self.check_generation(grant).await?;
                 }
                 self.device.try_write(address(grant, offset, data.len())?, data).await?;

@@ -13,6 +13,7 @@
 pub mod access;
 pub mod bodies;
 pub mod buckets;
+pub mod bugs;
 mod calls;
 mod check;
 pub mod checksum;

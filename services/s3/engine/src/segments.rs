@@ -3,9 +3,9 @@
 use std::fmt;
 
 use holdfast_service_names::s3::{DATA_VOLUMES_MAX, RESERVED_SEGMENTS, SEGMENT_BYTES};
-use holdfast_testkit_planted::{self as planted, Bug};
 use serde::{Deserialize, Serialize};
 
+use crate::bugs;
 use crate::error::{Code, Error, Result, damaged};
 use crate::row_key::{Decode, Encode, Span};
 use crate::rows::{DEAD, FREE, GRANTED, SEGMENTS, SPARSE, TRASH};
@@ -74,7 +74,7 @@ impl Store<'_> {
     pub(crate) fn check_grant(&self, grant: Grant) -> Result<()> {
         let is_own = self.session.map_or(Ok(false), |session| self.is_granted(grant, session))?;
         let message = "the space of the upload was taken back after a pause of its server: send it again";
-        Code::ServiceUnavailable.unless(is_own || planted::is(Bug::S3GrantUnchecked), message)
+        Code::ServiceUnavailable.unless(is_own || bugs::S3_GRANT_UNCHECKED.is_planted(), message)
     }
 
     pub(crate) fn is_granted(&self, grant: Grant, session: u64) -> Result<bool> {

@@ -3,9 +3,9 @@
 //! A gateway makes one change at a time in each slot, with rising numbers. The index keeps the last answer of a slot, so a
 //! repetition gets that answer, and a copy of an earlier change that arrives late is refused.
 
-use holdfast_testkit_planted::{self as planted, Bug};
 use serde::{Deserialize, Serialize};
 
+use crate::bugs;
 use crate::error::{Code, Result};
 use crate::row_key::Span;
 use crate::rows::{ANSWERS, GRANTED, SESSIONS};
@@ -31,7 +31,7 @@ impl Store<'_> {
         let is_open = self.get(SESSIONS, &turn.session)? == Some(false);
         Code::SessionEnded.unless(is_open, "the server was silent for too long: send the request again")?;
         self.session = Some(turn.session);
-        let last = self.get(ANSWERS, &(turn.session, turn.slot))?.filter(|_| !planted::is(Bug::S3ChangeRepeated));
+        let last = self.get(ANSWERS, &(turn.session, turn.slot))?.filter(|_| !bugs::S3_CHANGE_REPEATED.is_planted());
         Code::ServiceUnavailable
             .unless(last.iter().all(|last| last.number <= turn.number), "the change was given up")?;
         Ok(last.filter(|last| last.number == turn.number).map(|last| last.answer))

@@ -13,6 +13,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod bugs;
 mod record;
 mod server;
 mod tree;

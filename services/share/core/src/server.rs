@@ -9,13 +9,13 @@ mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use holdfast_testkit_planted::Bug;
 use holdfast_wire_share::Errno;
 use holdfast_wire_share::file::Node;
 use holdfast_wire_share::message::{Answer, Call, Hello, Reply, Request};
 
 use self::locks::Locks;
 use self::sessions::Session;
+use crate::bugs;
 use crate::record::{Admission, Grant, Record};
 use crate::tree::Tree;
 
@@ -228,7 +228,7 @@ impl<T: Tree> Server<T> {
     }
 
     fn commit(&mut self) -> Result<(), Failed> {
-        if holdfast_testkit_planted::is(Bug::ShareAnswersBeforeCommit) {
+        if bugs::SHARE_ANSWERS_BEFORE_COMMIT.is_planted() {
             self.effects.append(&mut self.batch.effects);
         }
         let (written, sessions) = (std::mem::take(&mut self.batch.written), &self.sessions);

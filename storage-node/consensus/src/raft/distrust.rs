@@ -41,10 +41,10 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::ReplicaId;
 use holdfast_types::support::SupportEpoch;
 
+use crate::bugs;
 use crate::entry::{Command, HardState};
 use crate::liveness::Liveness;
 use crate::message::{AppendResult, MessageBody};
@@ -109,7 +109,7 @@ impl<C: Command> Raft<C> {
         let (own, last) = (self.options.id, self.log.last());
         let has_led = self.led_from.is_some_and(|first| first.term == last.term)
             || self.term() == last.term && self.hard_state.vote == Some(own);
-        if !has_led || holdfast_testkit_planted::is(Bug::ForgetfulLeaderKeepsEntries) {
+        if !has_led || bugs::FORGETFUL_LEADER_KEEPS_ENTRIES.is_planted() {
             return;
         }
         let earlier = self.log.last_at_or_before(last.index, Term(last.term.0.saturating_sub(1)));
@@ -148,7 +148,7 @@ impl<C: Command> Raft<C> {
     pub(crate) fn report_for(&self, liveness: &dyn Liveness, leader: ReplicaId) -> FollowerReport {
         let flushed = self.log.flushed().min(self.matched);
         let support = liveness.epoch_for(leader);
-        if self.distrust.is_none() || holdfast_testkit_planted::is(Bug::ForgetfulReplicaCounts) {
+        if self.distrust.is_none() || bugs::FORGETFUL_REPLICA_COUNTS.is_planted() {
             return FollowerReport { flushed, round: self.round_heard, support };
         }
         let support = SupportEpoch { count: SupportEpoch::NONE_COUNT, ..support };
@@ -239,9 +239,7 @@ impl<C: Command> Raft<C> {
         let here = self.log.flushed().min(self.matched);
         let has_all = distrust.leader_had.is_some_and(|had| here >= had) && self.is_answered();
         let committed = self.log.term_at(self.announced) == Some(self.term());
-        if !(committed || self.is_needed_for_quorum())
-            || !has_all && !holdfast_testkit_planted::is(Bug::ForgetfulReplicaCounts)
-        {
+        if !(committed || self.is_needed_for_quorum()) || !has_all && !bugs::FORGETFUL_REPLICA_COUNTS.is_planted() {
             return;
         }
         self.distrust = None;

@@ -11,9 +11,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::ReplicaId;
 
+use crate::bugs;
 use crate::effect::Effect;
 use crate::entry::{Body, Command, Entry};
 use crate::liveness::Liveness;
@@ -86,10 +86,7 @@ impl<C: Command> Raft<C> {
         }
         let up_to_date = last >= self.log.last().max(self.forgotten);
         let lacks_only_lost_entries = !up_to_date && last >= self.log.last();
-        if lacks_only_lost_entries
-            && self.is_needed_for_quorum()
-            && !holdfast_testkit_planted::is(Bug::LostEndBlocksPair)
-        {
+        if lacks_only_lost_entries && self.is_needed_for_quorum() && !bugs::LOST_END_BLOCKS_PAIR.is_planted() {
             // Nobody else may ever have had them. If all other voters elect the candidate, none of them is committed.
             return self.maybe_abstain(from, term, pre, last);
         }
@@ -246,7 +243,7 @@ impl<C: Command> Raft<C> {
             }
             _ => Timestamp::ZERO,
         };
-        if holdfast_testkit_planted::is(Bug::BootedVoterVotes) {
+        if bugs::BOOTED_VOTER_VOTES.is_planted() {
             return promised;
         }
         promised.max(self.boot_wait_until)
@@ -294,7 +291,7 @@ impl<C: Command> Raft<C> {
             State::Candidate(ballot) => (false, ballot),
             State::Follower | State::Leader(_) => return,
         };
-        if ballot.until <= self.now && !holdfast_testkit_planted::is(Bug::LateVoteCounts) {
+        if ballot.until <= self.now && !bugs::LATE_VOTE_COUNTS.is_planted() {
             return;
         }
         let configuration = self.configuration();

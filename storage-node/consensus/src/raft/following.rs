@@ -4,10 +4,10 @@
 //! where the leader waits for the answer itself: probes, rounds, and any append that contains nothing new. It reports
 //! no index above `matched`, up to which appends of this leader have proved its log equal to the leader's.
 
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::ReplicaId;
 use holdfast_types::support::SupportEpoch;
 
+use crate::bugs;
 use crate::effect::Effect;
 use crate::entry::{Body, Command, Entry};
 use crate::liveness::Liveness;
@@ -129,9 +129,7 @@ impl<C: Command> Raft<C> {
     /// vote again.
     pub(crate) fn maybe_pass_forgotten(&mut self) {
         let reached = self.log.position_at(self.log.flushed()).unwrap_or_default();
-        if self.forgotten != Position::default()
-            && self.forgotten <= reached
-            && !holdfast_testkit_planted::is(Bug::ForgottenEndStays)
+        if self.forgotten != Position::default() && self.forgotten <= reached && !bugs::FORGOTTEN_END_STAYS.is_planted()
         {
             self.forgotten = Position::default();
             // The driver stores the reset together with the present hard state, so no message has to wait for it.

@@ -5,9 +5,9 @@ mod replicating;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::ReplicaId;
 
+use crate::bugs;
 use crate::configuration::ConfigurationError;
 use crate::effect::Effect;
 use crate::entry::{Body, Command, Configuration, Member};
@@ -207,7 +207,7 @@ impl<C: Command> Raft<C> {
         if !self.is_leader() {
             return Err(Refusal::NotLeader { leader: self.leader });
         }
-        let lease = self.lease_holds(liveness) || holdfast_testkit_planted::is(Bug::LeaseNotChecked);
+        let lease = self.lease_holds(liveness) || bugs::LEASE_NOT_CHECKED.is_planted();
         let committed = self.committed;
         if !lease {
             self.seek_quorum();

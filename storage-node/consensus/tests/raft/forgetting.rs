@@ -230,30 +230,31 @@ fn one_of_two_voters_abstains_if_the_other_lacks_only_what_it_has_lost() {
 
 #[cfg(debug_assertions)]
 mod planted {
-    use holdfast_testkit_planted::{Bug, with};
+    use holdfast_storage_node_consensus::bugs;
+    use holdfast_testkit_planted::with;
 
     #[test]
     fn a_lost_end_that_blocks_two_voters_is_found() {
-        assert!(!with(Bug::LostEndBlocksPair, || super::abstains_for_lost_end(2)));
+        assert!(!with(bugs::LOST_END_BLOCKS_PAIR, || super::abstains_for_lost_end(2)));
     }
 
     #[test]
     fn a_trusted_old_hard_state_is_found() {
-        assert!(with(Bug::OldHardStateTrusted, super::newer_log_votes));
+        assert!(with(bugs::OLD_HARD_STATE_TRUSTED, super::newer_log_votes));
     }
 
     #[test]
     fn a_lost_end_that_is_never_reset_is_found() {
-        assert_eq!(with(Bug::ForgottenEndStays, super::votes_by_a_lost_end), [Some(false), Some(false)]);
+        assert_eq!(with(bugs::FORGOTTEN_END_STAYS, super::votes_by_a_lost_end), [Some(false), Some(false)]);
     }
 
     #[test]
     fn a_distrusted_leader_that_keeps_its_entries_is_found() {
-        assert_eq!(with(Bug::ForgetfulLeaderKeepsEntries, super::log_of_distrusted_leader), [1, 2, 2]);
+        assert_eq!(with(bugs::FORGETFUL_LEADER_KEEPS_ENTRIES, super::log_of_distrusted_leader), [1, 2, 2]);
     }
 
     #[test]
     fn a_late_vote_that_counts_is_found() {
-        assert!(with(Bug::LateVoteCounts, super::late_vote_elects));
+        assert!(with(bugs::LATE_VOTE_COUNTS, super::late_vote_elects));
     }
 }

@@ -92,6 +92,7 @@ fn the_same_seed_gives_the_same_run() {
 mod planted {
     use std::panic::catch_unwind;
 
+    use holdfast_storage_node_consensus::bugs;
     use holdfast_testkit_planted::{Bug, with};
 
     use super::*;
@@ -106,11 +107,11 @@ mod planted {
 
     #[test]
     fn a_commit_of_unflushed_entries_is_found() {
-        assert!(is_found(Bug::SubmittedCountsAsFlushed, Property::LeaderCompleteness, 4_000));
+        assert!(is_found(bugs::SUBMITTED_COUNTS_AS_FLUSHED, Property::LeaderCompleteness, 4_000));
     }
 
     #[test]
     fn a_distrusted_replica_that_counts_is_found() {
-        assert!(is_found(Bug::ForgetfulReplicaCounts, Property::StateMachineSafety, 5_000));
+        assert!(is_found(bugs::FORGETFUL_REPLICA_COUNTS, Property::StateMachineSafety, 5_000));
     }
 }

@@ -494,6 +494,7 @@ fn describe(message: &Message<Number>) -> String {
 /// Planted bugs that random clusters trigger too rarely.
 #[cfg(debug_assertions)]
 mod planted {
+    use holdfast_storage_node_consensus::bugs;
     use holdfast_testkit_planted::{Bug, must_find};
 
     fn breaks(bug: Bug, script: &str) {
@@ -503,16 +504,16 @@ mod planted {
 
     #[test]
     fn a_restarted_voter_that_votes_in_a_lease_is_found() {
-        breaks(Bug::BootedVoterVotes, "tests/testdata/boot_wait.txt");
+        breaks(bugs::BOOTED_VOTER_VOTES, "tests/testdata/boot_wait.txt");
     }
 
     #[test]
     fn a_replica_that_counts_after_a_lost_vote_is_found() {
-        breaks(Bug::ForgetfulReplicaCounts, "tests/testdata/vote_lost.txt");
+        breaks(bugs::FORGETFUL_REPLICA_COUNTS, "tests/testdata/vote_lost.txt");
     }
 
     #[test]
     fn a_read_without_a_lease_is_found() {
-        breaks(Bug::LeaseNotChecked, "tests/testdata/read_index.txt");
+        breaks(bugs::LEASE_NOT_CHECKED, "tests/testdata/read_index.txt");
     }
 }

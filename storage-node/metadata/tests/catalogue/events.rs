@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+#[cfg(debug_assertions)]
+use holdfast_storage_node_metadata::bugs;
 use holdfast_storage_node_metadata::catalogue::{InitialMember, Member, NodeState, Obstacle, Origin, VolumeState};
 use holdfast_storage_node_metadata::command::*;
 use holdfast_storage_node_metadata::intent::{Action, IntentReply, IntentResult};
@@ -411,13 +413,13 @@ fn a_replica_being_added_on_a_removed_dead_node_is_given_up() {
 #[test]
 fn planted_bugs_are_found() {
     let tests: [(Bug, fn()); 7] = [
-        (Bug::HopelessReplacementsQueue, unrecoverable_volumes_do_not_block_the_others),
-        (Bug::LostTargetWaitedFor, a_replica_that_its_disk_refuses_moves_elsewhere),
-        (Bug::DeadNodeWaitedFor, a_volume_can_be_deleted_although_a_dead_node_has_a_former_replica),
-        (Bug::DeadNodeWaitedFor, a_dead_node_can_be_removed_once_its_replicas_are_elsewhere),
-        (Bug::UnneededTargetStays, a_replica_that_is_lost_and_not_needed_blocks_nothing),
-        (Bug::UnneededTargetStays, a_replica_being_added_on_a_removed_dead_node_is_given_up),
-        (Bug::SnapshotWaitedFor, a_clone_is_created_from_the_replicas_that_still_have_the_snapshot),
+        (bugs::HOPELESS_REPLACEMENTS_QUEUE, unrecoverable_volumes_do_not_block_the_others),
+        (bugs::LOST_TARGET_WAITED_FOR, a_replica_that_its_disk_refuses_moves_elsewhere),
+        (bugs::DEAD_NODE_WAITED_FOR, a_volume_can_be_deleted_although_a_dead_node_has_a_former_replica),
+        (bugs::DEAD_NODE_WAITED_FOR, a_dead_node_can_be_removed_once_its_replicas_are_elsewhere),
+        (bugs::UNNEEDED_TARGET_STAYS, a_replica_that_is_lost_and_not_needed_blocks_nothing),
+        (bugs::UNNEEDED_TARGET_STAYS, a_replica_being_added_on_a_removed_dead_node_is_given_up),
+        (bugs::SNAPSHOT_WAITED_FOR, a_clone_is_created_from_the_replicas_that_still_have_the_snapshot),
     ];
     for (bug, test) in tests {
         holdfast_testkit_planted::must_find(bug, test);

@@ -3,10 +3,10 @@
 use holdfast_storage_node_consensus::{Body, Configuration};
 use holdfast_storage_node_store::group::{Mutation, StoreError};
 use holdfast_storage_node_store::store::Store;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::change::Mutations;
 use holdfast_types::log::{LogIndex, Position};
 
+use crate::bugs;
 use crate::replica::{Keeping, Newer, Output, Replica, StateMachine, Stopped};
 
 /// The state as of one position in the log. Changed by each applied entry, replaced when an install finishes.
@@ -49,7 +49,7 @@ impl<S: StateMachine> Replica<S> {
                 store.apply(self.group, index.0, mutations);
             }
             self.applied.position = position;
-            if holdfast_testkit_planted::is(Bug::SnapshotAfterBatch) && keeping == Some(Keeping::Keep) {
+            if bugs::SNAPSHOT_AFTER_BATCH.is_planted() && keeping == Some(Keeping::Keep) {
                 late = keeping.take();
             }
             if index == self.applied.apply_to {
@@ -96,7 +96,7 @@ impl<S: StateMachine> Replica<S> {
             }
         };
         let mut mutations = applied.mutations;
-        if holdfast_testkit_planted::is(Bug::DiscardOnLeaderAlone) && !self.raft.is_leader() {
+        if bugs::DISCARD_ON_LEADER_ALONE.is_planted() && !self.raft.is_leader() {
             mutations.retain(|mutation| !matches!(mutation, Mutation::Zero { discard: true, .. }));
         }
         self.checkpoints.has_discard |= mutations.iter().any(|mutation| matches!(mutation, Mutation::Zero { .. }));

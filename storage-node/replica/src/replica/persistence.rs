@@ -11,11 +11,11 @@ use holdfast_storage_node_consensus::{Body, Entry, HardState, Message, Persist, 
 use holdfast_storage_node_store::chunk::Need;
 use holdfast_storage_node_store::group::{APPEND_BYTES_MAX, Append, AppendError, Footprint, RECORDS_MAX, Record};
 use holdfast_storage_node_store::store::{SpaceAvailable, Store};
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{GroupId, ReplicaId};
 use holdfast_types::log::{LogIndex, Position};
 use holdfast_types::memory::Arena;
 
+use crate::bugs;
 use crate::codec::{self, DurableState, LogCommand};
 use crate::replica::{Context, Output, Replica, StateMachine, Stopped};
 
@@ -94,13 +94,13 @@ impl PersistQueue {
 
     /// Whether records on the disk may be released. Not while a log is being truncated that contradicts the checkpoint.
     pub fn may_release_records(&self) -> bool {
-        self.truncating.is_none() || holdfast_testkit_planted::is(Bug::ReleasedBeforeTruncation)
+        self.truncating.is_none() || bugs::RELEASED_BEFORE_TRUNCATION.is_planted()
     }
 
     /// The hard state for writes beside the log, which may become durable before the log. The log on the disk may still
     /// have other entries in place of committed ones; the hard state must not mark those as committed.
     pub fn hard_state_beside_log(&self, raft: &Raft<LogCommand>) -> Bytes {
-        let unflushed = holdfast_testkit_planted::is(Bug::CheckpointCommitsUnflushed);
+        let unflushed = bugs::CHECKPOINT_COMMITS_UNFLUSHED.is_planted();
         self.encoded_hard_state(raft, if unflushed { raft.committed() } else { raft.committed_here() })
     }
 
@@ -300,7 +300,7 @@ impl<S: StateMachine> Replica<S> {
         outputs: &mut Vec<Output<S::Outcome>>,
     ) {
         match after {
-            Some(step) if step > self.queue.persisted && !holdfast_testkit_planted::is(Bug::VoteNotFlushed) => {
+            Some(step) if step > self.queue.persisted && !bugs::VOTE_NOT_FLUSHED.is_planted() => {
                 self.queue.messages.push_back((step, to, message));
             }
             _ => outputs.push(Output::Send { to, message }),

@@ -394,18 +394,19 @@ fn a_snapshot_older_than_the_own_checkpoint_is_not_installed() {
 
 #[cfg(debug_assertions)]
 mod planted {
-    use holdfast_testkit_planted::{Bug, with};
+    use holdfast_storage_node_replica::bugs;
+    use holdfast_testkit_planted::with;
 
     use super::*;
 
     #[test]
     fn a_checkpoint_that_marks_unflushed_entries_committed_is_found() {
-        let (found, later) = with(Bug::CheckpointCommitsUnflushed, applied_after_a_checkpoint_before_the_log);
+        let (found, later) = with(bugs::CHECKPOINT_COMMITS_UNFLUSHED, applied_after_a_checkpoint_before_the_log);
         assert_eq!((found.as_str(), later.as_str()), ("abcd", "abcd"));
     }
 
     #[test]
     fn a_log_that_is_released_before_it_is_truncated_is_found() {
-        assert_eq!(with(Bug::ReleasedBeforeTruncation, || end_after_an_install(1)), position(2, 4));
+        assert_eq!(with(bugs::RELEASED_BEFORE_TRUNCATION, || end_after_an_install(1)), position(2, 4));
     }
 }

@@ -2,13 +2,13 @@
 
 use holdfast_storage_node_replica::wire;
 use holdfast_storage_node_shard::{AdminError, AdminReply, ClientId, Effects, Event, ReplicaNodes};
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{GroupId, NODE_DISKS_MAX, NodeId};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::peer::PeerMessage;
 use holdfast_wire_protocol::peer::disks::{self, BetweenDisks, Disks};
 use holdfast_wire_protocol::session::Reply;
 
+use crate::bugs;
 use crate::naming::{name_in_answer, name_in_reply};
 use crate::network::{Class, CloseCause, Network, SendError};
 use crate::router::{Client, Router};
@@ -115,7 +115,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
 
     fn reply(&mut self, network: &mut impl Network<Connection = C>, id: ClientId, reply: Reply) {
         let Some(Client { connection, queue, .. }) = self.clients.get_mut(&id) else { return };
-        let (connection, is_unlimited) = (*connection, holdfast_testkit_planted::is(Bug::RepliesUnlimited));
+        let (connection, is_unlimited) = (*connection, bugs::REPLIES_UNLIMITED.is_planted());
         let Some(reply) = (if is_unlimited { Some(reply) } else { queue.on_reply(reply) }) else {
             self.reading_clients.insert(id);
             return;

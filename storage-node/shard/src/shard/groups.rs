@@ -7,9 +7,9 @@ use holdfast_storage_node_replica::Replica;
 use holdfast_storage_node_replica::replica::checkpointed_state;
 use holdfast_storage_node_store::group::{Damage, RecoveredGroup};
 use holdfast_storage_node_volume::Volume;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::GroupId;
 
+use crate::bugs;
 use crate::metadata_group::MetadataGroup;
 use crate::shard::{Shard, ShardError};
 use crate::state_machines::VolumeStateMachine;
@@ -90,7 +90,7 @@ impl Shard {
             let mut distrusted = false;
             with_replica!(self, group, |replica, context| {
                 let (configuration, own) = (replica.configuration(), replica.id());
-                distrusted = if holdfast_testkit_planted::is(Bug::OutdatedQuorumTrusted) {
+                distrusted = if bugs::OUTDATED_QUORUM_TRUSTED.is_planted() {
                     configuration.is_quorum(|voter| voter != own)
                 } else {
                     !configuration.is_sole_voter(own)

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use holdfast_storage_node_replica::LogCommand;
 use holdfast_storage_node_store::group::ReadError;
 use holdfast_storage_node_volume::{AdmitError, ReadRange, Step, Steps};
-use holdfast_testkit_planted::Bug;
 use holdfast_types::block::{Error, Operation};
 use holdfast_types::log::Position;
 use holdfast_wire_protocol::session::{Reply, Session, Stamp};
 
+use crate::bugs;
 use crate::core::{ClientId, Core, ReadPurpose};
 use crate::volume_group::proposals::Proposal;
 use crate::volume_group::{Read, VolumeGroup};
@@ -58,7 +58,7 @@ impl VolumeGroup {
         operation: Operation,
     ) {
         assert!(self.serving.is_some());
-        let is_behind_client = seen > self.position() && !holdfast_testkit_planted::is(Bug::LeaderBehindClientServes);
+        let is_behind_client = seen > self.position() && !bugs::LEADER_BEHIND_CLIENT_SERVES.is_planted();
         if seen.term > self.replica.term() || is_behind_client {
             // The client has met a later leader, or a later state of this one before its host was restored with its memory.
             return self.send_not_leader(core, client);

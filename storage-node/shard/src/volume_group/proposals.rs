@@ -4,7 +4,6 @@ use bytes::Bytes;
 use holdfast_storage_node_consensus::Refusal;
 use holdfast_storage_node_replica::LogCommand;
 use holdfast_storage_node_volume::{Command, Outcome};
-use holdfast_testkit_planted::Bug;
 use holdfast_types::block::Error;
 use holdfast_types::id::NodeId;
 use holdfast_types::log::Position;
@@ -12,6 +11,7 @@ use holdfast_wire_protocol::session::{Reply, Request};
 
 use crate::admin::AdminError;
 use crate::attaching::Order;
+use crate::bugs;
 use crate::core::{ClientId, Core, NotLeader};
 use crate::volume_group::{VolumeGroup, fail};
 
@@ -95,7 +95,7 @@ impl VolumeGroup {
     pub(super) fn on_decided(&mut self, core: &mut Core, position: Position, outcome: &Outcome) {
         let proposal = self.proposals.get(&position.index).filter(|(term, _)| *term == position.term);
         let Some(&(_, Proposal::Io(request))) = proposal else { return };
-        let outcome = if holdfast_testkit_planted::is(Bug::AnsweredBeforeFence) { &Outcome::Done } else { outcome };
+        let outcome = if bugs::ANSWERED_BEFORE_FENCE.is_planted() { &Outcome::Done } else { outcome };
         if *outcome == Outcome::Fenced {
             return;
         }

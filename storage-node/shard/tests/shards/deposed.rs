@@ -79,9 +79,10 @@ fn a_later_attachment_is_not_refused_by_a_deposed_leader() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_refusal_by_a_deposed_leader_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_storage_node_shard::bugs;
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::DeposedLeaderRefuses, a_deposed_leader_refuses_nothing);
+    must_find(bugs::DEPOSED_LEADER_REFUSES, a_deposed_leader_refuses_nothing);
 }
 
 #[test]

@@ -92,9 +92,12 @@ fn a_leader_whose_disk_fails_is_replaced_although_a_message_is_lost() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_leader_that_asks_only_once_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::SuccessorAskedOnce, replace_a_failed_leader_although_its_request_is_lost);
+    must_find(
+        holdfast_storage_node_replica::bugs::SUCCESSOR_ASKED_ONCE,
+        replace_a_failed_leader_although_its_request_is_lost,
+    );
 }
 
 fn replace_a_leader_whose_write_hangs_beside_reads() {
@@ -129,7 +132,7 @@ fn a_leader_whose_write_hangs_is_replaced_although_its_reads_complete() {
     replace_a_leader_whose_write_hangs_beside_reads();
     #[cfg(debug_assertions)]
     holdfast_testkit_planted::must_find(
-        holdfast_testkit_planted::Bug::CompletionsHideHang,
+        holdfast_storage_node_shard::bugs::COMPLETIONS_HIDE_HANG,
         replace_a_leader_whose_write_hangs_beside_reads,
     );
 }

@@ -55,8 +55,9 @@ fn consecutive_writes_to_a_slow_disk_wait_for_no_mark() {
 #[cfg(debug_assertions)]
 #[test]
 fn planted_reads_postpone_mark() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_storage_node_shard::bugs;
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::ReadsPostponeMark, damage_of_the_last_batch_is_noticed_although_the_disk_was_read_all_the_time);
-    must_find(Bug::ReadsPostponeMark, consecutive_writes_to_a_slow_disk_wait_for_no_mark);
+    must_find(bugs::READS_POSTPONE_MARK, damage_of_the_last_batch_is_noticed_although_the_disk_was_read_all_the_time);
+    must_find(bugs::READS_POSTPONE_MARK, consecutive_writes_to_a_slow_disk_wait_for_no_mark);
 }

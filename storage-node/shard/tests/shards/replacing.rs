@@ -110,9 +110,10 @@ fn a_new_disk_replaces_one_that_was_formatted_while_the_clock_was_ahead() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_boot_epoch_that_falls_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_storage_node_shard::bugs;
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::BootEpochFalls, replace_a_disk_of_the_future);
+    must_find(bugs::BOOT_EPOCH_FALLS, replace_a_disk_of_the_future);
 }
 
 #[test]

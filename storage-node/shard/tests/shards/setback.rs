@@ -281,12 +281,13 @@ fn a_leader_that_is_restored_with_its_memory_serves_no_old_data() {
 #[cfg(debug_assertions)]
 #[test]
 fn planted_trust_in_what_was_set_back_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_storage_node_shard::bugs;
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::LeaderBehindClientServes, a_restored_leader_refuses_a_client_that_has_seen_more);
-    must_find(Bug::SetBackDiskTrusted, an_acknowledged_write_survives);
-    must_find(Bug::OutdatedQuorumTrusted, a_write_survives_a_set_back_to_two_voters);
-    must_find(Bug::RestoredMemoryTrusted, a_write_survives_a_restore_with_memory);
+    must_find(bugs::LEADER_BEHIND_CLIENT_SERVES, a_restored_leader_refuses_a_client_that_has_seen_more);
+    must_find(bugs::SET_BACK_DISK_TRUSTED, an_acknowledged_write_survives);
+    must_find(bugs::OUTDATED_QUORUM_TRUSTED, a_write_survives_a_set_back_to_two_voters);
+    must_find(bugs::RESTORED_MEMORY_TRUSTED, a_write_survives_a_restore_with_memory);
 }
 
 #[test]

@@ -89,7 +89,8 @@ fn a_write_is_fenced_by_a_takeover_that_the_leader_has_not_applied_yet() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_answer_before_the_fence_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_storage_node_shard::bugs;
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::AnsweredBeforeFence, a_write_behind_a_takeover_is_refused);
+    must_find(bugs::ANSWERED_BEFORE_FENCE, a_write_behind_a_takeover_is_refused);
 }

@@ -186,9 +186,9 @@ fn snapshots_between_writes_are_the_same_on_every_replica() {
 #[cfg(debug_assertions)]
 #[test]
 fn planted_snapshots_at_different_indexes_are_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::SnapshotAfterBatch, snapshots_are_the_same_everywhere);
+    must_find(holdfast_storage_node_replica::bugs::SNAPSHOT_AFTER_BATCH, snapshots_are_the_same_everywhere);
 }
 
 #[test]

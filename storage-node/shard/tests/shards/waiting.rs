@@ -102,17 +102,18 @@ fn repeated_requests_do_not_pause_writes_forever() {
 
 #[cfg(debug_assertions)]
 mod planted {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_storage_node_shard::bugs;
+    use holdfast_testkit_planted::must_find;
 
     use super::{a_pause_ends_however_often_it_is_requested, paused_writes_have_a_limit};
 
     #[test]
     fn waiting_writes_without_a_limit_are_found() {
-        must_find(Bug::WaitingUnbounded, paused_writes_have_a_limit);
+        must_find(bugs::WAITING_UNBOUNDED, paused_writes_have_a_limit);
     }
 
     #[test]
     fn a_pause_of_writes_without_an_end_must_find() {
-        must_find(Bug::PauseWithoutLimit, a_pause_ends_however_often_it_is_requested);
+        must_find(bugs::PAUSE_WITHOUT_LIMIT, a_pause_ends_however_often_it_is_requested);
     }
 }

@@ -274,19 +274,22 @@ fn writes_to_its_origin_do_not_change_a_clone() {
 
 #[cfg(debug_assertions)]
 mod planted {
-    use holdfast_testkit_planted::{Bug, with};
+    use holdfast_testkit_planted::with;
+
+    use crate::bugs;
 
     use super::*;
 
     #[test]
     fn a_vote_that_is_sent_before_it_is_flushed_is_found() {
-        let failure = with(Bug::VoteNotFlushed, a_vote_is_lost_with_the_power).unwrap_err();
+        let failure =
+            with(holdfast_storage_node_replica::bugs::VOTE_NOT_FLUSHED, a_vote_is_lost_with_the_power).unwrap_err();
         assert!(matches!(&failure, Failure::Incorrect(text) if text.contains("both lead")), "{failure}");
     }
 
     #[test]
     fn a_clock_that_is_read_before_a_stop_is_found() {
-        let failure = with(Bug::NowTakenBeforeStop, a_leader_goes_on_after_its_lease).unwrap_err();
+        let failure = with(bugs::NOW_TAKEN_BEFORE_STOP, a_leader_goes_on_after_its_lease).unwrap_err();
         assert!(matches!(&failure, Failure::Incorrect(text) if text.contains("superseded")), "{failure}");
     }
 
@@ -294,7 +297,8 @@ mod planted {
     fn a_clone_that_sees_later_writes_is_found() {
         let scenario = healed().unwrap();
         // A page of a map may be overwritten, and then a store stops immediately.
-        let work = || with(Bug::CloneSeesLaterWrites, || a_clone_stays_what_it_was(scenario));
+        let work =
+            || with(holdfast_storage_node_store::bugs::CLONE_SEES_LATER_WRITES, || a_clone_stays_what_it_was(scenario));
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
         assert!(!matches!(outcome, Ok(Ok(()))), "the bug is not found");
     }
@@ -302,7 +306,8 @@ mod planted {
     #[test]
     fn a_difference_is_reported_with_its_block() {
         let scenario = healed().unwrap();
-        let failure = with(Bug::DiscardOnLeaderAlone, || compare_replicas(scenario)).unwrap_err();
+        let failure = with(holdfast_storage_node_replica::bugs::DISCARD_ON_LEADER_ALONE, || compare_replicas(scenario))
+            .unwrap_err();
         let names =
             |text: &String| text.starts_with("block ") && (0..3).all(|node| text.contains(&format!("node {node} ")));
         assert!(matches!(&failure, Failure::Incorrect(text) if names(text)), "{failure}");

@@ -6,9 +6,16 @@
 
 #![cfg(debug_assertions)]
 
+use holdfast_attach_handover::bugs as handover;
+use holdfast_storage_node_consensus::bugs as consensus;
+use holdfast_storage_node_replica::bugs as replica;
+use holdfast_storage_node_router::bugs as router;
+use holdfast_storage_node_shard::bugs as shard;
 use holdfast_storage_node_sim::faults::FaultKind;
 use holdfast_storage_node_sim::planted::found_by;
 use holdfast_storage_node_sim::scenario::Options;
+use holdfast_storage_node_store::bugs as store;
+use holdfast_storage_node_volume::bugs as volume;
 use holdfast_testkit_planted::Bug;
 
 /// A bug must be found within this many seeds.
@@ -26,33 +33,33 @@ fn is_found(bug: Bug, also: Option<FaultKind>, first: u64) {
 }
 
 macro_rules! planted {
-    ($($test:ident: $bug:ident, $also:expr, $first:literal;)*) => {
+    ($($test:ident: $bug:path, $also:expr, $first:literal;)*) => {
         $(
             #[test]
             fn $test() {
-                is_found(Bug::$bug, $also, $first);
+                is_found($bug, $also, $first);
             }
         )*
     };
 }
 
 planted! {
-    planted_committed_alone: CommittedAlone, Some(FaultKind::Kill), 30;
-    planted_state_left_out_of_delta: StateLeftOutOfDelta, None, 1;
-    planted_fence_only_at_admission: FenceOnlyAtAdmission, None, 1;
-    planted_earlier_holder_fenced: EarlierHolderFenced, Some(FaultKind::Sharing), 1;
-    planted_discard_on_leader_alone: DiscardOnLeaderAlone, None, 1;
-    planted_read_before_applied: ReadBeforeApplied, None, 2;
-    planted_overtakes_read_modify_write: OvertakesReadModifyWrite, None, 4;
-    planted_set_back_disk_trusted: SetBackDiskTrusted, Some(FaultKind::SetBack), 3;
-    planted_note_keeps_first_nodes: NoteKeepsFirstNodes, Some(FaultKind::MembershipChange), 1;
-    planted_replies_unlimited: RepliesUnlimited, Some(FaultKind::SlowLink), 2;
-    planted_closed_connection_kept: ClosedConnectionKept, Some(FaultKind::Garbage), 1;
-    planted_restored_memory_trusted: RestoredMemoryTrusted, Some(FaultKind::MemoryRestored), 2;
-    planted_successor_asked_once: SuccessorAskedOnce, Some(FaultKind::DiskPulled), 13;
-    planted_outdated_quorum_trusted: OutdatedQuorumTrusted, Some(FaultKind::SetBack), 37;
-    planted_boot_epoch_falls: BootEpochFalls, Some(FaultKind::DiskWiped), 2;
-    planted_no_room_below_fails: NoRoomBelowFails, Some(FaultKind::FullBelow), 1;
-    planted_unreadable_superblock_copy: UnreadableSuperblockCopy, Some(FaultKind::RottenCopy), 1;
-    planted_damaged_replica_frees: DamagedReplicaFrees, Some(FaultKind::LostCopy), 38;
+    planted_committed_alone: consensus::COMMITTED_ALONE, Some(FaultKind::Kill), 30;
+    planted_state_left_out_of_delta: replica::STATE_LEFT_OUT_OF_DELTA, None, 1;
+    planted_fence_only_at_admission: volume::FENCE_ONLY_AT_ADMISSION, None, 1;
+    planted_earlier_holder_fenced: volume::EARLIER_HOLDER_FENCED, Some(FaultKind::Sharing), 1;
+    planted_discard_on_leader_alone: replica::DISCARD_ON_LEADER_ALONE, None, 1;
+    planted_read_before_applied: volume::READ_BEFORE_APPLIED, None, 2;
+    planted_overtakes_read_modify_write: volume::OVERTAKES_READ_MODIFY_WRITE, None, 4;
+    planted_set_back_disk_trusted: shard::SET_BACK_DISK_TRUSTED, Some(FaultKind::SetBack), 3;
+    planted_note_keeps_first_nodes: handover::NOTE_KEEPS_FIRST_NODES, Some(FaultKind::MembershipChange), 1;
+    planted_replies_unlimited: router::REPLIES_UNLIMITED, Some(FaultKind::SlowLink), 2;
+    planted_closed_connection_kept: router::CLOSED_CONNECTION_KEPT, Some(FaultKind::Garbage), 1;
+    planted_restored_memory_trusted: shard::RESTORED_MEMORY_TRUSTED, Some(FaultKind::MemoryRestored), 2;
+    planted_successor_asked_once: replica::SUCCESSOR_ASKED_ONCE, Some(FaultKind::DiskPulled), 13;
+    planted_outdated_quorum_trusted: shard::OUTDATED_QUORUM_TRUSTED, Some(FaultKind::SetBack), 37;
+    planted_boot_epoch_falls: shard::BOOT_EPOCH_FALLS, Some(FaultKind::DiskWiped), 2;
+    planted_no_room_below_fails: store::NO_ROOM_BELOW_FAILS, Some(FaultKind::FullBelow), 1;
+    planted_unreadable_superblock_copy: store::UNREADABLE_SUPERBLOCK_COPY, Some(FaultKind::RottenCopy), 1;
+    planted_damaged_replica_frees: store::DAMAGED_REPLICA_FREES, Some(FaultKind::LostCopy), 38;
 }

@@ -12,10 +12,10 @@ mod plan;
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::GroupId;
 use holdfast_types::memory::Arena;
 
+use crate::bugs;
 use crate::chunk::commit::plan::{Plan, level_for};
 use crate::chunk::difference::Born;
 use crate::chunk::header::{Counts, Header, state_slots, table_slot};
@@ -163,11 +163,7 @@ impl Commit {
             operations: 0,
             wrote: false,
             submitted_bytes: 0,
-            headers: if kind == Kind::Checkpoint && holdfast_testkit_planted::is(Bug::OneHeaderWritten) {
-                1
-            } else {
-                2
-            },
+            headers: if kind == Kind::Checkpoint && bugs::ONE_HEADER_WRITTEN.is_planted() { 1 } else { 2 },
             freed: Vec::new(),
             taken: Vec::new(),
             adopted: BTreeSet::new(),
@@ -195,7 +191,7 @@ impl Commit {
 
     /// Whether its data could be written to other places if it restarted.
     pub fn can_restart(&self) -> bool {
-        matches!(self.kind, Kind::Checkpoint | Kind::Part) && !holdfast_testkit_planted::is(Bug::NoRoomBelowFails)
+        matches!(self.kind, Kind::Checkpoint | Kind::Part) && !bugs::NO_ROOM_BELOW_FAILS.is_planted()
     }
 
     /// Marks that there is not enough space for what it writes.
@@ -244,13 +240,13 @@ impl Commit {
     /// Whether another group may reference places born in this era. `None`: the era cannot be read.
     pub fn is_cloned(&self, born: Option<u32>) -> bool {
         let may_be_cloned = self.cloned_to > 0 && born.is_none_or(|born| born <= self.cloned_to);
-        may_be_cloned && !holdfast_testkit_planted::is(Bug::CloneSeesLaterWrites)
+        may_be_cloned && !bugs::CLONE_SEES_LATER_WRITES.is_planted()
     }
 
     /// Releases a place that the new map no longer references. `born`: `None` if the era cannot be read.
     pub fn free(&mut self, named: Named, born: Option<u32>) {
         let shared = born.map_or(self.shared_to.is_some(), |born| self.is_shared(born));
-        if shared && !holdfast_testkit_planted::is(Bug::FreeSnapshotSlot) {
+        if shared && !bugs::FREE_SNAPSHOT_SLOT.is_planted() {
             return;
         }
         if self.is_cloned(born) {
@@ -327,7 +323,7 @@ impl Chunks {
         }
         if commit.stage == Stage::Writing && !self.failed {
             self.submit(&mut commit);
-            if commit.is_written() && commit.wrote && !holdfast_testkit_planted::is(Bug::SkipSlotFlush) {
+            if commit.is_written() && commit.wrote && !bugs::SKIP_SLOT_FLUSH.is_planted() {
                 commit.stage = Stage::Flushing;
                 let id = self.ids.take();
                 self.pending.insert(id, Pending::Commit(CommitIo::Flush));

@@ -134,7 +134,7 @@ impl Chunks {
             self.repair_events.push(RepairEvent::Unknown { group });
             return Err(InstallError::MapLost);
         };
-        if counts.hash != hash && !holdfast_testkit_planted::is(holdfast_testkit_planted::Bug::InstallAnyMap) {
+        if counts.hash != hash && !crate::bugs::INSTALL_ANY_MAP.is_planted() {
             return Err(InstallError::Hash { found: counts.hash, expected: hash });
         }
         let held: BTreeSet<u64> = found.live_snapshots().filter(|held| !found.deletions.contains_key(held)).collect();

@@ -11,9 +11,9 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::GroupId;
 
+use crate::bugs;
 use crate::chunk::cache::PageCache;
 use crate::chunk::difference::Beside;
 use crate::chunk::header::{Counts, Family, Header, StateHome, state_slots, table_slot};
@@ -136,7 +136,7 @@ impl Chunks {
         mut snapshots: Vec<Snapshot>,
     ) -> Result<CheckpointedGroup, Reason> {
         let mut header = in_force.header.clone();
-        let shares = in_force.is_sure() || !holdfast_testkit_planted::is(Bug::TornHeaderSharesNothing);
+        let shares = in_force.is_sure() || !bugs::TORN_HEADER_SHARES_NOTHING.is_planted();
         self.mark_group(device, &mut header, &mut snapshots, shares)?;
         header.generation = self.repairs.align_copies(in_force, &in_force.header);
         let family = header.family;
@@ -170,7 +170,7 @@ impl Chunks {
         header.generation = self.repairs.align_copies(in_force, &header);
         // Its blocks read as lost, not as zeroes.
         (header.root.page, header.counts) = (Some(PageRef::LOST), None);
-        if holdfast_testkit_planted::is(Bug::DamagedReplicaFrees) {
+        if bugs::DAMAGED_REPLICA_FREES.is_planted() {
             header.state = in_force.header.state.clone();
         }
         let checkpointed = CheckpointedGroup {

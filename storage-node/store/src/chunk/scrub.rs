@@ -19,9 +19,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::GroupId;
 
+use crate::bugs;
 use crate::chunk::difference::{Beside, FoundPages, PageAt, alone};
 use crate::chunk::header::{Copy, Counts, Header, StateHome};
 use crate::chunk::layout::{SLOT_BLOCKS, SLOT_BYTES};
@@ -429,7 +429,7 @@ impl Chunks {
                 self.scrub_on(group, Stage::State { next: next + 1, crc, generation });
             }
             (ScrubIo::Page { group, id, at, leaf }, _) => {
-                let group = if holdfast_testkit_planted::is(Bug::CloneMapNotRewritten) { id.group } else { group };
+                let group = if bugs::CLONE_MAP_NOT_REWRITTEN.is_planted() { id.group } else { group };
                 self.check_page(group, id, at, leaf, data);
             }
             (ScrubIo::Header { .. } | ScrubIo::State, _) => {}

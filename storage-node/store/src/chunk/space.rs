@@ -27,9 +27,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::GroupId;
 
+use crate::bugs;
 use crate::chunk::commit::Job;
 use crate::chunk::difference::Difference;
 use crate::chunk::header::{INLINE_STATE_BYTES_MAX, StateHome};
@@ -145,7 +145,7 @@ impl Chunks {
     /// Whether this much could be reserved now while this many quarters of the reserve stay free. If not, a checkpoint
     /// is requested if it would help.
     fn has_space(&mut self, need: Need, quarters: u64) -> bool {
-        let reserves_nothing = need.frees_space && holdfast_testkit_planted::is(Bug::FullDiskFails);
+        let reserves_nothing = need.frees_space && bugs::FULL_DISK_FAILS.is_planted();
         let has_space =
             need.blocks == 0 || reserves_nothing || self.available_blocks() >= need.blocks + self.kept(quarters);
         if !has_space {
@@ -239,7 +239,7 @@ impl Chunks {
     /// Blocks that a checkpoint may use beside those that its layer needs, which are `own`. The layer's reservation is
     /// an upper bound. Other reservations are left untouched.
     pub(super) fn free_beside(&self, own: u64) -> u64 {
-        let own = if holdfast_testkit_planted::is(Bug::CheckpointWaitsForItself) { 0 } else { own };
+        let own = if bugs::CHECKPOINT_WAITS_FOR_ITSELF.is_planted() { 0 } else { own };
         (self.allocator.free_slots() * SLOT_BLOCKS).saturating_sub(self.reserved_blocks - own)
     }
 

@@ -18,8 +18,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use holdfast_testkit_planted::Bug;
-
+use crate::bugs;
 use crate::chunk::header::{Copy, Header};
 use crate::chunk::layout::{BlockNumber, Layout, read};
 use crate::device::{BLOCK_BYTES, Device};
@@ -127,7 +126,7 @@ impl Table {
         };
         let found = InForce { header: *header, other };
         if found.header.deleted {
-            let half = holdfast_testkit_planted::is(Bug::DeletionLeftHalf);
+            let half = bugs::DELETION_LEFT_HALF.is_planted();
             let generation =
                 if half { found.header.generation } else { self.repairs.align_copies(&found, &found.header) };
             self.unused.insert(entry, generation);
@@ -182,9 +181,7 @@ impl Repairs {
         let generation = found.header.generation;
         let is_equal = |copy: &Header| Header { generation: desired.generation, ..copy.clone() } == *desired;
         let in_force = is_equal(&found.header);
-        if in_force
-            && (found.other.as_deref().is_some_and(is_equal) || holdfast_testkit_planted::is(Bug::HeaderLeftBehind))
-        {
+        if in_force && (found.other.as_deref().is_some_and(is_equal) || bugs::HEADER_LEFT_BEHIND.is_planted()) {
             return generation;
         }
         self.behind.push(Header { generation: generation + 1, ..desired.clone() });
@@ -199,7 +196,7 @@ impl Repairs {
     pub fn discard_page(&mut self, block_number: BlockNumber, block: Option<Vec<u8>>) {
         self.unreadable += usize::from(block.is_none());
         let is_cleared = block.is_some_and(|block| block.iter().all(|byte| *byte == 0));
-        if !is_cleared && !holdfast_testkit_planted::is(Bug::LostPageComesBack) {
+        if !is_cleared && !bugs::LOST_PAGE_COMES_BACK.is_planted() {
             self.cleared.push(block_number);
         }
     }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::GroupId;
 
+use crate::bugs;
 use crate::chunk::header::Family;
 use crate::chunk::layout::{BlockNumber, Named};
 use crate::chunk::page::{FAN_OUT_BITS, Page, PageId, PageRef, Root};
@@ -142,7 +142,7 @@ impl Chunks {
 
     /// Whether a read of the group with a lower serial number is still in flight.
     pub(super) fn is_read_below(&self, group: GroupId, serial: u64) -> bool {
-        let all = holdfast_testkit_planted::is(Bug::EveryReadWaitedFor);
+        let all = bugs::EVERY_READ_WAITED_FOR.is_planted();
         self.reads.iter().take_while(|(number, _)| **number < serial).any(|(_, read)| all || read.group == group)
     }
 

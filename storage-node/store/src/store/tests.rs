@@ -178,9 +178,11 @@ fn a_replica_does_not_recover_records_of_a_deleted_one() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_deleted_replica_that_returns_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::DeletedReplicaComesBack, a_replica_after_another_one);
+    use crate::bugs;
+
+    must_find(bugs::DELETED_REPLICA_COMES_BACK, a_replica_after_another_one);
 }
 
 fn a_replica_after_another_one() {

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{GroupId, ReplicaId};
 
 use super::extents::Extent;
 use super::format::TableEntry;
+use crate::bugs;
 use crate::group::Record;
 
 /// A group's part of the WAL. Only [`Groups`] changes it, except for `last_appended`, which the WAL sets.
@@ -203,7 +203,7 @@ impl Groups {
 
     /// Keeps the log from `generation` on until the next checkpoint of the group.
     pub fn keep_evidence(&mut self, group: GroupId, generation: u64) {
-        if holdfast_testkit_planted::is(Bug::DamageForgottenAtMark) {
+        if bugs::DAMAGE_FORGOTTEN_AT_MARK.is_planted() {
             return;
         }
         let Some(log) = self.logs.get_mut(&group) else { return };

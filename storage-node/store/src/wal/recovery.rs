@@ -18,7 +18,6 @@ mod scan;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::{GroupId, ReplicaId};
 
 use self::chain::{Chain, Node};
@@ -28,6 +27,7 @@ use self::replay::Replayed;
 use self::scan::{Found, Scan};
 use super::groups::Groups;
 use super::{BATCH_CAPACITY_MIN, Extent, PayloadWrites, Placed, RingPosition, Scrub, SegmentUse, Wal};
+use crate::bugs;
 use crate::device::Device;
 use crate::group::{Damage, OpenError, Record};
 use crate::ops::{AlignedBuffer, OpIds};
@@ -150,7 +150,7 @@ fn source<'a>(
 /// Whether anything proves that a batch was durable: a mark, or the header of a later batch, even of a torn one.
 fn was_flushed(scan: &Scan, sequence: u64) -> bool {
     let marked = scan.mark().is_some_and(|mark| mark.sequence >= sequence);
-    let by_mark_alone = holdfast_testkit_planted::is(Bug::FlushedPayloadIsTorn);
+    let by_mark_alone = bugs::FLUSHED_PAYLOAD_IS_TORN.is_planted();
     marked || !by_mark_alone && scan.found.values().any(|found| found.header.previous >= sequence)
 }
 
@@ -266,9 +266,7 @@ fn segments_in_use(chain: &Chain<'_>, scan: &Scan) -> VecDeque<SegmentUse> {
                 let end = scan.offset_in_segment(header) + u64::from(header.length);
                 add(header.generation, lost.take().unwrap_or(header.sequence), end);
             }
-            (Node::Lost { to }, _) if !holdfast_testkit_planted::is(Bug::LostBatchForgotten) => {
-                lost = lost.or(Some(*to))
-            }
+            (Node::Lost { to }, _) if !bugs::LOST_BATCH_FORGOTTEN.is_planted() => lost = lost.or(Some(*to)),
             _ => {}
         }
     }

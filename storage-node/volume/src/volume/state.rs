@@ -6,13 +6,13 @@
 use std::collections::VecDeque;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_testkit_planted::Bug;
 use holdfast_types::block::{Geometry, HOLDERS_MAX};
 use holdfast_types::fields::{Reader, put_text};
 use holdfast_types::id::{ID_BYTES, SnapshotId, VolumeId};
 use holdfast_wire_protocol::session::{Epoch, Instance, Session};
 
 use super::attachments::{Access, Attachment, Attachments, FORMER_INSTANCES_MAX};
+use crate::bugs;
 use crate::command::{
     DESCRIPTION_BYTES_MAX, DecodeError, encode_formatted, put_description, read_description, read_formatted, read_name,
 };
@@ -144,7 +144,7 @@ impl Volume {
 fn put_session(out: &mut BytesMut, attachment: &Attachment) {
     put_text(out, attachment.holder.as_str());
     out.put_u128_le(attachment.instance.0);
-    if holdfast_testkit_planted::is(Bug::SessionLostInSnapshot) {
+    if bugs::SESSION_LOST_IN_SNAPSHOT.is_planted() {
         out.put_u64_le(1);
         out.put_bytes(0, 8 * WORDS);
     } else {

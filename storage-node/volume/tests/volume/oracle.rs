@@ -107,6 +107,7 @@ fn histories_contain_every_outcome_and_command() {
 /// The test above must find each planted bug within the same number of cases.
 #[cfg(debug_assertions)]
 mod planted {
+    use holdfast_storage_node_volume::bugs;
     use holdfast_testkit_planted::{Bug, with};
     use proptest::test_runner::TestError;
 
@@ -124,26 +125,26 @@ mod planted {
 
     #[test]
     fn a_session_lost_in_a_snapshot_is_found() {
-        assert!(found(Bug::SessionLostInSnapshot));
+        assert!(found(bugs::SESSION_LOST_IN_SNAPSHOT));
     }
 
     #[test]
     fn a_fence_only_at_admission_is_found() {
-        assert!(found(Bug::FenceOnlyAtAdmission));
+        assert!(found(bugs::FENCE_ONLY_AT_ADMISSION));
     }
 
     #[test]
     fn a_duplicate_that_takes_effect_is_found() {
-        assert!(found(Bug::DuplicateApplied));
+        assert!(found(bugs::DUPLICATE_APPLIED));
     }
 
     #[test]
     fn a_read_before_earlier_writes_are_applied_is_found() {
-        assert!(found(Bug::ReadBeforeApplied));
+        assert!(found(bugs::READ_BEFORE_APPLIED));
     }
 
     #[test]
     fn a_write_that_overtakes_a_read_modify_write_is_found() {
-        assert!(found(Bug::OvertakesReadModifyWrite));
+        assert!(found(bugs::OVERTAKES_READ_MODIFY_WRITE));
     }
 }

@@ -181,7 +181,7 @@ fn events_in_any_order_delete_no_data_that_a_claim_needs() {
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [Bug::NeededVolumeDeleted, Bug::LostVolumeMadeAgain] {
+    for bug in [bugs::NEEDED_VOLUME_DELETED, bugs::LOST_VOLUME_MADE_AGAIN] {
         holdfast_testkit_planted::must_find(bug, events);
     }
 }

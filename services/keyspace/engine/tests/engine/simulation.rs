@@ -202,7 +202,8 @@ fn the_engine_answers_as_the_model_of_etcd_does() {
 
 #[cfg(debug_assertions)]
 mod planted {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_keyspace_engine::bugs;
+    use holdfast_testkit_planted::must_find;
 
     fn search() {
         (1..=100).for_each(super::simulate);
@@ -210,11 +211,11 @@ mod planted {
 
     #[test]
     fn progress_before_events_is_found() {
-        must_find(Bug::ProgressBeforeEvents, search);
+        must_find(bugs::PROGRESS_BEFORE_EVENTS, search);
     }
 
     #[test]
     fn a_compaction_that_drops_the_last_deletion_is_found() {
-        must_find(Bug::CompactionDropsLastDeletion, search);
+        must_find(bugs::COMPACTION_DROPS_LAST_DELETION, search);
     }
 }

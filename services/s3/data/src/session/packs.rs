@@ -8,10 +8,10 @@ use bytes::Bytes;
 use holdfast_s3_engine::Result;
 use holdfast_s3_engine::bodies::{PIECE_BYTES_MAX, Piece};
 use holdfast_service_names::s3::SEGMENT_BYTES;
-use holdfast_testkit_planted::{self as planted, Bug};
 use tokio::sync::{Semaphore, oneshot};
 use twox_hash::XxHash3_64;
 
+use crate::bugs;
 use crate::link::{ANSWER_WITHIN, ending};
 use crate::lock;
 use crate::session::{Lease, Use, no_space_in_time};
@@ -98,7 +98,7 @@ impl Use {
             };
             let (part, turn) = (lease.grant.segment.part, self.packs.writes.acquire().await);
             match self.link.call_data::<()>(part, (Operation::Write(lease.grant, offset), data.clone()), within).await {
-                Err(error) if !planted::is(Bug::S3WriteFailureIgnored) => failure = error,
+                Err(error) if !bugs::S3_WRITE_FAILURE_IGNORED.is_planted() => failure = error,
                 _ => return Ok(describe(pieces, &lease, offset)),
             }
             drop(turn);

@@ -124,8 +124,11 @@ fn no_object_is_lost_and_all_space_comes_back() {
 #[cfg(debug_assertions)]
 #[test]
 fn the_planted_bugs_are_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
-    for bug in [Bug::S3ChangeRepeated, Bug::S3GenerationUnchecked, Bug::S3WriteFailureIgnored] {
+    use holdfast_s3_data::bugs;
+    use holdfast_testkit_planted::must_find;
+    for bug in
+        [holdfast_s3_engine::bugs::S3_CHANGE_REPEATED, bugs::S3_GENERATION_UNCHECKED, bugs::S3_WRITE_FAILURE_IGNORED]
+    {
         must_find(bug, no_object_is_lost_and_all_space_comes_back);
     }
 }

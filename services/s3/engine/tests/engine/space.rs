@@ -23,8 +23,9 @@ fn a_commit_is_refused_once_its_segment_was_given_back() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_commit_without_a_check_of_its_segment_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
-    must_find(Bug::S3GrantUnchecked, a_commit_is_refused_once_its_segment_was_given_back);
+    use holdfast_s3_engine::bugs;
+    use holdfast_testkit_planted::must_find;
+    must_find(bugs::S3_GRANT_UNCHECKED, a_commit_is_refused_once_its_segment_was_given_back);
 }
 
 #[test]

@@ -2,7 +2,6 @@
 //!
 //! A change that fails has no effect and is not noted. If its answer is lost, it is simply tried again.
 
-use holdfast_testkit_planted::Bug;
 use holdfast_wire_share::file::{
     Attributes, Change, DATA_BYTES_MAX, NewAttributes, Node, Query, RenameTarget, XATTR_BYTES_MAX, file_type,
     is_xattr_name,
@@ -11,6 +10,7 @@ use holdfast_wire_share::message::{Answer, Ticket};
 use holdfast_wire_share::{Errno, Name};
 
 use super::{Failed, Server, checked};
+use crate::bugs;
 use crate::record::{Intent, Slot};
 use crate::tree::Tree;
 
@@ -52,7 +52,7 @@ impl<T: Tree> Server<T> {
             Ok(intent) => intent,
             Err(errno) => return Ok(Err(errno)),
         };
-        if !holdfast_testkit_planted::is(Bug::ShareChangeNotNoted) {
+        if !bugs::SHARE_CHANGE_NOT_NOTED.is_planted() {
             self.record_mut(index).begun = Some((ticket, intent));
             self.write_record(index)?;
         }

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use holdfast_testkit_planted::Bug;
 use holdfast_wire_share::file::Node;
 
 use super::sessions::Session;
 use super::{Batch, Failed, Locks, Server, checked};
+use crate::bugs;
 use crate::record::{Intent, Record, SESSIONS_MAX, Slot};
 use crate::tree::Tree;
 
@@ -61,7 +61,7 @@ impl<T: Tree> Server<T> {
     fn complete(&mut self, index: usize) -> Result<(), Failed> {
         for (number, slot) in self.record_mut(index).slots.into_iter().enumerate() {
             let Some(size_bytes) = slot.appends_at else { continue };
-            if !holdfast_testkit_planted::is(Bug::ShareAppendNotCutBack) {
+            if !bugs::SHARE_APPEND_NOT_CUT_BACK.is_planted() {
                 self.cut_back(slot.node, size_bytes)?;
             }
             self.record_mut(index).slots[number] = Slot::default();

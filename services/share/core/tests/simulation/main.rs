@@ -50,8 +50,9 @@ fn every_change_takes_effect_once_and_no_closed_file_is_lost() {
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_are_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
-    for bug in [Bug::ShareAnswersBeforeCommit, Bug::ShareChangeNotNoted, Bug::ShareAppendNotCutBack] {
+    use holdfast_share_core::bugs;
+    use holdfast_testkit_planted::must_find;
+    for bug in [bugs::SHARE_ANSWERS_BEFORE_COMMIT, bugs::SHARE_CHANGE_NOT_NOTED, bugs::SHARE_APPEND_NOT_CUT_BACK] {
         must_find(bug, || (1..=50).for_each(simulate));
     }
 }

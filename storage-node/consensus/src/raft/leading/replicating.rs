@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::ReplicaId;
 use holdfast_types::support::SupportEpoch;
 
+use crate::bugs;
 use crate::effect::Effect;
 use crate::entry::{Body, Command, Configuration, Entry};
 use crate::liveness::Liveness;
@@ -116,13 +116,13 @@ impl<C: Command> Raft<C> {
                 self.log.flushed()
             } else {
                 let progress = leading.peers.get(&voter);
-                let submitted = holdfast_testkit_planted::is(Bug::SubmittedCountsAsFlushed);
+                let submitted = bugs::SUBMITTED_COUNTS_AS_FLUSHED.is_planted();
                 progress.map_or(LogIndex(0), |progress| if submitted { progress.submitted } else { progress.flushed })
             }
         };
         let configuration = self.log.configuration();
         let mut index = configuration.agreed(flushed).min(configuration.copied(flushed));
-        if holdfast_testkit_planted::is(Bug::CommittedAlone) {
+        if bugs::COMMITTED_ALONE.is_planted() {
             index = flushed(own);
         }
         // Raft section 5.4.2: entries of older terms commit only under one of this term.

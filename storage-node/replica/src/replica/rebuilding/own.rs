@@ -12,10 +12,10 @@ use bytes::Bytes;
 use holdfast_storage_node_consensus::{Configuration, Shortage};
 use holdfast_storage_node_store::chunk::INDEX_MAX;
 use holdfast_storage_node_store::group::{GroupState, InstallError, InstalledSlot, StoreError};
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::ReplicaId;
 use holdfast_types::time::Timestamp;
 
+use crate::bugs;
 use crate::codec::{self, Snapshot};
 use crate::rebuild::message::RebuildMessage;
 use crate::rebuild::receiver::{GiveUp, Offer, Receiver, ReceiverAction};
@@ -315,7 +315,7 @@ impl<S: StateMachine> Replica<S> {
         let Pending { offer, snapshot, state_machine } = pending;
         let position = offer.position;
         let log_continues = self.raft.position_at(position.index) == Some(position);
-        if !holdfast_testkit_planted::is(Bug::StateLeftOutOfDelta) {
+        if !bugs::STATE_LEFT_OUT_OF_DELTA.is_planted() {
             self.applied.state_machine = state_machine;
         }
         self.applied.configuration = snapshot.configuration.clone();

@@ -9,9 +9,9 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use smallvec::SmallVec;
 
+use crate::bugs;
 use crate::chunk::Chunks;
 use crate::chunk::commit::{Commit, CopyJob, Job};
 use crate::chunk::header::Header;
@@ -150,8 +150,7 @@ impl Chunks {
                 commit.count(|counts| counts.hash = counts.hash.wrapping_sub(before).wrapping_add(after));
             }
             let entry = &mut leaf.slots[i];
-            let forgotten =
-                entry.index < commit.header.forget_below || holdfast_testkit_planted::is(Bug::TombstoneDroppedEarly);
+            let forgotten = entry.index < commit.header.forget_below || bugs::TOMBSTONE_DROPPED_EARLY.is_planted();
             if entry.present == 0 && forgotten {
                 entry.index = 0;
             }
@@ -266,7 +265,7 @@ impl Chunks {
     /// Stops a commit whose layer needs more space than was reserved for it. The disk stays consistent: see `shortage`.
     pub(in crate::chunk) fn stop_without_space(&mut self, commit: &mut Commit) {
         commit.starve();
-        if holdfast_testkit_planted::is(Bug::FullDiskFails) {
+        if bugs::FULL_DISK_FAILS.is_planted() {
             self.fail("a checkpoint found no space that was reserved for it".to_owned());
         }
     }

@@ -103,9 +103,11 @@ fn each_sees_its_own() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_clone_that_sees_later_writes_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::CloneSeesLaterWrites, each_sees_its_own);
+    use crate::bugs;
+
+    must_find(bugs::CLONE_SEES_LATER_WRITES, each_sees_its_own);
 }
 
 #[test]
@@ -296,9 +298,11 @@ fn a_rotten_map_page_that_is_cached_is_written_again_in_every_group_of_a_family(
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_scrub_that_leaves_a_clones_map_rotten_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::CloneMapNotRewritten, rotten_map_pages_are_written_again);
+    use crate::bugs;
+
+    must_find(bugs::CLONE_MAP_NOT_REWRITTEN, rotten_map_pages_are_written_again);
 }
 
 fn rotten_map_pages_are_written_again() {

@@ -30,9 +30,11 @@ fn a_crash_at_any_operation_of_a_checkpoint_is_recoverable() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_checkpoint_that_does_not_flush_its_slots_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::SkipSlotFlush, crash_at_any_operation_of_a_checkpoint);
+    use crate::bugs;
+
+    must_find(bugs::SKIP_SLOT_FLUSH, crash_at_any_operation_of_a_checkpoint);
 }
 
 fn crash_at_any_operation_of_a_checkpoint() {

@@ -93,10 +93,7 @@ fn a_full_disk_is_discarded_to_the_last_block() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_disk_that_ends_when_it_is_full_is_found() {
-    holdfast_testkit_planted::must_find(
-        holdfast_testkit_planted::Bug::FullDiskFails,
-        a_full_disk_is_discarded_to_the_last_block,
-    );
+    holdfast_testkit_planted::must_find(crate::bugs::FULL_DISK_FAILS, a_full_disk_is_discarded_to_the_last_block);
 }
 
 #[test]
@@ -140,7 +137,7 @@ fn a_checkpoint_does_not_wait_for_space_that_was_reserved_for_its_own_layer() {
 #[test]
 fn a_planted_checkpoint_that_waits_for_itself_is_found() {
     let test = a_checkpoint_does_not_wait_for_space_that_was_reserved_for_its_own_layer;
-    holdfast_testkit_planted::must_find(holdfast_testkit_planted::Bug::CheckpointWaitsForItself, test);
+    holdfast_testkit_planted::must_find(crate::bugs::CHECKPOINT_WAITS_FOR_ITSELF, test);
 }
 
 /// Applies more discards than there is space for. No space was reserved for them, as if an earlier release had filled

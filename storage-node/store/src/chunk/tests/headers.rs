@@ -471,13 +471,15 @@ fn a_live_header_of_a_deleted_group_yields_to_the_new_group() {
 fn planted_outdated_or_half_deleted_headers_are_found() {
     use holdfast_testkit_planted::{Bug, must_find};
 
+    use crate::bugs;
+
     let found: [(Bug, fn()); 6] = [
-        (Bug::OneHeaderWritten, || (0..30).for_each(|seed| rot_a_header_among_others(seed, false))),
-        (Bug::HeaderLeftBehind, rot_a_header_after_a_start),
-        (Bug::TornHeaderSharesNothing, tear_headers_of_a_family),
-        (Bug::DamagedReplicaFrees, delete_a_damaged_replica),
-        (Bug::LostPageComesBack, lose_a_page_for_one_start),
-        (Bug::DeletionLeftHalf, cut_a_deletion_short),
+        (bugs::ONE_HEADER_WRITTEN, || (0..30).for_each(|seed| rot_a_header_among_others(seed, false))),
+        (bugs::HEADER_LEFT_BEHIND, rot_a_header_after_a_start),
+        (bugs::TORN_HEADER_SHARES_NOTHING, tear_headers_of_a_family),
+        (bugs::DAMAGED_REPLICA_FREES, delete_a_damaged_replica),
+        (bugs::LOST_PAGE_COMES_BACK, lose_a_page_for_one_start),
+        (bugs::DELETION_LEFT_HALF, cut_a_deletion_short),
     ];
     for (bug, check) in found {
         must_find(bug, check);

@@ -194,9 +194,11 @@ fn a_map_that_was_installed_in_parts_lists_every_slot() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_tombstone_that_is_dropped_early_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::TombstoneDroppedEarly, deltas_between_any_two_indexes);
+    use crate::bugs;
+
+    must_find(bugs::TOMBSTONE_DROPPED_EARLY, deltas_between_any_two_indexes);
 }
 
 fn deltas_between_any_two_indexes() {
@@ -482,6 +484,6 @@ fn the_hash_detects_tombstones_that_were_forgotten_too_early() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_install_without_a_check_of_the_hash_is_found() {
-    let outcome = holdfast_testkit_planted::with(holdfast_testkit_planted::Bug::InstallAnyMap, || without_one_slot(0));
+    let outcome = holdfast_testkit_planted::with(crate::bugs::INSTALL_ANY_MAP, || without_one_slot(0));
     assert_eq!(outcome, Ok(()), "without the check it is accepted");
 }

@@ -194,9 +194,11 @@ fn reads_match_the_oracle_through_random_work_crashes_and_rot() {
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_are_found_by_random_work() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_testkit_planted::must_find;
 
-    for bug in [Bug::OneHeaderWritten, Bug::TornHeaderSharesNothing] {
+    use crate::bugs;
+
+    for bug in [bugs::ONE_HEADER_WRITTEN, bugs::TORN_HEADER_SHARES_NOTHING] {
         must_find(bug, || (0..SEEDS).for_each(work_at_random));
     }
 }

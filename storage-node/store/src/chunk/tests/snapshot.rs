@@ -87,9 +87,11 @@ fn a_crash_at_any_operation_of_snapshots_and_their_deletion_is_recoverable() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_free_of_a_slot_of_a_snapshot_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::FreeSnapshotSlot, crash_at_any_operation);
+    use crate::bugs;
+
+    must_find(bugs::FREE_SNAPSHOT_SLOT, crash_at_any_operation);
 }
 
 fn crash_at_any_operation() {

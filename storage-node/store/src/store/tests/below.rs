@@ -100,7 +100,7 @@ fn a_disk_without_space_below_survives_and_a_deletion_frees_some() {
 #[test]
 fn a_planted_disk_failure_without_space_below_is_found() {
     holdfast_testkit_planted::must_find(
-        Bug::NoRoomBelowFails,
+        bugs::NO_ROOM_BELOW_FAILS,
         a_disk_without_space_below_survives_and_a_deletion_frees_some,
     );
 }

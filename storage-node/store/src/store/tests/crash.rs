@@ -390,30 +390,32 @@ fn the_mark_distinguishes_rot_of_the_last_batch_from_a_torn_tail() {
 
 #[cfg(debug_assertions)]
 mod planted {
-    use holdfast_testkit_planted::{Bug, with};
+    use holdfast_testkit_planted::with;
+
+    use crate::bugs;
 
     #[test]
     fn the_enumeration_finds_an_acknowledgement_before_the_flush() {
-        with(Bug::AcknowledgeBeforeFlush, super::enumerate).unwrap_err();
+        with(bugs::ACKNOWLEDGE_BEFORE_FLUSH, super::enumerate).unwrap_err();
     }
 
     #[test]
     fn the_enumeration_finds_a_missing_flush() {
-        with(Bug::SkipWalFlush, super::enumerate).unwrap_err();
+        with(bugs::SKIP_WAL_FLUSH, super::enumerate).unwrap_err();
     }
 
     #[test]
     fn the_enumeration_finds_a_missing_flush_of_payloads() {
-        with(Bug::SkipPayloadFlush, super::enumerate_payloads).unwrap_err();
+        with(bugs::SKIP_PAYLOAD_FLUSH, super::enumerate_payloads).unwrap_err();
     }
 
     #[test]
     fn the_enumeration_finds_a_slot_reused_under_the_log() {
-        with(Bug::ReuseSlotUnderLog, super::reuse_of_slots).unwrap_err();
+        with(bugs::REUSE_SLOT_UNDER_LOG, super::reuse_of_slots).unwrap_err();
     }
 
     #[test]
     fn the_enumeration_finds_a_truncation_at_a_bad_checksum() {
-        with(Bug::TruncateAtBadChecksum, super::enumerate_rot).unwrap_err();
+        with(bugs::TRUNCATE_AT_BAD_CHECKSUM, super::enumerate_rot).unwrap_err();
     }
 }

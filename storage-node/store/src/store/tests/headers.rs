@@ -123,7 +123,9 @@ fn rot_a_header_with_a_vote() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_checkpoint_with_one_header_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::OneHeaderWritten, rot_a_header_with_a_vote);
+    use crate::bugs;
+
+    must_find(bugs::ONE_HEADER_WRITTEN, rot_a_header_with_a_vote);
 }

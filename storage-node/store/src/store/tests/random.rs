@@ -127,11 +127,16 @@ fn every_run_recovers_the_model_state() {
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_are_found_by_random_runs() {
-    use holdfast_testkit_planted::{Bug, with};
+    use holdfast_testkit_planted::with;
 
-    for bug in
-        [Bug::DamageForgottenAtMark, Bug::UnreadableTailIsTorn, Bug::SequenceUsedTwice, Bug::FlushedPayloadIsTorn]
-    {
+    use crate::bugs;
+
+    for bug in [
+        bugs::DAMAGE_FORGOTTEN_AT_MARK,
+        bugs::UNREADABLE_TAIL_IS_TORN,
+        bugs::SEQUENCE_USED_TWICE,
+        bugs::FLUSHED_PAYLOAD_IS_TORN,
+    ] {
         let found = with(bug, || search(ProptestConfig { cases: 1000, max_shrink_iters: 0, ..config() }));
         assert!(found.is_err(), "{} is not found", bug.name());
     }

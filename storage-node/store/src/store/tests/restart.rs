@@ -292,35 +292,37 @@ fn a_disk_that_disappears_while_its_log_is_read_is_not_damaged() {
 
 #[cfg(debug_assertions)]
 mod planted {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_testkit_planted::must_find;
+
+    use crate::bugs;
 
     #[test]
     fn a_forgotten_lost_batch_must_find() {
-        must_find(Bug::LostBatchForgotten, super::a_vote_is_lost_for_good);
+        must_find(bugs::LOST_BATCH_FORGOTTEN, super::a_vote_is_lost_for_good);
     }
 
     #[test]
     fn damage_that_the_log_forgets_too_early_must_find() {
-        must_find(Bug::DamageForgottenAtMark, super::later_starts_find_the_same);
+        must_find(bugs::DAMAGE_FORGOTTEN_AT_MARK, super::later_starts_find_the_same);
     }
 
     #[test]
     fn an_unreadable_end_that_is_taken_for_torn_must_find() {
-        must_find(Bug::UnreadableTailIsTorn, super::an_unreadable_end_is_damage);
+        must_find(bugs::UNREADABLE_TAIL_IS_TORN, super::an_unreadable_end_is_damage);
     }
 
     #[test]
     fn a_sequence_of_two_batches_must_find() {
-        must_find(Bug::SequenceUsedTwice, super::a_batch_that_comes_back_replaces_none);
+        must_find(bugs::SEQUENCE_USED_TWICE, super::a_batch_that_comes_back_replaces_none);
     }
 
     #[test]
     fn a_flushed_payload_that_is_taken_for_torn_must_find() {
-        must_find(Bug::FlushedPayloadIsTorn, super::a_flushed_payload_that_rots_is_damage);
+        must_find(bugs::FLUSHED_PAYLOAD_IS_TORN, super::a_flushed_payload_that_rots_is_damage);
     }
 
     #[test]
     fn a_superblock_that_needs_both_copies_must_find() {
-        must_find(Bug::UnreadableSuperblockCopy, super::each_sector_may_be_unreadable);
+        must_find(bugs::UNREADABLE_SUPERBLOCK_COPY, super::each_sector_may_be_unreadable);
     }
 }

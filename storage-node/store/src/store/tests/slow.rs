@@ -64,7 +64,9 @@ fn write_beside_a_slow_read() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_checkpoint_that_waits_for_every_read_is_found() {
-    use holdfast_testkit_planted::{Bug, must_find};
+    use holdfast_testkit_planted::must_find;
 
-    must_find(Bug::EveryReadWaitedFor, write_beside_a_slow_read);
+    use crate::bugs;
+
+    must_find(bugs::EVERY_READ_WAITED_FOR, write_beside_a_slow_read);
 }

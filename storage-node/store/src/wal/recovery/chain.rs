@@ -4,8 +4,7 @@
 //! or the mark links to must be whole; if it is not, it is damaged. A bad batch that no other links to is a torn tail,
 //! unless the device cannot read it: a crash that tears a write leaves readable sectors.
 
-use holdfast_testkit_planted::Bug;
-
+use crate::bugs;
 use crate::wal::format::{BatchHeader, TableEntry};
 use crate::wal::recovery::scan::{Found, Scan};
 
@@ -84,7 +83,7 @@ impl<'a> Chain<'a> {
     /// Extends the chain to a batch behind the end that the device cannot read, because it may have been flushed. There
     /// is at most one, as any later batch would link to it.
     fn reach_unreadable(&mut self, scan: &Scan) {
-        if holdfast_testkit_planted::is(Bug::UnreadableTailIsTorn) {
+        if bugs::UNREADABLE_TAIL_IS_TORN.is_planted() {
             return;
         }
         if let Some((sequence, Found { header, .. })) = scan.found.range(self.flushed_sequence + 1..).next_back() {
@@ -134,7 +133,7 @@ impl<'a> Chain<'a> {
             }
         }
         self.nodes.reverse();
-        if holdfast_testkit_planted::is(Bug::TruncateAtBadChecksum) {
+        if bugs::TRUNCATE_AT_BAD_CHECKSUM.is_planted() {
             let intact = self.nodes.iter().position(|node| !matches!(node, Node::Whole { .. }));
             self.nodes.truncate(intact.unwrap_or(self.nodes.len()));
         }

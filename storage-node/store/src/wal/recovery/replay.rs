@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 use holdfast_types::id::GroupId;
 
 use super::GroupBase;
 use super::chain::{Chain, Node};
 use super::payloads::StoredRecord;
+use crate::bugs;
 use crate::group::OpenError;
 use crate::wal::batch::records_of;
 use crate::wal::format::{TableEntry, WalRecord, decode_record};
@@ -98,7 +98,7 @@ pub(super) fn replay(chain: &Chain<'_>, bases: &[GroupBase]) -> Result<Vec<Repla
 
 /// The group of a table entry, if this disk still has that replica of it.
 fn member<'a>(groups: &'a mut BTreeMap<GroupId, GroupReplay>, entry: &TableEntry) -> Option<&'a mut GroupReplay> {
-    let any_replica = holdfast_testkit_planted::is(Bug::DeletedReplicaComesBack);
+    let any_replica = bugs::DELETED_REPLICA_COMES_BACK.is_planted();
     groups.get_mut(&entry.group).filter(|group| group.base.replica == entry.replica || any_replica)
 }
 

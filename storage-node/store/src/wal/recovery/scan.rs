@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
-use holdfast_testkit_planted::Bug;
 
+use crate::bugs;
 use crate::device::{BLOCK_BYTES, Device, is_gone};
 use crate::ops::AlignedBuffer;
 use crate::superblock::{MARKS, Superblock};
@@ -82,7 +82,7 @@ impl Scan {
     /// Each such batch has at least one block. So for each life of the disk since the last readable batch, this adds as
     /// many sequences as the log has blocks, and no two lives use the same sequence.
     pub fn sequence_max(&self) -> u64 {
-        let planted = holdfast_testkit_planted::is(Bug::SequenceUsedTwice);
+        let planted = bugs::SEQUENCE_USED_TWICE.is_planted();
         let blocks = if planted { 0 } else { self.segments * self.segment_bytes / BLOCK_BYTES as u64 };
         let marked = self.mark().map_or(0, |mark| mark.sequence);
         if self.found.is_empty() && marked == 0 && self.unreadable.is_empty() {

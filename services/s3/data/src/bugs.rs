@@ -1,0 +1,8 @@
+//! The bugs that tests plant in this crate, to prove that they would find them.
+
+holdfast_testkit_planted::bugs! {
+    /// A data volume accepts a write for a former generation of a segment.
+    S3_GENERATION_UNCHECKED,
+    /// A gateway takes a piece for stored although its write has failed.
+    S3_WRITE_FAILURE_IGNORED,
+}

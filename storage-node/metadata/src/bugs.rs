@@ -1,0 +1,14 @@
+//! The bugs that tests plant in this crate, to prove that they would find them.
+
+holdfast_testkit_planted::bugs! {
+    /// Volumes that cannot be repaired now use up the limit of concurrent replacements, which delays those that can.
+    HOPELESS_REPLACEMENTS_QUEUE,
+    /// The metadata plane keeps waiting for a new replica whose node is permanently away or whose disk refuses it.
+    LOST_TARGET_WAITED_FOR,
+    /// A new replica that is no longer needed and whose disk is lost blocks every other membership change of its group.
+    UNNEEDED_TARGET_STAYS,
+    /// A replica that is to be deleted on a dead node blocks the deletion of its volume and of the node.
+    DEAD_NODE_WAITED_FOR,
+    /// A clone waits for a replica whose disk no longer has the snapshot.
+    SNAPSHOT_WAITED_FOR,
+}

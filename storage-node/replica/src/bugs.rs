@@ -1,0 +1,18 @@
+//! The bugs that tests plant in this crate, to prove that they would find them.
+
+holdfast_testkit_planted::bugs! {
+    /// A replica takes a snapshot after it has applied all committed entries, instead of at the snapshot's own entry.
+    SNAPSHOT_AFTER_BATCH,
+    /// Messages are sent before the hard state that they depend on is durable.
+    VOTE_NOT_FLUSHED,
+    /// A delta installs the blocks but leaves the state machine, with its sessions, unchanged.
+    STATE_LEFT_OUT_OF_DELTA,
+    /// A checkpoint records entries as committed that are committed elsewhere and not yet in this replica's log.
+    CHECKPOINT_COMMITS_UNFLUSHED,
+    /// Records are released from the log for an installed state before the rest of them is truncated.
+    RELEASED_BEFORE_TRUNCATION,
+    /// A follower ignores discards, as if they were hints, and keeps the blocks.
+    DISCARD_ON_LEADER_ALONE,
+    /// A leader that stops asks one successor once.
+    SUCCESSOR_ASKED_ONCE,
+}

@@ -2,7 +2,7 @@ apiVersion: v2
 name: holdfast
 description: Replicated block volumes for Kubernetes
 type: application
-version: 0.1.0
-appVersion: 0.1.0
+version: 0.2.0
+appVersion: 0.2.0
 kubeVersion: ">=1.32.0-0"
 keywords: [storage, csi, block, replication]

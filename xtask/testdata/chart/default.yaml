@@ -9,9 +9,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 spec:
   hard:
     pods: "1000000"
@@ -29,9 +29,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 spec:
   maxUnavailable: 1
   selector:
@@ -47,9 +47,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 ---
 # Source: holdfast/templates/storageclass.yaml
 apiVersion: storage.k8s.io/v1
@@ -59,9 +59,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     storageclass.kubernetes.io/is-default-class: "false"
 provisioner: csi.holdfast.dev
@@ -82,9 +82,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 rules:
@@ -162,9 +162,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 rules:
@@ -190,9 +190,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [holdfast.dev]
     resources: [storageclusters]
@@ -290,9 +290,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [apps]
     resources: [statefulsets, daemonsets, deployments]
@@ -331,9 +331,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -352,9 +352,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -373,9 +373,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -391,9 +391,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -407,9 +407,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -428,9 +428,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -449,9 +449,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
     app.kubernetes.io/component: operator
 spec:
   selector:
@@ -473,9 +473,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
     app.kubernetes.io/component: operator
 spec:
   replicas: 2
@@ -499,7 +499,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: holdfast:0.1.0
+          image: holdfast:0.2.0
           imagePullPolicy: IfNotPresent
           command:
             - holdfast-operator
@@ -515,7 +515,7 @@ spec:
             - name: RUST_LOG
               value: "info"
             - name: HOLDFAST_IMAGE
-              value: holdfast:0.1.0
+              value: holdfast:0.2.0
             - name: HOLDFAST_IMAGE_PULL_POLICY
               value: IfNotPresent
             - name: HOLDFAST_ATTACHER_IMAGE
@@ -579,9 +579,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 spec:
@@ -612,9 +612,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 spec:
@@ -634,9 +634,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "0"
@@ -656,9 +656,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "1"
@@ -674,7 +674,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: test
-      image: holdfast:0.1.0
+      image: holdfast:0.2.0
       imagePullPolicy: IfNotPresent
       command: [/bin/sh, -ec]
       # Direct I/O bypasses the page cache, so the compared data comes from the volume.

@@ -7,9 +7,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 spec:
   podSelector:
     matchLabels:
@@ -31,9 +31,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 spec:
   hard:
     pods: "1000000"
@@ -51,9 +51,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 spec:
   maxUnavailable: 1
   selector:
@@ -69,9 +69,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 ---
 # Source: holdfast/templates/console/rbac.yaml
 # `kubectl holdfast ui` logs in with a token of this account, because most administrators have a certificate and no token.
@@ -82,9 +82,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 automountServiceAccountToken: false
 ---
 # Source: holdfast/templates/operator/rbac.yaml
@@ -95,9 +95,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 ---
 # Source: holdfast/templates/snapshot-controller/controller.yaml
 apiVersion: v1
@@ -107,9 +107,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 ---
 # Source: holdfast/templates/default-cluster.yaml
 # The StorageCluster is not an object of the release: Helm cannot install an object together with its CRD, and
@@ -121,9 +121,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 data:
   cluster.yaml: |
     apiVersion: holdfast.dev/v1alpha1
@@ -146,9 +146,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
     grafana_dashboard: "1"
   annotations:
     grafana_folder: Storage
@@ -164,9 +164,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     storageclass.kubernetes.io/is-default-class: "false"
 provisioner: csi.holdfast.dev
@@ -185,9 +185,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
@@ -214,9 +214,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims, events]
@@ -237,9 +237,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
@@ -275,9 +275,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 rules:
@@ -355,9 +355,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 rules:
@@ -383,9 +383,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [holdfast.dev]
     resources: [storageclusters]
@@ -483,9 +483,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [apps]
     resources: [statefulsets, daemonsets, deployments]
@@ -524,9 +524,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
@@ -564,9 +564,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -584,9 +584,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -604,9 +604,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -624,9 +624,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 subjects:
   - kind: ServiceAccount
     name: snapshot-controller
@@ -645,9 +645,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [holdfast.dev]
     resources: [storageclusters]
@@ -671,9 +671,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -689,9 +689,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -706,9 +706,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -729,9 +729,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -757,9 +757,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 roleRef:
@@ -785,9 +785,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 roleRef:
@@ -824,9 +824,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 roleRef:
@@ -852,9 +852,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 roleRef:
@@ -890,9 +890,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -911,9 +911,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -931,9 +931,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -952,9 +952,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -972,9 +972,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
     app.kubernetes.io/component: console
 spec:
   selector:
@@ -994,9 +994,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
     app.kubernetes.io/component: operator
 spec:
   selector:
@@ -1018,9 +1018,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
     app.kubernetes.io/component: console
 spec:
   # Sessions and the history of the load are in its memory.
@@ -1046,7 +1046,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: console
-          image: holdfast:0.1.0
+          image: holdfast:0.2.0
           imagePullPolicy: IfNotPresent
           command:
             - holdfast-console
@@ -1092,9 +1092,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
     app.kubernetes.io/component: operator
 spec:
   replicas: 2
@@ -1122,7 +1122,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: holdfast:0.1.0
+          image: holdfast:0.2.0
           imagePullPolicy: IfNotPresent
           command:
             - holdfast-operator
@@ -1138,7 +1138,7 @@ spec:
             - name: RUST_LOG
               value: "info"
             - name: HOLDFAST_IMAGE
-              value: holdfast:0.1.0
+              value: holdfast:0.2.0
             - name: HOLDFAST_IMAGE_PULL_POLICY
               value: IfNotPresent
             - name: HOLDFAST_IMAGE_PULL_SECRETS
@@ -1218,9 +1218,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
     app.kubernetes.io/component: snapshot-controller
 spec:
   replicas: 1
@@ -1272,9 +1272,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     example: "yes"
 spec:
@@ -1307,9 +1307,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
     release: prometheus
 spec:
   namespaceSelector:
@@ -1333,9 +1333,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
     release: prometheus
 spec:
   groups:
@@ -1548,9 +1548,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
     release: prometheus
 spec:
   namespaceSelector:
@@ -1572,9 +1572,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 spec:
@@ -1605,9 +1605,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 spec:
@@ -1626,9 +1626,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
 driverName: csi.holdfast.dev
 parameters:
   holdfast.dev/maxReadIops: "2000"
@@ -1642,9 +1642,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "0"
@@ -1664,9 +1664,9 @@ metadata:
   labels:
     app.kubernetes.io/name: holdfast
     app.kubernetes.io/instance: holdfast
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: holdfast-0.1.0
+    helm.sh/chart: holdfast-0.2.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "1"
@@ -1679,7 +1679,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: test
-      image: holdfast:0.1.0
+      image: holdfast:0.2.0
       imagePullPolicy: IfNotPresent
       command: [/bin/sh, -ec]
       # Direct I/O bypasses the page cache, so the compared data comes from the volume.

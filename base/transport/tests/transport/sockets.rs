@@ -369,7 +369,12 @@ fn silent_strangers_do_not_block_peers() {
 #[test]
 fn a_failed_attempt_is_reported_with_its_reason() {
     let mut net = two_nodes();
-    let address = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("an address");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("an address");
+    // An open connection keeps the port bound without a listener, so the kernel gives it to no other test.
+    let _client_end = TcpStream::connect(address).expect("the kernel accepts");
+    let _server_end = listener.accept().expect("a connection");
+    drop(listener);
     net.connect(0, address, None);
     assert_eq!(net.next_closed(0), CloseReason::ConnectFailed { kind: std::io::ErrorKind::ConnectionRefused });
     // An attempt that has raised no event before it times out.

@@ -116,6 +116,9 @@ mod tests {
 
     use super::*;
 
+    /// Far more than the turns of the runtime that an answer takes.
+    const TIME_LIMIT_STEPS: u32 = 100;
+
     struct Unhealthy;
 
     impl Source for Unhealthy {
@@ -153,8 +156,17 @@ mod tests {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();
         let mut answer = String::new();
-        // This is too early for any of the idle connections to have timed out.
-        tokio::time::timeout(REQUEST_WITHIN / 2, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
+        // This is too early for any of the idle connections to have timed out. The server shares this thread, and a
+        // stall of the thread uses up only one step.
+        let time_limit = async {
+            for _ in 0..TIME_LIMIT_STEPS {
+                tokio::time::sleep(REQUEST_WITHIN / 2 / TIME_LIMIT_STEPS).await;
+            }
+        };
+        tokio::select! {
+            result = stream.read_to_string(&mut answer) => _ = result.unwrap(),
+            () = time_limit => panic!("the request waits for idle connections"),
+        }
         assert!(answer.contains("it hangs"), "{answer}");
     }
 

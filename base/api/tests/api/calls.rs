@@ -21,6 +21,8 @@ use tonic::{Code, Request, Response, Status};
 
 /// The time for finding a leader in the tests that must use it up.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// For the tests that use up the search and need a second round in it, also if the thread stalls for seconds.
+const LONG_SEARCH: Times = Times { call: Duration::from_secs(60), leader: Duration::from_secs(10) };
 
 /// A fake storage node.
 #[derive(Clone)]
@@ -210,7 +212,7 @@ async fn a_refusal_of_the_leader_is_the_answer() {
 async fn without_a_leader_a_call_fails_with_the_last_refusal() {
     let authority = authority();
     let nodes = two(&authority, false).await;
-    let client = client(&nodes, &authority);
+    let client = client(&nodes, &authority).with_times(LONG_SEARCH);
     let result = client.call(|mut cluster| async move { cluster.list_nodes(v1::ListNodesRequest {}).await }).await;
     let error = result.unwrap_err();
     assert!(matches!(&error, CallError::NoLeader { last, .. } if last.contains("no leader")), "{error}");
@@ -270,8 +272,8 @@ async fn a_node_that_never_answers_fails_no_call() {
 async fn during_an_election_a_busy_node_is_not_waited_for_again() {
     let authority = authority();
     let nodes = two(&authority, false).await;
-    nodes[0].busy_for.set(SEARCH_TIMEOUT).unwrap();
-    let client = client(&nodes, &authority);
+    nodes[0].busy_for.set(LONG_SEARCH.leader).unwrap();
+    let client = client(&nodes, &authority).with_times(LONG_SEARCH);
     let result = client.call(|mut cluster| async move { cluster.list_nodes(v1::ListNodesRequest {}).await }).await;
     assert!(matches!(result, Err(CallError::NoLeader { .. })), "{result:?}");
     assert_eq!(call_count(&nodes[0]), 1);

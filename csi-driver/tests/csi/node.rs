@@ -255,6 +255,19 @@ impl Volume<'_> {
         let health = self.world.node().await.node_get_volume_health(request).await.unwrap().into_inner();
         health.volume_health.unwrap().health_statuses.into_iter().map(|entry| entry.reason).collect()
     }
+
+    /// A volume is served as soon as its leader is connected. It is healthy only when its other nodes are, too.
+    async fn wait_until_healthy(&self) {
+        let until = Instant::now() + WAIT_TIMEOUT;
+        loop {
+            let reasons = self.health().await;
+            if reasons.is_empty() {
+                return;
+            }
+            assert!(Instant::now() < until, "{reasons:?}");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
 }
 
 fn text(path: &Path) -> String {
@@ -326,7 +339,7 @@ async fn a_file_system(world: &World) {
     assert_eq!(fs::write(reader.join("file"), "").unwrap_err().raw_os_error(), Some(30), "EROFS");
     assert_eq!(code(volume.publish("b", &many, false).await), Code::AlreadyExists);
     assert_eq!(code(volume.publish("c", &one, false).await), Code::FailedPrecondition, "one target only");
-    assert_eq!(volume.health().await, [""; 0]);
+    volume.wait_until_healthy().await;
     let stats = |path: &Path| {
         let volume_path = text(path);
         csi::NodeGetVolumeStatsRequest { volume_id: "fs".into(), volume_path, ..Default::default() }

@@ -1,4 +1,5 @@
-//! Checks that functions and files are short enough to be read at once. Generated files may have any size.
+//! Checks that functions and files are short enough to be read at once. Generated files may have any size, and so may
+//! a function with `#[allow(clippy::too_many_lines, reason = "…")]`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -50,12 +51,20 @@ fn long_functions(file: &str, tokens: &[Token]) -> Vec<String> {
         }
         let Some(end) = end_of_function(&tokens[index..]) else { continue };
         let lines = end - window[0].line + 1;
-        if lines > FUNCTION_LINES_MAX {
+        if lines > FUNCTION_LINES_MAX && !has_exception(&tokens[..index]) {
             let line = window[0].line;
             violations.push(format!("{file}:{line}: {name} has {lines} lines: {FUNCTION_LINES_MAX} are allowed"));
         }
     }
     violations
+}
+
+/// Whether the tokens before `fn` end with attributes that allow a long function, and give a reason.
+fn has_exception(before: &[Token]) -> bool {
+    let is_of_head = |token: &&Token| !matches!(token.kind, Kind::Open('{') | Kind::Close('}') | Kind::Sign(';'));
+    let head: Vec<&Token> = before.iter().rev().take_while(is_of_head).collect();
+    let has_word = |word: &str| head.iter().any(|token| token.kind == Kind::Word(word.to_owned()));
+    has_word("too_many_lines") && has_word("reason")
 }
 
 /// The line of the closing brace of the function that the tokens begin with, or `None` if it has no body.
@@ -95,6 +104,14 @@ mod tests {
             |lines: usize| format!("struct X;\nimpl X {{\nfn f(&self, g: fn(u8)) {{{}}}\n}}\n", "\n".repeat(lines - 1));
         assert_eq!(violations(&function(80)), Vec::<String>::new());
         assert_eq!(violations(&function(81)), ["x.rs:3: f has 81 lines: 80 are allowed"]);
+    }
+
+    #[test]
+    fn an_exception_needs_a_reason_and_holds_for_one_function() {
+        let functions = format!("pub fn f() {{{0}}} fn g() {{{0}}}", "\n".repeat(80));
+        let with_reason = violations(&format!("#[allow(clippy::too_many_lines, reason = \"a table\")] {functions}"));
+        assert_eq!(with_reason, ["x.rs:81: g has 81 lines: 80 are allowed"]);
+        assert_eq!(violations(&format!("#[allow(clippy::too_many_lines)] {functions}")).len(), 2);
     }
 
     #[test]

@@ -539,12 +539,14 @@ impl Chunks {
 
     /// Completes a commit whose header is durable in both copies: places that they no longer reference are freed, and
     /// records that they have passed are released.
+    #[allow(clippy::too_many_lines, reason = "the order in which a commit releases space is to be read in one place")]
     fn finish(&mut self, commit: Commit) {
         let header = commit.header;
         let (id, replica, family) = (header.group, header.replica, header.family);
         let group = self.groups.get_mut(&id).expect("a commit belongs to a group");
         if commit.kind != Kind::Part {
-            (group.committing, group.is_commit_awaited) = (false, false);
+            group.committing = false;
+            group.is_commit_awaited = false;
             group.snapshot_under_way = None;
         }
         let mut freed = group.retire_blocks(commit.taken, commit.freed);

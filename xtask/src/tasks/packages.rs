@@ -46,13 +46,16 @@ pub fn install_named(workspace: &Workspace, packages: &[&str]) -> Result<bool> {
         eprintln!("   sudo apt-get install --yes {names}");
         return Ok(false);
     }
-    let apt = |title: &str, arguments: &[&str]| {
-        Step::program(workspace, title, "apt-get", arguments).env("DEBIAN_FRONTEND", "noninteractive").run()
-    };
-    apt("update the package lists, to install missing packages for the tests", &["update", "-qq"])?;
+    apt_get(workspace, "update the package lists, to install missing packages for the tests", &["update", "-qq"])
+        .run()?;
     let arguments = ["install", "-qq", "--yes", "--no-install-recommends"];
-    apt(&format!("install Debian packages: {names}"), &[&arguments[..], packages].concat())?;
+    apt_get(workspace, &format!("install Debian packages: {names}"), &[&arguments[..], packages].concat()).run()?;
     Ok(true)
+}
+
+/// Runs apt-get once no other process has its locks.
+pub fn apt_get(workspace: &Workspace, title: &str, arguments: &[&str]) -> Step {
+    Step::program(workspace, title, workspace.root.join("e2e/apt-get"), arguments)
 }
 
 fn missing(packages: &[(&str, &'static str)], is_there: impl Fn(&str) -> bool) -> Vec<&'static str> {
@@ -61,7 +64,34 @@ fn missing(packages: &[(&str, &'static str)], is_there: impl Fn(&str) -> bool) -
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
+
+    /// Finds its lock taken at the first call, succeeds at the second, and fails otherwise afterwards.
+    const APT_GET: &str = r#"#!/bin/sh
+        echo >>calls
+        case $(wc -l <calls) in
+        1) echo "E: Could not get lock /var/lib/apt/lists/lock. It is held by process 7 (apt-get)" >&2 ;;
+        2) echo "$@" && exit ;;
+        esac
+        exit 100"#;
+
+    #[test]
+    fn a_lock_of_apt_is_waited_for_and_no_other_failure_is_repeated() {
+        let workspace = Workspace::load().unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let program = directory.path().join("apt-get");
+        fs::write(&program, APT_GET).unwrap();
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        let path = format!("{}:{}", directory.path().display(), std::env::var("PATH").unwrap());
+        let update =
+            || apt_get(&workspace, "update", &["update"]).directory(directory.path()).env("PATH", &path).output();
+        assert_eq!(update().unwrap(), "update\n");
+        assert!(update().unwrap_err().to_string().ends_with("exit status: 100"));
+        assert_eq!(fs::read_to_string(directory.path().join("calls")).unwrap().lines().count(), 3);
+    }
 
     #[test]
     fn packages_of_missing_programs_are_named() {

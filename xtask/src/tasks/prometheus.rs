@@ -9,7 +9,7 @@ use std::{env, fs};
 use anyhow::{Context, Result};
 
 use crate::run::{self, Step};
-use crate::tasks::tools;
+use crate::tasks::{packages, tools};
 use crate::workspace::Workspace;
 
 const PACKAGE: &str = "prometheus";
@@ -51,7 +51,7 @@ pub fn programs(workspace: &Workspace) -> Result<Option<String>> {
 fn unpack(workspace: &Workspace, directory: &Path) -> Result<()> {
     if run::not_root().is_none() {
         let title = "update the package lists, to download Prometheus";
-        Step::program(workspace, title, "apt-get", &["update", "-qq"]).run()?;
+        packages::apt_get(workspace, title, &["update", "-qq"]).run()?;
     }
     // The user of apt, to which root would switch, cannot write to the directory.
     let download = format!("apt-get download -qq -o APT::Sandbox::User=root {PACKAGE}");

@@ -23,7 +23,7 @@ const SEEDS: [&str; 2] = ["--seeds", "60"];
 const LONG_SEEDS: [&str; 3] = ["--seeds", "300", "--complete"];
 /// Checks the scripts that run the checks and tests.
 const SHELLCHECK: &str =
-    "shellcheck --external-sources test .ci/run e2e/*.sh e2e/s3/*.sh e2e/etcd/*.sh e2e/etcd/*/*.sh";
+    "shellcheck --external-sources test .ci/run e2e/apt-get e2e/*.sh e2e/s3/*.sh e2e/etcd/*.sh e2e/etcd/*/*.sh";
 /// The other files are vetted when their suites are built.
 const GO_CHECKS: &str = "! gofmt -l e2e/etcd | grep . && go vet e2e/etcd/shim/main.go";
 

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use holdfast_e2e::command::{REQUEST_TIMEOUT, kubectl, on_node, run};
 
-use crate::command::{REQUEST_TIMEOUT, kubectl, on_node, run};
 use crate::environment::Environment;
 use crate::objects::{CLUSTER, SYSTEM, WORK};
 

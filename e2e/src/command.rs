@@ -59,3 +59,28 @@ pub async fn drained(node: &str, meanwhile: impl AsyncFnOnce() -> Result<()>) ->
     kubectl(&["uncordon", node]).await?;
     drained.map(drop)
 }
+
+/// The loopback address in a line of output.
+pub fn loopback_address(line: &str) -> Option<String> {
+    const LOOPBACK: &str = "127.0.0.1:";
+    let rest = &line[line.find(LOOPBACK)? + LOOPBACK.len()..];
+    let port: String = rest.chars().take_while(char::is_ascii_digit).collect();
+    (!port.is_empty()).then(|| format!("{LOOPBACK}{port}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_is_found_in_the_output_of_both_servers() {
+        for (line, expected) in [
+            ("Starting to serve on 127.0.0.1:42351", Some("127.0.0.1:42351")),
+            ("level=info component=web msg=\"Listening on\" address=127.0.0.1:39795", Some("127.0.0.1:39795")),
+            ("Starting to serve on 127.0.0.1:", None),
+            ("nothing", None),
+        ] {
+            assert_eq!(loopback_address(line).as_deref(), expected, "{line}");
+        }
+    }
+}

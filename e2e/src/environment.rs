@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_crds::{StorageCluster, StorageNode, Volume};
+use holdfast_e2e::command::{kubectl, on_node, run};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -15,7 +16,6 @@ use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, Resource, ResourceExt as _};
 
 use crate::arguments::{Lane, Run};
-use crate::command::{kubectl, on_node, run};
 use crate::leftovers;
 use crate::objects::{self, CLUSTER, SYSTEM, WORK};
 use crate::wait::{Seen, until};

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-
-use crate::command::on_node;
+use holdfast_e2e::command::on_node;
 
 /// Lists mounts of the driver, and its records of staged volumes.
 const ON_THE_NODE: &str = r"findmnt --noheadings --raw --output TARGET | grep csi.holdfast.dev;

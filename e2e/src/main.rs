@@ -12,24 +12,20 @@
 
 mod arguments;
 mod collect;
-mod command;
-mod dashboard;
 mod environment;
 mod etcd_client;
 mod lanes;
 mod leftovers;
 mod objects;
-mod progress;
 mod released;
 mod s3_client;
 mod servers;
-mod specs;
 mod strangers;
 mod wait;
-mod writer;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
+use holdfast_e2e::{dashboard, writer};
 
 use crate::arguments::Run;
 use crate::released::{keep, update};

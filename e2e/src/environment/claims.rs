@@ -2,6 +2,8 @@
 
 use anyhow::Result;
 use holdfast_crds::StorageDisk;
+use holdfast_e2e::command::on_node;
+use holdfast_e2e::progress::Progress;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{DeleteParams, ListParams, PostParams};
@@ -9,9 +11,7 @@ use kube::{Api, ResourceExt as _};
 use serde_json::Value;
 
 use super::{Environment, STEP_TIMEOUT, conditions};
-use crate::command::on_node;
 use crate::objects::{self, LOGS, Mode};
-use crate::progress::Progress;
 use crate::wait::{Seen, until};
 
 impl Environment<'_> {

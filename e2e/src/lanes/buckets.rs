@@ -4,12 +4,12 @@
 use anyhow::{Context, Result, ensure};
 use holdfast_crds::names::S3;
 use holdfast_crds::{BucketClaim, S3Store};
+use holdfast_e2e::command::kubectl;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
-use crate::command::kubectl;
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::Cases;
 use crate::lanes::secret_client::SecretClient;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use holdfast_e2e::command::kubectl;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{ListParams, PostParams};
 use kube::{Api, ResourceExt as _};
 
-use crate::command::kubectl;
 use crate::environment::Environment;
 use crate::lanes::Cases;
 use crate::objects::{self, Mode, SYSTEM};

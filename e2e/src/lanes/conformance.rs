@@ -7,11 +7,11 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use holdfast_e2e::command::{REQUEST_TIMEOUT, kubectl, run as command, run_into};
+use holdfast_e2e::specs::{Excuse, Specs};
 
-use crate::command::{REQUEST_TIMEOUT, kubectl, run as command, run_into};
 use crate::environment::Environment;
 use crate::lanes::Cases;
-use crate::specs::{Excuse, Specs};
 
 /// The declared capabilities. Each of the further files explains what it is for.
 const DEFINITIONS: [&str; 3] = ["driver.yaml", "xfs.yaml", "shares.yaml"];

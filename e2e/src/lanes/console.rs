@@ -1,8 +1,8 @@
 //! Users with all, some and no rights use the console in Chromium. The steps are in `e2e/console/kubernetes.test.ts`.
 
 use anyhow::{Context, Result};
+use holdfast_e2e::command::run as command;
 
-use crate::command::run as command;
 use crate::environment::{Environment, ROLLOUT_TIMEOUT};
 use crate::lanes::Cases;
 

@@ -5,16 +5,16 @@
 
 use anyhow::{Context, Result, ensure};
 use holdfast_crds::{StorageCluster, StorageDisk, StorageDiskStatus, quantity};
+use holdfast_e2e::command::{kubectl, on_node};
+use holdfast_e2e::progress::now_ms;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::api::{ListParams, PostParams};
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
-use crate::command::{kubectl, on_node};
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::{Cases, shards};
 use crate::objects::{self, CLUSTER, Mode, SYSTEM};
-use crate::progress::now_ms;
 use crate::wait::{Seen, until};
 
 const LINKS: &str = "/dev/holdfast-e2e-disks";

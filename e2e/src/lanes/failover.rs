@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use holdfast_e2e::command::{REQUEST_TIMEOUT, on_node, run as command};
+use holdfast_e2e::progress::{Progress, now_ms};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, ResourceExt as _};
 use tokio::time::sleep;
 
-use crate::command::{REQUEST_TIMEOUT, on_node, run as command};
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::Cases;
 use crate::lanes::node::{is_ready, no_mount};
 use crate::objects::LOGS;
-use crate::progress::{Progress, now_ms};
 use crate::wait::{Seen, until};
 
 const CLAIM: &str = "failover";

@@ -7,17 +7,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
+use holdfast_e2e::command::{drained, kubectl, on_node};
+use holdfast_e2e::progress::{Span, now_ms};
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use tokio::time::sleep;
 
-use crate::command::{drained, kubectl, on_node};
 use crate::environment::{Environment, ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::lanes::Cases;
 use crate::objects::{CLUSTER, SYSTEM};
-use crate::progress::{Span, now_ms};
 use crate::wait::{Seen, until};
 
 const CLAIM: &str = "faults";

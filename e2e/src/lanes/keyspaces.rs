@@ -4,11 +4,11 @@
 use anyhow::{Result, ensure};
 use holdfast_crds::Keyspace;
 use holdfast_crds::names::KEYSPACES;
+use holdfast_e2e::command::kubectl;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
-use crate::command::kubectl;
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::secret_client::SecretClient;
 use crate::lanes::services::{self, delete_pod_of};

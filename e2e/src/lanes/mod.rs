@@ -30,11 +30,11 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
+use holdfast_e2e::progress::now_ms;
 
 use crate::arguments::{Lane, Run};
 use crate::collect;
 use crate::environment::Environment;
-use crate::progress::now_ms;
 
 /// Installs Holdfast, runs the lanes on this installation, and removes it.
 pub async fn run(run: &Run) -> Result<()> {

@@ -10,6 +10,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use holdfast_e2e::command::loopback_address;
+use holdfast_e2e::dashboard::{self, Server};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
@@ -17,7 +19,6 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
-use crate::dashboard::{self, Server};
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::Cases;
 use crate::wait::{Seen, until};
@@ -30,7 +31,6 @@ const LOAD: Duration = Duration::from_secs(180);
 /// Selects what the chart's objects for the Prometheus operator select.
 const SCRAPED: &str = "app.kubernetes.io/name=holdfast";
 const PORT: &str = "http";
-const LOOPBACK: &str = "127.0.0.1:";
 
 pub async fn run(cases: &Cases<'_>) {
     let environment = cases.environment;
@@ -87,7 +87,7 @@ async fn serve(server: &mut Command, log: &Path, announcement: &str) -> Result<(
     let mut child = server.spawn().with_context(|| format!("start {server:?}"))?;
     let address = until(&format!("{} serves", log.display()), STEP_TIMEOUT, async || {
         let text = fs::read_to_string(log)?;
-        let address = text.lines().filter(|line| line.contains(announcement)).find_map(address);
+        let address = text.lines().filter(|line| line.contains(announcement)).find_map(loopback_address);
         if address.is_none()
             && let Some(status) = child.try_wait()?
         {
@@ -98,13 +98,6 @@ async fn serve(server: &mut Command, log: &Path, announcement: &str) -> Result<(
     })
     .await??;
     Ok((child, address))
-}
-
-/// The loopback address in a line of output.
-fn address(line: &str) -> Option<String> {
-    let rest = &line[line.find(LOOPBACK)? + LOOPBACK.len()..];
-    let port: String = rest.chars().take_while(char::is_ascii_digit).collect();
-    (!port.is_empty()).then(|| format!("{LOOPBACK}{port}"))
 }
 
 /// The configuration of Prometheus for each process, with the labels that the Prometheus operator would add.
@@ -127,21 +120,4 @@ async fn targets(environment: &Environment<'_>, proxy: &str) -> Result<Vec<Value
     }
     ensure!(!targets.is_empty(), "no pod has the label {SCRAPED} and a port {PORT}");
     Ok(targets)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_address_is_found_in_the_output_of_both_servers() {
-        for (line, expected) in [
-            ("Starting to serve on 127.0.0.1:42351", Some("127.0.0.1:42351")),
-            ("level=info component=web msg=\"Listening on\" address=127.0.0.1:39795", Some("127.0.0.1:39795")),
-            ("Starting to serve on 127.0.0.1:", None),
-            ("nothing", None),
-        ] {
-            assert_eq!(address(line).as_deref(), expected, "{line}");
-        }
-    }
 }

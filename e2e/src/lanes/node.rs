@@ -3,14 +3,14 @@
 //! may reach the volume.
 
 use anyhow::{Context, Result, ensure};
+use holdfast_e2e::command::{REQUEST_TIMEOUT, kubectl, on_node, run as command};
+use holdfast_e2e::progress::Progress;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 
-use crate::command::{REQUEST_TIMEOUT, kubectl, on_node, run as command};
 use crate::environment::{Environment, ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::lanes::Cases;
 use crate::objects::{LOGS, Mode};
-use crate::progress::Progress;
 use crate::wait::{Seen, until};
 
 const TAINT: &str = "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute";

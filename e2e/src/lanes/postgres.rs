@@ -4,12 +4,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use holdfast_e2e::command::{kubectl, run as command};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::Api;
 use kube::api::PostParams;
 use tokio::time::sleep;
 
-use crate::command::{kubectl, run as command};
 use crate::environment::{Environment, ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::lanes::{Cases, faults};
 use crate::objects::{self, Mode, WORK};

@@ -4,10 +4,10 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use holdfast_e2e::command::{drained, kubectl, on_node, run as command};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::Api;
 
-use crate::command::{drained, kubectl, on_node, run as command};
 use crate::environment::{Environment, RELEASE, ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::lanes::Cases;
 use crate::objects::{CLUSTER, Mode, SYSTEM, WORK};

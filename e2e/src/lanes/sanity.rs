@@ -5,11 +5,11 @@ use std::env;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use holdfast_e2e::command::{REQUEST_TIMEOUT, on_node, run as command};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
-use crate::command::{REQUEST_TIMEOUT, on_node, run as command};
 use crate::environment::Environment;
 use crate::lanes::Cases;
 use crate::objects::CLUSTER;

@@ -6,15 +6,15 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_crds::{StorageDisk, StorageNode};
+use holdfast_e2e::command::{kubectl, on_node};
+use holdfast_e2e::progress::now_ms;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
-use crate::command::{kubectl, on_node};
 use crate::environment::{Environment, ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::lanes::Cases;
 use crate::objects::{CLUSTER, Mode, SYSTEM};
-use crate::progress::now_ms;
 use crate::wait::{Seen, until, watch_until};
 
 /// The first claim is created before the fourth storage node. The second one is created afterwards, with its pod on the

@@ -1,11 +1,11 @@
 //! [`SecretClient`]: a pod that uses a service with nothing but a Secret.
 
 use anyhow::Result;
+use holdfast_e2e::command::{kubectl, run as command};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::PostParams;
 use serde_json::json;
 
-use crate::command::{kubectl, run as command};
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::objects;
 use crate::wait::{Seen, until};

@@ -2,9 +2,9 @@
 
 use anyhow::{Result, ensure};
 use holdfast_crds::{StorageCluster, StorageDisk};
+use holdfast_e2e::command::kubectl;
 use kube::api::{ListParams, PostParams};
 
-use crate::command::kubectl;
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::faults;
 use crate::objects::{self, CLUSTER, Mode, SYSTEM};

@@ -4,17 +4,17 @@
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use holdfast_crds::names::SHARES;
+use holdfast_e2e::command::{REQUEST_TIMEOUT, kubectl, on_node, run as command};
+use holdfast_e2e::progress::{Progress, now_ms};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{ListParams, PostParams};
 use kube::{Api, ResourceExt as _};
 
-use crate::command::{REQUEST_TIMEOUT, kubectl, on_node, run as command};
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::Cases;
 use crate::lanes::node::is_ready;
 use crate::objects::{self, LOGS, Mode, SYSTEM};
-use crate::progress::{Progress, now_ms};
 use crate::wait::{Seen, until};
 
 const CLAIM: &str = "shared";

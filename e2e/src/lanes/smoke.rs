@@ -4,12 +4,12 @@
 use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
+use holdfast_e2e::command::{REQUEST_TIMEOUT, kubectl, run as command};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
-use crate::command::{REQUEST_TIMEOUT, kubectl, run as command};
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::Cases;
 use crate::objects::{Mode, WORK};

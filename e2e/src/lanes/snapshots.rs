@@ -7,6 +7,7 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use holdfast_e2e::progress::now_ms;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -19,7 +20,6 @@ use serde_json::{Value, json};
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::Cases;
 use crate::objects::{Mode, claim};
-use crate::progress::now_ms;
 use crate::wait::{Seen, until, watch_until};
 
 const GROUP: &str = "snapshot.storage.k8s.io";

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_crds::StorageCluster;
+use holdfast_e2e::command::run as command;
+use holdfast_e2e::progress::now_ms;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -15,11 +17,9 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
-use crate::command::run as command;
 use crate::environment::{Environment, RELEASE, ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::lanes::{Cases, faults, snapshots};
 use crate::objects::{CLUSTER, Mode, SYSTEM};
-use crate::progress::now_ms;
 use crate::wait::{Seen, until};
 
 /// Claims whose writers run during the upgrade.

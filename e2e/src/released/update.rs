@@ -7,9 +7,8 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use holdfast_e2e::progress::{Progress, now_ms};
 use holdfast_testkit_cluster::{Cluster, Process, signal, wait_for};
-
-use crate::progress::{Progress, now_ms};
 
 const VOLUME: &str = "v";
 /// Number of writes before the first replacement, and after each one.

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use holdfast_e2e::command::run as command;
+use holdfast_e2e::progress::now_ms;
 use holdfast_testkit_random::Prng;
 use serde_json::json;
 
 use super::servers::s3_node;
 use super::world::{World, run_plugin};
-use crate::command::run as command;
 use crate::environment::{ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::lanes::faults;
 use crate::lanes::postgres::{self, CLAIM, in_pod};
 use crate::objects::{CLUSTER, WORK};
-use crate::progress::now_ms;
 use crate::wait::{Seen, until};
 
 const SCHEDULE: &str = "volumebackupschedule/minutely";

@@ -1,13 +1,13 @@
 //! The wrapping keys of encrypted volumes are lost and replaced while pods write.
 
 use anyhow::Result;
+use holdfast_e2e::command::kubectl;
 use kube::ResourceExt as _;
 use serde_json::json;
 
 use super::objects::new_key;
 use super::servers::WRAPPING_SECRET;
 use super::world::World;
-use crate::command::kubectl;
 use crate::environment::STEP_TIMEOUT;
 use crate::lanes::faults;
 use crate::objects::{Mode, SYSTEM};

@@ -3,13 +3,13 @@
 
 use anyhow::{Context, Result, ensure};
 use holdfast_crds::{Keyspace, S3Store, VolumeMirror};
+use holdfast_e2e::command::{kubectl, on_node, run as command};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, PostParams};
 use serde_json::{Value, json};
 
 use super::objects::{apply, new_key, secret};
 use super::world::{World, run_plugin};
-use crate::command::{kubectl, on_node, run as command};
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::secret_client::SecretClient;
 use crate::lanes::{Cases, services};

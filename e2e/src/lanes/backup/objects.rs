@@ -3,9 +3,9 @@
 use std::io::Write as _;
 
 use anyhow::Result;
+use holdfast_e2e::command::kubectl;
 use serde_json::{Value, json};
 
-use crate::command::kubectl;
 use crate::environment::Environment;
 use crate::objects::SYSTEM;
 use crate::servers::S3_PORT;

@@ -3,17 +3,17 @@
 use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
+use holdfast_e2e::command::{kubectl, on_node};
+use holdfast_e2e::progress::now_ms;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
 use serde_json::json;
 
 use super::world::World;
-use crate::command::{kubectl, on_node};
 use crate::environment::STEP_TIMEOUT;
 use crate::lanes::faults;
 use crate::objects::SYSTEM;
-use crate::progress::now_ms;
 use crate::wait::{Seen, until};
 
 const PLUGIN: &str = "holdfast-csi node .*";

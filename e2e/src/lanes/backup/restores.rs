@@ -1,11 +1,11 @@
 //! Single backups and their restores. A writer that starts on a restored claim verifies every block.
 
 use anyhow::{Context, Result, ensure};
+use holdfast_e2e::command::kubectl;
 use serde_json::json;
 
 use super::objects::{apply, new_key, secret, store};
 use super::world::{World, run_plugin};
-use crate::command::kubectl;
 use crate::environment::STEP_TIMEOUT;
 use crate::lanes::snapshots;
 use crate::objects::Mode;

@@ -1,10 +1,10 @@
 //! Starts and removes the S3 server and the KMS plugin of [`crate::servers`], and the classes of encrypted volumes.
 
 use anyhow::{Context, Result};
+use holdfast_e2e::command::{REQUEST_TIMEOUT, kubectl, run};
 use serde_json::{Value, json};
 
 use super::objects::{SERVERS, apply, namespace, new_key, secret};
-use crate::command::{REQUEST_TIMEOUT, kubectl, run};
 use crate::environment::{Environment, ROLLOUT_TIMEOUT};
 use crate::lanes::faults;
 use crate::servers::{DIRECTORY, S3_PORT};

@@ -1,11 +1,11 @@
 //! What a case of the lane works with: a namespace and a BackupStore, and ways to create their objects and wait for them.
 
 use anyhow::Result;
+use holdfast_e2e::command::{kubectl, on_node, run};
 use serde_json::{Value, json};
 
 use super::objects::{apply, namespace, secret, store};
 use super::servers::s3_node;
-use crate::command::{kubectl, on_node, run};
 use crate::environment::{Environment, ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::lanes::faults;
 use crate::objects::{self, Mode, SYSTEM};

@@ -2,15 +2,15 @@
 //! operator, the CSI controller and a pod of CoreDNS. A pod without a volume must leave its Service.
 
 use anyhow::{Context, Result, ensure};
+use holdfast_e2e::command::kubectl;
+use holdfast_e2e::progress::now_ms;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, PostParams};
 use serde_json::json;
 
 use super::{CLAIM, placement};
-use crate::command::kubectl;
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::objects;
-use crate::progress::now_ms;
 use crate::wait::{Seen, until};
 
 const WEB: &str = "web";

@@ -1,8 +1,8 @@
 //! Moves the pods that a failover could depend on to the node that is to die, or away from it.
 
 use anyhow::Result;
+use holdfast_e2e::command::kubectl;
 
-use crate::command::kubectl;
 use crate::environment::STEP_TIMEOUT;
 use crate::objects::SYSTEM;
 use crate::wait::{Seen, until};

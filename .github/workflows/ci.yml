@@ -16,9 +16,19 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: ["", --long]
+        # A new host has little time left for suites, so the longest ones get hosts of their own.
+        part:
+          - ""
+          - --long
+          - --suite faults,backup
+          - --suite upgrade,failover,recovery,snapshots,monitoring,strangers
+          - --suite disks,node,startup,churn,postgres,scale
+          - --suite conformance
     steps:
+      # The selection of suites and the lane `upgrade` need the history.
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       - run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
       - run: rustup override set 1.95
       # Kubernetes' own tests of CSI drivers; kind, kubectl and helm are there.
@@ -28,13 +38,3 @@ jobs:
           echo "$(go env GOPATH)/bin" >>"$GITHUB_PATH"
       # As root, because no group of tests is skipped here.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run ${{ matrix.part }}
-
-  # Too long for `verify` on two cores, so they get a host of their own.
-  long-lanes:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95 --profile minimal
-      - run: rustup override set 1.95
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask e2e --tested --lane faults --lane backup

@@ -20,8 +20,8 @@ use anyhow::{Context, Result, ensure};
 
 use self::architecture::Architecture;
 use crate::offline::path_with_programs;
-use crate::run::Step;
-use crate::tasks::image::{Build, git, name};
+use crate::run::{Step, git};
+use crate::tasks::image::{Build, name};
 use crate::workspace::Workspace;
 
 /// The version of the workspace, which all its packages and the chart have.

@@ -11,7 +11,9 @@ mod dist;
 mod durations;
 mod monitoring;
 mod offline;
+mod report;
 mod run;
+mod selection;
 mod source;
 mod tasks;
 mod workspace;
@@ -34,18 +36,10 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run everything that a change must pass: checks, tests, simulator and lanes on Kubernetes; does not change the
-    /// source tree
+    /// Run the checks and the short tests, and then the suites and lanes that the change concerns, and others in rotation
     Verify {
-        /// Run only the checks, not the tests
-        #[arg(long)]
-        skip_tests: bool,
-        /// Run only what `cargo xtask test` leaves out
-        #[arg(long, conflicts_with = "skip_tests")]
-        after_test: bool,
-        /// Run only the long suites, which are left out otherwise
-        #[arg(long, conflicts_with_all = ["skip_tests", "after_test"])]
-        long: bool,
+        #[command(flatten)]
+        arguments: tasks::verify::Arguments,
         #[command(flatten)]
         cluster: tasks::cluster::Options,
     },
@@ -58,13 +52,10 @@ enum Task {
     Alerts,
     /// Update generated code, apply clippy's suggestions and format the code
     Fix,
-    /// Run the tests that need only Rust, and then those that need only rights and ready-made programs
-    Test {
-        /// Arguments for `cargo nextest run`, such as `-p holdfast-storage-node-store`; with them, only the tests that they
-        /// select run
-        #[arg(last = true)]
-        nextest: Vec<OsString>,
-    },
+    /// Check that `cargo build`, `-p` and the tests give each library the same features
+    Features,
+    /// Run the short tests, or those of a path, a name or the changes
+    Test(tasks::test::Arguments),
     /// Run the simulated cluster with random seeds: `--seeds N`, `--seed S --replay`, `--planted BUG`, `--hours N`
     Sim {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -140,13 +131,12 @@ fn main() -> ExitCode {
 fn run(arguments: Arguments) -> Result<ExitCode> {
     let workspace = Workspace::load()?;
     match arguments.task {
-        Task::Verify { skip_tests: true, .. } => tasks::verify::checks(&workspace),
-        Task::Verify { long: true, cluster, .. } => tasks::verify::run_long(&workspace, &cluster),
-        Task::Verify { after_test, cluster, .. } => tasks::verify::run(&workspace, after_test, &cluster),
+        Task::Verify { arguments, cluster } => tasks::verify::run(&workspace, &arguments, &cluster),
+        Task::Features => tasks::features::check(&workspace),
         Task::Rules { name } => tasks::verify::rules(&workspace, name.as_deref()),
         Task::Alerts => tasks::alerts::check(&workspace),
         Task::Fix => tasks::fix::run(&workspace),
-        Task::Test { nextest } => tasks::test::run(&workspace, &nextest),
+        Task::Test(arguments) => tasks::test::run(&workspace, &arguments),
         Task::Sim { arguments } => return tasks::sim::run(&workspace, &arguments),
         Task::Bench { arguments } => tasks::bench::run(&workspace, &arguments),
         Task::Console(arguments) => tasks::console::run(&workspace, &arguments),

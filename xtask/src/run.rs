@@ -3,11 +3,8 @@
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -15,10 +12,6 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::cargo;
 use crate::durations::Durations;
 use crate::workspace::Workspace;
-
-/// Runs its arguments at the lowest priority. Linux may divide the processors equally among sessions and containers, and
-/// obey `nice` only within each (sched(7), "The autogroup feature"). So this runs in a session of its own, and lowers that too.
-const AT_LOWEST_PRIORITY: &str = r#"echo 19 2>/dev/null >/proc/self/autogroup; exec nice -n 19 "$@""#;
 
 /// A program that a task runs. It runs at the root of the workspace without standard input. Its title is printed first,
 /// then its duration, because the whole of the checks has a time limit. If it fails, the error contains its command
@@ -95,32 +88,6 @@ impl Step {
         String::from_utf8(output.stdout).with_context(|| self.command_line())
     }
 
-    /// Runs the program at the lowest priority, and prints its output in one piece when it has ended.
-    fn run_in_background(self) -> Result<()> {
-        let mut command = Command::new("setsid");
-        command
-            .args(["--wait", "sh", "-c", AT_LOWEST_PRIORITY, "sh"])
-            .arg(self.command.get_program())
-            .args(self.command.get_args())
-            .stdin(Stdio::null());
-        for (variable, value) in self.command.get_envs() {
-            match value {
-                Some(value) => command.env(variable, value),
-                None => command.env_remove(variable),
-            };
-        }
-        command.current_dir(self.command.get_current_dir().expect("every step has a directory"));
-        let started = Instant::now();
-        let output = command.output().with_context(|| self.command_line())?;
-        let mut stderr = std::io::stderr().lock();
-        writeln!(stderr, "== {}, in the background", self.title)?;
-        stderr.write_all(&output.stderr)?;
-        stderr.write_all(&output.stdout)?;
-        ensure!(output.status.success(), "{}: {}: {}", self.title, self.command_line(), output.status);
-        writeln!(stderr, "== {}, in the background: {:.0} s", self.title, started.elapsed().as_secs_f64())?;
-        Ok(())
-    }
-
     fn command_line(&self) -> String {
         let program = Path::new(self.command.get_program()).file_name().unwrap_or_default();
         let words: Vec<_> = [program].into_iter().chain(self.command.get_args()).map(OsStr::to_string_lossy).collect();
@@ -128,22 +95,9 @@ impl Step {
     }
 }
 
-/// Runs the steps one after the other, in the processor time that `work` leaves. After a failure of either, no further
-/// step is started.
-pub fn beside(steps: Vec<Step>, work: impl FnOnce() -> Result<()>) -> Result<()> {
-    let has_work_failed = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let background = scope.spawn(|| {
-            let mut requested_steps = steps.into_iter().take_while(|_| !has_work_failed.load(Ordering::Relaxed));
-            requested_steps.try_for_each(Step::run_in_background).inspect_err(|error| eprintln!("error: {error:#}"))
-        });
-        let outcome = work();
-        has_work_failed.store(outcome.is_err(), Ordering::Relaxed);
-        if !background.is_finished() {
-            eprintln!("== waiting for the steps in the background");
-        }
-        outcome.and(background.join().expect("steps do not panic"))
-    })
+/// Returns the output of git, without the last line break.
+pub fn git(workspace: &Workspace, arguments: &[&str]) -> Result<String> {
+    Ok(Step::program(workspace, "git", "git", arguments).output()?.trim().to_owned())
 }
 
 /// Says that this host cannot run something. In CI that is an error, because nobody reads the output of a run that passes.
@@ -205,18 +159,5 @@ mod tests {
         assert_eq!(effective_user("Name:\tx\nUid:\t1000\t0\t1000\t1000\nGid:\t5\t5\t5\t5\n"), Some(0));
         assert_eq!(effective_user("Uid:\t0\t1000\t0\t0\n"), Some(1000));
         assert_eq!(effective_user("Name:\tx\n"), None);
-    }
-
-    #[test]
-    fn a_failure_in_the_background_fails_the_task_and_starts_no_further_step() {
-        let workspace = Workspace::load().unwrap();
-        let directory = tempfile::tempdir().unwrap();
-        let shell = |script| Step::program(&workspace, script, "sh", &["-c", script]).directory(directory.path());
-        let steps = vec![shell("touch $NAME").env("NAME", "first"), shell("exit 3"), shell("touch last")];
-        let error = beside(steps, || Ok(())).unwrap_err();
-        assert_eq!(error.to_string(), "exit 3: sh -c exit 3: exit status: 3");
-        assert!(directory.path().join("first").exists());
-        assert!(!directory.path().join("last").exists());
-        assert_eq!(beside(vec![shell("true")], || bail!("the work")).unwrap_err().to_string(), "the work");
     }
 }

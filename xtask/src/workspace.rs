@@ -102,6 +102,19 @@ impl Workspace {
         path.components().any(|part| part.as_os_str() == "generated")
     }
 
+    /// The packages in or below a directory, or else the one that contains the path.
+    pub fn packages_at(&self, relative_path: &str) -> Vec<&str> {
+        let path = self.root.join(relative_path);
+        let below = self.manifests.iter().filter(|(_, manifest)| manifest.starts_with(&path));
+        let mut packages: Vec<&str> = below.map(|(package, _)| package.as_str()).collect();
+        if packages.is_empty() {
+            let package_in =
+                |directory| self.manifests.iter().find(|(_, manifest)| manifest.parent() == Some(directory));
+            packages.extend(path.ancestors().find_map(package_in).map(|(package, _)| package.as_str()));
+        }
+        packages
+    }
+
     /// Returns all files with this extension below `directory`, sorted; an empty one stands for files without extension.
     /// Cargo's target directory and unknown hidden directories are left out.
     pub fn files(&self, directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
@@ -218,6 +231,17 @@ mod tests {
         assert_eq!(workspace.manifests["a"], PathBuf::from("/w/a/Cargo.toml"));
         assert_eq!(workspace.manifests.len(), 1);
         assert_eq!(workspace.roots["a"], [PathBuf::from("/w/a/src/main.rs")]);
+    }
+
+    #[test]
+    fn a_path_has_the_packages_below_it_or_else_the_nearest_one_above() {
+        let workspace = Workspace::load().unwrap();
+        assert_eq!(
+            workspace.packages_at("services/share/"),
+            ["holdfast-share-core", "holdfast-share-pool", "holdfast-share-server"]
+        );
+        assert_eq!(workspace.packages_at("e2e/bench/src/deleted.rs"), ["holdfast-bench"]);
+        assert_eq!(workspace.packages_at("Cargo.toml"), [""; 0]);
     }
 
     #[test]

@@ -94,6 +94,11 @@ impl<'a> Cluster<'a> {
         Ok(Cluster { workspace, name, workers: *workers, ip_family: *ip_family, kubeconfig, offline })
     }
 
+    /// The same, with at least this many workers if it is created.
+    pub fn with_workers_min(self, workers: usize) -> Cluster<'a> {
+        Cluster { workers: self.workers.max(workers), ..self }
+    }
+
     /// Returns why this host cannot create the cluster; `None` if it can.
     pub fn obstacle(&self) -> Option<String> {
         self.offline.as_ref()?;

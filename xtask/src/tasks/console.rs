@@ -52,6 +52,14 @@ pub fn verify(workspace: &Workspace) -> Result<()> {
     }
 }
 
+/// Checks only the sources.
+pub fn check(workspace: &Workspace) -> Result<()> {
+    match prepare(workspace)? {
+        Some(_) => Ok(()),
+        None => run::skip("the checks of the console", "Chromium, Node.js or npm is not installed"),
+    }
+}
+
 /// Formats the sources.
 pub fn fix(workspace: &Workspace) -> Result<()> {
     let Some(directory) = copy(workspace)? else { return Ok(()) };

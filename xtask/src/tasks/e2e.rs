@@ -1,11 +1,11 @@
 //! `cargo xtask e2e`: creates the cluster and the images if they do not exist, and runs end-to-end tests, which are
 //! grouped into lanes.
 
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 
-use crate::run::Step;
 use crate::tasks::backup_tools;
 use crate::tasks::cluster::{Cluster, Options};
 use crate::tasks::console;
@@ -28,7 +28,9 @@ const CONSOLE: &str = "console";
 /// The lane that begins with the last release.
 const UPGRADE: &str = "upgrade";
 /// The lane with the conformance tests of Kubernetes.
-const CONFORMANCE: &str = "conformance";
+pub const CONFORMANCE: &str = "conformance";
+/// The lane that needs a further worker.
+pub const SCALE: &str = "scale";
 
 /// Returns the image and the chart of a release.
 type LoadDist = fn(&Workspace) -> Result<(String, PathBuf)>;
@@ -49,81 +51,95 @@ pub struct Arguments {
     further: Vec<String>,
 }
 
-impl Arguments {
-    pub fn with_tested_programs(lanes: &[&str]) -> Arguments {
-        let lane = lanes.iter().map(|lane| (*lane).to_owned()).collect();
-        Arguments { lane, tested: true, dist: false, further: Vec::new() }
-    }
+/// What the lanes install, loaded into a cluster.
+pub struct Images {
+    how: Build,
+    product: String,
+    tests: String,
+    chart: PathBuf,
 }
 
 pub fn run(workspace: &Workspace, options: &Options, arguments: &Arguments, load_dist: LoadDist) -> Result<()> {
-    if arguments.lane.iter().any(|lane| lane == KERNELS) {
-        ensure!(arguments.lane.len() == 1, "the lane `{KERNELS}` runs alone: it needs no cluster");
+    let lanes: Vec<&str> = arguments.lane.iter().map(String::as_str).collect();
+    if lanes.contains(&KERNELS) {
+        ensure!(lanes.len() == 1, "the lane `{KERNELS}` must run alone: it needs no cluster");
         return kernels::run(workspace);
     }
-    let cluster = Cluster::find(workspace, options)?;
-    prepare(workspace, &cluster, arguments, arguments.dist.then_some(load_dist))?.run()
+    let cluster = Cluster::find(workspace, options)?.with_workers_min(workers_needed(&lanes));
+    let how = if arguments.tested { Build::Tested } else { Build::Shipped };
+    let images = start(workspace, &cluster, how, arguments.dist.then_some(load_dist))?;
+    let mut further = vec!["--page", "docs/reference/conformance.md"];
+    further.extend(arguments.further.iter().map(String::as_str));
+    run_lanes(workspace, &cluster, &images, &lanes, &further)
 }
 
-/// Creates the cluster, builds and loads the images, and returns the step that runs the lanes. With `load_dist`, they
-/// install a release.
-pub fn prepare(
-    workspace: &Workspace,
-    cluster: &Cluster<'_>,
-    arguments: &Arguments,
-    load_dist: Option<LoadDist>,
-) -> Result<Step> {
+/// No lanes stand for all. The lane `scale` adds a storage node to the three that all have.
+pub fn workers_needed(lanes: &[&str]) -> usize {
+    if lanes.is_empty() || lanes.contains(&SCALE) { 4 } else { 3 }
+}
+
+/// Creates the cluster, and builds and loads the images. With `load_dist`, they are those of a release.
+pub fn start(workspace: &Workspace, cluster: &Cluster<'_>, how: Build, load_dist: Option<LoadDist>) -> Result<Images> {
     // Images need the docker daemon too.
     cluster.prepare()?;
-    let how = if arguments.tested { Build::Tested } else { Build::Shipped };
-    let [image, tests] = &image::run_with_tests(workspace, how)?;
-    let (image, chart) = &match load_dist {
+    let [product, tests] = image::run_with_tests(workspace, how)?;
+    let (product, chart) = match load_dist {
         Some(load_dist) => load_dist(workspace)?,
-        None => (image.clone(), workspace.root.join("charts/holdfast")),
+        None => (product, workspace.root.join("charts/holdfast")),
     };
     cluster.up()?;
-    let is_selected = |lane: &str| arguments.lane.is_empty() || arguments.lane.iter().any(|selected| selected == lane);
-    let postgres =
-        (is_selected(POSTGRES) || is_selected(BACKUP)).then(|| image::run_foreign(workspace, POSTGRES)).transpose()?;
-    let s3_server = is_selected(BACKUP).then(|| backup_tools::s3_server(workspace)).transpose()?;
-    let prometheus = if is_selected(MONITORING) { prometheus::programs(workspace)? } else { None };
-    let browser_tests = if is_selected(CONSOLE) { console::prepare(workspace)? } else { None };
-    let browser_tests = browser_tests.map(|directory| directory.display().to_string());
-    let release = is_selected(UPGRADE).then(|| released::build(workspace, how)).transpose()?;
-    let release_image = release.as_ref().map(|release| &release.image);
-    let images: Vec<String> = [image, tests].into_iter().chain(&postgres).chain(release_image).cloned().collect();
-    cluster.load(&images)?;
-    let conformance = arguments.lane.iter().any(|lane| lane == CONFORMANCE);
-    let suite = conformance.then(|| cluster.conformance_suite()).transpose()?;
-    let chart = chart.display().to_string();
-    let values = workspace.root.join("e2e/values.yaml").display().to_string();
-    let artifacts = workspace.target.join("e2e").display().to_string();
-    let mut command_line = vec![
-        "run",
-        "--image",
-        image,
-        "--tests-image",
-        tests,
-        "--chart",
-        &chart,
-        "--values",
-        &values,
-        "--artifacts",
-        &artifacts,
-    ];
-    command_line.extend(postgres.iter().flat_map(|image| ["--postgres-image", image]));
-    command_line.extend(s3_server.iter().flat_map(|program| ["--s3-server", program]));
-    command_line.extend(prometheus.iter().flat_map(|directory| ["--prometheus", directory]));
-    command_line.extend(browser_tests.iter().flat_map(|directory| ["--browser-tests", directory]));
-    let release = release.map(|release| (release.image, release.chart.display().to_string()));
-    command_line
-        .extend(release.iter().flat_map(|(image, chart)| ["--released-image", image, "--released-chart", chart]));
-    let suite = suite.map(|directory| directory.display().to_string());
-    let definitions = workspace.root.join("e2e/conformance").display().to_string();
-    let page = workspace.root.join("docs/reference/conformance.md").display().to_string();
-    command_line
-        .extend(suite.iter().flat_map(|suite| ["--suite", suite, "--definitions", &definitions, "--page", &page]));
-    command_line.extend(arguments.lane.iter().flat_map(|lane| ["--lane", lane]));
-    command_line.extend(arguments.further.iter().map(String::as_str));
-    Ok(cluster.step("run the lanes", image::program(workspace, how, image::TESTS), &command_line))
+    cluster.load(&[product.clone(), tests.clone()])?;
+    Ok(Images { how, product, tests, chart })
+}
+
+/// Provides what only these lanes need, and runs them. `further`: arguments of `holdfast-e2e run`.
+pub fn run_lanes(
+    workspace: &Workspace,
+    cluster: &Cluster<'_>,
+    images: &Images,
+    lanes: &[&str],
+    further: &[&str],
+) -> Result<()> {
+    let is_selected = |lane: &str| lanes.is_empty() || lanes.contains(&lane);
+    let mut command_line: Vec<OsString> = vec!["run".into()];
+    let mut add = |option: &str, value: &dyn AsRef<OsStr>| command_line.extend([option.into(), value.into()]);
+    add("--image", &images.product);
+    add("--tests-image", &images.tests);
+    add("--chart", &images.chart);
+    add("--values", &workspace.root.join("e2e/values.yaml"));
+    add("--artifacts", &workspace.target.join("e2e"));
+    for lane in lanes {
+        add("--lane", lane);
+    }
+    if is_selected(POSTGRES) || is_selected(BACKUP) {
+        let image = image::run_foreign(workspace, POSTGRES)?;
+        add("--postgres-image", &image);
+        cluster.load(&[image])?;
+    }
+    if is_selected(BACKUP) {
+        add("--s3-server", &backup_tools::s3_server(workspace)?);
+    }
+    if is_selected(MONITORING)
+        && let Some(directory) = prometheus::programs(workspace)?
+    {
+        add("--prometheus", &directory);
+    }
+    if is_selected(CONSOLE)
+        && let Some(directory) = console::prepare(workspace)?
+    {
+        add("--browser-tests", &directory);
+    }
+    if is_selected(UPGRADE) {
+        let release = released::build(workspace, images.how)?;
+        add("--released-image", &release.image);
+        add("--released-chart", &release.chart);
+        cluster.load(&[release.image])?;
+    }
+    if lanes.contains(&CONFORMANCE) {
+        add("--suite", &cluster.conformance_suite()?);
+        add("--definitions", &workspace.root.join("e2e/conformance"));
+    }
+    command_line.extend(further.iter().map(OsString::from));
+    let title = format!("run the lanes {}", lanes.join(", "));
+    cluster.step(title.trim_end(), image::program(workspace, images.how, image::TESTS), &command_line).run()
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use crate::run::Step;
+use crate::run::{Step, git};
 use crate::tasks::test;
 use crate::workspace::Workspace;
 
@@ -42,8 +42,6 @@ pub const PROGRAMS: [(&str, &str); 4] = [
     ("holdfast-csi-driver", "holdfast-csi"),
     ("holdfast-console-kubernetes", "holdfast-console"),
 ];
-/// Those that the last release has.
-const RELEASED_PROGRAMS: &[(&str, &str)] = PROGRAMS.split_at(3).0;
 /// The program of the end-to-end tests, which runs on the host and in pods.
 pub const TESTS: &str = "holdfast-e2e";
 
@@ -83,13 +81,13 @@ pub fn run_released(workspace: &Workspace, how: Build, source: &Path, target: &P
     // Packages may have had other names then; the programs are in the image, so their names are known.
     let manifest = source.join("Cargo.toml").display().to_string();
     let mut arguments = vec!["build", "--quiet", "--locked", "--workspace", "--manifest-path", &manifest];
-    arguments.extend(RELEASED_PROGRAMS.iter().flat_map(|(_, program)| ["--bin", program]));
+    arguments.extend(PROGRAMS.iter().flat_map(|(_, program)| ["--bin", program]));
     if how == Build::Shipped {
         arguments.extend(["--profile", "image"]);
     }
     Step::cargo(workspace, "build the programs of the release", &arguments).env("CARGO_TARGET_DIR", target).run()?;
     let dockerfile = source.join("Dockerfile").display().to_string();
-    docker(workspace, how, target, RELEASED_PROGRAMS, &dockerfile, &format!("holdfast:{name}"))
+    docker(workspace, how, target, &PROGRAMS, &dockerfile, &format!("holdfast:{name}"))
 }
 
 /// Returns `holdfast:<commit>`, with `-dirty` appended if the tree has uncommitted changes.
@@ -97,11 +95,6 @@ pub fn name(workspace: &Workspace) -> Result<String> {
     let commit = git(workspace, &["rev-parse", "--short=10", "HEAD"])?;
     let dirty = if git(workspace, &["status", "--porcelain"])?.is_empty() { "" } else { "-dirty" };
     Ok(format!("holdfast:{commit}{dirty}"))
-}
-
-/// Returns the output of git, without the last line break.
-pub fn git(workspace: &Workspace, arguments: &[&str]) -> Result<String> {
-    Ok(Step::program(workspace, "git", "git", arguments).output()?.trim().to_owned())
 }
 
 /// The path of a program that `build` has built.

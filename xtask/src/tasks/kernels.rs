@@ -46,6 +46,7 @@ const TESTS: [&str; 3] = ["outlives", "taken_over", "without_any_storage_node"];
 
 pub fn run(workspace: &Workspace) -> Result<()> {
     packages::install_these(workspace, &PACKAGES)?;
+    packages::install(workspace)?;
     let tests = test_program(workspace)?;
     for (release, version) in RELEASES {
         let directory = workspace.target.join("kernels").join(release);
@@ -59,7 +60,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
 
 /// Builds the tests of devices; returns the path of their program.
 fn test_program(workspace: &Workspace) -> Result<PathBuf> {
-    let arguments = ["build", "--workspace", "--all-targets", "--locked", "--message-format=json"];
+    let arguments = ["build", "--workspace", "--bins", "--tests", "--locked", "--message-format=json"];
     eprintln!("== build the tests of devices");
     let output = cargo::command()
         .args(arguments)

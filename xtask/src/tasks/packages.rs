@@ -11,18 +11,21 @@ use crate::run::{self, Step, path_with_tools};
 use crate::workspace::Workspace;
 
 /// Programs, each with the package that contains it.
-const PACKAGES: [(&str, &str); 6] = [
+const PACKAGES: [(&str, &str); 5] = [
     ("curl", "curl"),
     ("ip", "iproute2"),
     ("mkfs.ext4", "e2fsprogs"),
     ("mkfs.xfs", "xfsprogs"),
     ("blkid", "util-linux"),
-    // This program is in `PATH`, unlike those of the server itself.
-    ("pg_lsclusters", "postgresql"),
 ];
 
 pub fn install(workspace: &Workspace) -> Result<()> {
     install_these(workspace, &PACKAGES)
+}
+
+pub fn install_postgres(workspace: &Workspace) -> Result<()> {
+    // This program is in `PATH`, unlike those of the server itself.
+    install_these(workspace, &[("pg_lsclusters", "postgresql")])
 }
 
 /// Installs those of the packages whose program is missing.

@@ -12,7 +12,7 @@ use crate::tasks::image::{self, Build};
 use crate::workspace::Workspace;
 
 /// The commit of the last release.
-const LAST: &str = "b0a490fa8b4c5e6383b2af70a2f452da668595d9";
+const LAST: &str = "c57f2c6010deff621cdfc146491f76076f707969";
 const SHORT: usize = 10;
 
 /// The last release, built here.
@@ -22,10 +22,10 @@ pub struct Release {
     pub chart: PathBuf,
 }
 
-/// Builds the last release from its commit, in a directory of its own below cargo's target directory.
+/// Builds the last release from its commit, in a directory of its own that all copies of the repository share.
 pub fn build(workspace: &Workspace, how: Build) -> Result<Release> {
     let name = &LAST[..SHORT];
-    let directory = workspace.target.join("released").join(name);
+    let directory = workspace.cache.join("released").join(name);
     let source = directory.join("source");
     if !source.exists() {
         // The directory gets its final name when it is complete.

@@ -1,24 +1,95 @@
-//! Provides the test suites for file systems that the tests of shares run. Neither Debian nor conda-forge has them.
+//! Runs the suites that [`schedule`] chooses, and records how they ended.
 
-use std::path::Path;
+use std::time::Instant;
 
 use anyhow::Result;
 
-use crate::run;
-use crate::tasks::{packages, tools};
+use crate::report::Report;
+use crate::run::{Step, git};
+use crate::selection::history::History;
+use crate::selection::schedule::{self, Candidate};
+use crate::selection::suites::{SUITES, Suite, Work};
+use crate::selection::{areas, changes};
+use crate::tasks::cluster::Options;
+use crate::tasks::lanes::Lanes;
+use crate::tasks::{console, features, kernels, s3_clients, test, tiers};
 use crate::workspace::Workspace;
 
-/// The crates, whose programs have the same names, with their versions.
-pub const SUITES: [(&str, &str); 2] = [("pjdfstest", "0.2.2"), ("fsx", "0.3.2")];
-
-/// Compiles those that are missing, if the library that pjdfstest needs is installed or can be.
-pub fn install(workspace: &Workspace) -> Result<()> {
-    for (suite, version) in SUITES {
-        if !run::is_in(&run::path_with_tools(workspace), suite)
-            && (Path::new("/usr/include/sys/acl.h").exists() || packages::install_named(workspace, &["libacl1-dev"])?)
-        {
-            tools::compile(workspace, suite, version, &[])?;
+/// All suites, the most urgent first.
+pub fn candidates(workspace: &Workspace) -> Result<Vec<Candidate>> {
+    let history = History::open(&workspace.target);
+    let mut changed = Vec::new();
+    for suite in SUITES {
+        let paths = changes::since_pass(workspace, history.last_run(suite.name).map(|last| last.commit.as_str()))?;
+        if paths.iter().any(|path| areas::concerns(path, suite.name)) {
+            changed.push(suite);
         }
     }
+    let offset = usize::from_str_radix(&git(workspace, &["rev-parse", "HEAD"])?[..4], 16)?;
+    Ok(schedule::candidates(&history, &changed, offset))
+}
+
+/// Plans anew after each suite, so that a fast host runs more of them, and a slow one fewer.
+pub fn run(
+    workspace: &Workspace,
+    options: &Options,
+    mut candidates: Vec<Candidate>,
+    deadline: Instant,
+    report: &mut Report,
+) -> Result<()> {
+    let commit = git(workspace, &["rev-parse", "HEAD"])?;
+    let mut history = History::open(&workspace.target);
+    let mut lanes = Lanes::new(workspace, options);
+    loop {
+        let seconds_left = deadline.saturating_duration_since(Instant::now()).as_secs();
+        let next = schedule::plan(&candidates, seconds_left, lanes.has_cluster()).first().copied();
+        if lanes.has_cluster() && next.is_none_or(|next| next.suite.work != Work::Lane) {
+            report.run("uninstall", || lanes.finish());
+        }
+        let Some(next) = next else { break };
+        candidates.retain(|candidate| candidate.suite != next.suite);
+        eprintln!("== {}", title(&next));
+        let has_passed = report.run(&title(&next), || run_one(workspace, &mut lanes, next.suite));
+        history.record(next.suite.name, &commit, has_passed)?;
+    }
+    for candidate in candidates {
+        let last_pass = match history.last_run(candidate.suite.name) {
+            Some(last) => format!("it last passed at {:.8}", last.commit),
+            None => "it has not run on this host".to_owned(),
+        };
+        report.leave_out(&format!("{}: no time was left; {last_pass}", title(&candidate)));
+    }
     Ok(())
+}
+
+pub fn title(candidate: &Candidate) -> String {
+    let kind = if candidate.suite.work == Work::Lane { "lane" } else { "suite" };
+    format!("{kind} {} ({})", candidate.suite.name, candidate.cause.text())
+}
+
+pub fn documentation(workspace: &Workspace) -> Result<()> {
+    let arguments = ["doc", "--workspace", "--no-deps", "--document-private-items", "--keep-going", "--locked"];
+    Step::cargo(workspace, "documentation", &arguments).env("RUSTDOCFLAGS", "-D warnings").run()
+}
+
+fn run_one(workspace: &Workspace, lanes: &mut Lanes<'_>, suite: &Suite) -> Result<()> {
+    if matches!(suite.work, Work::Simulator(_) | Work::S3Clients | Work::Browser) {
+        test::build(workspace)?;
+    }
+    match suite.work {
+        Work::Tests(group) => {
+            test::run_filtered(workspace, &format!("tests of {}", suite.name), &tiers::filter_for(group))
+        }
+        Work::Simulator(arguments) => {
+            Step::program(workspace, suite.name, workspace.target.join("debug/holdfast-sim"), arguments).run()
+        }
+        Work::S3Clients => s3_clients::run_short_ones(workspace),
+        Work::Browser => console::verify(workspace),
+        Work::Features => features::check(workspace),
+        Work::ClientCrates => features::check_client_crates(workspace),
+        Work::Documentation => documentation(workspace),
+        Work::Demo => Step::cargo(workspace, "the demo", &["run", "--release", "--locked", "--", "demo"]).run(),
+        Work::Kernels => kernels::run(workspace),
+        Work::Lane => lanes.run(suite.name),
+    }
 }

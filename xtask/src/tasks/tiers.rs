@@ -5,47 +5,54 @@ use std::fs;
 
 use anyhow::Result;
 
-use crate::offline::{CONTROL_PLANE, path_with_programs};
+use crate::offline::{self, CONTROL_PLANE, path_with_programs};
 use crate::run;
-use crate::tasks::{backup_tools, suites};
+use crate::selection::suites::TestGroup;
+use crate::tasks::{backup_tools, file_system_suites, packages};
 use crate::workspace::Workspace;
 
 /// A group of tests with the same requirement on the host.
 pub struct Tier {
     /// Text that the path of each test contains.
-    name: &'static str,
+    pub name: &'static str,
+    /// Installs what the tests need, if this host allows it.
+    pub install: fn(&Workspace) -> Result<()>,
     /// Returns why this host cannot run the tests; `None` if it can.
-    obstacle: fn(&Workspace) -> Option<String>,
+    pub obstacle: fn(&Workspace) -> Option<String>,
 }
 
 /// Tiers that need rights, or programs that can be installed ready-made.
-pub const READY_MADE: [Tier; 6] = [
-    Tier { name: "needs_root", obstacle: |_| run::not_root() },
-    Tier { name: "needs_fuse", obstacle: |_| no_fuse() },
-    Tier { name: "needs_mkfs", obstacle: |workspace| not_in_path(workspace, &FILE_SYSTEM_TOOLS) },
-    Tier { name: NEEDS_NBD, obstacle: |_| no_nbd() },
-    Tier { name: "needs_postgres", obstacle: |_| no_postgres() },
-    Tier { name: "needs_python", obstacle: |workspace| not_installed(workspace, backup_tools::PYTHON, "Python 3") },
+const READY_MADE: &[Tier] = &[
+    Tier { name: "needs_root", install: packages::install, obstacle: |_| run::not_root() },
+    Tier { name: "needs_fuse", install: |_| Ok(()), obstacle: |_| no_fuse() },
+    Tier {
+        name: "needs_mkfs",
+        install: packages::install,
+        obstacle: |workspace| not_in_path(workspace, &FILE_SYSTEM_TOOLS),
+    },
+    Tier { name: NEEDS_NBD, install: |_| Ok(()), obstacle: |_| no_nbd() },
+    Tier { name: "needs_postgres", install: packages::install_postgres, obstacle: |_| no_postgres() },
+    Tier {
+        name: "needs_python",
+        install: backup_tools::install_python,
+        obstacle: |workspace| not_installed(workspace, backup_tools::PYTHON, "Python 3"),
+    },
 ];
 
 /// Tiers whose programs have to be compiled first.
-pub const COMPILED: [Tier; 3] = [
-    Tier { name: "needs_apiserver", obstacle: no_apiserver },
-    Tier { name: "needs_suites", obstacle: no_suites },
-    Tier { name: "needs_s3", obstacle: |workspace| not_installed(workspace, backup_tools::S3_SERVER, "Go") },
+const COMPILED: &[Tier] = &[
+    Tier { name: "needs_apiserver", install: offline::build_programs, obstacle: no_apiserver },
+    Tier { name: "needs_suites", install: file_system_suites::install, obstacle: no_suites },
+    Tier {
+        name: "needs_s3",
+        install: backup_tools::install_s3_server,
+        obstacle: |workspace| not_installed(workspace, backup_tools::S3_SERVER, "Go"),
+    },
 ];
-
-/// The compiled tiers that every change must pass.
-pub const COMPILED_SHORT: &[Tier] = COMPILED.split_at(1).0;
-/// The other compiled tiers.
-pub const COMPILED_LONG: &[Tier] = COMPILED.split_at(1).1;
 
 /// Tests that take minutes: the searches for planted bugs, the longest random runs, and the longest tests of processes.
 const LONG_TESTS: &str = "(test(/planted|^chunk::tests::oracle::|the_largest_catalogue|events_in_any_order/) \
                           | (package(holdfast-ctl) & test(/^(stored|mixture|recover|killed_agents)::/)))";
-
-/// Those of the long tests that every change must pass: what released versions have stored still opens.
-const TESTS_OF_RELEASED_DATA: &str = "(package(holdfast-ctl) & test(/^stored::/))";
 
 /// One program of each package that creates or inspects file systems.
 const FILE_SYSTEM_TOOLS: [&str; 3] = ["mkfs.ext4", "mkfs.xfs", "blkid"];
@@ -54,71 +61,45 @@ const FILE_SYSTEM_TOOLS: [&str; 3] = ["mkfs.ext4", "mkfs.xfs", "blkid"];
 /// it to that lane.
 const NEEDS_NBD: &str = "needs_nbd";
 
-/// Which tiers this host can run.
-pub struct Obstacles {
-    /// The names of the tiers that it cannot run, each with the reason.
-    by_tier: Vec<(&'static str, String)>,
-}
-
-impl Obstacles {
-    pub fn find(workspace: &Workspace) -> Obstacles {
-        let obstacle_of = |tier: &Tier| Some((tier.name, (tier.obstacle)(workspace)?));
-        Obstacles { by_tier: READY_MADE.iter().chain(&COMPILED).filter_map(obstacle_of).collect() }
-    }
-
-    /// Returns nextest's filter for the tests of `requested` that this host can run and that are in no tier of `excluded`. It
-    /// is a single filter, because nextest takes the union of several.
-    pub fn filter(&self, requested: &[Tier], excluded: &[Tier]) -> String {
-        let impossible = self.by_tier.iter().map(|(name, _)| *name);
-        format!("{} & not {}", any_of(names(requested)), any_of(names(excluded).chain(impossible)))
-    }
-
-    /// Returns nextest's filter for the tests that `./test` leaves out, that every change must pass, and that this host can run.
-    pub fn filter_after_newcomers(&self) -> String {
-        format!("({} & {TESTS_OF_RELEASED_DATA}) | ({})", self.long_tests(), self.filter(COMPILED_SHORT, COMPILED_LONG))
-    }
-
-    /// Returns nextest's filter for all other tests that `./test` leaves out and that this host can run.
-    pub fn filter_for_long_suites(&self) -> String {
-        format!("({} & not {TESTS_OF_RELEASED_DATA}) | ({})", self.long_tests(), self.filter(COMPILED_LONG, &[]))
-    }
-
-    /// The long tests that this host can run without compiled servers.
-    fn long_tests(&self) -> String {
-        format!("{LONG_TESTS} & ({} | ({}))", in_no_tier(), self.filter(&READY_MADE, &COMPILED))
-    }
-
-    /// Names those of the tiers that this host cannot run.
-    pub fn report(&self, tiers: &[Tier]) -> Result<()> {
-        for (name, obstacle) in self.by_tier.iter().filter(|(name, _)| names(tiers).any(|tier| tier == *name)) {
-            if *name == NEEDS_NBD {
-                eprintln!("== left out: the tests {name}: {obstacle}");
-            } else {
-                run::skip(&format!("the tests {name}"), obstacle)?;
-            }
+impl Tier {
+    /// Says that this host cannot run the tests.
+    pub fn skip(&self, obstacle: &str) -> Result<()> {
+        if self.name == NEEDS_NBD {
+            eprintln!("== left out: the tests {}: {obstacle}", self.name);
+            return Ok(());
         }
-        Ok(())
+        run::skip(&format!("the tests {}", self.name), obstacle)
     }
 }
 
-/// Returns nextest's filter for the tests that are in no tier, without the long ones.
-pub fn filter_for_rust_only() -> String {
-    without_long_tests(&in_no_tier())
+/// The tiers that occur in a list of tests.
+pub fn occurring_in(tests: &str) -> Vec<&'static Tier> {
+    READY_MADE.iter().chain(COMPILED).filter(|tier| tests.contains(tier.name)).collect()
 }
 
-pub fn without_long_tests(filter: &str) -> String {
-    format!("{filter} & not {LONG_TESTS}")
+/// Returns nextest's filter for a group.
+pub fn filter_for(group: TestGroup) -> String {
+    let cores = "package(holdfast-storage-node*)";
+    let processes = "package(holdfast-ctl)";
+    let released_data = "test(/^stored::/)";
+    let filter = match group {
+        TestGroup::Compiled(tier) => return format!("test({tier})"),
+        TestGroup::Short => format!("not {LONG_TESTS}"),
+        TestGroup::ReleasedData => format!("{processes} & {released_data}"),
+        TestGroup::LongProcesses => format!("{LONG_TESTS} & {processes} & not {released_data}"),
+        TestGroup::LongCores => format!("{LONG_TESTS} & {cores}"),
+        TestGroup::LongOthers => format!("{LONG_TESTS} & not ({cores} | {processes})"),
+    };
+    without(&filter, COMPILED.iter().map(|tier| tier.name))
 }
 
-fn in_no_tier() -> String {
-    format!("not {}", any_of(names(&READY_MADE).chain(names(&COMPILED))))
+/// Removes tiers from a filter. The result is a single filter, because nextest takes the union of several.
+pub fn without(filter: &str, tiers: impl Iterator<Item = &'static str>) -> String {
+    format!("({filter}) & not {}", any_of(tiers))
 }
 
-pub fn names(tiers: &[Tier]) -> impl Iterator<Item = &'static str> {
-    tiers.iter().map(|tier| tier.name)
-}
-
-fn any_of(names: impl Iterator<Item = &'static str>) -> String {
+/// Returns nextest's filter for the tests that have one of these words in their path.
+pub fn any_of(names: impl Iterator<Item = &'static str>) -> String {
     let filters: Vec<String> = names.map(|name| format!("test({name})")).collect();
     if filters.is_empty() { "none()".to_owned() } else { format!("({})", filters.join(" | ")) }
 }
@@ -129,7 +110,9 @@ fn no_apiserver(workspace: &Workspace) -> Option<String> {
 }
 
 fn no_suites(workspace: &Workspace) -> Option<String> {
-    not_in_path(workspace, &suites::SUITES.map(|(program, _)| program)).or_else(run::not_root).or_else(no_fuse)
+    not_in_path(workspace, &file_system_suites::SUITES.map(|(program, _)| program))
+        .or_else(run::not_root)
+        .or_else(no_fuse)
 }
 
 fn not_in_path(workspace: &Workspace, programs: &[&str]) -> Option<String> {
@@ -164,22 +147,31 @@ fn no_postgres() -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::selection::suites::{SUITES, Work};
 
     #[test]
     fn tiers_that_cannot_run_are_excluded_by_one_filter() {
-        let tier = |name| Tier { name, obstacle: |_| None };
-        let obstacles = |names: &[&'static str]| Obstacles {
-            by_tier: names.iter().map(|name| (*name, "absent".to_owned())).collect(),
-        };
-        let requested = [tier("needs_a"), tier("needs_b")];
-        assert_eq!(obstacles(&[]).filter(&requested, &[]), "(test(needs_a) | test(needs_b)) & not none()");
+        assert_eq!(without("test(a) | test(b)", [].into_iter()), "(test(a) | test(b)) & not none()");
         assert_eq!(
-            obstacles(&["needs_a"]).filter(&requested, &[]),
-            "(test(needs_a) | test(needs_b)) & not (test(needs_a))"
+            without("test(a) | test(b)", ["needs_c", "needs_d"].into_iter()),
+            "(test(a) | test(b)) & not (test(needs_c) | test(needs_d))"
         );
-        assert_eq!(
-            obstacles(&["needs_a", "needs_c"]).filter(&requested, &[tier("needs_d")]),
-            "(test(needs_a) | test(needs_b)) & not (test(needs_d) | test(needs_a) | test(needs_c))"
-        );
+    }
+
+    #[test]
+    fn only_the_tiers_of_the_selected_tests_are_installed() {
+        let tiers = occurring_in("holdfast-ctl::cluster backups::locks_needs_s3\nholdfast-ctl::cluster rot::repairs\n");
+        assert_eq!(tiers.iter().map(|tier| tier.name).collect::<Vec<_>>(), ["needs_s3"]);
+    }
+
+    #[test]
+    fn every_compiled_tier_is_a_suite() {
+        for tier in COMPILED {
+            assert!(
+                SUITES.iter().any(|suite| suite.work == Work::Tests(TestGroup::Compiled(tier.name))),
+                "{}",
+                tier.name
+            );
+        }
     }
 }

@@ -1,75 +1,81 @@
-//! `cargo xtask verify`: runs everything that a change must pass.
+//! `cargo xtask verify`: runs what every change must pass, and then as many suites as the time allows.
 //!
-//! It never changes the source tree: every cargo command runs with `--locked`, and formatting is only compared. The checks
-//! that take seconds come first, and then the tests. Everything else that only computes runs beside the lanes on
-//! Kubernetes, in the time that they wait.
-//!
-//! It has to end within 90 minutes on two slow processors that begin with nothing. What does not fit is in [`run_long`].
+//! It never changes the source tree: every cargo command runs with `--locked`, and formatting is only compared. No failure
+//! hides a later part.
+
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
 use crate::checks::{RULES, Rule, layers};
+use crate::report::Report;
 use crate::run::{self, Step};
-use crate::tasks::cluster::{Cluster, Options};
-use crate::tasks::{alerts, chart, console, e2e, packages, s3_clients, test, tools};
+use crate::selection::schedule::Candidate;
+use crate::selection::suites::{SUITES, Suite, TestGroup, Work, named};
+use crate::tasks::cluster::Options;
+use crate::tasks::{alerts, chart, console, packages, s3_clients, suites, test, tiers, tools};
 use crate::workspace::Workspace;
 
-/// The lanes that every change must pass.
-const LANES: [&str; 7] = ["smoke", "kills", "shares", "keyspaces", "buckets", "mirrors", "console"];
-/// The lanes of `--long`. The others take longer still, and run with `cargo xtask e2e`.
-const LONG_LANES: [&str; 1] = ["sanity"];
-/// The arguments of the simulator. A seed takes about a second on two processors.
-const SEEDS: [&str; 2] = ["--seeds", "60"];
-const LONG_SEEDS: [&str; 3] = ["--seeds", "300", "--complete"];
 /// Checks the scripts that run the checks and tests.
 const SHELLCHECK: &str =
     "shellcheck --external-sources test .ci/run e2e/apt-get e2e/*.sh e2e/s3/*.sh e2e/etcd/*.sh e2e/etcd/*/*.sh";
 /// The other files are vetted when their suites are built.
 const GO_CHECKS: &str = "! gofmt -l e2e/etcd | grep . && go vet e2e/etcd/shim/main.go";
 
-/// With `is_after_test`, the tests of `cargo xtask test` are not run again.
-pub fn run(workspace: &Workspace, is_after_test: bool, options: &Options) -> Result<()> {
-    quick_checks(workspace)?;
-    if !is_after_test {
-        test::run_for_newcomers(workspace)?;
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Run only the checks, not the tests
+    #[arg(long, group = "part")]
+    skip_tests: bool,
+    /// Leave out what `cargo xtask test` runs
+    #[arg(long, group = "part")]
+    after_test: bool,
+    /// Run only the suites that need neither Kubernetes nor an emulator, and the lane `sanity`, however long they take
+    #[arg(long, group = "part")]
+    long: bool,
+    /// Run only these suites or lanes, however long they take
+    #[arg(long, group = "part", value_name = "NAME", value_delimiter = ',', value_parser = named)]
+    suite: Vec<&'static Suite>,
+    /// Only list the suites and lanes, the most urgent first
+    #[arg(long)]
+    plan: bool,
+    /// Begin no suite that would end later than this, unless it has failed last time
+    #[arg(long, default_value_t = 50)]
+    minutes: u16,
+}
+
+pub fn run(workspace: &Workspace, arguments: &Arguments, options: &Options) -> Result<()> {
+    let deadline = Instant::now() + Duration::from_mins(arguments.minutes.into());
+    let mut report = Report::default();
+    if arguments.skip_tests && !arguments.plan {
+        checks(workspace, &mut report);
+        report.run("rustdoc", || suites::documentation(workspace));
+        return report.finish();
     }
-    test::run_after_newcomers(workspace)?;
-    s3_clients::run_short_ones(workspace)?;
-    console::verify(workspace)?;
-    let mut steps = slow_checks(workspace)?;
-    steps.push(simulator(workspace, &SEEDS));
-    run_beside_lanes(workspace, options, &LANES, steps)?;
-    eprintln!("== left out: the long suites, which `cargo xtask verify --long` runs");
-    Ok(())
-}
-
-/// Runs the suites that [`run`] leaves out.
-pub fn run_long(workspace: &Workspace, options: &Options) -> Result<()> {
-    test::run_long_ones(workspace)?;
-    let release = Step::cargo(workspace, "build the program for release", &["build", "--release", "--locked"]);
-    let steps = vec![documentation(workspace), simulator(workspace, &LONG_SEEDS), release];
-    run_beside_lanes(workspace, options, &LONG_LANES, steps)?;
-    // After the lanes, because they count loop devices.
-    Step::cargo(workspace, "the demo", &["run", "--release", "--locked", "--", "demo"]).run()?;
-    eprintln!("== left out: the long lanes on Kubernetes, which `cargo xtask e2e --tested` runs");
-    Ok(())
-}
-
-fn run_beside_lanes(workspace: &Workspace, options: &Options, lanes: &[&str], steps: Vec<Step>) -> Result<()> {
-    let cluster = Cluster::find(workspace, options)?;
-    if let Some(obstacle) = cluster.obstacle() {
-        steps.into_iter().try_for_each(Step::run)?;
-        return run::skip(&format!("the lanes {}", lanes.join(", ")), &obstacle);
+    let is_long = |suite: &&Suite| !matches!(suite.work, Work::Lane | Work::Kernels) || suite.name == "sanity";
+    let requested = if arguments.long { SUITES.iter().filter(is_long).collect() } else { arguments.suite.clone() };
+    let candidates = if requested.is_empty() {
+        suites::candidates(workspace)?
+    } else {
+        requested.iter().copied().map(Candidate::requested).collect()
+    };
+    if arguments.plan {
+        for candidate in &candidates {
+            println!("{:>5} s  {}", candidate.suite.seconds, suites::title(candidate));
+        }
+        return Ok(());
     }
-    let lanes = e2e::prepare(workspace, &cluster, &e2e::Arguments::with_tested_programs(lanes), None)?;
-    // An idle cluster would take processor time from the steps that are left.
-    run::beside(steps, || lanes.run().and_then(|()| cluster.down()))
-}
-
-/// Runs all checks and no tests.
-pub fn checks(workspace: &Workspace) -> Result<()> {
-    quick_checks(workspace)?;
-    slow_checks(workspace)?.into_iter().chain([documentation(workspace)]).try_for_each(Step::run)
+    if requested.is_empty() {
+        checks(workspace, &mut report);
+        let mut run_tests =
+            |title, group| report.run(title, || test::run_filtered(workspace, title, &tiers::filter_for(group)));
+        if !arguments.after_test {
+            run_tests("short tests", TestGroup::Short);
+        }
+        run_tests("tests of released data", TestGroup::ReleasedData);
+    }
+    suites::run(workspace, options, candidates, deadline, &mut report)?;
+    report.finish()
 }
 
 /// Checks for published vulnerabilities. This is not part of `verify`, which needs no network beyond the registry and
@@ -98,55 +104,47 @@ pub fn rules(workspace: &Workspace, only: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-/// The checks that compile nothing.
-fn quick_checks(workspace: &Workspace) -> Result<()> {
-    rules(workspace, None)?;
-    Step::cargo(workspace, "format", &["fmt", "--all", "--check"]).run()?;
-    packages::install_these(workspace, &[("shellcheck", "shellcheck")])?;
-    if run::is_installed("shellcheck") {
-        Step::program(workspace, "shell scripts", "sh", &["-c", SHELLCHECK]).run()?;
-    } else {
-        run::skip("the checks of shell scripts", "shellcheck is not installed")?;
-    }
-    if run::is_installed("go") {
-        Step::program(workspace, "Go", "sh", &["-c", GO_CHECKS]).run()?;
-    } else {
-        run::skip("the checks of Go", "go is not installed")?;
-    }
-    s3_clients::check(workspace)?;
-    chart::check(workspace)?;
-    alerts::check(workspace)?;
-    tools::provide(workspace, &tools::DENY)?;
-    let deny = ["deny", "--locked", "--workspace", "check", "--hide-inclusion-graph", "bans", "licenses", "sources"];
-    Step::cargo(workspace, "dependencies: bans, licenses, sources", &deny).run()
+/// Those that compile nothing come first.
+fn checks(workspace: &Workspace, report: &mut Report) {
+    report.run("rules", || rules(workspace, None));
+    report.run("format", || Step::cargo(workspace, "format", &["fmt", "--all", "--check"]).run());
+    report.run("shell scripts", || {
+        packages::install_these(workspace, &[("shellcheck", "shellcheck")])?;
+        check_with(workspace, "shellcheck", SHELLCHECK)
+    });
+    report.run("Go", || check_with(workspace, "go", GO_CHECKS));
+    report.run("Python", || s3_clients::check(workspace));
+    report.run("TypeScript", || console::check(workspace));
+    report.run("chart", || chart::check(workspace));
+    report.run("alerts", || alerts::check(workspace));
+    report.run("dependencies", || {
+        tools::provide(workspace, &tools::DENY)?;
+        let deny =
+            ["deny", "--locked", "--workspace", "check", "--hide-inclusion-graph", "bans", "licenses", "sources"];
+        Step::cargo(workspace, "dependencies: bans, licenses, sources", &deny).run()
+    });
+    let clippy = ["clippy", "--workspace", "--all-targets", "--keep-going", "--locked", "--", "-D", "warnings"];
+    report.run("clippy", || Step::cargo(workspace, "clippy", &clippy).run());
+    report.run("clippy for pure crates", || clippy_for_pure_crates(workspace)?.run());
+    report.run("programs without debug assertions", || check_as_released(workspace).run());
 }
 
-fn slow_checks(workspace: &Workspace) -> Result<Vec<Step>> {
-    let clippy = ["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"];
-    Ok(vec![
-        Step::cargo(workspace, "clippy", &clippy),
-        clippy_for_pure_crates(workspace)?,
-        check_as_released(workspace),
-    ])
+/// Runs a script that needs this program.
+fn check_with(workspace: &Workspace, program: &str, script: &str) -> Result<()> {
+    let title = format!("the checks with {program}");
+    if !run::is_installed(program) {
+        return run::skip(&title, "it is not installed");
+    }
+    Step::program(workspace, &title, "sh", &["-c", script]).run()
 }
 
 /// Without debug assertions the planted bugs are not compiled in, so this is other code than the tests have built. The crates
-/// of others keep their assertions, and `--examples` gives them the features of the tests, so clippy has checked them already.
+/// of others keep their assertions, so clippy has checked them already.
 fn check_as_released(workspace: &Workspace) -> Step {
     let settings = ["profile.dev.debug-assertions=false", r#"profile.dev.package."*".debug-assertions=true"#];
-    let mut arguments = vec!["check", "--workspace", "--bins", "--examples", "--locked"];
+    let mut arguments = vec!["check", "--workspace", "--bins", "--locked"];
     arguments.extend(settings.into_iter().flat_map(|setting| ["--config", setting]));
     Step::cargo(workspace, "check the programs without debug assertions", &arguments)
-}
-
-fn documentation(workspace: &Workspace) -> Step {
-    let arguments = ["doc", "--workspace", "--no-deps", "--document-private-items", "--locked"];
-    Step::cargo(workspace, "documentation", &arguments).env("RUSTDOCFLAGS", "-D warnings")
-}
-
-fn simulator(workspace: &Workspace, arguments: &[&str]) -> Step {
-    let title = format!("the simulator with {}", arguments.join(" "));
-    Step::program(workspace, &title, workspace.target.join("debug/holdfast-sim"), arguments)
 }
 
 /// Runs clippy on the pure crates again, with clocks, files, sockets, threads and unordered maps disallowed. Only the

@@ -15,7 +15,7 @@ async fn start_gateway(arguments: &[String], client: &Client) -> Result<Process>
     until("the gateway answers", async || client.get("data").await.is_ok()).await.map(|()| gateway)
 }
 
-/// Those of the data volumes.
+/// Those of the data volumes, each as of its last checkpoint.
 fn used_bytes(cluster: &Cluster) -> u64 {
     (1..=3)
         .map(|part| {
@@ -29,6 +29,7 @@ fn used_bytes(cluster: &Cluster) -> u64 {
 /// Every fourth one is that of a gateway, and the others are those of clients.
 async fn survive(kills: usize) -> Result<()> {
     let (cluster, mut client) = start(&["--size", "3Gi", "--plain-http"], &[]).await?;
+    let client_of_pool = client.clone();
     let mut arguments = cluster.s3_store(STORE, "owner").1.remove(0).arguments;
     let position = 1 + arguments.iter().position(|word| word == "--address").context("a server has an address")?;
     let address = format!("127.0.{}", arguments[position].splitn(3, '.').nth(2).context("it is one of IPv4")?);
@@ -72,14 +73,17 @@ async fn survive(kills: usize) -> Result<()> {
         drop(gateway);
     }
     assert_eq!(check(&cluster, STORE)["objects"], 50.min(kills / 4));
-    let before = used_bytes(&cluster);
+    // Less than 2 MiB of writes cause no checkpoint, so the three volumes may never report 6 MiB of their data.
+    client_of_pool.put("data/large", vec![7; 10 * MIB]).await?;
+    let before = wait_for("the volumes report their data", || {
+        Some(used_bytes(&cluster)).filter(|bytes| *bytes > 4 * MIB as u64)
+    });
     cluster.must(&["s3", "bucket", "delete", STORE, "data", "--force"]);
     wait_for("every segment is free", || (check(&cluster, STORE)["usedSegments"] == 0).then_some(()));
     let after = wait_for("only the heads of the volumes are left", || {
         Some(used_bytes(&cluster)).filter(|bytes| *bytes < MIB as u64)
     });
     println!("the data volumes had {before} bytes, and have {after}");
-    assert!(before > 4 * MIB as u64);
     Ok(())
 }
 

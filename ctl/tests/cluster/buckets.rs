@@ -253,6 +253,11 @@ async fn an_encrypted_store_is_restored_from_snapshots_that_were_taken_under_wri
     let parts = [Bytes::from(vec![1; 5 * MIB + 1]), "end".into()];
     client.upload("data/parts", &parts).await?;
     let snapshot = async |writes: &Cell<usize>| {
+        // The copy must have all three counters, also if the writers of one are late.
+        for counter in 0..3 {
+            let path = format!("data/counter-{counter}");
+            until("the counter exists", async || client.get(&path).await.is_ok()).await?;
+        }
         further_writes(writes).await?;
         let mut command = tokio::process::Command::from(holdfast());
         anyhow::ensure!(
@@ -266,7 +271,7 @@ async fn an_encrypted_store_is_restored_from_snapshots_that_were_taken_under_wri
 
     cluster.must(&["s3", "create", "copy", "--from-snapshot", &format!("{STORE}@noon")]);
     cluster.must(&["s3", "snapshot", STORE, "noon", "--delete"]);
-    assert_eq!(cluster.json(&["snapshot", "list", "--json"]), json!([]));
+    assert_eq!(cluster.snapshots(None), json!([]));
     cluster.restart(&SERVE, None);
     let reads = [STORE, "copy"]
         .map(|store| cluster.s3_store(store, "owner").0)

@@ -73,7 +73,11 @@ fn a_copy_of_a_node_is_refused_and_named_and_the_original_can_still_move() {
     let copy = cluster.spawn_node("copy", copied, &[]);
     let both = format!("the one at {address} was first, and the one at {copy_address} is refused");
     cluster.wait_explained(["node", name], &["DuplicateIdentity", &both]);
-    assert_eq!(cluster.must(&["explain", "cluster"]).matches("DuplicateIdentity").count(), 1);
+    // A node that answers late is left out of a report.
+    let explanation = wait_for("the explanation of the cluster names the copy", || {
+        Some(cluster.must(&["explain", "cluster"])).filter(|text| text.contains("DuplicateIdentity"))
+    });
+    assert_eq!(explanation.matches("DuplicateIdentity").count(), 1);
     assert!(is_connected_at(address));
     workload.wait_completed(100);
     drop((copy, original));

@@ -172,6 +172,19 @@ impl Cluster {
         self.wait_volume(volume, &format!("{node} catches up"), |volume| has_caught_up(volume) == Some(true));
     }
 
+    /// The snapshots of one volume, or of all. A volume whose leader answers late is left out of a list, with a warning.
+    #[track_caller]
+    pub fn snapshots(&self, volume: Option<&str>) -> Value {
+        let arguments: Vec<&str> = ["snapshot", "list", "--json"].into_iter().chain(volume).collect();
+        let output = must(testkit::wait_for("the list of snapshots is complete", || {
+            let output = self.run(&arguments);
+            ensure!(!String::from_utf8_lossy(&output.stderr).contains("has no leader"), "{output:?}");
+            Ok(output)
+        }));
+        assert!(output.status.success(), "{output:?}");
+        serde_json::from_slice(&output.stdout).expect("JSON")
+    }
+
     /// Waits until `explain` says all these words about the subject. A node that answers late is left out of a report.
     #[track_caller]
     pub fn wait_explained(&self, subject: [&str; 2], words: &[&str]) -> String {

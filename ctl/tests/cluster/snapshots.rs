@@ -40,15 +40,15 @@ fn snapshots_are_taken_under_load_and_during_a_failover() {
     cluster.must(&["snapshot", "create", "v", "two"]);
     let again = cluster.json(&["snapshot", "create", "v", "one", "--json"]);
     assert_eq!(again["id"], one["id"], "the request is safe to repeat");
-    let listed = cluster.json(&["snapshot", "list", "v", "--json"]);
+    let listed = cluster.snapshots(Some("v"));
     assert_eq!(names(&listed), ["one", "two"]);
-    assert_eq!(names(&cluster.json(&["snapshot", "list", "--json"])), ["one", "two"]);
+    assert_eq!(names(&cluster.snapshots(None)), ["one", "two"]);
     assert_eq!(names(&cluster.volume_with_leader("v")["snapshots"]), ["one", "two"]);
 
     workload.wait_completed(50);
     cluster.must(&["snapshot", "delete", "v", "one"]);
     refused(&cluster.run(&["snapshot", "delete", "v", "one"]), "has no snapshot one");
-    assert_eq!(names(&cluster.json(&["snapshot", "list", "v", "--json"])), ["two"]);
+    assert_eq!(names(&cluster.snapshots(Some("v"))), ["two"]);
     let mut outcome = workload.stop();
     assert_eq!(outcome.end, End::Stopped);
     verify(&cluster.nbd_socket("local"), &mut outcome.model);
@@ -71,8 +71,16 @@ fn the_difference_between_two_snapshots_is_what_was_written() {
     later.stop();
     cluster.must(&["snapshot", "create", "v", "two"]);
     let number = |value: &Value| usize::try_from(value.as_u64().expect("a number")).expect("it fits");
+    // A report leaves out a snapshot that is not on the disk yet.
+    let complete_usage = || {
+        wait_for("both snapshots are on the disk", || {
+            Some(cluster.json(&["volume", "usage", "v", "--json"])).filter(|usage| usage["snapshots"][1].is_object())
+        })
+    };
+    // The volume is measured before its snapshots, so the first complete report may show an older checkpoint of it.
+    complete_usage();
     let exclusive = || {
-        let usage = cluster.json(&["volume", "usage", "v", "--json"]);
+        let usage = complete_usage();
         let of = [&usage["volume"], &usage["snapshots"][0], &usage["snapshots"][1]];
         of.map(|of| number(&of["exclusiveBytes"]) / SLOT)
     };
@@ -164,7 +172,7 @@ fn a_warning_precedes_the_limit_of_snapshots() {
     assert_eq!(reported, (SNAPSHOTS_MAX - 8..SNAPSHOTS_MAX).collect::<Vec<_>>(), "the last eight print a warning");
     cluster.wait_explained(["volume", "v"], &["ManySnapshots"]);
     refused(&cluster.run(&["snapshot", "create", "v", "more"]), "TooManySnapshots");
-    assert_eq!(names(&cluster.json(&["snapshot", "list", "v", "--json"])).len(), SNAPSHOTS_MAX);
+    assert_eq!(names(&cluster.snapshots(Some("v"))).len(), SNAPSHOTS_MAX);
     cluster.must(&["snapshot", "delete", "v", "0"]);
     cluster.must(&["snapshot", "create", "v", "more"]);
 }

@@ -64,7 +64,12 @@ fn no_disk_has_the_plaintext_of_an_encrypted_volume() {
     for node in cluster.nodes() {
         cluster.wait_healthy("v", &node);
         cluster.wait_healthy("plain", &node);
-        assert_eq!(found(File::open(disk(&cluster, &node)).expect("the disk"), TEXTS), [false, true], "{node}");
+        // A healthy follower may still lack the last few entries.
+        let texts = wait_for("the disk has one of the texts", || {
+            Some(found(File::open(disk(&cluster, &node)).expect("the disk"), TEXTS))
+                .filter(|texts| texts.contains(&true))
+        });
+        assert_eq!(texts, [false, true], "{node}");
     }
 }
 

@@ -41,19 +41,20 @@ fn a_node_that_missed_more_than_the_log_is_rebuilt_and_can_lead() {
     let Outcome { model, end, .. } = workload.stop();
     assert_eq!(end, End::Stopped);
 
-    // The rebuilt replica is complete: while the third one is behind, only the rebuilt one can follow the leader.
-    let leader = cluster.leader("v");
-    let third = cluster.nodes().into_iter().find(|name| *name != leader && *name != away).expect("three nodes");
+    // The rebuilt replica is complete: while the third one is behind and the second is down, only it can lead.
+    let mut others = cluster.nodes().into_iter().filter(|name| *name != away);
+    let second = others.next().expect("three nodes");
+    let third = others.next().expect("three nodes");
     dev(&cluster, "stop", &third);
     let workload = Workload::start(&socket, model, 9);
     workload.wait_completed(200);
     let Outcome { mut model, end, .. } = workload.stop();
     assert_eq!(end, End::Stopped);
-    dev(&cluster, "stop", &leader);
+    dev(&cluster, "stop", &second);
     dev(&cluster, "start", &third);
     wait_for("the rebuilt replica leads", || Some(cluster.leader("v")).filter(|next| *next == away));
     verify(&socket, &mut model);
-    dev(&cluster, "start", &leader);
-    cluster.wait_healthy("v", &leader);
+    dev(&cluster, "start", &second);
+    cluster.wait_healthy("v", &second);
     cluster.wait_healthy("v", &third);
 }

@@ -70,13 +70,13 @@ impl<'a> Host<'a> {
     }
 }
 
-struct Api {
+pub struct Api {
     runtime: tokio::runtime::Runtime,
     client: Client,
 }
 
 impl Api {
-    fn new(cluster: &Cluster) -> Api {
+    pub fn new(cluster: &Cluster) -> Api {
         let file = cluster.file();
         let nodes = file["nodes"].as_array().expect("nodes").iter();
         let endpoints = nodes.map(|node| node["api"].as_str().expect("an address").to_owned()).collect();
@@ -86,7 +86,7 @@ impl Api {
         Api { runtime, client: Client::new(endpoints, tls) }
     }
 
-    fn volume(&self, name: &str) -> v1::Volume {
+    pub fn volume(&self, name: &str) -> v1::Volume {
         let request = v1::GetVolumeRequest { volume: name.into() };
         let answer = self.client.call(|mut cluster| {
             let request = request.clone();

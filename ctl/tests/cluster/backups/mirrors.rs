@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::process::{Output, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use holdfast_testkit_random::Prng;
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::{MIB, SLOT, Store, Volume};
 use crate::harness::{Cluster, Process, wait_for};
+use crate::hosts::Api;
 use crate::nbd;
 use crate::refusals::refused;
 use crate::workload::read_all;
@@ -46,6 +47,24 @@ impl<'a> Site<'a> {
         Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("holdfast runs"))
     }
 
+    /// Starts a sync, and kills it after this number of changes to the volume, unless it ends before.
+    fn kill_sync_after(&self, changes: usize, volume: &str) {
+        // A sync has the lowest priority, so a process for each poll would take its processor time.
+        let api = Api::new(&self.cluster);
+        let read_state = || {
+            let volume = api.volume(volume);
+            (volume.epoch, volume.snapshots.len())
+        };
+        let mut state = read_state();
+        let mut sync = self.spawn("sync", &[]);
+        for _ in 0..changes {
+            state = wait_for("the sync changes the volume or ends", || {
+                let has_ended = sync.0.try_wait().expect("it was started").is_some();
+                Some(read_state()).filter(|next| has_ended || *next != state)
+            });
+        }
+    }
+
     /// Attaches the volume `v`, and checks its content.
     #[track_caller]
     fn open(&self, content: &[u8], keys: &[&str], seed: u64) -> Volume {
@@ -61,7 +80,7 @@ impl<'a> Site<'a> {
     }
 
     fn snapshots(&self, volume: &str) -> Vec<String> {
-        let listed = self.cluster.json(&["snapshot", "list", volume, "--json"]);
+        let listed = self.cluster.snapshots(Some(volume));
         listed.as_array().expect("a list").iter().map(|of| of["name"].as_str().expect("a name").to_owned()).collect()
     }
 }
@@ -197,6 +216,7 @@ fn all_members_show_one_instant_after_both_sites_were_killed_at_random_steps() {
     });
     a.json("create", &["v", "w"]);
     b.json("create", &["--standby"]);
+    let last_written = AtomicU64::new(0);
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -209,19 +229,14 @@ fn all_members_show_one_instant_after_both_sites_were_killed_at_random_steps() {
                         return;
                     }
                 }
+                last_written.store(number, Ordering::Relaxed);
             }
         });
         let rounds = scope.spawn(|| {
-            // Each process is killed after another number of changes to its volumes.
+            wait_for("every slot is written", || (last_written.load(Ordering::Relaxed) > 16).then_some(()));
             for changes in 1..=6 {
-                for site in [&a, &b] {
-                    let (mut process, mut seen) = (site.spawn("sync", &[]), Vec::new());
-                    while seen.len() <= changes && process.0.try_wait().expect("it was started").is_none() {
-                        let volume = site.cluster.volume("w");
-                        let state = (volume["epoch"].clone(), volume["snapshots"].as_array().map(Vec::len));
-                        seen.extend((seen.last() != Some(&state)).then_some(state));
-                    }
-                }
+                a.kill_sync_after(changes, "w");
+                b.kill_sync_after(changes, "w");
             }
         });
         let result = rounds.join();

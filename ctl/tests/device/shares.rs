@@ -89,8 +89,7 @@ impl Share {
 
     /// All processes of the server that holds the share, as if it had a host of its own.
     fn host_of_server(&self) -> Vec<Process> {
-        let mut arguments = self.server().arguments.into_iter().skip_while(|argument| argument != "--dir");
-        processes_naming(Path::new(&arguments.nth(1).unwrap()))
+        processes_naming(&directory_of(&self.server()))
     }
 
     /// Checks a snapshot of the file system, which is what a loss of power would leave.
@@ -115,6 +114,11 @@ fn start_cluster(nodes: &str, environment: &[(&'static str, &'static str)]) -> C
     let directory = tempfile::Builder::new().prefix("holdfast-").tempdir().unwrap();
     let options = ["--nodes", nodes, "--disk-size", "2GiB", "--serve", "share"];
     Cluster::start_in(directory, HOLDFAST, &options, environment).unwrap()
+}
+
+/// Each server has a directory of its own, which all its processes name.
+fn directory_of(process: &Process) -> PathBuf {
+    process.arguments.iter().skip_while(|argument| *argument != "--dir").nth(1).unwrap().into()
 }
 
 fn append_to(path: &Path) -> File {

@@ -7,7 +7,7 @@ use std::thread;
 use anyhow::{bail, ensure};
 use holdfast_testkit_cluster::{Process, signal, wait_for};
 
-use super::{Share, start_cluster};
+use super::{Share, directory_of, start_cluster};
 use crate::world::{HOLDFAST, end_processes, host, output_of};
 
 fn signal_all<'a>(processes: impl IntoIterator<Item = &'a Process>, number: libc::c_int) {
@@ -107,4 +107,10 @@ fn a_share_whose_process_hangs_moves_to_another_server_needs_root_needs_fuse() {
     wait_for("the process is ended", || Process::with_pid(hanging.pid).map_or(Ok(()), |it| bail!("{it:?}"))).unwrap();
     writer.join().unwrap().unwrap();
     assert_eq!(fs::read_to_string(there).unwrap(), "content");
+    wait_for("another server has the share", || {
+        let server = share.server();
+        ensure!(directory_of(&server) != directory_of(&hanging), "{server:?}");
+        Ok(())
+    })
+    .unwrap();
 }

@@ -1,14 +1,18 @@
 //! The test suites pjdfstest and fsx, which `cargo xtask verify --long` installs.
 
 use std::fs::{self, Permissions};
+use std::io::{BufRead as _, BufReader};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
-use std::time::Duration;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use super::{Share, start_cluster};
 use crate::world::{end_processes, output_of};
 
 const SETTINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/device/shares");
+/// The size of the pipe for the log of fsx. It has room for about 1,200 operations, and fsx waits when it is full.
+const PIPE_BYTES: libc::c_int = 64 << 10;
 
 #[test]
 fn pjdfstest_passes_needs_root_needs_fuse() {
@@ -24,24 +28,47 @@ fn pjdfstest_passes_needs_root_needs_fuse() {
 
 #[test]
 fn fsx_finds_no_wrong_byte_while_servers_and_agents_are_killed_needs_root_needs_fuse() {
-    fsx_with_kills(2_000, Duration::from_secs(1));
+    // The log of the operations after the last kill does not fit into the pipe, so fsx cannot end before that kill.
+    let kills = fsx_with_kills(3_000, |operation| operation <= 900 && operation.is_multiple_of(100));
+    assert_eq!(kills, 9);
 }
 
 #[test]
 #[ignore = "takes up to an hour"]
 fn a_million_operations_of_fsx_needs_root_needs_fuse() {
-    fsx_with_kills(1_000_000, Duration::from_secs(12));
+    let mut killed_at = Instant::now();
+    let kills = fsx_with_kills(1_000_000, |_| {
+        // The supervisor of an agent gives up after six deaths in a minute.
+        let is_due = killed_at.elapsed() >= Duration::from_secs(12);
+        if is_due {
+            killed_at = Instant::now();
+        }
+        is_due
+    });
+    println!("{kills} kills");
 }
 
-/// Kills something after each `interval`: the process of the share, the agent, or all processes of the server.
-fn fsx_with_kills(operations: u32, interval: Duration) {
+/// Kills in turn the process of the share, the agent, and all processes of the server. `is_kill_due` gets the number of
+/// operations that fsx has logged. Returns the number of kills after which fsx was still running.
+fn fsx_with_kills(operations: u32, mut is_kill_due: impl FnMut(u32) -> bool) -> u32 {
     let share = Share::on(start_cluster("3", &[]), &["--size", "256Mi", "--replicas", "1"]);
     let mut command = Command::new("fsx");
     command.args(["-N", &operations.to_string(), "-f", &format!("{SETTINGS}/fsx.toml"), "-P"]).arg(share.cluster.dir());
-    let (mut fsx, mut kills) = (command.arg(&share.paths("fsx")[0]).spawn().unwrap(), 0);
-    // The supervisor of an agent gives up after six deaths in a minute.
-    while fsx.try_wait().unwrap().is_none() && (kills < 12 || interval.as_secs() > 10) {
-        std::thread::sleep(interval);
+    let mut fsx = command.arg("-v").arg(&share.paths("fsx")[0]).stderr(Stdio::piped()).spawn().unwrap();
+    let log = fsx.stderr.take().unwrap();
+    // SAFETY: the descriptor is open, and the call touches no memory.
+    assert_eq!(unsafe { libc::fcntl(log.as_raw_fd(), libc::F_SETPIPE_SZ, PIPE_BYTES) }, PIPE_BYTES);
+    let mut logged_operations = 0;
+    let mut kills = 0;
+    for line in BufReader::new(log).lines().map(Result::unwrap) {
+        if !line.contains("INFO") {
+            eprintln!("{line}");
+            continue;
+        }
+        logged_operations += 1;
+        if !is_kill_due(logged_operations) {
+            continue;
+        }
         match kills % 3 {
             0 => share.kill_server(),
             1 => share.kill("agent", "--holder", "a"),
@@ -51,9 +78,9 @@ fn fsx_with_kills(operations: u32, interval: Duration) {
                 end_processes(&processes, libc::SIGKILL);
             }
         }
-        kills += 1;
+        kills += u32::from(fsx.try_wait().unwrap().is_none());
     }
-    println!("{kills} kills");
     assert!(fsx.wait().unwrap().success());
     share.check_file_system();
+    kills
 }

@@ -1,5 +1,7 @@
 //! Keyspaces, through etcd's API.
 
+mod coordination;
+
 use std::cell::Cell;
 use std::time::Duration;
 

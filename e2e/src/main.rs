@@ -73,6 +73,6 @@ fn main() -> Result<()> {
         Verb::Kms => servers::kms(),
         Verb::Dashboard(options) => runtime()?.block_on(dashboard::run(&options)),
         Verb::Update(options) => update::run(&options),
-        Verb::Keep(options) => keep::run(&options),
+        Verb::Keep(options) => runtime()?.block_on(keep::run(&options)),
     }
 }

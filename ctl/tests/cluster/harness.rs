@@ -11,7 +11,7 @@ use holdfast_testkit_cluster::{self as testkit, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const HOLDFAST: &str = env!("CARGO_BIN_EXE_holdfast");
+pub const HOLDFAST: &str = env!("CARGO_BIN_EXE_holdfast");
 const DISK_SIZE: [&str; 2] = ["--disk-size", "1GiB"];
 /// A replica that lacks fewer entries than this under load has caught up: these entries are in flight.
 const LAG_ENTRIES_MAX: u64 = 64;

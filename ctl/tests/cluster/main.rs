@@ -28,6 +28,7 @@ mod power_loss;
 mod rebuild;
 mod recover;
 mod refusals;
+mod released_json;
 mod requests;
 mod rights;
 mod rot;

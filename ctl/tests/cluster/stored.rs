@@ -2,6 +2,8 @@
 //! catalogue is unchanged, and all volumes can be written. `cargo xtask keep` has created the archives with the
 //! programs of those versions.
 
+mod services;
+
 use std::fs;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
@@ -36,8 +38,15 @@ struct Stored {
     _turn: UnixListener,
 }
 
-fn archives() -> Vec<PathBuf> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored");
+/// The directory of such a cluster, before its start.
+struct Unpacked {
+    dir: TempDir,
+    expected: Value,
+    turn: UnixListener,
+}
+
+fn archives(directory: &str) -> Vec<PathBuf> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
     let mut found: Vec<PathBuf> =
         fs::read_dir(directory).expect("the archives").map(|entry| entry.expect("an entry").path()).collect();
     found.retain(|path| path.extension().is_some_and(|extension| extension == "gz"));
@@ -46,25 +55,30 @@ fn archives() -> Vec<PathBuf> {
     found
 }
 
+fn unpack(archive: &Path) -> Unpacked {
+    let dir = temporary_directory();
+    let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status();
+    assert!(unpacked.expect("tar runs").success());
+    let read = |name| -> Value {
+        serde_json::from_slice(&fs::read(dir.path().join(name)).expect("the archive contains the file")).expect("JSON")
+    };
+    let mut file = read("cluster.json");
+    let expected = read("expected.json");
+    let name = format!("holdfast-stored-{}", file["cluster"]);
+    let address = SocketAddr::from_abstract_name(name).expect("a name of a socket");
+    let turn = wait_for("no other test has the cluster", || UnixListener::bind_addr(&address).ok());
+    for node in file["nodes"].as_array_mut().expect("nodes") {
+        node["dir"] = dir.path().join(node["name"].as_str().expect("a name")).to_str().expect("UTF-8").into();
+    }
+    fs::write(dir.path().join("cluster.json"), file.to_string()).expect("the file is written");
+    make_keys(&dir, &file);
+    Unpacked { dir, expected, turn }
+}
+
 impl Stored {
     /// Unpacks and starts the cluster. `before` can change the disks before the start.
     fn open(archive: &Path, before: impl FnOnce(&Path, &Value)) -> Stored {
-        let dir = temporary_directory();
-        let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status();
-        assert!(unpacked.expect("tar runs").success());
-        let read = |name| -> Value {
-            serde_json::from_slice(&fs::read(dir.path().join(name)).expect("the archive contains the file"))
-                .expect("JSON")
-        };
-        let (mut file, expected) = (read("cluster.json"), read("expected.json"));
-        let name = format!("holdfast-stored-{}", file["cluster"]);
-        let address = SocketAddr::from_abstract_name(name).expect("a name of a socket");
-        let turn = wait_for("no other test has the cluster", || UnixListener::bind_addr(&address).ok());
-        for node in file["nodes"].as_array_mut().expect("nodes") {
-            node["dir"] = dir.path().join(node["name"].as_str().expect("a name")).to_str().expect("UTF-8").into();
-        }
-        fs::write(dir.path().join("cluster.json"), file.to_string()).expect("the file is written");
-        make_keys(&dir, &file);
+        let Unpacked { dir, expected, turn } = unpack(archive);
         before(dir.path(), &expected);
         Stored { cluster: Cluster::start_in(dir, &[], &[]), expected, _turn: turn }
     }
@@ -93,8 +107,11 @@ impl Stored {
             let list = list.as_array().expect("snapshots").iter();
             list.map(|snapshot| (snapshot["id"].clone(), snapshot["name"].clone())).collect::<Vec<_>>()
         };
-        let listed = self.cluster.json(&["snapshot", "list", "--json"]);
-        assert_eq!(snapshots(&listed), snapshots(&self.expected["snapshots"]));
+        // A leader that answers late is left out of the list.
+        wait_for("the snapshots are those of the archive", || {
+            let listed = self.cluster.json(&["snapshot", "list", "--json"]);
+            (snapshots(&listed) == snapshots(&self.expected["snapshots"])).then_some(())
+        });
         for (name, sum) in self.names() {
             let is_snapshot = name.contains('@');
             if is_snapshot {
@@ -167,7 +184,7 @@ fn without_pairs(expected: &Value) -> &'static str {
 
 #[test]
 fn clusters_of_released_versions_open_unchanged_and_accept_writes() {
-    for archive in archives() {
+    for archive in archives("tests/stored") {
         println!("{}", archive.display());
         let stored = Stored::open(&archive, |_, _| {});
         stored.check();
@@ -184,7 +201,7 @@ fn clusters_of_released_versions_open_unchanged_and_accept_writes() {
 
 #[test]
 fn a_damaged_log_of_a_released_version_is_repaired_from_other_replicas() {
-    for archive in archives() {
+    for archive in archives("tests/stored") {
         println!("{}", archive.display());
         let mut node = "";
         let stored = Stored::open(&archive, |dir, expected| {

@@ -7,6 +7,8 @@
 //! records what the released program reported and read, and `wrapping.key` opens the encrypted volume. The archive has no
 //! certificates: the test creates new ones, because they expire.
 
+mod services;
+
 use std::fs::{self, File};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -33,9 +35,19 @@ pub struct Options {
     /// The archive to write, as `.tar.gz`
     #[arg(long, value_name = "FILE")]
     archive: PathBuf,
+    /// The second archive, of a cluster with services
+    #[arg(long, value_name = "FILE")]
+    services_archive: Option<PathBuf>,
 }
 
-pub fn run(options: &Options) -> Result<()> {
+pub async fn run(options: &Options) -> Result<()> {
+    if let Some(archive) = &options.services_archive {
+        services::keep(&options.program, archive).await?;
+    }
+    keep_volumes(options)
+}
+
+fn keep_volumes(options: &Options) -> Result<()> {
     let mut cluster = Cluster::start(&options.program, &LAYOUT)?;
     wait_for("all disks are registered", || {
         let disks = cluster.json(&["disk", "list", "--json"])?;
@@ -53,9 +65,7 @@ pub fn run(options: &Options) -> Result<()> {
     signal(cluster.pid("node-0")?, libc::SIGKILL)?;
     cluster.stop_nodes()?;
     cluster.end_processes(libc::SIGTERM)?;
-    let dir = cluster.dir();
-    fs::write(dir.join("expected.json"), serde_json::to_vec_pretty(&expected)?)?;
-    pack(dir, &cluster.nodes()?, &options.archive)
+    pack(&cluster, &expected, &[WRAPPING_KEY], &options.archive)
 }
 
 fn fill(cluster: &Cluster) -> Result<()> {
@@ -151,7 +161,10 @@ fn sum(cluster: &Cluster, volume: &str) -> Result<String> {
 }
 
 /// Packs the disks without their holes, and without data that depends on the host or the time.
-fn pack(dir: &Path, nodes: &[String], archive: &Path) -> Result<()> {
+fn pack(cluster: &Cluster, expected: &Value, further_files: &[&str], archive: &Path) -> Result<()> {
+    let dir = cluster.dir();
+    let nodes = cluster.nodes()?;
+    fs::write(dir.join("expected.json"), serde_json::to_vec_pretty(expected)?)?;
     let mut arguments = vec!["--create", "--gzip", "--sparse", "--hole-detection=raw", "--sort=name"];
     arguments.extend([
         "--owner=0",
@@ -162,7 +175,8 @@ fn pack(dir: &Path, nodes: &[String], archive: &Path) -> Result<()> {
         "--directory",
         text(dir)?,
     ]);
-    arguments.extend(["cluster.json", "expected.json", WRAPPING_KEY]);
+    arguments.extend(["cluster.json", "expected.json"]);
+    arguments.extend(further_files);
     arguments.extend(nodes.iter().map(String::as_str));
     run_tool("tar", &arguments).map(drop)
 }

@@ -64,9 +64,16 @@ pub fn update(workspace: &Workspace, from: &Path, to: Option<PathBuf>) -> Result
 
 /// Archives a cluster that `program` has written, for the test that later versions can open it.
 pub fn keep(workspace: &Workspace, program: &Path, name: &str) -> Result<()> {
-    let archive = workspace.root.join("ctl/tests/stored").join(format!("{name}.tar.gz"));
-    let args: [OsString; 5] =
-        ["keep".into(), "--program".into(), absolute(program)?.into(), "--archive".into(), archive.into()];
+    let archive = |directory: &str| workspace.root.join(directory).join(format!("{name}.tar.gz")).into();
+    let args: [OsString; 7] = [
+        "keep".into(),
+        "--program".into(),
+        absolute(program)?.into(),
+        "--archive".into(),
+        archive("ctl/tests/stored"),
+        "--services-archive".into(),
+        archive("ctl/tests/stored/services"),
+    ];
     run(workspace, "keep", &args)
 }
 

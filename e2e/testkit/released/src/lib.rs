@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod command_line;
+mod json;
 mod names;
 pub mod reference;
 
@@ -14,6 +15,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 pub use command_line::command_line;
+pub use json::JsonShape;
 pub use names::Names;
 
 /// With this variable set to a version, [`assert_kept`] writes the list of that version instead.
@@ -24,10 +26,7 @@ const WRITE: &str = "HOLDFAST_RELEASE";
 /// # Panics
 /// If a released name is missing or has changed. The message lists all such names.
 pub fn assert_kept(kind: &str, today: &Names) {
-    if let Some(version) = std::env::var_os(WRITE) {
-        let directory = root().join(version);
-        fs::create_dir_all(&directory).expect("the directory of the release can be created");
-        fs::write(directory.join(kind).with_extension("txt"), today.text()).expect("the list can be written");
+    if write_if_requested(kind, today) {
         return;
     }
     let lists = lists(kind);
@@ -41,6 +40,15 @@ pub fn assert_kept(kind: &str, today: &Names) {
         "public names of released versions must go on working; restore them, for example as hidden aliases:\n{}",
         violations.join("\n")
     );
+}
+
+/// Writes the list of a release if `HOLDFAST_RELEASE` names one, and returns whether it does.
+pub fn write_if_requested(kind: &str, names: &Names) -> bool {
+    let Some(version) = std::env::var_os(WRITE) else { return false };
+    let directory = root().join(version);
+    fs::create_dir_all(&directory).expect("the directory of the release can be created");
+    fs::write(directory.join(kind).with_extension("txt"), names.text()).expect("the list can be written");
+    true
 }
 
 /// The lists of this kind, each with the name of its release.

@@ -22,6 +22,11 @@ impl Names {
         self.0.iter().map(|(name, facts)| (name.as_str(), facts))
     }
 
+    pub(crate) fn filtered(&self, is_kept: impl Fn(&str) -> bool) -> Names {
+        let kept = self.iter().filter(|(name, _)| is_kept(name));
+        Names(kept.map(|(name, facts)| (name.to_owned(), facts.clone())).collect())
+    }
+
     pub fn parse(text: &str) -> Names {
         let mut names = Names::default();
         for line in text.lines().filter(|line| !line.is_empty()) {

@@ -1,14 +1,14 @@
-//! Names that code writes as text (labels, metrics, reason codes) are compared with the string literals of production
+//! Names that code writes as text (labels, reason codes) are compared with the string literals of production
 //! code. If all names of a kind come from one place in the code, a test there should pass them to `assert_kept`, and the
 //! row here should go.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use holdfast_testkit_released::{Names, lists};
+use holdfast_testkit_released::{Names, assert_kept, lists};
 
 /// Kinds of names, with the directories whose code defines them.
-const KINDS: [(&str, &[&str]); 7] = [
+const KINDS: [(&str, &[&str]); 6] = [
     ("conditions", &["crds/src"]),
     ("json", &["attach/agent/src", "attach/control/src", "attach/peers/src", "ctl/src", "console/views/src"]),
     (
@@ -18,17 +18,15 @@ const KINDS: [(&str, &[&str]); 7] = [
             "crds/src",
             "csi-driver/src",
             "ctl/src",
+            "base/cipher/src",
             "base/process/src",
+            "base/service-names/src",
             "operator/src",
             "base/transport/src",
             "backup/cluster/src",
         ],
     ),
-    (
-        "metrics",
-        &["attach/daemon/src", "backup/cluster/src", "csi-driver/src", "operator/src", "storage-node/node/src"],
-    ),
-    ("ports", &["charts/holdfast/templates", "operator/src"]),
+    ("ports", &["charts/holdfast/templates", "operator/src", "base/service-names/src"]),
     (
         "reasons",
         &[
@@ -59,21 +57,38 @@ fn released_names_still_occur_in_production_code() {
         let lists = lists(kind);
         assert!(!lists.is_empty(), "no release has a list {kind}.txt");
         for (version, released) in lists {
-            let lost = needed(&released).into_iter().filter(|name| !words.contains(name));
+            let lost = released.iter().map(|(name, _)| name).filter(|name| !words.contains(*name));
             missing.extend(lost.map(|name| format!("{version}: {kind}: {name}")));
         }
     }
     assert!(missing.is_empty(), "public names of released versions must go on working:\n{}", missing.join("\n"));
 }
 
-/// The names, and the labels of metrics.
-fn needed(released: &Names) -> BTreeSet<String> {
-    let mut needed = BTreeSet::new();
-    for (name, facts) in released.iter() {
-        needed.insert(name.to_owned());
-        needed.extend(facts.iter().filter_map(|fact| fact.strip_prefix("label=")).map(str::to_owned));
+/// The tables of that page are compared with what each process answers to `/metrics`.
+#[test]
+fn released_metrics_keep_their_types_and_labels() {
+    let mut today = Names::default();
+    for row in include_str!("../../../../../docs/reference/metrics.md").replace('`', "").lines() {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        let ["", name, kind @ ("counter" | "gauge" | "histogram"), labels, ..] = cells[..] else { continue };
+        let name = if kind == "counter" { name.trim_end_matches("_total") } else { name };
+        today.add(name, kind);
+        for label in labels.split_terminator(", ") {
+            today.add(name, format!("label={label}"));
+        }
     }
-    needed
+    assert_kept("metrics", &today);
+}
+
+#[test]
+fn released_packages_keep_their_names() {
+    let mut today = Names::default();
+    for line in include_str!("../../../../../Cargo.lock").lines() {
+        if let Some(name) = line.strip_prefix("name = ").filter(|name| name.contains("holdfast")) {
+            today.add(name.trim_matches('"'), "");
+        }
+    }
+    assert_kept("packages", &today);
 }
 
 /// The files below a directory, without tests.

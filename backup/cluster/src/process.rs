@@ -2,8 +2,14 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+/// With this variable set, a busy host cannot starve a backup.
+const KEEP_PRIORITY: &str = "HOLDFAST_BACKUP_KEEP_PRIORITY";
+
 /// Lets this thread, and those that it starts, have only the processor time that storage nodes and workloads leave.
 pub fn yield_to_volumes() {
+    if std::env::var_os(KEEP_PRIORITY).is_some() {
+        return;
+    }
     // SAFETY: nice(2) takes only a number. Lowering the priority needs no permission.
     unsafe { libc::nice(19) };
 }

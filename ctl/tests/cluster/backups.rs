@@ -55,6 +55,7 @@ impl Store {
     fn command_of(&self, noun: &str, cluster: Option<&Cluster>, arguments: &[&str]) -> Command {
         let mut command = holdfast();
         command.env_clear().envs(self.environment.iter().cloned());
+        command.env("HOLDFAST_BACKUP_KEEP_PRIORITY", "1");
         command.envs(cluster.map(|cluster| ("HOLDFAST_CLUSTER", cluster.dir())));
         command.arg(noun).args(arguments).current_dir(self.home.path());
         command

@@ -140,6 +140,8 @@ pub fn nextest_step<A: AsRef<OsStr>>(workspace: &Workspace, title: &str, argumen
     Step::cargo(workspace, title, &all_arguments)
         .env("PATH", path_with_programs(workspace))
         .env("NEXTEST_TEST_THREADS", threads.to_string())
+        // At their usual, lowest priority, backups and mirrors would wait for all other tests.
+        .env("HOLDFAST_BACKUP_KEEP_PRIORITY", "1")
 }
 
 /// Tests start the programs of other packages, which nextest does not build.

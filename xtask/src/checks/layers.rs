@@ -1,5 +1,5 @@
-//! Checks the layers. Their one list is the code map of `ARCHITECTURE.md`: it has a row for each crate, with the crates that
-//! it uses and whether it is pure, and its directories stand in order from the bottom up.
+//! Checks the layers. Their list is the table in `docs/internals/crates.md`: it has a row for each crate, which says whether
+//! it is pure, and its directories stand in order from the bottom up.
 //!
 //! Dev-dependencies are not checked: a test may use crates that the crate itself must not depend on.
 
@@ -10,17 +10,14 @@ use anyhow::{Context, Result};
 
 use crate::workspace::{Crates, Workspace};
 
-const PAGE: &str = "ARCHITECTURE.md";
-const HEADING: &str = "## Code map";
-/// The directory that has no place in the order: some of its crates are below all others, and some above.
-const TESTKIT: &str = "testkit";
+const PAGE: &str = "docs/internals/crates.md";
 
 /// Pure crates that may depend on no crates of others but these.
 const CLOSED: [(&str, &[&str]); 5] = [
-    ("types", &["bytes", "serde", "smallvec", "thiserror", "twox-hash"]),
-    ("testkit/planted", &[]),
-    ("testkit/random", &[]),
-    ("testkit/oracle", &["bytes", "crc32c", "thiserror"]),
+    ("base/types", &["bytes", "serde", "smallvec", "thiserror", "twox-hash"]),
+    ("base/planted", &[]),
+    ("base/random", &[]),
+    ("base/oracle", &["bytes", "crc32c", "thiserror"]),
     ("storage-node/consensus", &["thiserror"]),
 ];
 
@@ -43,81 +40,63 @@ const IMPURE: [&str; 13] = [
 /// A pure crate may reach those through these. Hash functions ask `cpufeatures` which instructions the processor has.
 const HARMLESS: [&str; 1] = ["cpufeatures"];
 
-/// A row of the code map. Crates are named by their paths.
+/// A row of the table. Crates are named by their paths.
 #[derive(Debug, PartialEq, Eq)]
 struct Row<'a> {
     path: &'a str,
     /// It uses no I/O, clock or randomness, and does not depend on any of [`IMPURE`], directly or indirectly.
     is_pure: bool,
-    uses: BTreeSet<&'a str>,
 }
 
 /// The packages of the pure crates, whose source code must not use I/O, clocks or randomness of the standard library either.
 pub fn pure_packages(workspace: &Workspace) -> Result<Vec<String>> {
     let page = read_page(workspace)?;
-    Ok(rows(&page).iter().filter(|row| row.is_pure).map(|row| package_at(row.path)).collect())
+    let rows = rows(&page);
+    let mut paths = paths(workspace)?;
+    paths.retain(|_, path| rows.iter().any(|row| row.path == path && row.is_pure));
+    Ok(paths.into_keys().collect())
 }
 
 pub fn check(workspace: &Workspace) -> Result<Vec<String>> {
+    Ok(compare(&rows(&read_page(workspace)?), &paths(workspace)?, &workspace.crates))
+}
+
+/// The path of each package.
+fn paths(workspace: &Workspace) -> Result<BTreeMap<String, String>> {
     let mut paths = BTreeMap::new();
     for (package, manifest) in &workspace.manifests {
         let directory = manifest.parent().context("a manifest has a directory")?;
         paths.insert(package.clone(), directory.strip_prefix(&workspace.root)?.display().to_string());
     }
-    Ok(compare(&rows(&read_page(workspace)?), &paths, &workspace.crates))
+    Ok(paths)
 }
 
 fn read_page(workspace: &Workspace) -> Result<String> {
     fs::read_to_string(workspace.root.join(PAGE)).context(PAGE)
 }
 
-/// The columns are the path, what the crate is, what it must never contain, and what it uses.
+/// The columns are the path, what the crate is, and what it must never contain.
 fn rows(page: &str) -> Vec<Row<'_>> {
-    let section = page.split_once(HEADING).map_or("", |(_, section)| section);
-    let section = section.split("\n## ").next().unwrap_or(section);
-    section.lines().filter_map(row).collect()
+    page.lines().filter_map(row).collect()
 }
 
 fn row(line: &str) -> Option<Row<'_>> {
     let cells: Vec<&str> = line.strip_prefix("| `")?.split('|').map(str::trim).collect();
-    let [path, description, _, uses, ""] = cells[..] else { return None };
-    Some(Row {
-        path: path.strip_suffix('`')?,
-        is_pure: description.ends_with("; pure"),
-        uses: uses.split(", ").filter(|used| !used.is_empty()).collect(),
-    })
-}
-
-/// The name that the package at this path must have.
-fn package_at(path: &str) -> String {
-    match path {
-        "xtask" => path.to_owned(),
-        "storage-node/node" => "holdfast-storage-node".to_owned(),
-        _ => format!("holdfast-{}", path.replace('/', "-")),
-    }
+    let [path, description, _, ""] = cells[..] else { return None };
+    Some(Row { path: path.strip_suffix('`')?, is_pure: description.ends_with("; pure") })
 }
 
 /// `paths` has the path of each package of the workspace.
 fn compare(rows: &[Row<'_>], paths: &BTreeMap<String, String>, crates: &Crates) -> Vec<String> {
     let mut violations = Vec::new();
     for (package, path) in paths {
-        if *package != package_at(path) {
-            violations.push(format!("the package at {path} must be named {}", package_at(path)));
-        }
         let dependencies = [&crates.normal, &crates.build].into_iter().filter_map(|kind| kind.get(package)).flatten();
         let (own, foreign): (Vec<&String>, Vec<&String>) = dependencies.partition(|name| paths.contains_key(*name));
         let uses: BTreeSet<&str> = own.into_iter().map(|name| paths[name].as_str()).collect();
         let Some(row) = rows.iter().find(|row| row.path == path) else {
-            violations.push(format!("{PAGE}: the code map has no row for `{path}`, which uses: {}", listed(&uses)));
+            violations.push(format!("{PAGE} must have a row for `{path}`"));
             continue;
         };
-        if row.uses != uses {
-            violations.push(format!(
-                "{PAGE}: the code map says that `{path}` uses: {}; its manifest says: {}",
-                listed(&row.uses),
-                listed(&uses)
-            ));
-        }
         let upward = uses.iter().filter(|used| is_below(rows, path, used));
         violations.extend(upward.map(|used| format!("{path} must not use {used}, whose directory is above its own")));
         if let Some((_, allowed)) = CLOSED.iter().find(|(closed, _)| closed == path) {
@@ -131,16 +110,13 @@ fn compare(rows: &[Row<'_>], paths: &BTreeMap<String, String>, crates: &Crates) 
         }
     }
     let unknown = rows.iter().filter(|row| !paths.values().any(|path| path == row.path));
-    violations.extend(unknown.map(|row| format!("{PAGE}: the code map has `{}`, which is not a crate", row.path)));
+    violations.extend(unknown.map(|row| format!("{PAGE} has `{}`, which is not a crate", row.path)));
     violations
 }
 
-/// Whether the directory of the first crate comes before that of the second in the code map.
+/// Whether the directory of the first crate comes before that of the second in the table.
 fn is_below(rows: &[Row<'_>], path: &str, other_path: &str) -> bool {
-    let level = |path: &str| {
-        let position = rows.iter().position(|row| directory_of(row.path) == directory_of(path));
-        position.filter(|_| directory_of(path) != TESTKIT)
-    };
+    let level = |path: &str| rows.iter().position(|row| directory_of(row.path) == directory_of(path));
     level(path).zip(level(other_path)).is_some_and(|(level, other_level)| level < other_level)
 }
 
@@ -148,18 +124,14 @@ fn directory_of(path: &str) -> &str {
     path.split('/').next().unwrap_or(path)
 }
 
-fn listed(paths: &BTreeSet<&str>) -> String {
-    paths.iter().copied().collect::<Vec<_>>().join(", ")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const MAP: &str = "# A\n| `no` | w | x | y |\n## Code map\ntext\n\n| Crate | Is | Never | Uses |\n|---|---|---|---|\n\
-                       | `types` | a `b`; pure | c | |\n| `wire/api` | d; pure | | types |\n\n## Other\n| `no` | w | x | y |\n";
+    const MAP: &str = "# A\ntext\n\n| Crate | Is | Never |\n|---|---|---|\n\
+                       | `base/types` | a `b`; pure | c |\n| `e2e/testkit/api` | d; pure | |\n";
     const TYPES: &str = "holdfast-types";
-    const API: &str = "holdfast-wire-api";
+    const API: &str = "holdfast-api";
 
     type Dependencies<'a> = &'a [(&'a str, &'a [&'a str])];
 
@@ -169,14 +141,15 @@ mod tests {
             let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
             dependencies.iter().map(|(package, used)| ((*package).to_owned(), names(used))).collect()
         };
-        let paths = ["types", "wire/api"].map(|path| (package_at(path), path.to_owned())).into();
+        let paths = [(TYPES, "base/types"), (API, "e2e/testkit/api")];
+        let paths = paths.map(|(package, path)| (package.to_owned(), path.to_owned())).into();
         compare(&rows(map), &paths, &Crates { normal: owned(normal), build: owned(build) })
     }
 
     #[test]
     fn the_rows_of_the_code_map_are_read() {
-        let types = Row { path: "types", is_pure: true, uses: BTreeSet::new() };
-        assert_eq!(rows(MAP), [types, Row { path: "wire/api", is_pure: true, uses: ["types"].into() }]);
+        let types = Row { path: "base/types", is_pure: true };
+        assert_eq!(rows(MAP), [types, Row { path: "e2e/testkit/api", is_pure: true }]);
         assert!(!rows(&MAP.replace("d; pure", "d"))[1].is_pure);
     }
 
@@ -186,53 +159,35 @@ mod tests {
     }
 
     #[test]
-    fn an_arrow_that_the_map_does_not_have_is_a_violation() {
-        let expected = ["ARCHITECTURE.md: the code map says that `wire/api` uses: ; its manifest says: types"];
-        assert_eq!(violations(&MAP.replace("| types |", "| |"), &[(API, &[TYPES])], &[]), expected);
-    }
-
-    #[test]
-    fn an_upward_arrow_is_a_violation_even_if_the_map_has_it() {
-        let map = MAP.replace("| types |", "| |").replace("| c | |", "| c | wire/api |");
-        let expected = ["types must not use wire/api, whose directory is above its own"];
-        assert_eq!(violations(&map, &[(TYPES, &[API])], &[]), expected);
+    fn an_upward_arrow_is_a_violation_also_into_the_testkit() {
+        let expected = ["base/types must not use e2e/testkit/api, whose directory is above its own"];
+        assert_eq!(violations(MAP, &[(TYPES, &[API])], &[]), expected);
     }
 
     #[test]
     fn an_upward_arrow_from_a_build_script_is_a_violation() {
-        let expected = [
-            "ARCHITECTURE.md: the code map says that `types` uses: ; its manifest says: wire/api",
-            "types must not use wire/api, whose directory is above its own",
-        ];
+        let expected = ["base/types must not use e2e/testkit/api, whose directory is above its own"];
         assert_eq!(violations(MAP, &[(API, &[TYPES])], &[(TYPES, &[API])]), expected);
     }
 
     #[test]
     fn a_closed_list_is_closed() {
-        let expected = ["types must not use regex: its list of outside crates is closed"];
+        let expected = ["base/types must not use regex: its list of outside crates is closed"];
         assert_eq!(violations(MAP, &[(API, &[TYPES]), (TYPES, &["regex"])], &[]), expected);
     }
 
     #[test]
     fn a_pure_crate_reaches_no_runtime_at_any_depth() {
-        let expected = ["wire/api is pure, but reaches: holdfast-wire-api -> http -> tokio"];
+        let expected = ["e2e/testkit/api is pure, but reaches: holdfast-api -> http -> tokio"];
         assert_eq!(violations(MAP, &[(API, &[TYPES, "http"]), ("http", &["tokio"])], &[]), expected);
     }
 
     #[test]
     fn crates_and_rows_match_one_to_one() {
         let expected = [
-            "ARCHITECTURE.md: the code map has no row for `wire/api`, which uses: types",
-            "ARCHITECTURE.md: the code map has `ctl`, which is not a crate",
+            "docs/internals/crates.md must have a row for `e2e/testkit/api`",
+            "docs/internals/crates.md has `ctl`, which is not a crate",
         ];
-        assert_eq!(violations(&MAP.replace("`wire/api`", "`ctl`"), &[(API, &[TYPES])], &[]), expected);
-    }
-
-    #[test]
-    fn a_package_is_named_by_its_whole_path() {
-        let paths = [("holdfast-types", "types"), ("holdfast-api", "wire/api")];
-        let paths = paths.map(|(package, path)| (package.to_owned(), path.to_owned())).into();
-        let violations = compare(&rows(&MAP.replace("| types |", "| |")), &paths, &Crates::default());
-        assert_eq!(violations, ["the package at wire/api must be named holdfast-wire-api"]);
+        assert_eq!(violations(&MAP.replace("`e2e/testkit/api`", "`ctl`"), &[(API, &[TYPES])], &[]), expected);
     }
 }

@@ -12,12 +12,17 @@ use crate::workspace::Workspace;
 const INHERITED: [&str; 5] = ["version", "edition", "rust-version", "license", "publish"];
 /// Keys that a member may use in an inherited dependency.
 const DEPENDENCY_KEYS: [&str; 4] = ["workspace", "features", "default-features", "optional"];
+/// These only turn on features, mostly of libraries that no other member names.
+const WITH_OWN_VERSIONS: [&str; 2] = ["holdfast-features", "holdfast-pure-features"];
 
 pub fn check(workspace: &Workspace) -> Result<Vec<String>> {
     let mut violations = Vec::new();
     for (name, path) in &workspace.manifests {
         let text = fs::read_to_string(path).with_context(|| path.display().to_string())?;
-        let manifest = text.parse::<Table>().with_context(|| path.display().to_string())?;
+        let mut manifest = text.parse::<Table>().with_context(|| path.display().to_string())?;
+        if WITH_OWN_VERSIONS.contains(&name.as_str()) {
+            manifest.retain(|section, _| !section.ends_with("dependencies"));
+        }
         violations.extend(check_member(&manifest).into_iter().map(|violation| format!("{name}: {violation}")));
     }
     Ok(violations)

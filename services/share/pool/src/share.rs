@@ -167,6 +167,10 @@ impl Share {
                         waiting.push_back(None);
                         request = Some(Request::Order(Order::Report));
                     } else if self.hangs(&mut probe).await {
+                        // A quick restart would clear the failure before the storage nodes have moved the share.
+                        if self.server.standby.view().borrow().servers.len() > 1 {
+                            self.pause = PAUSES.end;
+                        }
                         return End::Failed(Reason::ServerFailed, "its process or its device does not answer".into());
                     }
                 }

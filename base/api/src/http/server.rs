@@ -164,7 +164,7 @@ mod tests {
             }
         };
         tokio::select! {
-            result = stream.read_to_string(&mut answer) => _ = result.unwrap(),
+            result = stream.read_to_string(&mut answer) => drop(result.unwrap()),
             () = time_limit => panic!("the request waits for idle connections"),
         }
         assert!(answer.contains("it hangs"), "{answer}");

@@ -1,4 +1,4 @@
-//! The test suites pjdfstest and fsx, which `cargo xtask verify --long` installs.
+//! The test suites pjdfstest and fsx, which `cargo xtask verify --suite file-systems` installs.
 
 use std::fs::{self, Permissions};
 use std::io::{BufRead as _, BufReader};

@@ -19,9 +19,11 @@ const READ_INTERVAL: Duration = Duration::from_millis(10);
 fn damage_of_the_last_batch_is_noticed_although_the_disk_was_read_all_the_time() {
     let mut scene = Scene::new();
     scene.cluster.slow = None;
-    scene.perform(Operation::Write { offset: 1 << 20, data: vec![1; 1 << 20].into() }).0.unwrap();
+    for mebibyte in 1..4 {
+        scene.perform(Operation::Write { offset: mebibyte << 20, data: vec![1; 1 << 20].into() }).0.unwrap();
+    }
     // After a checkpoint, reads of these blocks go to the disk.
-    scene.cluster.pass(Duration::from_secs(120));
+    scene.cluster.pass(Duration::from_secs(30));
     scene.perform(Operation::Write { offset: 0, data: Bytes::from_static(&LAST_WRITE) }).0.unwrap();
     for block in 0..10 {
         scene.cluster.now = scene.cluster.now + READ_INTERVAL;

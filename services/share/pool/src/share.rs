@@ -62,6 +62,7 @@ struct Probe {
 /// Why the process has to start again.
 enum End {
     Killed,
+    Hangs,
     /// The epoch has ended, or the server does not hold the volume.
     Deposed,
     Failed(Reason, String),
@@ -79,7 +80,8 @@ impl Share {
             let started = Instant::now();
             let end = self.run_process(&volume, &mut calls).await;
             if started.elapsed() >= STABLE_AFTER {
-                (self.pause, self.deaths) = (PAUSES.start, 0);
+                self.pause = PAUSES.start;
+                self.deaths = 0;
             }
             match end.unwrap_or_else(|error| End::Failed(Reason::ServerFailed, format!("{error:#}"))) {
                 End::Killed if self.deaths >= DEATHS_MAX => {
@@ -89,6 +91,13 @@ impl Share {
                 End::Killed => {
                     self.deaths += 1;
                     tracing::info!(share = volume.name, "the process of a share has ended; starting another");
+                }
+                End::Hangs => {
+                    // A quick restart would clear the failure before the storage nodes have moved the share.
+                    if self.server.standby.view().borrow().servers.len() > 1 {
+                        self.pause = PAUSES.end;
+                    }
+                    self.on_failure(&volume, Reason::ServerFailed, "its process or its device does not answer").await;
                 }
                 End::Deposed => tracing::info!(share = volume.name, epoch = volume.epoch, "stopped serving a share"),
                 End::Failed(reason, message) => self.on_failure(&volume, reason, &message).await,
@@ -167,11 +176,7 @@ impl Share {
                         waiting.push_back(None);
                         request = Some(Request::Order(Order::Report));
                     } else if self.hangs(&mut probe).await {
-                        // A quick restart would clear the failure before the storage nodes have moved the share.
-                        if self.server.standby.view().borrow().servers.len() > 1 {
-                            self.pause = PAUSES.end;
-                        }
-                        return End::Failed(Reason::ServerFailed, "its process or its device does not answer".into());
+                        return End::Hangs;
                     }
                 }
                 report = reports.next_line() => match parse(report) {

@@ -138,6 +138,7 @@ impl SpecFile {
 }
 
 fn read(path: &Path) -> Result<Spec> {
-    let context = || format!("cannot read {}; delete it, and create the mirror again", path.display());
-    serde_json::from_slice(&fs::read(path).with_context(context)?).with_context(context)
+    let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    serde_json::from_slice(&bytes)
+        .with_context(|| format!("{} is damaged; delete it, and create the mirror again", path.display()))
 }

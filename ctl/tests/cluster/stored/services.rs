@@ -77,7 +77,9 @@ async fn a_mirror_continues_its_journal_and_hands_over_to_a_new_standby() -> Res
         mirror::run(cluster, cluster.dir(), &["demote"])?;
         assert_eq!(mirror::run(&standby, cluster.dir(), &["promote"])?["term"], 4);
         let client = connect_to_keyspace(&standby).await?;
-        assert_eq!(keyspace::read(&standby, &client).await?["revisions"], expected["keyspace"]["revisions"]);
+        // In another cluster the revision jumps ahead, so only the keys are the same.
+        let last_keys = expected["keyspace"]["revisions"].as_array().and_then(|revisions| revisions.last());
+        assert_eq!(Some(&keyspace::keys_at(&client, 0).await), last_keys);
         Ok(())
     })
     .await

@@ -33,5 +33,5 @@ pub async fn keep(program: &Path, archive: &Path) -> Result<()> {
         "share": share::read(&cluster)?,
     });
     cluster.end_processes(libc::SIGKILL)?;
-    super::pack(&cluster, &expected, &[mirror::STORE, mirror::STORE_KEY], archive)
+    super::pack(&cluster, &expected, &[mirror::STORE, mirror::STORE_KEY, "mirrors"], archive)
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use holdfast_testkit_cluster::{Cluster, wait_for};
 use holdfast_testkit_etcd::{Client, Method, Target, pb, prefix_end};
 use serde_json::{Value, json};
@@ -50,14 +50,10 @@ pub async fn change(client: &Client) -> Result<()> {
 /// All keys at every revision, the lease, the users, and the authority that clients trust.
 pub async fn read(cluster: &Cluster, client: &Client) -> Result<Value> {
     let (last_revision, _) = client.get("/changed").await?;
+    ensure!(last_revision < 100, "the revision has jumped to {last_revision}");
     let mut revisions = Vec::new();
     for revision in 1..=last_revision {
-        let all =
-            pb::RangeRequest { key: "/".into(), range_end: prefix_end("/").into(), revision, ..Default::default() };
-        revisions.push(match client.call::<pb::RangeResponse>(Method::Range, all).await {
-            Ok(range) => range.kvs.iter().map(describe).collect(),
-            Err(refusal) => json!(refusal.message()),
-        });
+        revisions.push(keys_at(client, revision).await);
     }
     let lease: pb::LeaseTimeToLiveResponse =
         client.call(Method::LeaseTimeToLive, pb::LeaseTimeToLiveRequest { id: LEASE, keys: true }).await?;
@@ -69,6 +65,15 @@ pub async fn read(cluster: &Cluster, client: &Client) -> Result<Value> {
         "users": users.users,
         "authority": fs::read_to_string(cluster.dir().join(CREDENTIALS).join("ca.crt"))?,
     }))
+}
+
+/// All keys at a revision, or why they cannot be read. Zero is the present revision.
+pub async fn keys_at(client: &Client, revision: i64) -> Value {
+    let all = pb::RangeRequest { key: "/".into(), range_end: prefix_end("/").into(), revision, ..Default::default() };
+    match client.call::<pb::RangeResponse>(Method::Range, all).await {
+        Ok(range) => range.kvs.iter().map(describe).collect(),
+        Err(refusal) => json!(refusal.message()),
+    }
 }
 
 fn describe(pair: &pb::KeyValue) -> Value {

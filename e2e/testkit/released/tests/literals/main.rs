@@ -73,6 +73,10 @@ fn released_metrics_keep_their_types_and_labels() {
         let ["", name, kind @ ("counter" | "gauge" | "histogram"), labels, ..] = cells[..] else { continue };
         let name = if kind == "counter" { name.trim_end_matches("_total") } else { name };
         today.add(name, kind);
+        // The page shows a storage node with one disk. `only_series_of_several_disks_name_the_disk` checks this label.
+        if name.starts_with("holdfast_disk_") {
+            today.add(name, "label=disk");
+        }
         for label in labels.split_terminator(", ") {
             today.add(name, format!("label={label}"));
         }

@@ -128,5 +128,6 @@ fn only_series_of_several_disks_name_the_disk() {
     for disk in disks {
         assert!(has(&two, "holdfast_disk_capacity_bytes", &format!("disk=\"{disk}\"")), "{two}");
     }
+    assert!(two.lines().filter(|line| line.starts_with("holdfast_disk_")).all(|line| line.contains("disk=")), "{two}");
     assert!(has(&two, "holdfast_disk_usable", "disk=\"number 1\""), "{two}");
 }

@@ -16,10 +16,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # A new host has little time left for suites, so the longest ones get hosts of their own.
+        # A new host has little time left for suites, so they get hosts of their own.
         part:
           - ""
           - --long
+          - --suite smoke,kills,shares,keyspaces,buckets,mirrors,console
+          - --suite kernels
           - --suite faults,backup
           - --suite upgrade,failover,recovery,snapshots,monitoring,strangers
           - --suite disks,node,startup,churn,postgres,scale

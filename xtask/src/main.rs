@@ -52,7 +52,7 @@ enum Task {
     Alerts,
     /// Update generated code, apply clippy's suggestions and format the code
     Fix,
-    /// Check that `cargo build`, `-p` and the tests give each library the same features
+    /// Check that `cargo build`, `-p` and the tests compile nothing twice
     Features,
     /// Run the short tests, or those of a path, a name or the changes
     Test(tasks::test::Arguments),

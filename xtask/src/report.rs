@@ -4,22 +4,35 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
+use crate::run::skip_count;
+
 #[derive(Default)]
 pub struct Report {
     lines: Vec<String>,
     failed: Vec<String>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Passed,
+    /// Nothing has failed, but this host could not run all of it.
+    Skipped,
+    Failed,
+}
+
 impl Report {
-    /// Returns whether the part has passed.
-    pub fn run(&mut self, title: &str, part: impl FnOnce() -> Result<()>) -> bool {
+    pub fn run(&mut self, title: &str, part: impl FnOnce() -> Result<()>) -> Verdict {
         let started = Instant::now();
+        let skips_before = skip_count();
         let outcome = part();
-        let has_passed = outcome.is_ok();
+        let (verdict, word) = match outcome {
+            Err(_) => (Verdict::Failed, "FAILED"),
+            Ok(()) if skip_count() > skips_before => (Verdict::Skipped, "skipped"),
+            Ok(()) => (Verdict::Passed, "passed"),
+        };
         self.note(title, outcome);
-        let verdict = if has_passed { "passed" } else { "FAILED" };
-        self.lines.push(format!("{verdict:<7} {:>5} s  {title}", started.elapsed().as_secs()));
-        has_passed
+        self.lines.push(format!("{word:<7} {:>5} s  {title}", started.elapsed().as_secs()));
+        verdict
     }
 
     /// Takes the outcome of a part that needs no line in the list.
@@ -53,9 +66,9 @@ mod tests {
     #[test]
     fn a_failed_part_fails_the_task_and_hides_no_later_one() {
         let mut report = Report::default();
-        assert!(!report.run("first", || bail!("broken")));
-        assert!(report.run("second", || Ok(())));
-        assert!(!report.run("third", || bail!("broken")));
+        assert_eq!(report.run("first", || bail!("broken")), Verdict::Failed);
+        assert_eq!(report.run("second", || Ok(())), Verdict::Passed);
+        assert_eq!(report.run("third", || bail!("broken")), Verdict::Failed);
         assert_eq!(report.finish().unwrap_err().to_string(), "failed: first; third");
     }
 }

@@ -5,6 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -12,6 +13,8 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::cargo;
 use crate::durations::Durations;
 use crate::workspace::Workspace;
+
+static SKIPS: AtomicUsize = AtomicUsize::new(0);
 
 /// A program that a task runs. It runs at the root of the workspace without standard input. Its title is printed first,
 /// then its duration, because the whole of the checks has a time limit. If it fails, the error contains its command
@@ -105,7 +108,13 @@ pub fn skip(what: &str, obstacle: &str) -> Result<()> {
     let is_ci = env::var_os("CI").is_some_and(|value| !value.is_empty() && value != "false");
     ensure!(!is_ci, "CI must not skip {what}: {obstacle}");
     eprintln!("== skipped: {what}: {obstacle}");
+    SKIPS.fetch_add(1, Ordering::Relaxed);
     Ok(())
+}
+
+/// How often this process has called [`skip`].
+pub fn skip_count() -> usize {
+    SKIPS.load(Ordering::Relaxed)
 }
 
 /// Returns whether a directory of this `PATH` contains the program.

@@ -36,6 +36,8 @@ const AREAS: &[Area] = &[
     area("ctl/", ALL, "long-processes s3-server file-systems browser smoke demo"),
     area("base/api/ base/reasons/ base/service-names/", ALL, "apiserver long-others client-crates smoke upgrade"),
     area("e2e/bench/ xtask/src/checks/ xtask/testdata/", "", ""),
+    area("e2e/testkit/released/ e2e/testkit/stored/", "released_json", ""),
+    area("e2e/src/ e2e/offline/ xtask/", "", ALL),
 ];
 
 const fn area(paths: &'static str, cluster_tests: &'static str, suites: &'static str) -> Area {
@@ -90,7 +92,7 @@ mod tests {
                 assert_eq!(area_of(path).paths, area.paths);
             }
             for name in area.suites.split_whitespace() {
-                assert!(suites::named(name).is_ok(), "{name}");
+                assert!(name == ALL || suites::named(name).is_ok(), "{name}");
             }
         }
     }

@@ -35,6 +35,11 @@ impl History {
         self.suites.get(suite)
     }
 
+    /// The commit at which any suite ran last.
+    pub fn last_commit(&self) -> Option<&str> {
+        self.suites.values().max_by_key(|last| last.run).map(|last| last.commit.as_str())
+    }
+
     pub fn record(&mut self, suite: &str, commit: &str, has_passed: bool) -> Result<()> {
         self.suites.insert(suite.to_owned(), LastRun { run: self.run, commit: commit.to_owned(), has_passed });
         fs::write(&self.path, serde_json::to_vec_pretty(self)?).with_context(|| self.path.display().to_string())

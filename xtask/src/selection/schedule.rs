@@ -9,7 +9,7 @@ use super::suites::{SUITES, Suite, Work};
 const CLUSTER_START_SECONDS: u64 = 240;
 /// Uninstalling Holdfast, and deleting the cluster.
 const CLUSTER_END_SECONDS: u64 = 60;
-/// A suite that has not run for this many runs is as urgent as one that the change concerns.
+/// A suite that has not run for this many runs is as urgent as one that an earlier change concerns.
 const OVERDUE_RUNS: u64 = 6;
 
 /// A suite that has not run yet in this run.
@@ -20,12 +20,21 @@ pub struct Candidate {
     seconds: u64,
 }
 
+/// The suites whose files have changed.
+#[derive(Default)]
+pub struct Changed {
+    pub since_last_run: Vec<&'static Suite>,
+    /// The others, which got no time when their files changed.
+    pub since_last_pass: Vec<&'static Suite>,
+}
+
 /// Why a suite is to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     Requested,
     FailedBefore,
     Changed,
+    ChangedEarlier,
     Overdue,
     Rotation,
 }
@@ -42,6 +51,7 @@ impl Cause {
             Cause::Requested => "requested",
             Cause::FailedBefore => "failed last time",
             Cause::Changed => "the change concerns it",
+            Cause::ChangedEarlier => "an earlier change concerns it",
             Cause::Overdue => "overdue",
             Cause::Rotation => "in rotation",
         }
@@ -53,17 +63,19 @@ impl Cause {
     }
 }
 
-/// All suites, the most urgent first. `changed`: those whose files have changed since they passed. `offset` shifts the
-/// rotation, so that hosts without a history do not all choose the same suites.
-pub fn candidates(history: &History, changed: &[&Suite], offset: usize) -> Vec<Candidate> {
+/// All suites, the most urgent first. `offset` shifts the rotation, so that hosts without a history do not all choose
+/// the same suites.
+pub fn candidates(history: &History, changed: &Changed, offset: usize) -> Vec<Candidate> {
     let mut ranked = Vec::new();
     for (position, suite) in SUITES.iter().enumerate() {
         let last_run = history.last_run(suite.name);
         let runs_waited = history.run - last_run.map_or(0, |last| last.run);
         let cause = if last_run.is_some_and(|last| !last.has_passed) {
             Cause::FailedBefore
-        } else if changed.contains(&suite) {
+        } else if changed.since_last_run.contains(&suite) {
             Cause::Changed
+        } else if changed.since_last_pass.contains(&suite) {
+            Cause::ChangedEarlier
         } else if runs_waited > OVERDUE_RUNS {
             Cause::Overdue
         } else {
@@ -72,7 +84,7 @@ pub fn candidates(history: &History, changed: &[&Suite], offset: usize) -> Vec<C
         let is_in_rotation = cause == Cause::Rotation;
         let position = if is_in_rotation { (position + offset) % SUITES.len() } else { position };
         let seconds = suite.seconds + if last_run.is_none() { suite.setup_seconds } else { 0 };
-        let rank = (!cause.is_mandatory(), is_in_rotation, Reverse(runs_waited), position);
+        let rank = (!cause.is_mandatory(), cause != Cause::Changed, is_in_rotation, Reverse(runs_waited), position);
         ranked.push((rank, Candidate { suite, cause, seconds }));
     }
     ranked.sort_by_key(|(rank, _)| *rank);
@@ -118,7 +130,11 @@ mod tests {
     fn what_the_change_concerns_gets_the_time_first_and_lanes_share_one_cluster() {
         let changed = ["smoke", "buckets", "browser"].map(|name| named(name).unwrap());
         let seconds: u64 = changed.iter().map(|suite| suite.seconds + suite.setup_seconds).sum();
-        let candidates = candidates(&History::default(), &changed, 7);
+        let target = tempfile::tempdir().unwrap();
+        // All others have waited longer than this one.
+        History::open(target.path()).record("buckets", "commit", true).unwrap();
+        let changed = Changed { since_last_run: changed.into(), since_last_pass: SUITES.iter().collect() };
+        let candidates = candidates(&History::open(target.path()), &changed, 7);
         let with_end = seconds + CLUSTER_END_SECONDS;
         assert_eq!(names(&plan(&candidates, CLUSTER_START_SECONDS + with_end, false)), ["browser", "smoke", "buckets"]);
         assert_eq!(names(&plan(&candidates, with_end, true)), ["smoke", "buckets", "browser"]);
@@ -129,13 +145,16 @@ mod tests {
     fn a_suite_that_has_failed_runs_again_without_time_for_it() {
         let target = tempfile::tempdir().unwrap();
         History::open(target.path()).record("faults", "commit", false).unwrap();
-        assert_eq!(names(&plan(&candidates(&History::open(target.path()), &[], 0), 0, false)), ["faults"]);
+        assert_eq!(
+            names(&plan(&candidates(&History::open(target.path()), &Changed::default(), 0), 0, false)),
+            ["faults"]
+        );
     }
 
     #[test]
-    fn every_suite_gets_its_turn_although_each_change_concerns_more_than_fits() {
+    fn every_suite_gets_its_turn_although_earlier_changes_concern_more_than_fits() {
         let target = tempfile::tempdir().unwrap();
-        let changed: Vec<&Suite> = SUITES.iter().take(24).collect();
+        let changed = Changed { since_last_pass: SUITES.iter().take(24).collect(), ..Changed::default() };
         let mut waiting: BTreeSet<&str> = SUITES.iter().map(|suite| suite.name).collect();
         for _ in 0..2 * OVERDUE_RUNS {
             let mut history = History::open(target.path());
@@ -149,7 +168,7 @@ mod tests {
 
     #[test]
     fn hosts_without_a_history_begin_the_rotation_anywhere() {
-        let first = |offset| candidates(&History::default(), &[], offset)[0].suite.name;
+        let first = |offset| candidates(&History::default(), &Changed::default(), offset)[0].suite.name;
         assert_eq!((0..SUITES.len()).map(first).collect::<BTreeSet<_>>().len(), SUITES.len());
     }
 }

@@ -1,37 +1,40 @@
-//! `cargo xtask features`: checks that each package by itself gives its libraries the features that they have in the whole
-//! workspace, so that nothing is compiled twice. `base/features` says how.
-
-use std::collections::BTreeSet;
+//! `cargo xtask features`: checks that, once the tests are built, no package by itself compiles anything again.
+//! `base/features` says how.
 
 use anyhow::{Result, ensure};
+use serde_json::Value;
 
 use crate::run::Step;
+use crate::tasks::test;
 use crate::workspace::Workspace;
 
-const WITHOUT_TESTS: &str = "normal,build";
-const WITH_TESTS: &str = "normal,build,dev";
 /// The crates that other projects use.
 const CLIENT_CRATES: [&str; 3] = ["holdfast-crds", "holdfast-wire-api", "holdfast-attach-handle"];
 
+/// One build of a crate. The names of its files have a hash of its features, settings and dependencies.
+#[derive(PartialEq, Eq)]
+struct Artifact {
+    name: String,
+    last_file: String,
+}
+
 pub fn check(workspace: &Workspace) -> Result<()> {
-    let of_workspace = libraries(workspace, "--workspace", WITH_TESTS)?;
-    let mut count = 0;
+    test::build(workspace)?;
+    let of_workspace = artifacts(workspace, &["--workspace", "--bins", "--tests"])?;
     for package in workspace.manifests.keys() {
-        let selection = format!("--package={package}");
-        let mut of_package = libraries(workspace, &selection, WITHOUT_TESTS)?;
-        of_package.extend(libraries(workspace, &selection, WITH_TESTS)?);
-        for line in of_package.difference(&of_workspace) {
-            let library = line.split_inclusive('[').next().unwrap_or(line);
-            let expected: Vec<&String> = of_workspace.iter().filter(|other| other.starts_with(library)).collect();
-            eprintln!("error: {package} by itself compiles {line}, and the workspace {expected:?}");
-            count += 1;
+        for selection in [&["-p", package][..], &["-p", package, "--tests"]] {
+            let mut further = artifacts(workspace, selection)?;
+            further.retain(|artifact| !of_workspace.contains(artifact));
+            let crates: Vec<&str> = further.iter().map(|artifact| artifact.name.as_str()).collect();
+            ensure!(
+                crates.is_empty(),
+                "`cargo build {}` must compile nothing anew, but needs other builds of {}: add the first of these, with all \
+                 its features, to base/features or base/pure-features, and let the package depend on that crate",
+                selection.join(" "),
+                crates.join(", ")
+            );
         }
     }
-    ensure!(
-        count == 0,
-        "libraries must have one set of features: add the missing ones to base/features or base/pure-features, and let the \
-         package depend on that crate"
-    );
     Ok(())
 }
 
@@ -47,10 +50,14 @@ pub fn check_client_crates(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-/// One line for each crate that is compiled, with its version and its features.
-fn libraries(workspace: &Workspace, selection: &str, edges: &str) -> Result<BTreeSet<String>> {
-    let arguments =
-        ["tree", "--frozen", "--color=never", selection, "--edges", edges, "--prefix=none", "--format={p} [{f}]"];
-    let tree = Step::cargo(workspace, "list the features", &arguments).output()?;
-    Ok(tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
+/// Builds the selection, and returns all that it consists of.
+fn artifacts(workspace: &Workspace, selection: &[&str]) -> Result<Vec<Artifact>> {
+    let arguments = [&["build", "--quiet", "--frozen", "--message-format=json"], selection].concat();
+    let messages = Step::cargo(workspace, "list what is compiled", &arguments).output()?;
+    let artifact = |line: &str| {
+        let message: Value = serde_json::from_str(line).ok()?;
+        let last_file = message["filenames"].as_array()?.last()?.to_string();
+        Some(Artifact { name: message["target"]["name"].as_str()?.to_owned(), last_file })
+    };
+    Ok(messages.lines().filter_map(artifact).collect())
 }

@@ -10,7 +10,9 @@ use crate::tasks::image::Build;
 use crate::workspace::Workspace;
 
 /// These need more workers, or larger disks.
-const WITH_OWN_CLUSTER: [&str; 2] = [e2e::SCALE, e2e::CONFORMANCE];
+pub const WITH_OWN_CLUSTER: [&str; 2] = [e2e::SCALE, e2e::CONFORMANCE];
+/// The lane to which the test of the uninstallation counts.
+pub const UNINSTALLING_LANE: &str = "smoke";
 
 pub struct Lanes<'a> {
     workspace: &'a Workspace,
@@ -34,9 +36,7 @@ impl<'a> Lanes<'a> {
 
     pub fn run(&mut self, lane: &str) -> Result<()> {
         let has_own_cluster = WITH_OWN_CLUSTER.contains(&lane);
-        if has_own_cluster {
-            self.finish()?;
-        }
+        assert!(!(has_own_cluster && self.has_cluster()), "the shared cluster is finished first");
         let installation = match self.installation.take() {
             Some(installation) => installation,
             None => {
@@ -62,7 +62,7 @@ impl<'a> Lanes<'a> {
     /// Tests the uninstallation, and deletes the cluster, if there is one.
     pub fn finish(&mut self) -> Result<()> {
         let Some(Installation { cluster, images }) = self.installation.take() else { return Ok(()) };
-        let outcome = e2e::run_lanes(self.workspace, &cluster, &images, &["smoke"], &["--case", "uninstall"]);
+        let outcome = e2e::run_lanes(self.workspace, &cluster, &images, &[UNINSTALLING_LANE], &["--case", "uninstall"]);
         outcome.and(cluster.down())
     }
 }

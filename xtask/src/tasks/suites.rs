@@ -4,25 +4,29 @@ use std::time::Instant;
 
 use anyhow::Result;
 
-use crate::report::Report;
+use crate::report::{Report, Verdict};
 use crate::run::{Step, git};
 use crate::selection::history::History;
-use crate::selection::schedule::{self, Candidate};
+use crate::selection::schedule::{self, Candidate, Changed};
 use crate::selection::suites::{SUITES, Suite, Work};
 use crate::selection::{areas, changes};
 use crate::tasks::cluster::Options;
-use crate::tasks::lanes::Lanes;
+use crate::tasks::lanes::{Lanes, UNINSTALLING_LANE, WITH_OWN_CLUSTER};
 use crate::tasks::{console, features, kernels, s3_clients, test, tiers};
 use crate::workspace::Workspace;
 
 /// All suites, the most urgent first.
 pub fn candidates(workspace: &Workspace) -> Result<Vec<Candidate>> {
     let history = History::open(&workspace.target);
-    let mut changed = Vec::new();
+    let latest_paths = changes::since_pass(workspace, history.last_commit())?;
+    let mut changed = Changed::default();
     for suite in SUITES {
-        let paths = changes::since_pass(workspace, history.last_run(suite.name).map(|last| last.commit.as_str()))?;
-        if paths.iter().any(|path| areas::concerns(path, suite.name)) {
-            changed.push(suite);
+        let is_concerned = |paths: &[String]| paths.iter().any(|path| areas::concerns(path, suite.name));
+        let passed_at = history.last_run(suite.name).map(|last| last.commit.as_str());
+        if is_concerned(&latest_paths) {
+            changed.since_last_run.push(suite);
+        } else if is_concerned(&changes::since_pass(workspace, passed_at)?) {
+            changed.since_last_pass.push(suite);
         }
     }
     let offset = usize::from_str_radix(&git(workspace, &["rev-parse", "HEAD"])?[..4], 16)?;
@@ -43,14 +47,18 @@ pub fn run(
     loop {
         let seconds_left = deadline.saturating_duration_since(Instant::now()).as_secs();
         let next = schedule::plan(&candidates, seconds_left, lanes.has_cluster()).first().copied();
-        if lanes.has_cluster() && next.is_none_or(|next| next.suite.work != Work::Lane) {
-            report.run("uninstall", || lanes.finish());
+        let uses_cluster =
+            next.is_some_and(|next| next.suite.work == Work::Lane && !WITH_OWN_CLUSTER.contains(&next.suite.name));
+        if lanes.has_cluster() && !uses_cluster && report.run("uninstall", || lanes.finish()) == Verdict::Failed {
+            history.record(UNINSTALLING_LANE, &commit, false)?;
         }
         let Some(next) = next else { break };
         candidates.retain(|candidate| candidate.suite != next.suite);
         eprintln!("== {}", title(&next));
-        let has_passed = report.run(&title(&next), || run_one(workspace, &mut lanes, next.suite));
-        history.record(next.suite.name, &commit, has_passed)?;
+        let verdict = report.run(&title(&next), || run_one(workspace, &mut lanes, next.suite));
+        if verdict != Verdict::Skipped {
+            history.record(next.suite.name, &commit, verdict == Verdict::Passed)?;
+        }
     }
     for candidate in candidates {
         let last_pass = match history.last_run(candidate.suite.name) {

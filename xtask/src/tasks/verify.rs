@@ -40,7 +40,7 @@ pub struct Arguments {
     #[arg(long)]
     plan: bool,
     /// Begin no suite that would end later than this, unless it has failed last time
-    #[arg(long, default_value_t = 50)]
+    #[arg(long, default_value_t = 50, overrides_with = "minutes")]
     minutes: u16,
 }
 

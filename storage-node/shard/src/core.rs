@@ -47,7 +47,7 @@ const SLOT_BLOCKS: u32 = 16;
 const SPACE_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Time from the flush of the log's last batch until the store marks it as flushed. Until then, damage of that batch
-/// cannot be told from a torn write, so nothing but another batch may postpone the mark. The store's own limit is 100 ms.
+/// resembles a torn write, so nothing but another batch may postpone the mark. The store's own limit is 100 ms.
 const STORE_IDLE_AFTER: Duration = Duration::from_millis(50);
 
 /// Limit for the memory of all writes on this node that are not in a log yet: paused for a snapshot, queued behind

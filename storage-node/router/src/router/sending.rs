@@ -115,7 +115,8 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
 
     fn reply(&mut self, network: &mut impl Network<Connection = C>, id: ClientId, reply: Reply) {
         let Some(Client { connection, queue, .. }) = self.clients.get_mut(&id) else { return };
-        let (connection, is_unlimited) = (*connection, bugs::REPLIES_UNLIMITED.is_planted());
+        let connection = *connection;
+        let is_unlimited = bugs::REPLIES_UNLIMITED.is_planted();
         let Some(reply) = (if is_unlimited { Some(reply) } else { queue.on_reply(reply) }) else {
             self.reading_clients.insert(id);
             return;

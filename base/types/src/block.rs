@@ -22,6 +22,13 @@ pub const ZEROES_BYTES_MAX: u64 = 64 << 20;
 pub const VOLUME_BYTES_MAX: u64 = 64 << 40;
 /// The most holders that share a volume: each has a window of requests in the volume's state.
 pub const HOLDERS_MAX: usize = 16;
+/// The content of a physical block that was never written.
+pub static ZERO_BLOCK: [u8; PHYSICAL_BLOCK_BYTES as usize] = [0; PHYSICAL_BLOCK_BYTES as usize];
+
+/// Whether all bytes are zero. It compares whole blocks, which is many times faster than a loop over the bytes.
+pub fn is_zero(bytes: &[u8]) -> bool {
+    bytes.chunks(ZERO_BLOCK.len()).all(|block| block == &ZERO_BLOCK[..block.len()])
+}
 
 /// The checksum of one physical block; it must be stored outside the block. Half of an XXH3 instead of a CRC: file
 /// systems end blocks with a CRC-32C of the rest, and the CRC-32C of such a whole block is the same number for any
@@ -166,6 +173,16 @@ mod tests {
     fn the_checksum_is_as_documented() {
         let block: Vec<u8> = (0..PHYSICAL_BLOCK_BYTES).map(|at| at as u8).collect();
         assert_eq!([checksum(&block), checksum(&[0; PHYSICAL_BLOCK_BYTES as usize])], [3_972_853_094, 3_675_383_387]);
+    }
+
+    #[test]
+    fn one_byte_at_any_edge_of_a_block_is_not_zero() {
+        assert!(is_zero(&[]) && is_zero(&[0; 5000]));
+        for at in [0, 4095, 4096, 4999] {
+            let mut bytes = [0; 5000];
+            bytes[at] = 1;
+            assert!(!is_zero(&bytes), "{at}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 use std::io;
 
+use holdfast_types::block::is_zero;
 use holdfast_types::id::{ClusterId, DiskId, ID_BYTES, NodeId};
 
 use crate::bugs;
@@ -217,7 +218,7 @@ impl Superblock {
         }
         let mut head = AlignedBuffer::zeroed(HEAD_BYTES as usize);
         device.read_at(0, &mut head)?;
-        if head.iter().any(|byte| *byte != 0) { Err(FormatError::Foreign) } else { Ok(()) }
+        if is_zero(&head) { Ok(()) } else { Err(FormatError::Foreign) }
     }
 
     /// Reads the superblock; `None` if both copies are blank. Checks features and size.
@@ -326,7 +327,7 @@ impl Superblock {
 
     fn decode(block: &[u8]) -> Copy {
         if block[..MAGIC.len()] != MAGIC {
-            return if block.iter().all(|byte| *byte == 0) { Copy::Empty } else { Copy::Foreign };
+            return if is_zero(block) { Copy::Empty } else { Copy::Foreign };
         }
         if crc32c::crc32c(&block[CHECKED_FROM..]) != u32_at(block, CHECKSUM_AT) {
             return Copy::Damaged;

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use holdfast_storage_node_store::device::{BLOCK_BYTES, Device};
 use holdfast_storage_node_store::ops::AlignedBuffer;
+use holdfast_types::block::is_zero;
 use holdfast_types::id::NodeId;
 
 /// A device is empty if this much is zero at both of its ends. RAID members, ZFS and GPT have labels at the end.
@@ -22,7 +23,6 @@ const ATTEMPTS_MAX: u32 = 5;
 /// Whether the device has nothing at its ends but a claim of this node.
 pub(crate) fn is_blank(device: &dyn Device, node: NodeId) -> io::Result<bool> {
     let mut edge = AlignedBuffer::zeroed(EDGE_BYTES);
-    let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
     // The end comes first: a claim is erased after the superblock is written.
     device.read_at(device.len()?.saturating_sub(EDGE_BYTES as u64), &mut edge)?;
     let (before, claims) = edge.split_at(EDGE_BYTES - 2 * BLOCK_BYTES);

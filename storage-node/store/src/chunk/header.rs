@@ -44,6 +44,7 @@
 //! | 552 | 3544 | the state, or the places u64 of its slots |
 
 use bytes::Bytes;
+use holdfast_types::block::is_zero;
 use holdfast_types::id::{GroupId, ID_BYTES, ReplicaId};
 
 use crate::bytes_at::{COUNT_MAX, put, u16_at, u32_at, u64_at};
@@ -253,7 +254,7 @@ impl Header {
 
     /// `entry`: the entry that the block was read from. A header that belongs to another entry is invalid here.
     pub fn decode(layout: &Layout, entry: u32, block: &[u8]) -> Copy {
-        if block.iter().all(|byte| *byte == 0) {
+        if is_zero(block) {
             return Copy::Unused;
         }
         Self::decode_used(layout, entry, block).map_or(Copy::Invalid, |header| Copy::Valid(Box::new(header)))

@@ -11,6 +11,8 @@
 
 use std::io;
 
+use holdfast_types::block::is_zero;
+
 use crate::bytes_at::{put, u32_at, u64_at};
 use crate::device::{BLOCK_BYTES, Device, Region};
 use crate::group::OpenError;
@@ -208,7 +210,7 @@ impl Layout {
 
 /// Whether a block can belong to the group table, valid or not.
 fn is_of_table(block: &[u8]) -> bool {
-    block[..8] == HEADER_MAGIC || block.iter().all(|byte| *byte == 0)
+    block[..8] == HEADER_MAGIC || is_zero(block)
 }
 
 /// Reads from the device. The length must be a multiple of [`BLOCK_BYTES`].

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_types::block::is_zero;
 use holdfast_types::id::GroupId;
 
 use crate::chunk::homes::Homes;
@@ -177,7 +178,7 @@ fn plan_extents(record: &Record) -> Vec<Extent> {
     for start in (head_blocks..head_blocks + whole_slot_blocks).step_by(slot_blocks) {
         let slot_checksums = &at.checksums[start..start + slot_blocks];
         let data = &record.payload[start * BLOCK_BYTES..][..SLOT_BYTES];
-        if slot_checksums.iter().all(|sum| *sum == ZERO_BLOCK_CHECKSUM) && data.iter().all(|byte| *byte == 0) {
+        if slot_checksums.iter().all(|sum| *sum == ZERO_BLOCK_CHECKSUM) && is_zero(data) {
             extents.push(Extent::Zero { blocks: slot_blocks as u32 });
         } else {
             extents.push(Extent::Slots { offset: 0, checksums: slot_checksums.to_vec() });

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
+use holdfast_types::block::ZERO_BLOCK;
 use holdfast_types::change::Checksums;
 use holdfast_types::id::GroupId;
 use smallvec::{SmallVec, smallvec};
@@ -361,7 +362,7 @@ impl ReadState {
             assert_eq!(bytes.len(), (first - self.first) as usize * BLOCK_BYTES, "segments are contiguous");
             match segment {
                 Segment::Data(data) => bytes.extend_from_slice(&data),
-                Segment::Zero(count) => bytes.resize(bytes.len() + count as usize * BLOCK_BYTES, 0),
+                Segment::Zero(count) => (0..count).for_each(|_| bytes.extend_from_slice(&ZERO_BLOCK)),
                 Segment::Awaited(_) | Segment::Nothing(_) => panic!("a read without corrupt blocks has all data"),
             }
         }

@@ -18,6 +18,8 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use holdfast_types::block::is_zero;
+
 use crate::bugs;
 use crate::chunk::header::{Copy, Header};
 use crate::chunk::layout::{BlockNumber, Layout, read};
@@ -195,7 +197,7 @@ impl Repairs {
     /// Discards a page that cannot be used. `block`: the contents of its place, if they could be read.
     pub fn discard_page(&mut self, block_number: BlockNumber, block: Option<Vec<u8>>) {
         self.unreadable += usize::from(block.is_none());
-        let is_cleared = block.is_some_and(|block| block.iter().all(|byte| *byte == 0));
+        let is_cleared = block.as_deref().is_some_and(is_zero);
         if !is_cleared && !bugs::LOST_PAGE_COMES_BACK.is_planted() {
             self.cleared.push(block_number);
         }

@@ -3,7 +3,7 @@
 //! ```text
 //!  0     2         3       4      6          8             12               16
 //!  +-----+---------+-------+------+----------+-------------+----------------+------------+---------------+
-//!  | HF  | version | class | kind | reserved | meta length | payload length | meta ...   | payload ...   |
+//!  | HF  | version | class | kind | flags    | meta length | payload length | meta ...   | payload ...   |
 //!  +-----+---------+-------+------+----------+-------------+----------------+------------+---------------+
 //! ```
 //! Numbers are little-endian. Lengths are checked before anything is allocated for them.
@@ -24,12 +24,15 @@ pub(crate) const KIND_CLOSE: u16 = 0x0002;
 pub(crate) const KIND_PROBE: u16 = 0x0003;
 pub(crate) const KIND_SHARED: u16 = 0x0004;
 pub(crate) const KIND_RING: u16 = 0x0005;
+pub(crate) const KIND_PIECE: u16 = 0x0006;
 
 const MAGIC: [u8; 2] = *b"HF";
 const FRAME_VERSION: u8 = 1;
+/// The only flag; the other bits are reserved.
+const FLAG_IN_PIECES: u16 = 1;
 
-/// The urgency of a frame. When several frames wait on one connection, the most urgent class is sent first, frame by
-/// frame.
+/// The urgency of a frame. Control frames leave first, and the two other classes share the rest of a connection.
+/// Frames of one class keep their order, and no frame overtakes a control frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
     /// Heartbeats, votes, control.
@@ -113,6 +116,8 @@ pub(crate) struct Header {
     pub kind: u16,
     pub meta_length: u32,
     pub payload_length: u32,
+    /// Only the meta follows this header. The payload follows in frames of [`KIND_PIECE`] and of the same class.
+    pub in_pieces: bool,
 }
 
 impl Header {
@@ -125,17 +130,21 @@ impl Header {
             kind: frame.kind,
             meta_length: frame.meta.len() as u32,
             payload_length: frame.payload.len() as u32,
+            in_pieces: false,
         }
     }
 
     pub const fn encode(&self) -> [u8; HEADER_BYTES] {
-        let ([m0, m1], [k0, k1]) = (MAGIC, self.kind.to_le_bytes());
-        let ([l0, l1, l2, l3], [p0, p1, p2, p3]) = (self.meta_length.to_le_bytes(), self.payload_length.to_le_bytes());
-        [m0, m1, FRAME_VERSION, self.class.index() as u8, k0, k1, 0, 0, l0, l1, l2, l3, p0, p1, p2, p3]
+        let [m0, m1] = MAGIC;
+        let [k0, k1] = self.kind.to_le_bytes();
+        let [f0, f1] = if self.in_pieces { FLAG_IN_PIECES.to_le_bytes() } else { [0, 0] };
+        let [l0, l1, l2, l3] = self.meta_length.to_le_bytes();
+        let [p0, p1, p2, p3] = self.payload_length.to_le_bytes();
+        [m0, m1, FRAME_VERSION, self.class.index() as u8, k0, k1, f0, f1, l0, l1, l2, l3, p0, p1, p2, p3]
     }
 
     pub fn decode(bytes: &[u8; HEADER_BYTES], limits: Limits) -> Result<Header, FrameError> {
-        let [m0, m1, version, class, k0, k1, r0, r1, l0, l1, l2, l3, p0, p1, p2, p3] = *bytes;
+        let [m0, m1, version, class, k0, k1, f0, f1, l0, l1, l2, l3, p0, p1, p2, p3] = *bytes;
         if [m0, m1] != MAGIC {
             return Err(FrameError::Magic { found: [m0, m1] });
         }
@@ -143,7 +152,8 @@ impl Header {
             return Err(FrameError::Version { found: version });
         }
         let class = *Class::ALL.get(usize::from(class)).ok_or(FrameError::Class { found: class })?;
-        let reserved = u16::from_le_bytes([r0, r1]);
+        let flags = u16::from_le_bytes([f0, f1]);
+        let reserved = flags & !FLAG_IN_PIECES;
         if reserved != 0 {
             return Err(FrameError::Reserved { found: reserved });
         }
@@ -155,7 +165,13 @@ impl Header {
         if payload_length as usize > limits.payload_bytes_max {
             return Err(FrameError::PayloadTooLong { length: payload_length, max: limits.payload_bytes_max });
         }
-        Ok(Header { class, kind: u16::from_le_bytes([k0, k1]), meta_length, payload_length })
+        Ok(Header {
+            class,
+            kind: u16::from_le_bytes([k0, k1]),
+            meta_length,
+            payload_length,
+            in_pieces: flags == FLAG_IN_PIECES,
+        })
     }
 
     pub fn body_bytes(&self) -> usize {
@@ -169,15 +185,23 @@ mod tests {
 
     #[test]
     fn headers_have_these_bytes() {
-        let header = Header { class: Class::Bulk, kind: 0x0102, meta_length: 0x0304, payload_length: 0x0005_0607 };
+        let header = Header {
+            class: Class::Bulk,
+            kind: 0x0102,
+            meta_length: 0x0304,
+            payload_length: 0x0005_0607,
+            in_pieces: false,
+        };
         let bytes = [b'H', b'F', 1, 2, 2, 1, 0, 0, 4, 3, 0, 0, 7, 6, 5, 0];
         assert_eq!(header.encode(), bytes);
         assert_eq!(Header::decode(&bytes, Limits::OPEN), Ok(header));
+        assert_eq!(Header { in_pieces: true, ..header }.encode()[6..8], [1, 0]);
     }
 
     #[test]
     fn every_refusal_has_its_reason() {
-        let good = Header { class: Class::Control, kind: 0x0100, meta_length: 0, payload_length: 0 }.encode();
+        let good = Header { class: Class::Control, kind: 0x0100, meta_length: 0, payload_length: 0, in_pieces: false }
+            .encode();
         let with = |at: usize, value: u8| {
             let mut bytes = good;
             bytes[at] = value;
@@ -194,6 +218,7 @@ mod tests {
             kind: 0x0100,
             meta_length: META_BYTES_MAX as u32,
             payload_length: PAYLOAD_BYTES_MAX as u32,
+            in_pieces: true,
         };
         assert_eq!(Header::decode(&longest.encode(), Limits::OPEN), Ok(longest));
         assert!(Header::decode(&longest.encode(), Limits::GREETING).is_err());

@@ -4,7 +4,7 @@
 //! ```text
 //!  0             2             4      5          8            24          40      48       49
 //!  +-------------+-------------+------+----------+------------+-----------+-------+--------+--------+
-//!  | version min | version max | role | reserved | cluster    | id        | boot  | length | holder |
+//!  | version min | version max | role | features | cluster    | id        | boot  | length | holder |
 //!  +-------------+-------------+------+----------+------------+-----------+-------+--------+--------+
 //! ```
 //! A longer hello is accepted and its rest ignored, so that later versions can add fields. Cluster is zero if the
@@ -20,6 +20,8 @@ use crate::identity::{Bearer, HOLDER_BYTES_MAX, PeerIdentity, PeerRole};
 use crate::versions::Versions;
 
 const HELLO_BYTES: usize = 49;
+/// A bit of the first byte of the features. Receivers ignore the bits that they do not know.
+const FEATURE_PIECES: u8 = 1;
 /// Several packets of the usual size, and almost a jumbo frame.
 const PROBE_BYTES: usize = 8 << 10;
 const _: () = assert!(HELLO_BYTES + HOLDER_BYTES_MAX <= OWN_META_BYTES_MAX && HOLDER_BYTES_MAX <= u8::MAX as usize);
@@ -31,6 +33,8 @@ pub(crate) struct Hello {
     pub cluster: Option<ClusterId>,
     /// Identifies this life of the process.
     pub boot: u64,
+    /// The sender can receive frames in pieces.
+    pub accepts_pieces: bool,
 }
 
 impl Hello {
@@ -40,7 +44,8 @@ impl Hello {
         meta.put_u16_le(self.versions.min);
         meta.put_u16_le(self.versions.max);
         meta.put_u8(self.bearer.peer.role.code());
-        meta.put_bytes(0, 3);
+        meta.put_u8(if self.accepts_pieces { FEATURE_PIECES } else { 0 });
+        meta.put_bytes(0, 2);
         meta.put_slice(&self.cluster.map_or([0; 16], ClusterId::to_bytes));
         meta.put_slice(&self.bearer.peer.id.to_be_bytes());
         meta.put_u64_le(self.boot);
@@ -55,7 +60,7 @@ impl Hello {
             meta.get(at..).and_then(<[u8]>::first_chunk::<N>).copied().ok_or(FrameError::Malformed)
         }
         let versions = Versions { min: u16::from_le_bytes(field(meta, 0)?), max: u16::from_le_bytes(field(meta, 2)?) };
-        let [role] = field(meta, 4)?;
+        let [role, features] = field(meta, 4)?;
         let role = PeerRole::from_code(role).ok_or(FrameError::Malformed)?;
         let cluster = ClusterId::from_bytes(field(meta, 8)?);
         let id = u128::from_be_bytes(field(meta, 24)?);
@@ -68,7 +73,7 @@ impl Hello {
             return Err(FrameError::Malformed);
         }
         let bearer = Bearer { peer: PeerIdentity { role, id }, holder: named.then(|| holder.into()) };
-        Ok(Hello { versions, bearer, cluster, boot })
+        Ok(Hello { versions, bearer, cluster, boot, accepts_pieces: features & FEATURE_PIECES != 0 })
     }
 }
 
@@ -141,6 +146,7 @@ mod tests {
             bearer: Bearer { peer: PeerIdentity { role, id }, holder: role.is_named().then(|| "worker-01".into()) },
             cluster: ClusterId::from_bytes([0xcc; 16]),
             boot: 0x0405,
+            accepts_pieces: false,
         }
     }
 
@@ -150,6 +156,8 @@ mod tests {
         let expected = format!("0100030001000000{}{:032x}050400000000000000", "cc".repeat(16), 0x0a0b);
         assert_eq!((frame.kind, hex::encode(&frame.meta)), (KIND_HELLO, expected));
         assert_eq!(Hello::decode(&frame.meta), Ok(hello(PeerRole::Agent, 0x0a0b)));
+        let with_pieces = Hello { accepts_pieces: true, ..hello(PeerRole::Agent, 0x0a0b) };
+        assert_eq!(with_pieces.encode().meta[5..8], [1, 0, 0]);
         let longer = [&frame.meta[..], b"later"].concat();
         assert_eq!(Hello::decode(&longer), Ok(hello(PeerRole::Agent, 0x0a0b)));
         let holder = hello(PeerRole::NodeAgent, 0x0a0b);

@@ -3,12 +3,14 @@
 //! Meta and payload of a short frame are slices of the buffer in which their bytes arrived: keeping one of them keeps
 //! that buffer, at most [`CHUNK_BYTES`] or the frame itself, whichever is larger. A long payload gets memory of its
 //! own, which begins at a page boundary: a disk can write it from there without another copy.
+//!
+//! The pieces of a payload are received into that same memory. At most one data frame and one bulk frame are incomplete.
 
 use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::frame::{Class, Frame, FrameError, HEADER_BYTES, Header, Limits};
+use crate::frame::{Class, Frame, FrameError, HEADER_BYTES, Header, KIND_MIN, KIND_PIECE, Limits};
 
 /// Capacity of a new buffer: two full TLS records. Each idle connection keeps one.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -19,12 +21,16 @@ const ALIGNMENT: usize = 4096;
 /// Space after a long payload for the beginning of the next frame, so that one read receives both.
 const AHEAD_BYTES: usize = 4 << 10;
 
+const _: () = assert!(crate::burst::BURST_BYTES_MIN >= LONG_BYTES_MIN, "only long payloads are sent in pieces");
+
 pub(crate) struct Inbox {
     /// The unfinished frame: its header, or what follows the header, but no byte of a long payload.
     buffer: BytesMut,
     /// The header of the frame whose body is incomplete; it is already removed from the buffer.
     header: Option<Header>,
     long: Option<Long>,
+    /// For each class, the frame that waits for its next piece.
+    interrupted: [Option<Long>; 3],
     ready: VecDeque<(Class, Frame)>,
     /// Bytes that arrived after a frame of the greeting: only the reader of that frame knows what may follow it.
     deferred: BytesMut,
@@ -41,6 +47,8 @@ struct Long {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
+    /// Where the piece ends that is being received; `end` for a payload that arrives whole.
+    piece_end: usize,
 }
 
 impl Long {
@@ -48,7 +56,8 @@ impl Long {
         let length = header.payload_length as usize;
         let bytes = aligned_buffer(length + AHEAD_BYTES);
         let start = bytes.len();
-        Long { class: header.class, kind: header.kind, meta, bytes, start, end: start + length }
+        let end = start + length;
+        Long { class: header.class, kind: header.kind, meta, bytes, start, end, piece_end: end }
     }
 
     /// Returns the frame and the bytes after it.
@@ -65,6 +74,7 @@ impl Inbox {
             buffer: BytesMut::new(),
             header: None,
             long: None,
+            interrupted: [None, None, None],
             ready: VecDeque::new(),
             deferred: BytesMut::new(),
             failure: None,
@@ -101,7 +111,7 @@ impl Inbox {
     /// While a long payload is being received: memory to read its next bytes into, up to its capacity. Then call
     /// [`Inbox::on_long_read`].
     pub fn long(&mut self) -> Option<&mut Vec<u8>> {
-        self.long.as_mut().map(|long| &mut long.bytes)
+        self.long.as_mut().filter(|long| long.piece_end == long.end).map(|long| &mut long.bytes)
     }
 
     pub fn on_long_read(&mut self) {
@@ -128,7 +138,7 @@ impl Inbox {
     /// Bytes that are missing for the next step of decoding; never zero between two calls.
     fn missing(&self) -> usize {
         match (&self.long, &self.header) {
-            (Some(long), _) => long.end - long.bytes.len(),
+            (Some(long), _) => long.piece_end - long.bytes.len(),
             (None, None) => HEADER_BYTES - self.buffer.len(),
             (None, Some(header)) => buffered_bytes(header) - self.buffer.len(),
         }
@@ -137,20 +147,29 @@ impl Inbox {
     /// Decodes as far as the received bytes allow.
     fn advance(&mut self) {
         while self.missing() == 0 {
+            if let Some(long) = self.long.take_if(|long| long.piece_end < long.end) {
+                let index = long.class.index();
+                self.interrupted[index] = Some(long);
+                return;
+            }
             if self.long.is_some() {
                 return self.on_long_read();
             }
             let Some(header) = self.header else {
                 let bytes = self.buffer.first_chunk::<HEADER_BYTES>().expect("the header is complete");
-                match Header::decode(bytes, self.limits) {
-                    Ok(header) => self.header = Some(header),
-                    Err(failure) => return self.failure = Some(failure),
+                if let Err(failure) = Header::decode(bytes, self.limits).and_then(|header| self.on_header(header)) {
+                    self.failure = Some(failure);
+                    return;
                 }
                 self.buffer.advance(HEADER_BYTES);
                 continue;
             };
             self.header = None;
             let meta = self.cut(header.meta_length as usize);
+            if header.in_pieces {
+                self.interrupted[header.class.index()] = Some(Long::new(header, meta));
+                return;
+            }
             if is_long(&header) {
                 self.long = Some(Long::new(header, meta));
                 return;
@@ -159,6 +178,27 @@ impl Inbox {
             self.ready.push_back((header.class, Frame { kind: header.kind, meta, payload }));
             return;
         }
+    }
+
+    /// Begins a frame, or continues the one that its class has left incomplete.
+    fn on_header(&mut self, header: Header) -> Result<(), FrameError> {
+        let Some(mut long) = self.interrupted[header.class.index()].take() else {
+            let may_be_in_pieces = header.class != Class::Control && header.kind >= KIND_MIN && is_long(&header);
+            if header.in_pieces && !may_be_in_pieces {
+                return Err(FrameError::Malformed);
+            }
+            self.header = Some(header);
+            return Ok(());
+        };
+        if header.kind != KIND_PIECE {
+            return Err(FrameError::UnexpectedKind { kind: header.kind });
+        }
+        long.piece_end = long.bytes.len() + header.payload_length as usize;
+        if header.in_pieces || header.meta_length > 0 || header.payload_length == 0 || long.piece_end > long.end {
+            return Err(FrameError::Malformed);
+        }
+        self.long = Some(long);
+        Ok(())
     }
 
     /// Removes the next bytes from the buffer. An empty slice does not keep the buffer.
@@ -238,7 +278,8 @@ mod tests {
         fn any_bytes_never_panic_nor_reserve_more_than_a_frame(bytes in proptest::collection::vec(any::<u8>(), 0..500),
             honest in 0usize..16)
         {
-            let mut start = Header { class: Class::Data, kind: 0x0100, meta_length: 7, payload_length: 9 }.encode();
+            let header = Header { class: Class::Data, kind: 0x0100, meta_length: 7, payload_length: 9, in_pieces: false };
+            let mut start = header.encode();
             for (at, byte) in bytes.iter().take(HEADER_BYTES).enumerate().skip(honest) {
                 start[at] = *byte;
             }
@@ -274,5 +315,34 @@ mod tests {
         let (_, received) = inbox.next().expect("valid").expect("complete");
         assert_eq!(received, frame);
         assert_eq!(received.meta.as_ptr().wrapping_add(4), received.payload.as_ptr());
+    }
+
+    #[test]
+    fn pieces_that_do_not_fit_their_frame_are_refused() {
+        let first =
+            Header { class: Class::Data, kind: KIND_MIN, meta_length: 0, payload_length: 50_000, in_pieces: true };
+        let piece = Header { kind: KIND_PIECE, in_pieces: false, ..first };
+        let receive = |headers: &[Header]| {
+            let mut inbox = Inbox::new(Limits::OPEN);
+            headers.iter().for_each(|header| inbox.extend(&header.encode()));
+            inbox.next()
+        };
+        assert_eq!(receive(&[first, piece]), Ok(None));
+        assert_eq!(receive(&[first, first]), Err(FrameError::UnexpectedKind { kind: KIND_MIN }));
+        for wrong in [
+            Header { class: Class::Control, ..first },
+            Header { kind: KIND_PIECE, ..first },
+            Header { payload_length: 100, ..first },
+        ] {
+            assert_eq!(receive(&[wrong]), Err(FrameError::Malformed), "{wrong:?}");
+        }
+        for wrong in [
+            Header { payload_length: 50_001, ..piece },
+            Header { payload_length: 0, ..piece },
+            Header { meta_length: 1, ..piece },
+            Header { in_pieces: true, ..piece },
+        ] {
+            assert_eq!(receive(&[first, wrong]), Err(FrameError::Malformed), "{wrong:?}");
+        }
     }
 }

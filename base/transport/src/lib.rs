@@ -14,6 +14,7 @@
 #![deny(unsafe_code)]
 
 pub mod bugs;
+mod burst;
 pub mod clients;
 mod close;
 mod crypto;

@@ -11,6 +11,7 @@ use std::time::SystemTime;
 
 use holdfast_types::id::ClusterId;
 
+use crate::bugs;
 use crate::close::{CODE_GOODBYE, CloseReason};
 use crate::frame::{
     Class, Frame, FrameError, KIND_CLOSE, KIND_HELLO, KIND_MIN, KIND_PROBE, KIND_RING, KIND_SHARED, Limits,
@@ -66,6 +67,10 @@ pub(crate) struct Link {
     probes_from: Option<u16>,
     /// The peer's probe has not arrived yet.
     lacks_probe: bool,
+    /// The peer can receive frames in pieces.
+    sends_pieces: bool,
+    /// See [`Link::set_burst_bytes`].
+    burst_bytes: usize,
     /// `None`: this end shares no memory.
     shares: Option<SharedPayloads>,
     /// For the long payloads of this end, and for those of the peer.
@@ -94,6 +99,8 @@ impl Link {
             // Packets do not get lost within a host.
             probes_from: probes_from.filter(|_| tls.is_some()),
             lacks_probe: false,
+            sends_pieces: false,
+            burst_bytes: usize::MAX,
             shares: None,
             own_region: None,
             peer_region: None,
@@ -298,6 +305,7 @@ impl Link {
                 let version = self.demands.judge(&self.hello, &theirs, certified)?;
                 self.stage = Stage::Open;
                 self.inbox.set_limits(Limits::OPEN);
+                self.sends_pieces = theirs.accepts_pieces && !bugs::FRAMES_ALWAYS_WHOLE.is_planted();
                 if self.probes_from.is_some_and(|from| version >= from) {
                     self.lacks_probe = true;
                     self.outbox.push(Class::Control, probe_frame()).expect("a queue with one hello has space");
@@ -339,6 +347,14 @@ impl Link {
         let shared =
             self.own_region.as_ref().and_then(|region| region.put(&frame, |place| self.outbox.push(class, place)));
         shared.unwrap_or_else(|| self.outbox.push(class, frame))
+    }
+
+    /// With TLS: limits the length of a piece, and what [`Link::fill`] encrypts at a time. Returns whether that is a change.
+    pub fn set_burst_bytes(&mut self, bytes: usize) -> bool {
+        if self.sends_pieces {
+            self.outbox.set_piece_bytes(bytes);
+        }
+        std::mem::replace(&mut self.burst_bytes, bytes) != bytes
     }
 
     pub fn queued_bytes(&self, class: Class) -> usize {
@@ -426,7 +442,7 @@ impl Link {
     pub fn fill(&mut self, out: &mut Outgoing) -> Result<(), CloseReason> {
         self.fill_ring(out)?;
         let Some(tls) = self.tls.as_mut().filter(|tls| !self.broken && !tls.is_handshaking()) else { return Ok(()) };
-        fill_encrypted(tls, &mut self.outbox, &mut self.leftover, out)?;
+        fill_encrypted(tls, &mut self.outbox, &mut self.leftover, out, self.burst_bytes)?;
         if self.stage == Stage::Finishing && !self.ended && self.outbox.is_empty() {
             self.ended = true;
             tls.end(&mut self.leftover, out)?;
@@ -440,13 +456,21 @@ fn fill_encrypted(
     outbox: &mut Outbox,
     leftover: &mut [u8],
     out: &mut Outgoing,
+    burst_bytes: usize,
 ) -> Result<(), CloseReason> {
     let mut staging = std::mem::take(&mut out.staging);
     let mut outcome = Ok(());
     while outcome.is_ok()
         && out.has_space()
+        && out.waiting().len() < burst_bytes
         && let Some(piece) = outbox.front()
     {
+        // A short record for the headers costs less than to fill it with a copy from a long payload.
+        if !staging.is_empty() && piece.len() >= 2 * RECORD_BYTES {
+            outcome = tls.encrypt(&staging, leftover, out);
+            staging.clear();
+            continue;
+        }
         // Long pieces are encrypted in place, short ones are collected until a record is full.
         let count = if staging.is_empty() && piece.len() >= RECORD_BYTES {
             outcome = tls.encrypt(&piece[..RECORD_BYTES], leftover, out);

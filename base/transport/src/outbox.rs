@@ -1,13 +1,21 @@
-//! Frames that wait to be written: one queue per class, bounded in bytes; the most urgent class is sent first.
+//! Frames that wait to be written: one queue per class, bounded in bytes.
 //!
-//! A frame that has begun is finished before another one starts. An urgent frame therefore waits for at most one other,
-//! or, on a socket that is written without copies, for a few short ones that are written together.
+//! Control frames leave first. While both data and bulk frames wait, bulk gets two thirds of the bytes. A long payload leaves
+//! in pieces if the link asks for that. So a control frame waits for at most one frame or piece, or, on a socket that is
+//! written without copies, for a few short ones that are written together.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
-use crate::frame::{Class, Frame, HEADER_BYTES, Header};
+use bytes::Bytes;
+
+use crate::bugs;
+use crate::frame::{Class, Frame, HEADER_BYTES, Header, KIND_PIECE};
 use crate::outgoing::OUTGOING_BYTES;
+
+/// A leader's link carries the connections to two followers, so a rebuild on one of them gets a third of it. Writes reach
+/// their quorum over the other connection meanwhile.
+const BULK_BYTES_PER_DATA_BYTE: usize = 2;
 
 /// Bytes that may wait per connection and class. An empty queue accepts a frame of any length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +37,8 @@ pub(crate) struct Full;
 
 #[derive(Default)]
 struct Queue {
+    /// What is left of the payload that leaves in pieces; it precedes `frames`.
+    rest: Bytes,
     frames: VecDeque<Frame>,
     /// Bytes of the frames in this queue, and of the begun frames that came from it.
     bytes: usize,
@@ -37,16 +47,49 @@ struct Queue {
     refused: bool,
 }
 
-/// A frame that is being written.
+/// A frame or a piece that is being written.
 struct Begun {
     class: Class,
     header: [u8; HEADER_BYTES],
     frame: Frame,
     /// Bytes that were written, of header, meta and payload together.
     taken: usize,
+    /// How many of the bytes of its queue it stands for.
+    queued_bytes: usize,
+}
+
+impl Queue {
+    fn is_empty(&self) -> bool {
+        self.rest.is_empty() && self.frames.is_empty()
+    }
+
+    /// About how long the next frame or piece is; `None` if nothing waits.
+    fn next_bytes(&self, piece_bytes: usize) -> Option<usize> {
+        let bytes = if self.rest.is_empty() { self.frames.front()?.wire_bytes() } else { self.rest.len() };
+        Some(bytes.min(piece_bytes))
+    }
+
+    fn take(&mut self, class: Class, piece_bytes: usize) -> Option<Begun> {
+        if !self.rest.is_empty() {
+            let length = self.rest.len().min(piece_bytes);
+            let piece = Frame { kind: KIND_PIECE, meta: Bytes::new(), payload: self.rest.split_to(length) };
+            return Some(Begun { queued_bytes: length, ..Begun::new(Header::of(class, &piece), piece) });
+        }
+        let mut frame = self.frames.pop_front()?;
+        let mut header = Header::of(class, &frame);
+        if class != Class::Control && frame.payload.len() > piece_bytes {
+            header.in_pieces = true;
+            self.rest = std::mem::take(&mut frame.payload);
+        }
+        Some(Begun::new(header, frame))
+    }
 }
 
 impl Begun {
+    fn new(header: Header, frame: Frame) -> Begun {
+        Begun { class: header.class, header: header.encode(), queued_bytes: frame.wire_bytes(), frame, taken: 0 }
+    }
+
     /// The parts without the bytes that were written, in order; some may be empty.
     fn rest(&self) -> [&[u8]; 3] {
         let mut taken = self.taken;
@@ -64,6 +107,10 @@ pub(crate) struct Outbox {
     begun: VecDeque<Begun>,
     /// Sent after everything else; no frame follows it.
     last: Option<Frame>,
+    /// A longer payload leaves in pieces of this length.
+    piece_bytes: usize,
+    /// The bytes that bulk may send for the data that has left since bulk frames began to wait.
+    bulk_credit: usize,
 }
 
 impl Outbox {
@@ -73,16 +120,23 @@ impl Outbox {
             queues: [queue(limits.control), queue(limits.data), queue(limits.bulk)],
             begun: VecDeque::new(),
             last: None,
+            piece_bytes: usize::MAX,
+            bulk_credit: 0,
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.begun.is_empty() && self.last.is_none() && self.queues.iter().all(|queue| queue.frames.is_empty())
+        self.begun.is_empty() && self.last.is_none() && self.queues.iter().all(Queue::is_empty)
     }
 
     /// Whether no frame is partly written.
     pub fn is_between_frames(&self) -> bool {
         self.begun.front().is_none_or(|begun| begun.taken == 0)
+    }
+
+    /// From now on, longer payloads of data and bulk frames leave in pieces of this length.
+    pub fn set_piece_bytes(&mut self, bytes: usize) {
+        self.piece_bytes = bytes;
     }
 
     pub fn push(&mut self, class: Class, frame: Frame) -> Result<(), Full> {
@@ -111,6 +165,7 @@ impl Outbox {
         self.begun.retain(|begun| begun.taken > 0);
         for queue in &mut self.queues {
             queue.frames.clear();
+            queue.rest = Bytes::new();
         }
     }
 
@@ -140,21 +195,31 @@ impl Outbox {
         filled
     }
 
-    /// Begins the next frame and returns its length in bytes.
+    /// Begins the next frame or piece and returns its length in bytes.
     fn begin_next(&mut self) -> Option<usize> {
-        let (class, frame) = self.take_next()?;
-        let bytes = frame.wire_bytes();
-        self.begun.push_back(Begun { class, header: Header::of(class, &frame).encode(), frame, taken: 0 });
+        let begun = match self.next_class() {
+            Some(class) => self.queues[class.index()].take(class, self.piece_bytes)?,
+            None => self.last.take().map(|frame| Begun::new(Header::of(Class::Control, &frame), frame))?,
+        };
+        let bytes = begun.frame.wire_bytes();
+        self.bulk_credit = match begun.class {
+            _ if self.queues[Class::Bulk.index()].is_empty() => 0,
+            Class::Control => self.bulk_credit,
+            Class::Data => self.bulk_credit + BULK_BYTES_PER_DATA_BYTE * bytes,
+            Class::Bulk => self.bulk_credit.saturating_sub(bytes),
+        };
+        self.begun.push_back(begun);
         Some(bytes)
     }
 
-    fn take_next(&mut self) -> Option<(Class, Frame)> {
-        for class in Class::ALL {
-            if let Some(frame) = self.queues[class.index()].frames.pop_front() {
-                return Some((class, frame));
-            }
+    fn next_class(&self) -> Option<Class> {
+        let urgent = Class::ALL.into_iter().find(|class| !self.queues[class.index()].is_empty())?;
+        let bulk_bytes = self.queues[Class::Bulk.index()].next_bytes(self.piece_bytes);
+        let is_bulk_due = bulk_bytes.is_some_and(|bytes| bytes < self.bulk_credit);
+        if urgent == Class::Data && is_bulk_due && !bugs::BULK_WITHOUT_SHARE.is_planted() {
+            return Some(Class::Bulk);
         }
-        self.last.take().map(|frame| (Class::Control, frame))
+        Some(urgent)
     }
 
     /// `count` bytes of [`Outbox::front`] or [`Outbox::slices`] were written.
@@ -168,7 +233,7 @@ impl Outbox {
             if begun.taken == bytes {
                 let queue = &mut self.queues[begun.class.index()];
                 // The farewell is not counted in any queue.
-                queue.bytes = queue.bytes.saturating_sub(bytes);
+                queue.bytes = queue.bytes.saturating_sub(begun.queued_bytes);
                 self.begun.pop_front();
             }
         }
@@ -189,7 +254,7 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
+    use holdfast_testkit_random::Prng;
 
     use super::*;
     use crate::frame::Limits;
@@ -323,5 +388,65 @@ mod tests {
         let kinds: Vec<u16> =
             std::iter::from_fn(|| inbox.next().expect("whole frames")).map(|(_, frame)| frame.kind).collect();
         assert_eq!(kinds, [1, 9]);
+    }
+
+    fn check_share_of_bulk() {
+        for piece_bytes in [32 << 10, usize::MAX] {
+            let mut outbox = Outbox::new(QueueBytes::default());
+            outbox.set_piece_bytes(piece_bytes);
+            (0..4).for_each(|_| outbox.push(Class::Data, frame(0x101, 1 << 20)).expect("space"));
+            (0..120).for_each(|_| outbox.push(Class::Bulk, frame(0x102, 64 << 10)).expect("space"));
+            let kinds = drain(&mut outbox, usize::MAX);
+            let between: Vec<usize> = kinds.split(|kind| *kind == 0x101).map(<[u16]>::len).collect();
+            assert!(between[1..3].iter().all(|count| (31..=33).contains(count)), "{between:?}");
+        }
+    }
+
+    #[test]
+    fn bulk_gets_two_thirds_of_the_bytes_and_data_the_rest() {
+        check_share_of_bulk();
+    }
+
+    #[cfg(debug_assertions)]
+    #[test]
+    fn a_planted_strict_priority_is_found() {
+        holdfast_testkit_planted::must_find(bugs::BULK_WITHOUT_SHARE, check_share_of_bulk);
+    }
+
+    #[test]
+    fn frames_in_pieces_arrive_intact_in_the_order_of_their_class_and_overtake_no_control_frame() {
+        for seed in 0..30 {
+            let mut random = Prng::new(seed);
+            let source = Bytes::from(random.bytes(200_000));
+            let mut outbox = Outbox::new(QueueBytes::default());
+            let mut inbox = Inbox::new(Limits::OPEN);
+            let mut under_way = Vec::new();
+            let mut kinds = 0x100..0x120;
+            while !(kinds.is_empty() && outbox.is_empty()) {
+                outbox.set_piece_bytes(32 << (10 + random.index(3)));
+                if random.index(4) == 0
+                    && let Some(kind) = kinds.next()
+                {
+                    let class = Class::ALL[random.index(3)];
+                    let sent = Frame {
+                        kind,
+                        meta: source.slice(..random.index(3)),
+                        payload: source.slice(random.index(source.len())..),
+                    };
+                    outbox.push(class, sent.clone()).expect("space");
+                    under_way.push((class, sent));
+                }
+                let Some(bytes) = outbox.front() else { continue };
+                let count = bytes.len().min(1 << random.index(24));
+                inbox.extend(&bytes[..count]);
+                outbox.advance(count);
+                while let Some(received) = inbox.next().expect("valid frames") {
+                    let first = under_way.iter().position(|(class, _)| [received.0, Class::Control].contains(class));
+                    assert!(under_way.remove(first.expect("it was sent")) == received, "seed {seed}");
+                }
+            }
+            assert!(under_way.is_empty(), "seed {seed}");
+            assert_eq!(Class::ALL.map(|class| outbox.queued_bytes(class)), [0; 3]);
+        }
     }
 }

@@ -44,7 +44,7 @@ enum Output {
 }
 
 static LAST_FRAME: [u8; HEADER_BYTES] =
-    Header { class: Class::Control, kind: KIND_RING, meta_length: 0, payload_length: 0 }.encode();
+    Header { class: Class::Control, kind: KIND_RING, meta_length: 0, payload_length: 0, in_pieces: false }.encode();
 
 impl Rings {
     /// `None` unless both regions have a ring, and the peer has mapped ours.

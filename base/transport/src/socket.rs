@@ -9,6 +9,7 @@ use std::time::Duration;
 use mio::event::Source;
 use mio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use mio::{Interest, Registry, Token};
+use nix::libc;
 use nix::sys::socket::sockopt::{PeerCredentials, TcpMaxSeg};
 use nix::sys::socket::{getsockopt, setsockopt};
 use rustix::buffer::spare_capacity;
@@ -166,6 +167,17 @@ impl Stream {
             }
             Stream::Unix(stream) => Ok(set_socket_send_buffer_size(stream, UNIX_SEND_BYTES)?),
         }
+    }
+
+    /// From now on TCP takes no more bytes while it has so many that it has not sent. Bytes in flight do not count, so a long
+    /// path stays full. A kernel without the option keeps its own limit.
+    #[allow(unsafe_code, reason = "neither nix nor rustix has this option")]
+    pub fn limit_unsent(&self, bytes: usize) {
+        let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
+        let length = size_of_val(&bytes) as libc::socklen_t;
+        let value = (&raw const bytes).cast();
+        // SAFETY: the kernel reads `length` bytes of `bytes` during the call, and the socket is open.
+        unsafe { libc::setsockopt(self.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, length) };
     }
 
     pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<Received> {

@@ -27,6 +27,7 @@ use mio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use mio::{Interest, Registry, Token};
 
 use self::connection::{Connection, Phase, Progress, Shared};
+use crate::bugs;
 use crate::close::CloseReason;
 use crate::frame::{Class, Frame, KIND_MIN, META_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::hello::{Demands, Hello};
@@ -71,7 +72,7 @@ pub struct Options {
     pub connect_timeout: Duration,
     /// Limit for TLS and the greeting together.
     pub handshake_timeout: Duration,
-    /// How long a closed connection may take to deliver what was sent, and the reason for the end.
+    /// How long a closed connection may make no progress in delivering what was sent, and the reason for the end.
     pub linger: Duration,
     pub queue_bytes: QueueBytes,
     /// Peers that agree on this version or a later one send each other a probe, which shows that large packets pass;
@@ -381,6 +382,7 @@ impl Transport {
             bearer: self.options.identity.bearer().clone(),
             cluster: self.options.cluster,
             boot: self.options.boot,
+            accepts_pieces: true,
         };
         let session = match (&stream, connecting) {
             (Stream::Unix(_), _) => None,
@@ -573,7 +575,12 @@ impl Transport {
     ) {
         let connecting = connection.phase == Phase::Connecting;
         let token = Token(self.tokens.start + slot);
+        connection.burst.on_time(self.now);
         let progress = step(&mut connection, &mut self.shared);
+        let had_output = std::mem::take(&mut connection.had_output);
+        if had_output && connection.phase == Phase::Lingering && !bugs::LINGER_IGNORES_PROGRESS.is_planted() {
+            self.set_timer(slot, &mut connection, Some(self.now.saturating_add(self.options.linger)));
+        }
         if std::mem::take(&mut connection.had_input) {
             connection.heard_at = self.now;
             self.in_rings.extend(connection.link.reads_ring().then_some(slot));

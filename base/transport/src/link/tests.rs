@@ -28,7 +28,7 @@ const SERVER: PeerIdentity = PeerIdentity { role: PeerRole::Node, id: 2 };
 
 fn hello(identity: PeerIdentity) -> Hello {
     let bearer = Bearer { peer: identity, holder: None };
-    Hello { versions: Versions { min: 1, max: 1 }, bearer, cluster: None, boot: 5 }
+    Hello { versions: Versions { min: 1, max: 1 }, bearer, cluster: None, boot: 5, accepts_pieces: true }
 }
 
 fn anyone() -> Demands {
@@ -150,6 +150,37 @@ fn frames_survive_any_split_of_records() {
         assert!(std::mem::take(&mut server.events) == expected, "seed {seed}: frames to the server");
         assert_eq!((&client.closed, &server.closed), (&None, &None));
     }
+}
+
+#[test]
+fn a_long_frame_is_interrupted_only_for_a_peer_that_accepts_pieces() {
+    for accepts_pieces in [false, true] {
+        let (mut client, mut server) = ends();
+        server.link.hello.accepts_pieces = accepts_pieces;
+        exchange(&mut client, &mut server, || usize::MAX);
+        client.link.set_burst_bytes(32 << 10);
+        client.link.send(Class::Data, frame(vec![1; 200_000])).expect("space");
+        server.receive(&client.written(usize::MAX));
+        client.link.send(Class::Control, frame(vec![2])).expect("space");
+        exchange(&mut client, &mut server, || usize::MAX);
+        let mut expected = [vec![1; 200_000], vec![2]].map(|payload| LinkEvent::Frame(frame(payload)));
+        if accepts_pieces {
+            expected.reverse();
+        }
+        assert!(server.events[1..] == expected, "{accepts_pieces}");
+    }
+}
+
+#[test]
+fn the_reason_for_an_end_arrives_in_the_middle_of_a_frame_in_pieces() {
+    let (mut client, mut server) = connected();
+    client.link.set_burst_bytes(32 << 10);
+    client.link.send(Class::Data, frame(vec![1; 200_000])).expect("space");
+    server.receive(&client.written(usize::MAX));
+    client.close(CloseReason::DuplicateIdentity);
+    exchange(&mut client, &mut server, || usize::MAX);
+    assert!(server.events.is_empty());
+    assert_eq!(server.closed, Some(CloseReason::Refused(Refusal::DuplicateIdentity)));
 }
 
 #[test]

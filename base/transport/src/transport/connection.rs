@@ -9,6 +9,8 @@ use mio::{Interest, Registry, Token};
 
 use super::operations::{Buffer, Operations, SENDS_MAX};
 use super::{ConnectionId, TransportEvent};
+use crate::bugs;
+use crate::burst::Burst;
 use crate::close::CloseReason;
 use crate::link::{Link, LinkEvent, SLICES};
 use crate::outgoing::Outgoing;
@@ -112,6 +114,9 @@ pub(super) struct Connection {
     pub heard_at: Duration,
     /// The socket had input in the present step.
     pub had_input: bool,
+    /// The socket took bytes of frames in the present step.
+    pub had_output: bool,
+    pub burst: Burst,
     /// Whether this end opened the connection.
     pub connects: bool,
     pub timer: Option<Duration>,
@@ -142,6 +147,8 @@ impl Connection {
             opened_at: None,
             heard_at: Duration::ZERO,
             had_input: false,
+            had_output: false,
+            burst: Burst::default(),
             connects: false,
             timer: None,
             ended: false,
@@ -202,6 +209,7 @@ impl Connection {
             Buffer::Receive(input) => self.receiving = Receiving::Ended(input, result),
             Buffer::Send(outgoing) => {
                 self.is_sending = false;
+                self.burst.on_written(*result.as_ref().unwrap_or(&0));
                 // What is left is written with a system call, and a read may have added to it.
                 let later = self.outgoing.take();
                 self.keep_outgoing(shared, outgoing.followed_by(later));
@@ -432,7 +440,10 @@ impl Connection {
                 if filled == 0 { Ok(0) } else { self.stream.write_vectored(&slices[..filled], descriptor.as_ref()) };
             self.link.descriptor = descriptor.filter(|_| written.is_err());
             match written {
-                Ok(count) => self.link.on_written(count),
+                Ok(count) => {
+                    self.link.on_written(count);
+                    self.had_output |= count > 0;
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Written::AsFarAsPossible),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(WriteError::Socket(error.kind())),
@@ -441,7 +452,11 @@ impl Connection {
         loop {
             while !out.is_empty() {
                 match self.stream.write(out.waiting()) {
-                    Ok(count) => out.consume(count),
+                    Ok(count) => {
+                        out.consume(count);
+                        self.burst.on_written(count);
+                        self.had_output |= !self.link.is_plain();
+                    }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Written::AsFarAsPossible),
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                     Err(error) => return Err(WriteError::Socket(error.kind())),
@@ -450,6 +465,7 @@ impl Connection {
             if !self.link.has_output() {
                 return Ok(Written::AsFarAsPossible);
             }
+            self.apply_burst();
             self.link.fill(out).map_err(WriteError::Link)?;
             if out.is_empty() {
                 return Ok(Written::AsFarAsPossible);
@@ -457,6 +473,17 @@ impl Connection {
             if may_queue && !self.link.has_output() && out.waiting().len() <= QUEUED_SEND_BYTES_MAX {
                 return Ok(Written::ToQueue);
             }
+        }
+    }
+
+    /// Limits the bytes that a later control frame cannot overtake. Within a host they are no delay.
+    fn apply_burst(&mut self) {
+        if self.link.is_plain() {
+            return;
+        }
+        let bytes = self.burst.bytes();
+        if self.link.set_burst_bytes(bytes) && !bugs::UNSENT_BYTES_UNLIMITED.is_planted() {
+            self.stream.limit_unsent(bytes);
         }
     }
 

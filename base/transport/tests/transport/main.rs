@@ -2,4 +2,5 @@
 
 mod narrow;
 mod sleeping;
+mod slow_link;
 mod sockets;

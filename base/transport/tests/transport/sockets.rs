@@ -55,11 +55,11 @@ pub fn frame(kind: u16, payload: &[u8]) -> Frame {
     Frame { kind, meta: Bytes::from_static(b"meta"), payload: Bytes::copy_from_slice(payload) }
 }
 
-struct Net {
+pub struct Net {
     poll: Poll,
-    transports: Vec<Transport>,
-    events: Vec<VecDeque<TransportEvent>>,
-    now: Duration,
+    pub transports: Vec<Transport>,
+    pub events: Vec<VecDeque<TransportEvent>>,
+    pub now: Duration,
 }
 
 impl Net {
@@ -77,14 +77,14 @@ impl Net {
         Net { poll, transports, events, now: Duration::from_secs(100) }
     }
 
-    fn listen(&mut self, at: usize) -> SocketAddr {
+    pub fn listen(&mut self, at: usize) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address");
         self.transports[at].listen(listener).expect("listening");
         address
     }
 
-    fn connect(&mut self, at: usize, address: SocketAddr, expected: Option<PeerIdentity>) -> ConnectionId {
+    pub fn connect(&mut self, at: usize, address: SocketAddr, expected: Option<PeerIdentity>) -> ConnectionId {
         self.transports[at].connect(address, expected, self.now)
     }
 
@@ -100,7 +100,7 @@ impl Net {
         }
     }
 
-    fn turn(&mut self, timeout: Duration) -> bool {
+    pub fn turn(&mut self, timeout: Duration) -> bool {
         self.work();
         let mut ready = Events::with_capacity(64);
         self.poll.poll(&mut ready, Some(timeout)).expect("polling");
@@ -134,7 +134,7 @@ impl Net {
         }
     }
 
-    fn next_connected(&mut self, at: usize) -> ConnectionId {
+    pub fn next_connected(&mut self, at: usize) -> ConnectionId {
         match self.next(at) {
             TransportEvent::Connected { connection, .. } => connection,
             other => panic!("a connection was expected: {other:?}"),
@@ -157,7 +157,7 @@ impl Net {
     }
 }
 
-fn two_nodes() -> Net {
+pub fn two_nodes() -> Net {
     let authority = authority();
     Net::new(vec![options(&authority, who(PeerRole::Node, 1)), options(&authority, who(PeerRole::Node, 2))])
 }
@@ -400,7 +400,7 @@ fn urgent_frames_arrive_first() {
         net.transports[0].send(client, class, frame(kind, &[0; 20_000])).expect("space");
     }
     let kinds: Vec<u16> = (0..5).map(|_| net.next_frame(1).kind - KIND).collect();
-    assert_eq!(kinds, [4, 3, 5, 1, 2]);
+    assert_eq!(kinds, [4, 3, 1, 5, 2], "after the first data, bulk gets its share");
 }
 
 #[test]

@@ -10,6 +10,7 @@
 mod backlog;
 pub mod bugs;
 mod client_queue;
+mod data_positions;
 mod naming;
 mod network;
 mod peer_queue;

@@ -5,10 +5,10 @@ use std::fmt::Debug;
 use holdfast_types::id::NodeId;
 use holdfast_wire_protocol::wire::{DecodeError, Encoded};
 
-/// A connection has one queue for each class, and sends the first one that is not empty.
+/// A connection has one queue for each class. Nothing overtakes a control message, and the other two share the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
-    /// Heartbeats, and what nodes remember of each other's disks.
+    /// Heartbeats, what nodes remember of each other's disks, and short messages that overtake the data of other groups.
     Control,
     /// Messages of groups, and replies to clients.
     Data,

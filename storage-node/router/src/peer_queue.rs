@@ -51,6 +51,10 @@ impl PeerQueue {
         self.streams.is_empty()
     }
 
+    pub(crate) fn has_stream(&self, stream: Stream) -> bool {
+        self.streams.contains_key(&stream)
+    }
+
     /// `entries`: those in the message. Returns false if a limit refuses it.
     pub(crate) fn push(&mut self, stream: Stream, message: Encoded, entries: Option<AppendedEntries>) -> bool {
         let (bytes, waiting) = (size_of(&message), self.streams.get(&stream));
@@ -72,7 +76,7 @@ impl PeerQueue {
         true
     }
 
-    pub(crate) fn take(&mut self) -> Option<Encoded> {
+    pub(crate) fn take(&mut self) -> Option<(Stream, Encoded)> {
         let ((turn, _), stream) = self.turns.pop_first()?;
         assert!(turn >= self.present_turn, "turns only advance");
         let queue = self.streams.get_mut(&stream).expect("a stream with a turn has messages");
@@ -90,7 +94,7 @@ impl PeerQueue {
             self.give_turn(stream, turn + bytes as u64);
         }
         self.assert_invariants();
-        Some(message)
+        Some((stream, message))
     }
 
     fn give_turn(&mut self, stream: Stream, turn: u64) {
@@ -149,7 +153,7 @@ mod tests {
     }
 
     fn take(queue: &mut PeerQueue, count: usize) -> Vec<u16> {
-        std::iter::from_fn(|| queue.take()).take(count).map(|message| message.kind).collect()
+        std::iter::from_fn(|| queue.take()).take(count).map(|(_, message)| message.kind).collect()
     }
 
     #[test]

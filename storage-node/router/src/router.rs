@@ -8,14 +8,17 @@
 //! 1. Every connection ends in [`Router::on_closed`], whichever side closes it, and nothing of it is kept afterwards.
 //! 2. A node has at most one connection: the newest.
 //! 3. Overload closes no connection whose other end reads.
+//! 4. The Raft messages to one replica keep their order on a connection, in whichever class they travel.
 
 mod sending;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_storage_node_shard::{AdminRequest, ClientId, ClientRole, Event};
 use holdfast_types::block::REQUEST_BYTES_MAX;
-use holdfast_types::id::{ClusterId, GroupId, NodeId};
+use holdfast_types::id::{ClusterId, GroupId, NodeId, VolumeId};
 use holdfast_types::memory::Arena;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::PROTOCOL_VERSION;
@@ -26,6 +29,7 @@ use holdfast_wire_protocol::wire::{DecodeError, Encoded};
 
 use crate::bugs;
 use crate::client_queue::ClientQueue;
+use crate::data_positions::DataPositions;
 use crate::network::{Class, CloseCause, Network};
 use crate::peer_queue::PeerQueue;
 use crate::routes::Routes;
@@ -80,6 +84,7 @@ struct Peer<C> {
     /// The protocol version of the connection, and the disks that the node has reported on it.
     version: u16,
     disks: Disks,
+    data_positions: DataPositions,
 }
 
 /// An agent, or another process that uses volumes.
@@ -87,6 +92,8 @@ struct Client<C> {
     connection: C,
     role: ClientRole,
     queue: ClientQueue,
+    /// The nodes whose addresses were reported to the client, each with the volume of the last such report.
+    reported_nodes: BTreeMap<NodeId, VolumeId>,
 }
 
 impl Delivery {
@@ -148,7 +155,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         version: u16,
     ) {
         assert!(!self.remotes.contains_key(&connection), "{connection:?} connects once");
-        let peer = Peer { connection, version, disks: Disks(0) };
+        let peer = Peer { connection, version, disks: Disks(0), data_positions: DataPositions::default() };
         self.remotes.insert(connection, Remote::Node(node));
         self.peer_queues.retain(|(to, _), _| *to != node);
         if let Some(former) = self.peers.insert(node, peer) {
@@ -168,7 +175,10 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         assert!(!self.remotes.contains_key(&connection), "{connection:?} connects once");
         self.next_client += 1;
         let client = ClientId(self.next_client);
-        self.clients.insert(client, Client { connection, role, queue: ClientQueue::default() });
+        self.clients.insert(
+            client,
+            Client { connection, role, queue: ClientQueue::default(), reported_nodes: BTreeMap::new() },
+        );
         self.remotes.insert(connection, Remote::Client(client));
         self.assert_invariants();
     }

@@ -3,15 +3,27 @@
 use holdfast_storage_node_replica::wire;
 use holdfast_storage_node_shard::{AdminError, AdminReply, ClientId, Effects, Event, ReplicaNodes};
 use holdfast_types::id::{GroupId, NODE_DISKS_MAX, NodeId};
+use holdfast_types::log::Term;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::peer::PeerMessage;
 use holdfast_wire_protocol::peer::disks::{self, BetweenDisks, Disks};
 use holdfast_wire_protocol::session::Reply;
+use holdfast_wire_protocol::wire::Encoded;
 
 use crate::bugs;
 use crate::naming::{name_in_answer, name_in_reply};
 use crate::network::{Class, CloseCause, Network, SendError};
+use crate::peer_queue::Stream;
 use crate::router::{Client, Router};
+
+/// The longest message that overtakes data: enough for a vote or an acknowledgement, and too little for any write.
+const OVERTAKING_BYTES_MAX: usize = 512;
+/// Less data than this is not worth overtaking.
+const OVERTAKEN_BYTES_MIN: usize = 64 << 10;
+/// With so many control bytes queued, nothing more overtakes: the votes of thousands of groups must not delay a heartbeat.
+const CONTROL_BYTES_MAX: usize = 16 << 10;
+/// The answer to a repair, for which a client may wait, is queued behind this much of a rebuild.
+const BULK_SOCKET_BYTES_MAX: usize = 1 << 20;
 
 impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
     /// Takes the messages, replies and groups from the effects of the shard of a disk. The answers to the control API stay
@@ -44,13 +56,27 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         self.assert_invariants();
     }
 
+    /// The address of the node has changed. Reports it to the clients that got the former one: an idle client asks nothing,
+    /// and would lose one node after the other.
+    pub fn on_node_moved(&mut self, network: &mut impl Network<Connection = C>, node: NodeId) {
+        let Some(address) = network.address(node) else { return };
+        let concerned = self.clients.iter().filter_map(|(id, client)| Some((*id, *client.reported_nodes.get(&node)?)));
+        for (client, volume) in concerned.collect::<Vec<_>>() {
+            let replicas = vec![(node, address.clone())];
+            self.reply(network, client, Reply::Replicas { volume, term: Term::default(), replicas });
+        }
+        self.assert_invariants();
+    }
+
     /// Moves what waits to the connections that have space, and starts the reads for which that makes space. Returns
     /// whether any connection got more: then it is worth calling again after the sockets were written to.
     pub fn fill_connections(&mut self, network: &mut impl Network<Connection = C>, now: Timestamp) -> bool {
-        let (socket_bytes, mut has_queued) = (self.socket_bytes, false);
-        let mut fill = |connection: C, class: Class, take: &mut dyn FnMut() -> Option<_>| {
-            while network.queued_bytes(connection, class).is_some_and(|bytes| bytes < socket_bytes)
-                && let Some(message) = take()
+        let socket_bytes = self.socket_bytes;
+        let mut has_queued = false;
+        let mut fill = |connection: C, class: Class, take: &mut dyn FnMut(usize) -> Option<_>| {
+            while let Some(queued_bytes) = network.queued_bytes(connection, class)
+                && has_space(class, queued_bytes, socket_bytes)
+                && let Some(message) = take(queued_bytes)
             {
                 let result = network.send(connection, class, message);
                 assert_eq!(result, Ok(()), "an open connection with a short queue takes the longest message");
@@ -58,13 +84,20 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
             }
         };
         self.peer_queues.retain(|(node, class), queue| {
-            fill(self.peers[node].connection, *class, &mut || queue.take());
+            let peer = self.peers.get_mut(node).expect("a node with a queue is connected");
+            fill(peer.connection, *class, &mut |queued_bytes| {
+                let (stream, message) = queue.take()?;
+                if *class == Class::Data {
+                    peer.data_positions.on_queued(stream, &message, queued_bytes);
+                }
+                Some(message)
+            });
             !queue.is_empty()
         });
         let mut reads = Vec::new();
         self.reading_clients.retain(|id| {
             let Client { connection, queue, .. } = self.clients.get_mut(id).expect("a client that reads is connected");
-            fill(*connection, Class::Data, &mut || queue.take_reply().map(|reply| reply.encode_in(&mut self.metas)));
+            fill(*connection, Class::Data, &mut |_| queue.take_reply().map(|reply| reply.encode_in(&mut self.metas)));
             reads.extend(queue.take_reads(now).into_iter().map(|request| (*id, request)));
             !queue.is_empty()
         });
@@ -87,28 +120,33 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
             let bytes = message.encode().payload.len();
             return self.deliver(disk, Event::Peer { from: node.of_disk(from), message }, bytes);
         }
-        let Some(peer) = self.peers.get(&node) else { return };
+        let Some(peer) = self.peers.get_mut(&node) else { return };
         if (from, disk) != (0, 0) && peer.version < disks::VERSION {
             return;
         }
         let class = class_of(&message);
         let frame = BetweenDisks { from, to: disk, message: message.encode_in(&mut self.metas) }.encode();
-        let is_congested = || {
-            self.peer_queues.contains_key(&(node, class))
-                || network.queued_bytes(peer.connection, class).is_some_and(|bytes| bytes >= self.socket_bytes)
-        };
-        if class != Class::Control && is_congested() {
-            let queue = self.peer_queues.entry((node, class)).or_default();
-            match &message {
-                PeerMessage::Raft { group, to, meta, .. } => {
-                    queue.push(Some((*group, *to)), frame, wire::appended_entries(meta))
-                }
-                PeerMessage::Delta { group, to, .. }
-                | PeerMessage::RepairRequest { group, to, .. }
-                | PeerMessage::RepairReply { group, to, .. } => queue.push(Some((*group, *to)), frame, None),
-                _ => queue.push(None, frame, None),
+        let stream = stream_of(&message);
+        let queued_bytes = network.queued_bytes(peer.connection, class).unwrap_or(0);
+        let queue = self.peer_queues.get(&(node, class));
+        let is_congested = queue.is_some() || !has_space(class, queued_bytes, self.socket_bytes);
+        let overtakes = class == Class::Data
+            && (is_congested || queued_bytes >= OVERTAKEN_BYTES_MIN)
+            && fits_control_class(network, peer.connection, &frame)
+            && !queue.is_some_and(|queue| queue.has_stream(stream))
+            && !peer.data_positions.may_wait(stream, queued_bytes);
+        if class == Class::Control || overtakes {
+            let _ = network.send(peer.connection, Class::Control, frame);
+        } else if is_congested {
+            let entries = match &message {
+                PeerMessage::Raft { meta, .. } => wire::appended_entries(meta),
+                _ => None,
             };
+            self.peer_queues.entry((node, class)).or_default().push(stream, frame, entries);
         } else {
+            if class == Class::Data {
+                peer.data_positions.on_queued(stream, &frame, queued_bytes);
+            }
             let _ = network.send(peer.connection, class, frame);
         }
     }
@@ -137,6 +175,9 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
             // A replica whose address is not known yet is reported with the next change, or by the next leader.
             let address = network.address(node).filter(|_| replicas.iter().all(|(known, _)| *known != node));
             replicas.extend(address.map(|address| (node, address)));
+        }
+        if let Some(Client { reported_nodes, .. }) = self.clients.get_mut(&client) {
+            reported_nodes.extend(replicas.iter().map(|(node, _)| (*node, volume)));
         }
         if !replicas.is_empty() {
             self.reply(network, client, Reply::Replicas { volume, term, replicas });
@@ -173,6 +214,25 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         // The identifier of a node is as far from that of its shard as the other way round.
         let disk = (0..NODE_DISKS_MAX).find(|disk| network.knows(shard.of_disk(*disk)))?;
         Some((shard.of_disk(disk), disk))
+    }
+}
+
+fn has_space(class: Class, queued_bytes: usize, socket_bytes: usize) -> bool {
+    queued_bytes < socket_bytes && (class != Class::Bulk || queued_bytes < BULK_SOCKET_BYTES_MAX)
+}
+
+fn fits_control_class<N: Network>(network: &N, connection: N::Connection, frame: &Encoded) -> bool {
+    frame.meta.len() + frame.payload.len() <= OVERTAKING_BYTES_MAX
+        && network.queued_bytes(connection, Class::Control).is_some_and(|bytes| bytes < CONTROL_BYTES_MAX)
+}
+
+fn stream_of(message: &PeerMessage) -> Stream {
+    match message {
+        PeerMessage::Raft { group, to, .. }
+        | PeerMessage::Delta { group, to, .. }
+        | PeerMessage::RepairRequest { group, to, .. }
+        | PeerMessage::RepairReply { group, to, .. } => Some((*group, *to)),
+        _ => None,
     }
 }
 

@@ -47,4 +47,12 @@ impl AddressBook {
         }
         Ok(changed)
     }
+
+    /// Removes the addresses of these nodes, also from the disk.
+    pub(crate) fn forget(&mut self, nodes: &[NodeId]) -> Result<()> {
+        if self.addresses.extract_if(.., |node, _| nodes.contains(node)).count() > 0 {
+            records::write(&self.path, &self.addresses)?;
+        }
+        Ok(())
+    }
 }

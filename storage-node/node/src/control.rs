@@ -26,6 +26,10 @@ pub(crate) enum Call {
     Disk(usize, AdminRequest),
     /// Stores the addresses of nodes.
     Learn(Vec<NodeAddress>),
+    /// The same for the metadata leader's list of all nodes; other nodes are forgotten.
+    LearnAll(Vec<NodeAddress>),
+    /// A node tries to register at this one, with these addresses.
+    Registering(NodeAddress),
     /// This node has registered at that one, which therefore has the catalogue.
     RegisteredAt(NodeId),
     /// Asks for the last known addresses of the nodes.

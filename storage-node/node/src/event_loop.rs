@@ -226,10 +226,7 @@ impl EventLoop {
                     self.probe(index, answer);
                     continue;
                 }
-                (Call::Format { cluster }, _) => match self.format(cluster) {
-                    Ok(()) => Answer::Done,
-                    Err(error) => Answer::Refused(format!("{error:#}")),
-                },
+                (Call::Format { cluster }, _) => answer_of(self.format(cluster)),
                 (Call::Stop, live) => {
                     // A second call, sent when the control thread notices the end, changes nothing.
                     self.stop_at.get_or_insert(clock::now() + HAND_OVER_WITHIN);
@@ -244,16 +241,20 @@ impl EventLoop {
                 }
                 (Call::Credentials(_), None) => Answer::Done,
                 (_, None) => Answer::Refused(self.unused()),
-                (Call::Learn(addresses), Some(live)) => match live.sockets.peers.learn(&addresses) {
-                    Ok(()) => Answer::Done,
-                    Err(error) => Answer::Refused(format!("{error:#}")),
-                },
+                (Call::Learn(addresses), Some(live)) => answer_of(live.learn(&addresses)),
+                (Call::LearnAll(members), Some(live)) => {
+                    answer_of(live.learn(&members).and_then(|()| live.sockets.peers.forget_removed(&members)))
+                }
+                (Call::Registering(address), Some(live)) => {
+                    live.sockets.peers.on_registration(address, clock::now());
+                    Answer::Done
+                }
                 (Call::RegisteredAt(node), Some(live)) => {
                     live.sockets.metadata_leader = Some(node);
                     Answer::Done
                 }
                 (Call::TryAddresses(addresses), Some(live)) => {
-                    live.sockets.peers.also_try(&addresses);
+                    live.sockets.peers.also_try(&addresses, clock::now());
                     Answer::Done
                 }
                 (Call::Links, Some(live)) => Answer::Links(live.sockets.peers.links(clock::now())),
@@ -314,6 +315,13 @@ impl EventLoop {
         let result = self.go_live(cluster);
         *self.formatting_until.lock().expect("no holder panics") = Some(Instant::now());
         result
+    }
+}
+
+fn answer_of(result: Result<()>) -> Answer {
+    match result {
+        Ok(()) => Answer::Done,
+        Err(error) => Answer::Refused(format!("{error:#}")),
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::mpsc::Receiver;
 
 use anyhow::{Context, Result, bail};
 use holdfast_storage_node_router::{Backlog, Router, SOCKET_BYTES};
-use holdfast_storage_node_shard::{AdminRequest, ClientRole, Effects, Event, Shard};
+use holdfast_storage_node_shard::{AdminRequest, ClientRole, Effects, Event, NodeAddress, Shard};
 use holdfast_storage_node_store::ops::DeviceOp;
 use holdfast_types::id::{ClusterId, NodeId};
 use holdfast_types::time::Timestamp;
@@ -294,6 +294,14 @@ impl Live {
         self.router.ask(number, self.next_token, request);
     }
 
+    /// Stores the addresses of nodes, and passes those that have changed on to the clients.
+    pub(crate) fn learn(&mut self, addresses: &[NodeAddress]) -> Result<()> {
+        for node in self.sockets.peers.learn(addresses)? {
+            self.router.on_node_moved(&mut self.sockets, node);
+        }
+        Ok(())
+    }
+
     /// Carries out what the shard of this disk returned.
     fn carry_out(&mut self, number: u8, effects: &mut Effects, publisher: &ChangePublisher) -> Result<()> {
         publisher.publish(std::mem::take(&mut effects.changed));
@@ -310,7 +318,7 @@ impl Live {
             let _ = self.waiting.remove(&token).map(|answer| answer.send(Answer::Shard(reply)));
         }
         if !effects.addresses.is_empty() {
-            self.sockets.peers.learn(&effects.addresses)?;
+            self.learn(&effects.addresses)?;
         }
         Ok(())
     }

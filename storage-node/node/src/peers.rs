@@ -52,6 +52,10 @@ struct Peer {
     address: String,
     /// The address that the node reported itself; also tried while the catalogue's address does not work.
     reported_address: Option<String>,
+    /// The address with which the node last tried to register here while it was not connected, and when.
+    registration: Option<(String, Timestamp)>,
+    /// The last list of the metadata leader did not have the node.
+    is_unlisted: bool,
     /// When the connection was last opened or lost.
     changed_at: Timestamp,
     trouble: Option<String>,
@@ -77,6 +81,8 @@ impl Peer {
         Peer {
             address: String::new(),
             reported_address: None,
+            registration: None,
+            is_unlisted: false,
             changed_at: clock::now(),
             trouble: None,
             is_narrow: false,
@@ -93,6 +99,17 @@ impl Peer {
 
     fn is_unconnected(&self) -> bool {
         self.connection.is_none() && self.connecting.is_none()
+    }
+
+    fn also_try(&mut self, node: NodeId, address: String) {
+        if self.address.is_empty() {
+            self.address.clone_from(&address);
+        }
+        if self.connection.is_none() && self.address != address && self.reported_address.as_ref() != Some(&address) {
+            tracing::info!(%node, former = self.address, %address, "also trying another address of a node");
+            self.reported_address = Some(address);
+            self.retry_at = Timestamp::ZERO;
+        }
     }
 
     /// How long to wait before the next attempt, after a connection that was open for the time `lasted`.
@@ -132,37 +149,57 @@ impl Peers {
         Ok(peers)
     }
 
-    pub(crate) fn learn(&mut self, addresses: &[NodeAddress]) -> Result<()> {
-        if self.book.learn(addresses)? {
-            self.refresh();
-        }
-        Ok(())
+    /// Returns the nodes whose address is new.
+    pub(crate) fn learn(&mut self, addresses: &[NodeAddress]) -> Result<Vec<NodeId>> {
+        Ok(if self.book.learn(addresses)? { self.refresh() } else { Vec::new() })
     }
 
-    fn refresh(&mut self) {
+    fn refresh(&mut self) -> Vec<NodeId> {
+        let mut moved_nodes = Vec::new();
         for (node, address) in self.book.iter().filter(|(node, _)| *node != self.node) {
             let peer = self.peers.entry(node).or_insert_with(Peer::new);
             if peer.address != address.peer {
                 peer.address.clone_from(&address.peer);
                 peer.retry_at = Timestamp::ZERO;
+                moved_nodes.push(node);
             }
+        }
+        moved_nodes
+    }
+
+    /// `members`: all nodes of the cluster, from the metadata leader. Forgets the nodes without a connection that two such
+    /// lists in a row do not have. One is not enough, because a node may have joined while that list was on its way.
+    pub(crate) fn forget_removed(&mut self, members: &[NodeAddress]) -> Result<()> {
+        let is_removed = |node: &NodeId, peer: &mut Peer| {
+            let was_unlisted = peer.is_unlisted;
+            peer.is_unlisted = members.iter().all(|member| member.node != *node);
+            was_unlisted && peer.is_unlisted && peer.connection.is_none()
+        };
+        let removed_nodes: Vec<NodeId> = self.peers.extract_if(.., is_removed).map(|(node, _)| node).collect();
+        for node in &removed_nodes {
+            tracing::info!(%node, "forgetting a node that is no longer in the cluster");
+        }
+        self.book.forget(&removed_nodes)
+    }
+
+    /// A node tries to register here. Its address is only kept for [`Peers::also_try`]: as long as there is a metadata leader,
+    /// that decides whether the node has moved or is a copy.
+    pub(crate) fn on_registration(&mut self, address: NodeAddress, now: Timestamp) {
+        if let Some(peer) = self.peers.get_mut(&address.node).filter(|peer| peer.connection.is_none()) {
+            peer.registration = Some((address.peer, now));
         }
     }
 
-    /// Also tries these addresses, which the nodes reported themselves, until the nodes are connected. All nodes may
-    /// have moved at the same time, and then there is no metadata leader that could record their addresses.
-    pub(crate) fn also_try(&mut self, found: &[NodeAddress]) {
-        for NodeAddress { node, peer: address, .. } in found.iter().filter(|found| found.node != self.node) {
-            let peer = self.peers.entry(*node).or_insert_with(Peer::new);
-            if peer.address.is_empty() {
-                peer.address.clone_from(address);
+    /// There is no metadata leader that could record the addresses of nodes that have moved. So until these nodes are
+    /// connected, also tries what they reported themselves: as `seeds`, or in a recent registration.
+    pub(crate) fn also_try(&mut self, seeds: &[NodeAddress], now: Timestamp) {
+        for (node, peer) in &mut self.peers {
+            if let Some((address, _)) = peer.registration.take().filter(|(_, at)| now.since(*at) < REMEMBERED_FOR) {
+                peer.also_try(*node, address);
             }
-            if peer.connection.is_none() && peer.address != *address && peer.reported_address.as_ref() != Some(address)
-            {
-                tracing::info!(%node, former = peer.address, %address, "also trying another address of a node");
-                peer.reported_address = Some(address.clone());
-                peer.retry_at = Timestamp::ZERO;
-            }
+        }
+        for seed in seeds.iter().filter(|seed| seed.node != self.node) {
+            self.peers.entry(seed.node).or_insert_with(Peer::new).also_try(seed.node, seed.peer.clone());
         }
     }
 
@@ -300,5 +337,32 @@ impl Peers {
                 peer.trouble = Some(reason.to_string());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(number: u8) -> NodeAddress {
+        let node = NodeId::from_bytes([number; 16]).unwrap();
+        NodeAddress { node, peer: format!("node-{number}:1"), api: format!("node-{number}:2") }
+    }
+
+    #[test]
+    fn a_node_is_not_dialled_after_two_lists_in_a_row_without_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || Peers::open(directory.path(), address(1).node, address(1).peer, Arc::new(|| ())).unwrap();
+        let members = [address(1), address(2)];
+        let mut peers = open();
+        peers.learn(&members).unwrap();
+        for count in [1, 2, 1, 1] {
+            assert!(peers.deadline().is_some());
+            peers.forget_removed(&members[..count]).unwrap();
+        }
+        peers.on_registration(address(2), Timestamp::ZERO);
+        peers.also_try(&[], Timestamp::ZERO);
+        assert_eq!(peers.deadline(), None);
+        assert_eq!(open().deadline(), None, "nor after a restart");
     }
 }

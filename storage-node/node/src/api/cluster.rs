@@ -208,6 +208,7 @@ impl Cluster for Services {
         if peer != Some(PeerIdentity { role: PeerRole::Node, id: node.as_u128() }) {
             return Err(refuse(Code::PermissionDenied, Reason::NotYourself, "a node can register only itself"));
         }
+        super::registration::note_address(self, &request).await;
         registry::record(self, &request).await.map(Response::new)
     }
 

@@ -1,6 +1,6 @@
 //! Registers this node and its disks with the metadata plane, and learns the addresses of the other nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub(super) async fn keep(services: Arc<Services>) {
             match register_once(&services, &request).await {
                 Ok(nodes) => {
                     attempts = 0;
-                    services.control.call(Call::Learn(nodes)).await;
+                    services.control.call(Call::LearnAll(nodes)).await;
                 }
                 Err(status) if is_refusal(&status) => {
                     // The cluster refuses this node or its disk in their present state: a person has to act.
@@ -82,10 +82,11 @@ pub(super) async fn register_once(
         Ok(response) => return on_registered(services, response).await,
         Err(status) => status,
     };
-    let mut addresses: Vec<String> = refusal::leader(&last).into_iter().map(|hint| hint.api_address).collect();
+    let mut addresses: VecDeque<String> = refusal::leader(&last).into_iter().map(|hint| hint.api_address).collect();
     addresses.extend(services.addresses().await.into_values().map(|address| address.api));
     addresses.extend(services.config.join.iter().flat_map(|join| join.seeds.clone()));
-    for address in addresses {
+    let mut has_followed_hint = false;
+    while let Some(address) = addresses.pop_front() {
         // The next node would only answer that it is not the leader.
         if is_refusal(&last) {
             break;
@@ -105,8 +106,27 @@ pub(super) async fn register_once(
             }
             Err(status) => last = status,
         }
+        // The leader may be at an address that this node does not know.
+        if !has_followed_hint && let Some(hint) = refusal::leader(&last) {
+            has_followed_hint = true;
+            addresses.push_front(hint.api_address);
+        }
     }
     Err(last)
+}
+
+/// Keeps the address in another node's registration, for the case that there is no metadata leader without that node.
+pub(super) async fn note_address(services: &Services, request: &v1::RegisterRequest) {
+    let address = v1::NodeAddress {
+        node_id: request.node_id.clone(),
+        peer_address: request.peer_address.clone(),
+        api_address: request.api_address.clone(),
+    };
+    // The metadata leader refuses an invalid address.
+    for address in convert::addresses(vec![address]).unwrap_or_default() {
+        // If this fails, the node registers again.
+        let _ = services.call(Call::Registering(address)).await;
+    }
 }
 
 /// Whether the metadata leader has decided against the request, so that asking again changes nothing.

@@ -336,6 +336,9 @@ impl Agent {
                 if !volume.attachment.nodes.contains(node) {
                     continue;
                 }
+                if is_connected && let Some(entry) = self.peers.address(node) {
+                    volume.attachment.nodes.on_reached(entry);
+                }
                 if let Some(client) = volume.client() {
                     if is_connected {
                         self.peers.announce(now, node, client);

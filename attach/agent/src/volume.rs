@@ -247,7 +247,7 @@ impl Volume {
         let any = !effects.is_empty();
         for effect in effects.drain(..) {
             match effect {
-                ClientEffect::Send { to, request } => context.peers.send(context.now, to, &request),
+                ClientEffect::Send { to, request } => context.peers.send(to, &request),
                 ClientEffect::Complete(completion) => {
                     let volume = self.attachment.spec.volume;
                     let (origin, completion) = self.requests.on_completion(context.now, volume, completion);

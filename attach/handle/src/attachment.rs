@@ -179,7 +179,7 @@ impl Attachment {
         match effect {
             ClientEffect::Send { to, request } => {
                 self.has_sent = true;
-                peers.send(now, to, &request);
+                peers.send(to, &request);
             }
             ClientEffect::Complete(completion) => match completion.result {
                 Err(error @ (block::Error::Fenced | block::Error::Unavailable)) => {

@@ -119,6 +119,15 @@ impl<E: NodeEntry> KnownNodes<E> {
         changes
     }
 
+    /// A node was reached in this way, which may differ from the way by which it became known.
+    pub fn on_reached(&mut self, entry: E) {
+        if let Some(known) = self.entries.iter_mut().find(|known| known.node() == entry.node()) {
+            *known = entry;
+            self.update_note();
+        }
+        self.assert_invariants();
+    }
+
     /// Whether the note has to be stored now; true once for each change. `has_note`: the device exists. While it is being
     /// created, its first note may still be written, and would replace a later one.
     pub fn take_note_due(&mut self, has_note: bool) -> bool {

@@ -6,12 +6,14 @@
 #![deny(unsafe_code)]
 
 mod address;
+mod candidates;
 pub mod clock;
 mod config;
 mod credentials;
 mod mode;
 mod peers;
 mod replicas;
+mod request_queue;
 
 pub use address::{Address, NodeAddress, ParseAddressError};
 pub use config::{IdentityPaths, PeersConfig};

@@ -16,15 +16,17 @@ use holdfast_wire_protocol::session::{HOLDER_BYTES_MAX, Reply, Request};
 use holdfast_wire_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, socket_name};
 use holdfast_wire_transport::resolver::Resolver;
 use holdfast_wire_transport::{
-    Class, ConnectionId, Frame, LARGE_LOST, Options, PROBES_FROM, PeerIdentity, PeerRole, SendError, SharedPayloads,
-    Transport, TransportError, TransportEvent, Versions,
+    ConnectionId, Frame, LARGE_LOST, Options, PROBES_FROM, PeerIdentity, PeerRole, SharedPayloads, Transport,
+    TransportError, TransportEvent, Versions,
 };
 use mio::{Registry, Waker};
 use serde::{Deserialize, Serialize};
 
 use crate::address::{Address, NodeAddress};
+use crate::candidates::Candidates;
 use crate::config::PeersConfig;
 use crate::credentials::{self, Credentials, CredentialsError};
+use crate::request_queue::RequestQueue;
 
 /// The first wait before reconnecting to a lost node; a restarted process listens within milliseconds.
 const RETRY_MIN: Duration = Duration::from_millis(5);
@@ -37,9 +39,6 @@ const GOOD_AFTER: Duration = Duration::from_secs(1);
 /// leaves its socket file behind permanently.
 const SOCKET_AGAIN_MIN: Duration = Duration::from_millis(100);
 const SOCKET_AGAIN_MAX: Duration = Duration::from_secs(60);
-/// Frames that wait behind the transport's own queue. Their data belongs to the clients' windows, so it is in memory
-/// anyway. With more frames than this, the node has stopped reading, and a new connection is the better way.
-const FRAMES_WAITING_MAX: usize = 16 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum PeersError {
@@ -71,7 +70,7 @@ pub enum PeerEvent {
 }
 
 struct Peer {
-    address: Address,
+    addresses: Candidates,
     /// Number of volumes that use the node; at zero the peer is removed.
     users: usize,
     /// The last attempt used the socket on this host and did not connect; the next one uses the address.
@@ -89,8 +88,8 @@ struct Peer {
     /// When to connect next; `None` while connected, connecting or resolving the name.
     retry_at: Option<Timestamp>,
     retry_wait: Duration,
-    /// Frames that the transport's queue had no space for; dropped when the connection is lost.
-    waiting: VecDeque<(Class, Frame)>,
+    /// Dropped when the connection is lost.
+    waiting: RequestQueue,
     /// Number of connection attempts to a resolved name; its addresses are tried in turn.
     attempts: usize,
     /// Why there is no connection.
@@ -165,6 +164,13 @@ impl Peers {
         self.peers.get(&node).is_some_and(|peer| peer.connected_at.is_some())
     }
 
+    /// The address at which the node is connected; `None` also if that is by its socket on this host.
+    pub fn address(&self, node: NodeId) -> Option<NodeAddress> {
+        let peer =
+            self.peers.get(&node).filter(|peer| peer.connected_at.is_some() && peer.by_socket != peer.connection)?;
+        Some(NodeAddress { node, address: peer.addresses.known().clone() })
+    }
+
     /// Notifies a client of the connection to the node, if there is one.
     pub fn announce(&self, now: Timestamp, node: NodeId, client: &mut Client) {
         if self.peers.get(&node).is_some_and(|peer| peer.connected_at.is_some() && peer.by_socket == peer.connection) {
@@ -222,10 +228,10 @@ impl Peers {
         }
     }
 
-    /// One more volume uses the node. A changed address is used from the next connection on.
+    /// One more volume uses the node.
     pub fn add(&mut self, now: Timestamp, entry: &NodeAddress) {
         let peer = self.peers.entry(entry.node).or_insert_with(|| Peer {
-            address: entry.address.clone(),
+            addresses: Candidates::new(entry.address.clone()),
             users: 0,
             socket_failed: false,
             connection: None,
@@ -235,16 +241,20 @@ impl Peers {
             by_socket: None,
             retry_at: Some(now),
             retry_wait: RETRY_MIN,
-            waiting: VecDeque::new(),
+            waiting: RequestQueue::default(),
             attempts: 0,
             reason: Some("not connected yet".into()),
         });
         peer.users += 1;
-        if peer.address != entry.address {
-            peer.address = entry.address.clone();
-            if peer.retry_at.is_some() {
-                peer.retry_at = Some(now);
-            }
+        self.also_try(now, entry.clone());
+    }
+
+    /// The node may have moved to this address. It is tried whenever the node has no connection.
+    pub fn also_try(&mut self, now: Timestamp, entry: NodeAddress) {
+        let Some(peer) = self.peers.get_mut(&entry.node) else { return };
+        if peer.addresses.on_reported(entry.address) {
+            peer.retry_at = peer.retry_at.map(|_| now);
+            peer.retry_wait = RETRY_MIN;
         }
     }
 
@@ -264,25 +274,12 @@ impl Peers {
     }
 
     /// Drops the request if the node is not connected: the client is notified of the loss and sends again.
-    pub fn send(&mut self, now: Timestamp, to: NodeId, request: &Request) {
-        let class = if matches!(request, Request::Io { .. }) { Class::Data } else { Class::Control };
+    pub fn send(&mut self, to: NodeId, request: &Request) {
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let Some(connection) = peer.connection.filter(|_| peer.connected_at.is_some()) else { return };
         let Some(encoded) = request.encode_for(peer.version, &mut self.metas) else { return };
         let frame = Frame { kind: encoded.kind, meta: encoded.meta, payload: encoded.payload };
-        if peer.waiting.is_empty() {
-            match self.transport.send(connection, class, frame.clone()) {
-                Ok(()) | Err(SendError::Closed) => return,
-                Err(SendError::Full) => {}
-                Err(SendError::TooLong) => unreachable!("requests are at most 1 MiB long"),
-            }
-        }
-        if peer.waiting.len() < FRAMES_WAITING_MAX {
-            peer.waiting.push_back((class, frame));
-            return;
-        }
-        self.transport.close(connection);
-        self.on_closed(now, to, "the node stopped reading requests; reconnecting".into());
+        peer.waiting.send(&mut (&mut self.transport, connection), request, frame);
     }
 
     /// Writes queued frames to the sockets.
@@ -333,13 +330,16 @@ impl Peers {
                     false => tracing::info!(%node, "connected to the storage node"),
                     true => {
                         tracing::warn!(
-                            %node, address = %peer.address,
+                            %node, address = %peer.addresses.tried(),
                             "connected to the storage node with small packets: {LARGE_LOST}"
                         )
                     }
                 }
                 self.events.push_back(PeerEvent::Connected(node));
                 let by_socket = peer.by_socket == Some(connection);
+                if !by_socket {
+                    peer.addresses.on_connected();
+                }
                 let socket = self.sockets.as_ref().map(|sockets| sockets.join(socket_name(node)));
                 peer.detour = socket.filter(|path| !by_socket && path.exists()).map(|_| Detour {
                     connection: None,
@@ -348,7 +348,10 @@ impl Peers {
                 });
             }
             TransportEvent::Frame { connection, frame } => match Reply::decode(frame.kind, frame.meta, frame.payload) {
-                Ok(reply) => return Some(PeerEvent::Reply { from: node, reply }),
+                Ok(reply) => {
+                    self.learn_addresses(now, &reply);
+                    return Some(PeerEvent::Reply { from: node, reply });
+                }
                 Err(error) => {
                     self.transport.close(connection);
                     self.on_closed(now, node, format!("invalid reply from the node: {error}"));
@@ -356,15 +359,20 @@ impl Peers {
             },
             TransportEvent::Closed { reason, .. } => self.on_closed(now, node, reason.to_string()),
             TransportEvent::Writable { connection } => {
-                while let Some((class, frame)) = peer.waiting.front() {
-                    if self.transport.send(connection, *class, frame.clone()).is_err() {
-                        break;
-                    }
-                    peer.waiting.pop_front();
-                }
+                peer.waiting.pass_on(&mut (&mut self.transport, connection));
             }
         }
         None
+    }
+
+    fn learn_addresses(&mut self, now: Timestamp, reply: &Reply) {
+        let Reply::Replicas { replicas, .. } = reply else { return };
+        for (node, address) in replicas {
+            // On a Unix socket no certificate would show that the report is right.
+            if let Ok(address @ (Address::Tcp(_) | Address::Name(_))) = address.parse() {
+                self.also_try(now, NodeAddress { node: *node, address });
+            }
+        }
     }
 
     fn try_socket(&mut self, now: Timestamp, node: NodeId) {
@@ -390,7 +398,7 @@ impl Peers {
                     self.transport.close(former);
                     self.by_connection.remove(&former);
                 }
-                peer.waiting.clear();
+                peer.waiting = RequestQueue::default();
                 peer.connected_at = Some(now);
                 tracing::info!(%node, "connected to the storage node by its socket on this host");
                 self.events.extend([PeerEvent::Closed(node), PeerEvent::Connected(node)]);
@@ -414,12 +422,13 @@ impl Peers {
         let socket = socket.filter(|path| !peer.socket_failed && path.exists());
         // Reset once connected: after any failure, the address is tried next.
         peer.socket_failed = socket.is_some();
-        let connection = match (&peer.address, &socket) {
-            (_, Some(path)) | (Address::Unix(path), None) => {
-                self.transport.connect_unix(path, expected, since_boot(now))
-            }
-            (Address::Tcp(address), None) => self.transport.connect(*address, expected, since_boot(now)),
-            (Address::Name(name), None) => return self.resolver.ask(node, name),
+        let connection = match &socket {
+            Some(path) => self.transport.connect_unix(path, expected, since_boot(now)),
+            None => match peer.addresses.take_turn() {
+                Address::Unix(path) => self.transport.connect_unix(path, expected, since_boot(now)),
+                Address::Tcp(address) => self.transport.connect(*address, expected, since_boot(now)),
+                Address::Name(name) => return self.resolver.ask(node, name),
+            },
         };
         peer.connection = Some(connection);
         peer.by_socket = socket.map(|_| connection);
@@ -456,14 +465,15 @@ impl Peers {
             self.by_connection.remove(&connection);
         }
         let connected_at = peer.connected_at.take();
-        peer.waiting.clear();
+        peer.waiting = RequestQueue::default();
         if connected_at.is_some_and(|at| now.since(at) >= GOOD_AFTER) {
             peer.retry_wait = RETRY_MIN;
         }
         peer.retry_at = Some(now + peer.retry_wait);
         peer.retry_wait = (peer.retry_wait * 2).min(RETRY_MAX);
         if connected_at.is_some() || peer.reason.as_ref() != Some(&reason) {
-            tracing::warn!(%node, address = %peer.address, %reason, "no connection to the storage node; retrying");
+            let address = peer.addresses.tried();
+            tracing::warn!(%node, %address, %reason, "no connection to the storage node; retrying");
         }
         peer.reason = Some(reason);
         if connected_at.is_some() {

@@ -81,6 +81,7 @@ impl Agent {
 
     /// The caller may know replicas that have moved while no agent ran.
     fn search_at(&mut self, now: Timestamp, spec: &VolumeSpec) {
+        spec.nodes.iter().for_each(|entry| self.peers.also_try(now, entry.clone()));
         if let Some(client) = self.volumes.get_mut(&spec.volume).and_then(Volume::client) {
             client.search_at(now, spec.nodes.iter().map(|entry| (entry.node, entry.address.to_string())).collect());
             self.dirty.insert(spec.volume);

@@ -11,17 +11,17 @@ use crate::workload::{End, Workload};
 
 const REFUSED: &str = "another process with our identity is connected";
 
-fn listed(cluster: &Cluster) -> Vec<Value> {
+pub fn listed(cluster: &Cluster) -> Vec<Value> {
     cluster.json(&["node", "list", "--json"]).as_array().expect("a list").clone()
 }
 
-fn option<'a>(arguments: &'a mut [String], name: &str) -> &'a mut String {
+pub fn option<'a>(arguments: &'a mut [String], name: &str) -> &'a mut String {
     let place = arguments.iter().position(|argument| argument == name).expect("the supervisor gives this option");
     &mut arguments[place + 1]
 }
 
 /// Lets the node listen on other ports. Returns its address for peers.
-fn move_to_free_ports(arguments: &mut [String]) -> String {
+pub fn move_to_free_ports(arguments: &mut [String]) -> String {
     let listeners = ["--listen", "--api"].map(|name| (name, TcpListener::bind("127.0.0.1:0").expect("a free port")));
     for (name, listener) in &listeners {
         *option(arguments, name) = listener.local_addr().expect("it is bound").to_string();

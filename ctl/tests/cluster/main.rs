@@ -3,6 +3,7 @@
 //!
 //! The workload records exactly which writes were acknowledged, and checks every read against them during the faults.
 
+mod addresses;
 mod attachments;
 mod backups;
 mod buckets;

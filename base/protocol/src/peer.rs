@@ -12,14 +12,15 @@ use holdfast_types::support::SupportEpoch;
 
 /// From this version on, nodes report their disks' lives to each other, and remember them.
 pub const DISK_LIVES_VERSION: u16 = 3;
+/// From this version on, heartbeats have a [`DiskReport`].
+pub const DISK_REPORT_VERSION: u16 = 9;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
     /// Sent every 100 ms per node pair and direction. `boot` is the sender's boot epoch. `disk_stalled`: the sender's
-    /// disk has made no progress on outstanding I/O since the last heartbeat; the receiver then suspects the leaders on
-    /// it. `disk_full`: the sender has no space for another write of maximum size, so no leader hands over to it
-    /// because of a full disk.
-    Heartbeat { sequence: u64, boot: u64, disk_stalled: bool, disk_full: bool },
+    /// disk hangs; the receiver then suspects the leaders on it. `disk_full`: the sender has no space for another write
+    /// of maximum size, so no leader hands over to it because of a full disk.
+    Heartbeat { sequence: u64, boot: u64, disk_stalled: bool, disk_full: bool, disk: Option<DiskReport> },
     /// The receiver of the heartbeat supports its sender in this epoch until one lease after receipt. `sequence` and
     /// `boot` are copied from the heartbeat: a reply to an earlier life of its sender proves nothing.
     HeartbeatReply { sequence: u64, boot: u64, support: SupportEpoch },
@@ -47,6 +48,16 @@ pub enum PeerMessage {
     /// What the sender remembers of the receiver's disk; `None`: nothing. The first message on every connection, and
     /// the answer to a [`PeerMessage::DiskLife`] without `heard`.
     DiskRemembered { life: Option<DiskLife> },
+}
+
+/// How long the operations of a disk have lately taken, including those in flight.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskReport {
+    /// A write or a flush.
+    pub write_ms: u32,
+    pub read_ms: u32,
+    /// The disk has needed long for its reads, for seconds in a row.
+    pub reads_slowly: bool,
 }
 
 /// How far a disk was in one life, which lasts from one start of its node to the next.

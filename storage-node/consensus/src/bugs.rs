@@ -23,4 +23,12 @@ holdfast_testkit_planted::bugs! {
     FORGETFUL_LEADER_KEEPS_ENTRIES,
     /// One of two voters refuses the other for entries that it has lost and that nobody else ever had.
     LOST_END_BLOCKS_PAIR,
+    /// An election is given up after a fixed time, however long the disks need for its votes.
+    ELECTION_IGNORES_DISKS,
+    /// A new leader takes a peer for reachable whose node was suspected before the election.
+    SUSPECTED_PEER_REACHABLE,
+    /// A leader sends its entries again when their answer is late.
+    SILENCE_REPEATS_ENTRIES,
+    /// A leader steps down while the answers that would renew its lease wait behind its entries.
+    BUSY_LINK_ENDS_LEADERSHIP,
 }

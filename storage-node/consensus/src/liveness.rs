@@ -6,7 +6,10 @@
 //! following a leader on the supported one, the supporter raises the `SupportEpoch` for that node. Support given in an
 //! older epoch proves nothing to a leader that learned its follower's epoch from an `AppendReply` of its own term.
 
+pub mod disk_times;
 pub mod pairs;
+
+use std::time::Duration;
 
 use holdfast_types::id::{NodeId, ReplicaId};
 use holdfast_types::support::SupportEpoch;
@@ -26,4 +29,9 @@ pub trait Liveness {
     fn withdraw(&mut self, peer: ReplicaId);
     /// The newest entry version that the node can read, as far as known here.
     fn reads(&self, node: NodeId) -> u16;
+    /// Whether the peer's node was reported as suspected, and has not recovered since.
+    fn is_suspected(&self, peer: ReplicaId) -> bool;
+    /// How long the disk of a replica, which may be this one, has lately needed for a write; `None` if its node is
+    /// silent.
+    fn write_time(&self, replica: ReplicaId) -> Option<Duration>;
 }

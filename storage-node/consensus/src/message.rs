@@ -32,6 +32,10 @@ pub enum MessageBody<C> {
     Abstention {
         pre: bool,
     },
+    /// A candidate that has got its votes late asks whether the receiver still knows its vote.
+    ConfirmVote,
+    /// Answers `ConfirmVote`: the sender is trusted, and has voted for the receiver in this term.
+    VoteConfirmed,
     /// Entries directly after `previous`; empty in a probe, a commit notice or a read-index round.
     Append {
         previous: Position,

@@ -4,6 +4,9 @@
 //! sent without waiting for answers, up to a window of bytes. NeedsDelta: the peer has answered that it needs entries
 //! that were compacted; it is probed slowly until it has caught up.
 //!
+//! Entries are sent again only if the peer reports that it lacks them. If an answer is late, the leader sends a *check*:
+//! an empty append behind the last entry that it has sent. It arrives after those entries unless they are lost.
+//!
 //! Invariant: `flushed <= submitted < next`. Only `flushed` counts for commit.
 
 use std::collections::VecDeque;
@@ -12,6 +15,8 @@ use std::time::Duration;
 use holdfast_types::log::LogIndex;
 use holdfast_types::support::SupportEpoch;
 use holdfast_types::time::Timestamp;
+
+use crate::bugs;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProgressState {
@@ -45,8 +50,12 @@ pub(crate) struct Progress {
     /// The sum of the bytes in `in_flight`.
     in_flight_bytes: usize,
     /// False from the time the peer is suspected until it reconnects or sends a reply. Meanwhile the leader sends it
-    /// nothing and sets no deadline for it.
+    /// nothing but the first probe of its term, and sets no deadline for it.
     pub(crate) reachable: bool,
+    /// A check is to be sent; only in `Replicate`.
+    pub(crate) check_due: bool,
+    /// The peer has sent nothing since it had to be checked. Its replica may have stopped on a node that lives on.
+    pub(crate) is_overdue: bool,
     /// When the leader tries again if an expected answer does not arrive.
     pub(crate) resend_at: Option<Timestamp>,
     /// Unanswered attempts in a row; each doubles the next wait.
@@ -62,7 +71,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(crate) fn new(next: LogIndex) -> Progress {
+    pub(crate) fn new(next: LogIndex, reachable: bool) -> Progress {
         Progress {
             state: ProgressState::Probe,
             next,
@@ -77,7 +86,9 @@ impl Progress {
             commit_sent: LogIndex(0),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
-            reachable: true,
+            reachable,
+            check_due: false,
+            is_overdue: false,
             resend_at: None,
             retries: 0,
             delta_raised: false,
@@ -85,8 +96,18 @@ impl Progress {
         }
     }
 
+    /// The state for all decisions but what to send: a peer that owes the answer to a check counts as probed.
+    pub(crate) fn proven_state(&self) -> ProgressState {
+        if self.is_overdue && self.state == ProgressState::Replicate { ProgressState::Probe } else { self.state }
+    }
+
     pub(crate) fn window_open(&self, inflight_bytes_max: usize) -> bool {
         self.in_flight_bytes < inflight_bytes_max
+    }
+
+    /// Whether entries were sent whose arrival the peer has not reported.
+    pub(crate) fn has_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
     }
 
     /// Whether the leader still expects an answer from this peer.
@@ -172,6 +193,28 @@ impl Progress {
         self.retries = self.retries.saturating_add(1);
         self.resend_at = None;
         if self.state == ProgressState::Replicate {
+            self.check();
+        }
+    }
+
+    /// Messages to the peer may be lost, or its support may have changed: the next append asks where it is.
+    pub(crate) fn ask_again(&mut self) {
+        if self.has_in_flight() {
+            self.lags = false;
+            self.resend_at = None;
+            self.check();
+        } else if self.state == ProgressState::Probe {
+            // A probe further down would match, and the peer would get entries that it has.
+            self.probe(self.next);
+        } else {
+            self.probe(self.submitted.next());
+        }
+    }
+
+    fn check(&mut self) {
+        self.check_due = true;
+        self.is_overdue = true;
+        if bugs::SILENCE_REPEATS_ENTRIES.is_planted() {
             self.probe(self.submitted.next());
         }
     }
@@ -204,6 +247,7 @@ impl Progress {
     /// Returns to searching for where the logs match, from `next` down.
     pub(crate) fn probe(&mut self, next: LogIndex) {
         self.state = ProgressState::Probe;
+        self.check_due = false;
         self.lags = false;
         self.next = next.max(self.flushed.next());
         self.submitted = self.submitted.min(LogIndex(self.next.0 - 1));

@@ -132,6 +132,8 @@ pub struct Raft<C> {
     pub(crate) hard_state: HardState,
     /// The persist step that makes `hard_state` durable; messages that depend on it wait for this step.
     pub(crate) hard_state_sequence: PersistSequence,
+    /// When a term or a vote last became durable; `None` if none has since the start.
+    pub(crate) hard_state_flushed_at: Option<Timestamp>,
     /// The highest index known to be committed; these entries may not be flushed here yet. Raised by a quorum (leader),
     /// by the leader's appends (follower) and by an installed state; lowered only by `forget_log`, to the base.
     pub(crate) committed: LogIndex,
@@ -219,6 +221,7 @@ impl<C: Command> Raft<C> {
             log,
             hard_state: restored.hard_state,
             hard_state_sequence: PersistSequence(0),
+            hard_state_flushed_at: None,
             committed: restored.committed,
             announced: restored.committed,
             state: State::Follower,
@@ -357,7 +360,7 @@ impl<C: Command> Raft<C> {
             State::Leader(leading) => {
                 let peers = leading.peers.iter().map(|(replica, progress)| PeerStatus {
                     replica: *replica,
-                    state: progress.state,
+                    state: progress.proven_state(),
                     next: progress.next,
                     submitted: progress.submitted,
                     flushed: progress.flushed,
@@ -403,6 +406,8 @@ impl<C: Command> Raft<C> {
             MessageBody::Vote { pre, last, transfer } => self.on_vote(liveness, from, term, pre, last, transfer),
             MessageBody::VoteReply { pre, granted } => self.on_vote_reply(liveness, from, term, pre, granted),
             MessageBody::Abstention { pre } => self.on_abstention(liveness, from, term, pre),
+            MessageBody::ConfirmVote => self.on_confirm_vote(from, term),
+            MessageBody::VoteConfirmed => self.on_vote_confirmed(liveness, from, term),
             MessageBody::Append { previous, commit, entries, round } => {
                 self.on_append(liveness, from, term, Offer { previous, commit, entries, round });
             }
@@ -429,7 +434,11 @@ impl<C: Command> Raft<C> {
     pub fn on_persisted(&mut self, now: Timestamp, liveness: &mut dyn Liveness, sequence: PersistSequence) {
         self.now = now;
         let flushed = self.log.flushed();
+        let awaited_hard_state = self.awaits_hard_state_flush();
         self.log.on_persisted(sequence);
+        if awaited_hard_state && !self.awaits_hard_state_flush() {
+            self.hard_state_flushed_at = Some(now);
+        }
         let flushed_more = self.log.flushed() > flushed;
         match &self.state {
             State::Candidate(_) => self.count_own_vote(liveness),

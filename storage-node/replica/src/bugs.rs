@@ -15,4 +15,10 @@ holdfast_testkit_planted::bugs! {
     DISCARD_ON_LEADER_ALONE,
     /// A leader that stops asks one successor once.
     SUCCESSOR_ASKED_ONCE,
+    /// The receiver of a rebuild requests its slots again when their answers are late.
+    SILENCE_REPEATS_REQUESTS,
+    /// The sender of a rebuild gives up after a fixed time, however long the disk of the receiver needs.
+    REBUILD_IGNORES_DISK,
+    /// A leader hands over as a trial although its followers are late only because the link is full.
+    TRIAL_ON_FULL_LINK,
 }

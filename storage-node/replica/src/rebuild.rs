@@ -7,7 +7,7 @@
 //! messages, answers of the store and the time are inputs, actions are outputs; `rebuilding` executes them for a
 //! [`Replica`](crate::Replica).
 //!
-//! Every request is repeated until it is answered, and every message has the identifier of its rebuild. So lost,
+//! Every request that is lost is repeated, and every message has the identifier of its rebuild. So lost,
 //! repeated and late messages do no harm. After a restart of either side a new rebuild starts, which recognizes by
 //! their index the slots that were already copied. Drawn in `docs/internals/protocols/rebuild.md`.
 
@@ -34,7 +34,9 @@ pub const SLOTS_IN_FLIGHT_MIN: usize = 16;
 pub const COMMIT_BYTES: u64 = 16 << 20;
 /// The largest part of the state in one message, in bytes.
 pub const STATE_CHUNK_BYTES: usize = 256 << 10;
-/// The wait before an unanswered request is repeated.
+/// From this protocol version on, a sender answers probes.
+pub const PROBES_VERSION: u16 = 9;
+/// The wait for an answer before a probe is sent, or an offer is repeated.
 pub const RESEND_AFTER: Duration = Duration::from_millis(500);
 /// A rebuild is cancelled after this long without a message from the other side; the slots copied so far stay.
 pub const SILENCE_MAX: Duration = Duration::from_secs(10);

@@ -23,6 +23,8 @@ const RECALL: u8 = 6;
 const RECALLED: u8 = 7;
 const ABSTENTION: u8 = 8;
 const TRANSFER_REQUEST: u8 = 9;
+const CONFIRM_VOTE: u8 = 10;
+const VOTE_CONFIRMED: u8 = 11;
 
 const SUBMITTED: u8 = 0;
 const MISMATCH: u8 = 1;
@@ -117,6 +119,8 @@ fn encode_to(
         MessageBody::AppendReply { .. } => APPEND_REPLY,
         MessageBody::TransferNow => TRANSFER_NOW,
         MessageBody::TransferRequest => TRANSFER_REQUEST,
+        MessageBody::ConfirmVote => CONFIRM_VOTE,
+        MessageBody::VoteConfirmed => VOTE_CONFIRMED,
         MessageBody::Recall { .. } => RECALL,
         MessageBody::Recalled { .. } => RECALLED,
     };
@@ -146,7 +150,10 @@ fn encode_to(
             out.put_u64_le(support.count);
         }
         MessageBody::Abstention { pre } => out.put_u8(u8::from(*pre)),
-        MessageBody::TransferNow | MessageBody::TransferRequest => {}
+        MessageBody::TransferNow
+        | MessageBody::TransferRequest
+        | MessageBody::ConfirmVote
+        | MessageBody::VoteConfirmed => {}
         MessageBody::Recall { at, held } => {
             put_position(&mut out, *at);
             out.put_u8(u8::from(*held));
@@ -278,6 +285,8 @@ pub fn decode(meta: &Bytes, payload: &Bytes) -> Result<Message<LogCommand>, Deco
         ABSTENTION => MessageBody::Abstention { pre: reader.flag("pre")? },
         TRANSFER_NOW => MessageBody::TransferNow,
         TRANSFER_REQUEST => MessageBody::TransferRequest,
+        CONFIRM_VOTE => MessageBody::ConfirmVote,
+        VOTE_CONFIRMED => MessageBody::VoteConfirmed,
         RECALL => MessageBody::Recall { at: reader.position("at")?, held: reader.flag("held")? },
         RECALLED => {
             let at = reader.position("at")?;
@@ -322,6 +331,8 @@ mod tests {
             reply(AppendResult::Full { last: LogIndex(2), of: Shortage::Data }),
             MessageBody::TransferNow,
             MessageBody::TransferRequest,
+            MessageBody::ConfirmVote,
+            MessageBody::VoteConfirmed,
             MessageBody::Recall { at: position, held: true },
             MessageBody::Recalled { at: position, previous: position, entries: vec![write(9, b"one"), write(10, b"")] },
         ]

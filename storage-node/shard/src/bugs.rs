@@ -26,4 +26,10 @@ holdfast_testkit_planted::bugs! {
     READS_POSTPONE_MARK,
     /// The boot epoch of a new disk may be below that of the disk that it replaces.
     BOOT_EPOCH_FALLS,
+    /// A disk that stalls is suspected and gives up its leaderships, although the other disks are no faster.
+    STALL_IS_ABSOLUTE,
+    /// The time that a disk needs for reads is not reported.
+    READS_NOT_TIMED,
+    /// A leader sends its client nothing while a flush of that client waits for the disk.
+    SLOW_LEADER_SILENT,
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_storage_node_consensus::Message;
+use holdfast_storage_node_consensus::liveness::disk_times::DiskWait;
 use holdfast_storage_node_consensus::liveness::pairs::Pairs;
 use holdfast_storage_node_metadata::intent::Intent;
 use holdfast_storage_node_replica::rebuild::Permits;
@@ -26,15 +27,8 @@ use holdfast_wire_protocol::session::Reply;
 
 use crate::admin::{AdminError, AdminReply, Stall};
 use crate::bugs;
+use crate::disk_timer::DiskTimer;
 use crate::lives::SetBack;
-
-/// If no disk operation completes for this long with some in flight, the disk hangs: no healthy disk takes half a
-/// second for one request, and failover must finish within one and a half seconds.
-const DISK_STALLED_AFTER: Duration = Duration::from_millis(500);
-
-/// The disk also hangs if one operation takes this long while others complete, such as a write to a full thin pool
-/// beside the reads of the scrub. A disk under overload is far below it.
-const OPERATION_STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// A shorter stall only moves the leaderships, and needs no person.
 const STALL_REPORTED_AFTER: Duration = Duration::from_secs(10);
@@ -215,10 +209,10 @@ pub(crate) struct Core {
     pub(crate) waiting_bytes: usize,
     /// Groups with clients whose writes were rejected because of that limit. Taken when half of the memory is free.
     pub(crate) turned_away: BTreeSet<GroupId>,
-    /// Disk operations in flight, and since when: added by [`Core::submit`], removed by [`Core::on_completion`].
-    operations: QueueMap<OpId, Timestamp>,
-    /// When a disk operation last completed, or the first one in flight was submitted.
-    progress_at: Timestamp,
+    /// Times the disk operations from [`Core::submit`] to [`Core::on_completion`].
+    pub(crate) disk_timer: DiskTimer,
+    /// The data of groups that was sent to other nodes or received from them, since the start.
+    pub(crate) traffic_bytes: u64,
     /// When the last batch of the log became durable.
     batch_flushed_at: Timestamp,
     /// When a write last failed because the storage below the disk was out of space, or was last retried.
@@ -262,8 +256,8 @@ impl Core {
             watched: BTreeSet::new(),
             waiting_bytes: 0,
             turned_away: BTreeSet::new(),
-            operations: QueueMap::new(),
-            progress_at: now,
+            disk_timer: DiskTimer::default(),
+            traffic_bytes: 0,
             batch_flushed_at: now,
             refused_at: now,
             refused_since: None,
@@ -276,8 +270,8 @@ impl Core {
     }
 
     pub(crate) fn context(&mut self) -> Context<'_> {
-        let Core { now, pairs, store, permits, versions: reads, full, buffers, .. } = self;
-        Context { now: *now, pairs, store, permits, reads, full, buffers }
+        let Core { now, pairs, store, permits, versions: reads, full, traffic_bytes, buffers, .. } = self;
+        Context { now: *now, pairs, store, permits, reads, full, traffic_bytes: *traffic_bytes, buffers }
     }
 
     /// What holds between two steps.
@@ -348,16 +342,13 @@ impl Core {
         if !operations.is_empty() && bugs::READS_POSTPONE_MARK.is_planted() {
             self.batch_flushed_at = self.now;
         }
-        if self.operations.is_empty() {
-            self.progress_at = self.now;
+        for operation in operations {
+            self.disk_timer.on_submitted(self.now, operation);
         }
-        self.operations.extend(operations.iter().map(|operation| (operation.id(), self.now)));
     }
 
     pub(crate) fn on_completion(&mut self, id: OpId, result: Result<Bytes, DeviceError>) {
-        let submitted_at = self.operations.remove(&id);
-        assert!(submitted_at.is_some(), "only an operation in flight completes");
-        self.progress_at = self.now;
+        self.disk_timer.on_completed(self.now, id);
         if matches!(result, Err(DeviceError::NoSpaceBelow { .. })) {
             self.refused_at = self.now;
         }
@@ -379,19 +370,25 @@ impl Core {
         self.store.wants_idle().then(|| self.batch_flushed_at + STORE_IDLE_AFTER)
     }
 
-    /// Whether the disk hangs, or the log waits for space below the disk. The node must then give up its leaderships
-    /// even if the rest of it works, so that peers do not wait.
-    pub(crate) fn disk_stalled(&self) -> bool {
-        let hangs = self.disk_is_busy() && self.now.since(self.progress_at) >= DISK_STALLED_AFTER;
-        let is_overdue = |submitted_at: &Timestamp| self.now.since(*submitted_at) >= OPERATION_STALLED_AFTER;
-        let has_overdue = || self.operations.values().any(is_overdue) && !bugs::COMPLETIONS_HIDE_HANG.is_planted();
-        hangs || self.store.log_lacks_space() || has_overdue()
+    /// What the disk stalls at, which may be space below it for the log. The node must then give its leaderships to
+    /// faster disks even if the rest of it works, so that peers do not wait.
+    pub(crate) fn disk_wait(&self) -> Option<DiskWait> {
+        if self.store.log_lacks_space() {
+            return Some(DiskWait::ENDLESS);
+        }
+        let wait = self.disk_timer.stall(self.now)?;
+        Some(if bugs::STALL_IS_ABSOLUTE.is_planted() { DiskWait::ENDLESS } else { wait })
+    }
+
+    /// Whether the disk stalls for much longer than its operations have lately taken.
+    pub(crate) fn disk_hangs(&self) -> bool {
+        self.disk_wait().is_some_and(|wait| self.disk_timer.completed(self.now).is_faster_than(wait))
     }
 
     /// For how long the disk has refused a write or left an operation unanswered, if that is long enough to be reported.
     /// Other operations may succeed meanwhile, such as the reads of the scrub.
     pub(crate) fn stall(&self) -> Option<Stall> {
-        let hung_since = self.operations.values().min().copied();
+        let hung_since = self.disk_timer.waiting_since();
         let lacks_space = self.refused_since.is_some();
         let duration = self.now.since(self.refused_since.or(hung_since)?);
         (duration >= STALL_REPORTED_AFTER).then_some(Stall { duration, lacks_space })
@@ -408,7 +405,7 @@ impl Core {
 
     /// Whether disk operations are in flight.
     pub(crate) fn disk_is_busy(&self) -> bool {
-        !self.operations.is_empty()
+        self.disk_timer.is_busy()
     }
 
     pub(crate) fn next_token(&mut self) -> u64 {
@@ -461,6 +458,7 @@ impl Core {
         message: &RebuildMessage,
     ) {
         let (meta, payload) = encode(message);
+        self.traffic_bytes += payload.len() as u64;
         self.effects.peers.push((node, PeerMessage::Delta { group, from, to, meta, payload }));
     }
 
@@ -473,6 +471,7 @@ impl Core {
         message: &Message<LogCommand>,
     ) {
         let (meta, payload) = self.encoder.encode(group, message);
+        self.traffic_bytes += payload.len() as u64;
         self.effects.peers.push((node, PeerMessage::Raft { group, from, to, meta, payload }));
     }
 

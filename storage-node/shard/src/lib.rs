@@ -11,6 +11,7 @@ mod admin;
 mod attaching;
 pub mod bugs;
 mod core;
+mod disk_timer;
 mod lives;
 mod metadata_group;
 mod recover;

@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bytes::Bytes;
+use holdfast_storage_node_consensus::liveness::disk_times::DiskWait;
 use holdfast_storage_node_consensus::liveness::pairs::{PairOptions, Pairs};
 use holdfast_storage_node_replica::replica::RestoreError;
 use holdfast_storage_node_store::chunk::Limits;
@@ -310,7 +311,7 @@ impl Shard {
                 handing_over.remove(&group);
             } else if status.peers.iter().any(|peer| peer.reachable) {
                 handing_over.insert(group);
-                with_replica!(self, group, |replica, context| replica.yield_leadership(context));
+                with_replica!(self, group, |replica, context| replica.yield_leadership(context, DiskWait::ENDLESS));
             }
         }
         self.handing_over = Some(handing_over);

@@ -6,7 +6,7 @@ use holdfast_types::id::{DiskId, GroupId, ReplicaId};
 use holdfast_types::memory::Arena;
 use holdfast_types::support::SupportEpoch;
 
-use super::{DiskLife, PeerMessage, SlotCopy, kind};
+use super::{DiskLife, DiskReport, PeerMessage, SlotCopy, kind};
 use crate::wire::{DecodeError, Encoded, no_payload};
 
 /// Size of a block. Sixteen blocks are a slot.
@@ -31,11 +31,12 @@ impl PeerMessage {
             _ => 96,
         });
         let (kind, payload) = match self {
-            PeerMessage::Heartbeat { sequence, boot, disk_stalled, disk_full } => {
+            PeerMessage::Heartbeat { sequence, boot, disk_stalled, disk_full, disk } => {
                 meta.put_u64_le(*sequence);
                 meta.put_u64_le(*boot);
                 meta.put_u8(u8::from(*disk_stalled));
                 meta.put_u8(u8::from(*disk_full));
+                disk.iter().for_each(|disk| put_disk_report(&mut meta, *disk));
                 (kind::HEARTBEAT, Bytes::new())
             }
             PeerMessage::HeartbeatReply { sequence, boot, support } => {
@@ -95,6 +96,7 @@ impl PeerMessage {
                     boot: reader.u64("boot")?,
                     disk_stalled: reader.flag("disk_stalled")?,
                     disk_full: reader.flag("disk_full")?,
+                    disk: read_disk_report(&mut reader)?,
                 };
                 reader.end()?;
                 no_payload("Heartbeat", &payload)?;
@@ -171,6 +173,24 @@ fn read_repair_reply(meta: &Bytes, payload: Bytes) -> Result<PeerMessage, Decode
     };
     let snapshot = read_snapshot(reader)?;
     Ok(PeerMessage::RepairReply { group, from, to, snapshot, slot, copy })
+}
+
+fn put_disk_report(meta: &mut BytesMut, disk: DiskReport) {
+    meta.put_u32_le(disk.write_ms);
+    meta.put_u32_le(disk.read_ms);
+    meta.put_u8(u8::from(disk.reads_slowly));
+}
+
+/// The last fields of a heartbeat; absent in earlier versions.
+fn read_disk_report(reader: &mut Reader<'_>) -> Result<Option<DiskReport>, DecodeError> {
+    if reader.rest().is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(DiskReport {
+        write_ms: reader.u32("write_ms")?,
+        read_ms: reader.u32("read_ms")?,
+        reads_slowly: reader.flag("reads_slowly")?,
+    }))
 }
 
 fn put_life(meta: &mut BytesMut, life: &DiskLife) {

@@ -28,8 +28,11 @@ fn golden(message: PeerMessage, kind: u16, meta: &str, payload: &[u8]) {
 
 #[test]
 fn peer_messages_have_these_bytes() {
-    let heartbeat = PeerMessage::Heartbeat { sequence: 0x0102, boot: 3, disk_stalled: true, disk_full: false };
-    golden(heartbeat, 0x0301, "020100000000000003000000000000000100", b"");
+    let heartbeat =
+        |disk| PeerMessage::Heartbeat { sequence: 0x0102, boot: 3, disk_stalled: true, disk_full: false, disk };
+    golden(heartbeat(None), 0x0301, "020100000000000003000000000000000100", b"");
+    let report = DiskReport { write_ms: 0x0405, read_ms: 6, reads_slowly: true };
+    golden(heartbeat(Some(report)), 0x0301, "020100000000000003000000000000000100050400000600000001", b"");
     let reply =
         PeerMessage::HeartbeatReply { sequence: 0x0102, boot: 3, support: SupportEpoch { boot: 4, count: 0x0506 } };
     golden(reply, 0x0302, "0201000000000000030000000000000004000000000000000605000000000000", b"");
@@ -138,14 +141,23 @@ fn any_life() -> impl Strategy<Value = DiskLife> {
     fields.prop_map(|(id, life, boot, flushed)| DiskLife { disk: disk(id), life, boot, flushed })
 }
 
+fn any_disk_report() -> impl Strategy<Value = DiskReport> {
+    any::<(u32, u32, bool)>().prop_map(|(write_ms, read_ms, reads_slowly)| DiskReport {
+        write_ms,
+        read_ms,
+        reads_slowly,
+    })
+}
+
 fn any_message() -> impl Strategy<Value = PeerMessage> {
     let address = || {
         (1..=u128::MAX, any::<u16>(), 1..=u128::MAX, 1..=u128::MAX)
             .prop_map(|(volume, shard, from, to)| (group(volume, shard), replica(from), replica(to)))
     };
     prop_oneof![
-        any::<(u64, u64, bool, bool)>().prop_map(|(sequence, boot, disk_stalled, disk_full)| {
-            PeerMessage::Heartbeat { sequence, boot, disk_stalled, disk_full }
+        (any::<(u64, u64, bool, bool)>(), proptest::option::of(any_disk_report())).prop_map(|(fields, disk)| {
+            let (sequence, boot, disk_stalled, disk_full) = fields;
+            PeerMessage::Heartbeat { sequence, boot, disk_stalled, disk_full, disk }
         }),
         any::<(u64, u64, u64, u64)>().prop_map(|(sequence, boot, supporter, count)| PeerMessage::HeartbeatReply {
             sequence,

@@ -25,6 +25,8 @@ use holdfast_types::support::SupportEpoch;
 
 use holdfast_types::time::{Timestamp, without_drift};
 
+use crate::liveness::disk_times::DiskTimes;
+
 /// The largest number of unanswered heartbeats to one node; older ones are dropped.
 const OUTSTANDING_MAX: usize = 8;
 /// In each pair the node with the lower identifier starts the exchange. The other sends its heartbeat with its answer,
@@ -69,6 +71,8 @@ pub struct Pairs {
     /// The count with which the next watched node starts. Above the counts of all forgotten pairs, so that no epoch
     /// repeats when a node is watched again within one boot.
     retired_count: u64,
+    /// This node's disk, as of its last heartbeat.
+    own_disk: DiskTimes,
 }
 
 #[derive(Debug)]
@@ -93,13 +97,21 @@ struct Pair {
     suspect_at: Option<Timestamp>,
     /// The node was reported, and has sent no heartbeat with a working disk since.
     suspected: bool,
+    /// The other node's disk, as of its newest heartbeat.
+    disk: DiskTimes,
 }
 
 impl Pairs {
     pub fn new(options: PairOptions) -> Pairs {
         let longest = options.heartbeat * ANSWERING_QUARTERS / 4;
         assert!(longest * 2 < options.lease, "a lease outlives the loss of one heartbeat");
-        Pairs { options, pairs: BTreeMap::new(), events: Vec::new(), retired_count: SupportEpoch::NONE_COUNT + 1 }
+        Pairs {
+            options,
+            pairs: BTreeMap::new(),
+            events: Vec::new(),
+            retired_count: SupportEpoch::NONE_COUNT + 1,
+            own_disk: DiskTimes::default(),
+        }
     }
 
     pub fn boot(&self) -> u64 {
@@ -135,6 +147,32 @@ impl Pairs {
 
     pub fn is_suspected(&self, node: NodeId) -> bool {
         self.pairs.get(&node).is_none_or(|pair| pair.suspected)
+    }
+
+    /// See `Liveness`. Unlike [`Pairs::is_suspected`], false for a node that is not watched yet.
+    pub fn is_reported(&self, node: NodeId) -> bool {
+        self.pairs.get(&node).is_some_and(|pair| pair.suspected)
+    }
+
+    pub fn own_disk(&self) -> DiskTimes {
+        self.own_disk
+    }
+
+    /// The disk of a node, which may be this one; `None` if the node is silent or not watched.
+    pub fn disk(&self, node: NodeId) -> Option<DiskTimes> {
+        if node == self.options.node {
+            return Some(self.own_disk);
+        }
+        self.pairs.get(&node).filter(|pair| pair.suspect_at.is_some()).map(|pair| pair.disk)
+    }
+
+    /// A node, which may be this one, has timed its disk.
+    pub fn on_disk_timed(&mut self, node: NodeId, disk: DiskTimes) {
+        if node == self.options.node {
+            self.own_disk = disk;
+        } else if let Some(pair) = self.pairs.get_mut(&node) {
+            pair.disk = disk;
+        }
     }
 
     /// A heartbeat arrived; returns the epoch to answer with. `None`: the node is not watched, or the heartbeat was
@@ -215,6 +253,7 @@ impl Pairs {
             their_boot: 0,
             suspect_at: Some(now + lease),
             suspected: false,
+            disk: DiskTimes::default(),
         });
     }
 

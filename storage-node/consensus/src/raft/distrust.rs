@@ -21,7 +21,9 @@
 //! Why that is enough, for a replica R:
 //! - *Forgotten votes.* Assume that a forgotten vote helped to elect a leader in term V. A candidacy ends after
 //!   [`candidacy_max`], and R waits that long before it asks, so the other voters of that election had
-//!   reached V by then. Two majorities share a voter other than R, so one of those voters has answered. R enters every
+//!   reached V by then. A candidate that needs longer has its votes confirmed after it has got all of them. R has
+//!   confirmed before it forgot, so here too the other voters had reached V before R asked.
+//!   Two majorities share a voter other than R, so one of those voters has answered. R enters every
 //!   later term that it learns of, and therefore follows no leader older than V.
 //! - *Forgotten entries.* An entry that was, or will be, committed with an acknowledgement that R forgot came from a
 //!   leader of R's present term or an earlier one, because that leader's voters were asked as above. The leader of the

@@ -7,7 +7,11 @@
 //! both checks, because it states that the leader of the previous term has permanently given up its lease. Candidates
 //! set it only for the term directly after that leader's; the leases of still older leaders had ended when that leader
 //! was elected.
+//!
+//! An election takes a flush at the candidate and then one at the voters. No replica that takes part in it starts the
+//! next one before the disks have had the time for that.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -30,6 +34,11 @@ const ELECTION_BACKOFF_MAX: u32 = 8;
 /// leader sends nothing, so neither the request nor the silence alone is a reason.
 const SILENCE_LEASES: u32 = 4;
 
+/// The flushes for which an election waits: the one in flight, that of the vote, and one to spare.
+const VOTE_FLUSHES: u32 = 3;
+/// The longest wait for them. The time of a disk that hangs grows without end.
+const VOTE_WAIT_MAX: Duration = Duration::from_secs(60);
+
 /// The votes of one candidacy or pre-vote.
 #[derive(Debug)]
 pub(crate) struct Ballot {
@@ -37,18 +46,35 @@ pub(crate) struct Ballot {
     rejected: BTreeSet<ReplicaId>,
     /// A distrusted voter: the candidate wins without it if all other voters grant their votes.
     abstaining: Option<ReplicaId>,
-    /// Votes that arrive after this time do not count: the healing of a replica that may have forgotten its vote relies
-    /// on it.
+    /// Votes that are complete only after this time have to be confirmed: the healing of a replica that may have
+    /// forgotten its vote relies on it.
     until: Timestamp,
+    /// The voters that are asked to confirm their votes. From then on, `granted` has only those that did.
+    confirming: Option<BTreeSet<ReplicaId>>,
+    /// The previous leader has given up its lease.
+    transfer: bool,
 }
 
 impl Ballot {
-    fn new(until: Timestamp) -> Ballot {
-        Ballot { granted: BTreeSet::new(), rejected: BTreeSet::new(), abstaining: None, until }
+    fn new(until: Timestamp, transfer: bool) -> Ballot {
+        Ballot {
+            granted: BTreeSet::new(),
+            rejected: BTreeSet::new(),
+            abstaining: None,
+            until,
+            confirming: None,
+            transfer,
+        }
     }
 }
 
-/// The longest time that a candidacy lasts; the wait before the next one is never longer.
+/// How long to wait for a vote that a disk with this time for a write has to make durable.
+pub(crate) fn vote_wait(write_time: Duration) -> Duration {
+    (write_time * VOTE_FLUSHES).min(VOTE_WAIT_MAX)
+}
+
+/// The longest time in which votes elect a candidate without a confirmation. It is the same in all versions, because
+/// distrusted replicas wait for it.
 pub(crate) fn candidacy_max(options: &Options) -> Duration {
     options.lease / 2 * ELECTION_BACKOFF_MAX + options.election_jitter
 }
@@ -135,7 +161,7 @@ impl<C: Command> Raft<C> {
         }
         match &mut self.state {
             State::PreCandidate(ballot) if pre => ballot.count(from, granted),
-            State::Candidate(ballot) if !pre => ballot.count(from, granted),
+            State::Candidate(ballot) if !pre && ballot.confirming.is_none() => ballot.count(from, granted),
             _ => return,
         }
         self.count_votes(liveness);
@@ -153,6 +179,22 @@ impl<C: Command> Raft<C> {
             _ => return,
         }
         self.count_votes(liveness);
+    }
+
+    pub(crate) fn on_confirm_vote(&mut self, from: ReplicaId, term: Term) {
+        if self.may_vote() && term == self.term() && self.hard_state.vote == Some(from) {
+            self.send(from, MessageBody::VoteConfirmed);
+        }
+    }
+
+    pub(crate) fn on_vote_confirmed(&mut self, liveness: &mut dyn Liveness, from: ReplicaId, term: Term) {
+        if term == self.term()
+            && let State::Candidate(ballot) = &mut self.state
+            && ballot.confirming.as_ref().is_some_and(|voters| voters.contains(&from))
+        {
+            ballot.count(from, true);
+            self.count_votes(liveness);
+        }
     }
 
     pub(crate) fn on_transfer_now(&mut self, liveness: &mut dyn Liveness, from: ReplicaId, term: Term) {
@@ -185,11 +227,19 @@ impl<C: Command> Raft<C> {
             self.arm_election(allowed);
             return;
         }
-        let mut ballot = Ballot::new(self.now + candidacy_max(&self.options));
+        if self.election_awaits_disks(liveness) && !bugs::ELECTION_IGNORES_DISKS.is_planted() {
+            if !self.awaits_hard_state_flush() {
+                self.ask_for_votes();
+            }
+            self.arm_election_again();
+            self.election_tries = self.election_tries.saturating_add(1);
+            return;
+        }
+        let mut ballot = Ballot::new(self.now + candidacy_max(&self.options), self.leader_renounced);
         ballot.granted.insert(self.options.id);
         assert!(!self.is_leader(), "a leader steps down before it stands");
         self.state = State::PreCandidate(ballot);
-        self.ask_for_votes(true, self.leader_renounced);
+        self.ask_for_votes();
         self.arm_election_again();
         self.election_tries = self.election_tries.saturating_add(1);
         self.count_votes(liveness);
@@ -234,6 +284,23 @@ impl<C: Command> Raft<C> {
         self.arm_election(self.now + self.options.lease / 2 * backoff);
     }
 
+    /// The time that the fastest quorum needs for a write; zero if too many voters are silent.
+    pub(crate) fn quorum_write_time(&self, liveness: &dyn Liveness) -> Duration {
+        let fastest = self.configuration().agreed(|voter| liveness.write_time(voter).map(Reverse));
+        fastest.map_or(Duration::ZERO, |Reverse(time)| time)
+    }
+
+    /// Whether the election of this term may still succeed when flushes complete.
+    fn election_awaits_disks(&self, liveness: &dyn Liveness) -> bool {
+        if self.awaits_hard_state_flush() {
+            return true;
+        }
+        // Disks that were idle do not know yet that they have become as slow as this one.
+        let own = liveness.write_time(self.options.id).unwrap_or_default();
+        let wait = vote_wait(self.quorum_write_time(liveness).max(own));
+        self.leader.is_none() && self.hard_state_flushed_at.is_some_and(|at| self.now < at + wait)
+    }
+
     /// The time from which a vote for `candidate` breaks no promise: immediately if the promise was made to `candidate`
     /// itself.
     fn vote_allowed_at(&self, liveness: &dyn Liveness, candidate: ReplicaId) -> Timestamp {
@@ -267,8 +334,8 @@ impl<C: Command> Raft<C> {
         }
         self.leave_candidacy();
         self.enter_term(Term(self.term().0 + 1), Some(self.options.id));
-        self.state = State::Candidate(Ballot::new(self.now + candidacy_max(&self.options)));
-        self.ask_for_votes(false, transfer);
+        self.state = State::Candidate(Ballot::new(self.now + candidacy_max(&self.options), transfer));
+        self.ask_for_votes();
         self.arm_election_again();
     }
 
@@ -277,12 +344,30 @@ impl<C: Command> Raft<C> {
         self.state = State::Follower;
     }
 
-    fn ask_for_votes(&mut self, pre: bool, transfer: bool) {
+    /// Asks the voters whose answers the ballot lacks.
+    fn ask_for_votes(&mut self) {
+        let (pre, ballot) = match &self.state {
+            State::PreCandidate(ballot) => (true, ballot),
+            State::Candidate(ballot) => (false, ballot),
+            State::Follower | State::Leader(_) => return,
+        };
         let last = self.log.last();
         let term = Term(self.term().0 + u64::from(pre));
-        for voter in self.others(|configuration, replica| configuration.is_voter(replica)) {
-            self.send_in_term(voter, term, MessageBody::Vote { pre, last, transfer });
+        let transfer = ballot.transfer;
+        let is_confirming = ballot.confirming.is_some();
+        for voter in self.others(|configuration, replica| configuration.is_voter(replica) && ballot.awaits(replica)) {
+            let body = if is_confirming { MessageBody::ConfirmVote } else { MessageBody::Vote { pre, last, transfer } };
+            self.send_in_term(voter, term, body);
         }
+    }
+
+    /// The votes would elect this candidate, but a voter may have forgotten its own and been healed since.
+    fn ask_for_confirmations(&mut self, liveness: &mut dyn Liveness) {
+        let State::Candidate(ballot) = &mut self.state else { return };
+        ballot.confirming = Some(std::mem::take(&mut ballot.granted));
+        self.ask_for_votes();
+        self.arm_election_again();
+        self.count_own_vote(liveness);
     }
 
     fn count_votes(&mut self, liveness: &mut dyn Liveness) {
@@ -291,7 +376,8 @@ impl<C: Command> Raft<C> {
             State::Candidate(ballot) => (false, ballot),
             State::Follower | State::Leader(_) => return,
         };
-        if ballot.until <= self.now && !bugs::LATE_VOTE_COUNTS.is_planted() {
+        let is_late = ballot.until <= self.now && ballot.confirming.is_none() && !bugs::LATE_VOTE_COUNTS.is_planted();
+        if is_late && pre {
             return;
         }
         let configuration = self.configuration();
@@ -304,6 +390,8 @@ impl<C: Command> Raft<C> {
             if pre {
                 let transfer = self.leader_renounced;
                 self.stand(liveness, transfer);
+            } else if is_late {
+                self.ask_for_confirmations(liveness);
             } else {
                 let needed = ballot.abstaining.filter(|_| !has_majority);
                 self.become_leader(liveness, needed);
@@ -327,7 +415,7 @@ impl<C: Command> Raft<C> {
         let leading = Leading::new(next, uncommitted, self.now + self.quorum_patience(), abstaining);
         self.state = State::Leader(Box::new(leading));
         self.led_from = Some(Position { term, index: next });
-        self.update_peers();
+        self.update_peers(liveness);
         self.effects.push(Effect::BecameLeader(term));
         self.append(Body::Noop);
         self.advance_commit(liveness);
@@ -341,6 +429,11 @@ impl<C: Command> Raft<C> {
 }
 
 impl Ballot {
+    fn awaits(&self, voter: ReplicaId) -> bool {
+        let is_asked = self.confirming.as_ref().is_none_or(|voters| voters.contains(&voter));
+        is_asked && !self.granted.contains(&voter) && !self.rejected.contains(&voter)
+    }
+
     fn count(&mut self, voter: ReplicaId, granted: bool) {
         if granted {
             self.granted.insert(voter)

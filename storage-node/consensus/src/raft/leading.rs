@@ -16,6 +16,7 @@ use crate::log::entry_bytes;
 use crate::message::MessageBody;
 use crate::pace::Pace;
 use crate::progress::{Progress, ProgressState};
+use crate::raft::election::vote_wait;
 use crate::raft::{Raft, Retiring, State};
 use crate::refusal::Refusal;
 use holdfast_types::log::{LogIndex, Term};
@@ -29,6 +30,8 @@ const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 const READS_PENDING_MAX: usize = 4096;
 /// For how many leases a leader without a quorum keeps trying to reach one before it steps down.
 const QUORUM_PATIENCE_LEASES: u32 = 4;
+/// How often in a row that time starts again while the answers of a quorum wait behind entries: ten seconds in all.
+const QUORUM_EXTENSIONS_MAX: u32 = 7;
 /// For how many leases a leadership transfer may take.
 const TRANSFER_LEASES: u32 = 2;
 /// The first wait for an overdue answer is half a lease; further waits double up to this many half leases.
@@ -62,6 +65,8 @@ pub(crate) struct Leading {
     pub(crate) lease_until: Option<Timestamp>,
     /// This replica steps down at this time unless it has a lease by then. Set when the quorum is in doubt.
     check_quorum_at: Option<Timestamp>,
+    /// How often that time was extended since this leader last had a lease at it.
+    quorum_extensions: u32,
     /// A distrusted voter without which this leader had no quorum at its election. Never changes.
     abstaining: Option<ReplicaId>,
     /// When idle followers are notified of a commit that no append has carried to them yet.
@@ -85,6 +90,7 @@ struct PendingRead {
 #[derive(Debug)]
 struct Transfer {
     to: ReplicaId,
+    began: Timestamp,
     until: Timestamp,
     notified: bool,
 }
@@ -108,6 +114,7 @@ impl Leading {
             renounced: false,
             lease_until: None,
             check_quorum_at: Some(check_quorum_at),
+            quorum_extensions: 0,
             abstaining,
             notice_at: None,
             uncommitted_bytes,
@@ -196,7 +203,7 @@ impl<C: Command> Raft<C> {
             current.members.clone()
         };
         let index = self.append(Body::Configuration(Configuration { outgoing, ..new }));
-        self.update_peers();
+        self.update_peers(liveness);
         Ok(index)
     }
 
@@ -246,11 +253,15 @@ impl<C: Command> Raft<C> {
         let near = leading
             .peers
             .get(&to)
-            .is_some_and(|progress| progress.reachable && progress.state == ProgressState::Replicate);
+            .is_some_and(|progress| progress.reachable && progress.proven_state() == ProgressState::Replicate);
         if !fit || !near {
             return Err(Refusal::UnfitTarget);
         }
-        leading.transfer = Some(Transfer { to, until, notified: false });
+        if let Some(progress) = leading.peers.get_mut(&to) {
+            // Otherwise the target reports the last entries only with its flush, which may outlast the transfer.
+            progress.check_due |= progress.has_in_flight();
+        }
+        leading.transfer = Some(Transfer { to, began: now, until, notified: false });
         self.maybe_notify_successor();
         Ok(())
     }
@@ -276,6 +287,8 @@ impl<C: Command> Raft<C> {
         let now = self.now;
         let lease = self.lease_holds(liveness);
         let next_check_at = now + self.quorum_patience();
+        let is_delayed = !lease && self.is_quorum_behind_entries(liveness);
+        self.maybe_extend_transfer(liveness);
         let State::Leader(leading) = &mut self.state else { return };
         for progress in leading.peers.values_mut() {
             if progress.resend_at.is_some_and(|at| at <= now) {
@@ -298,15 +311,46 @@ impl<C: Command> Raft<C> {
             }
             Some(false) => leading.transfer = None,
             None if check && !lease && leading.is_healing_voter() => leading.check_quorum_at = Some(next_check_at),
+            None if check && is_delayed && leading.quorum_extensions < QUORUM_EXTENSIONS_MAX => {
+                leading.quorum_extensions += 1;
+                leading.check_quorum_at = Some(next_check_at);
+            }
             None if check && !lease => self.become_follower(liveness, self.term(), None),
+            None if check => leading.quorum_extensions = 0,
             None => {}
+        }
+    }
+
+    /// Whether the nodes of a quorum answer heartbeats, and entries are on the way to those whose present support epoch
+    /// this leader does not know. Their answers will renew the lease.
+    fn is_quorum_behind_entries(&self, liveness: &dyn Liveness) -> bool {
+        let State::Leader(leading) = &self.state else { return false };
+        let will_support = |voter: ReplicaId| {
+            let Some(progress) = leading.peers.get(&voter) else { return voter == self.options.id };
+            let Some((epoch, until)) = liveness.supported_by(voter) else { return false };
+            until > self.now && progress.reachable && (progress.epoch == Some(epoch) || progress.has_in_flight())
+        };
+        self.configuration().agreed(will_support) && !bugs::BUSY_LINK_ENDS_LEADERSHIP.is_planted()
+    }
+
+    /// The target of a transfer asks for votes when its own is durable. This leader does not compete with it before
+    /// that, unless a quorum has faster disks.
+    fn maybe_extend_transfer(&mut self, liveness: &dyn Liveness) {
+        let quorum_time = self.quorum_write_time(liveness);
+        let State::Leader(leading) = &mut self.state else { return };
+        let Some(transfer) = &mut leading.transfer else { return };
+        let to = transfer.to;
+        let wait = vote_wait(liveness.write_time(to).unwrap_or_default().min(quorum_time));
+        if transfer.notified && transfer.until <= self.now && self.now < transfer.began + wait {
+            transfer.until = self.now + self.options.lease;
+            self.send(to, MessageBody::TransferNow);
         }
     }
 
     pub(crate) fn on_follower_suspected(&mut self, peer: ReplicaId) {
         let State::Leader(leading) = &mut self.state else { return };
         if let Some(progress) = leading.peers.get_mut(&peer) {
-            progress.probe(progress.submitted.next());
+            progress.ask_again();
             progress.reachable = false;
             self.await_quorum();
         }
@@ -318,7 +362,7 @@ impl<C: Command> Raft<C> {
             progress.reachable = true;
             progress.delta_raised = false;
             progress.on_heard();
-            progress.probe(progress.submitted.next());
+            progress.ask_again();
         }
     }
 
@@ -329,7 +373,7 @@ impl<C: Command> Raft<C> {
             && (progress.resend_at.is_none() || !progress.reachable)
         {
             progress.reachable = true;
-            progress.probe(progress.submitted.next());
+            progress.ask_again();
         }
     }
 

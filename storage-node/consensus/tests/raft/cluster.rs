@@ -71,6 +71,12 @@ impl Liveness for View<'_> {
     fn withdraw(&mut self, peer: ReplicaId) {
         self.0.withdraw(node(number(peer)));
     }
+    fn is_suspected(&self, peer: ReplicaId) -> bool {
+        self.0.is_reported(node(number(peer)))
+    }
+    fn write_time(&self, replica: ReplicaId) -> Option<Duration> {
+        self.0.disk(node(number(replica))).map(|disk| disk.write)
+    }
     fn reads(&self, node: NodeId) -> u16 {
         self.1.get(&node.to_bytes()[0]).copied().unwrap_or(1)
     }

@@ -4,6 +4,7 @@
 mod cluster;
 mod figure2;
 mod forgetting;
+mod lateness;
 mod model;
 mod safety;
 mod scripts;

@@ -479,6 +479,8 @@ fn describe(message: &Message<Number>) -> String {
             format!("AppendReply {result} flushed {} round {round} epoch {}.{}", flushed.0, support.boot, support.count)
         }
         MessageBody::TransferNow => "TransferNow".to_string(),
+        MessageBody::ConfirmVote => "ConfirmVote".to_string(),
+        MessageBody::VoteConfirmed => "VoteConfirmed".to_string(),
         MessageBody::TransferRequest => "TransferRequest".to_string(),
         MessageBody::Recall { at, held } => {
             format!("Recall {} {}", if *held { "before" } else { "up to" }, position(*at))

@@ -681,16 +681,17 @@ fn pipelines_are_filled_up_to_a_window_section_10_2_2() {
 }
 
 /// Where one of several appends is lost, the leader returns to the last entry that the peer is known to have, whether
-/// the peer reports the loss or not.
+/// the next append reveals the loss or the check that follows a silence.
 #[test]
 fn pipelines_resume_after_the_last_known_match_section_10_2_2() {
-    for is_reported in [true, false] {
+    for rejected in [2, 3] {
         let mut bench = serving(&[1, 2, 3]);
         for (value, previous) in [(7, 1), (8, 2)] {
             bench.propose(value).expect("it leads");
             assert_eq!(appends(&bench.take())[0], (2, previous, 1));
         }
-        let sent = if is_reported { bench.hear(2, 1, mismatch(2, at(1, 1))) } else { bench.wait(LEASE / 2) };
+        assert!(rejected == 2 || appends(&bench.wait(LEASE / 2)).contains(&(2, 3, 0)));
+        let sent = bench.hear(2, 1, mismatch(rejected, at(1, 1)));
         assert_eq!(appends(&sent).iter().rfind(|(to, ..)| *to == 2), Some(&(2, 1, 0)));
         assert_eq!(appends(&bench.hear(2, 1, has(1, 1, 0))), [(2, 1, 2)]);
     }

@@ -25,6 +25,8 @@ const DONE: u8 = 9;
 const ABORT: u8 = 10;
 const CHECKPOINTED: u8 = 11;
 const FORGET: u8 = 12;
+const PROBE: u8 = 13;
+const PROBE_REPLY: u8 = 14;
 
 /// Bytes of one change in a payload: slot, index, present.
 const CHANGE_BYTES: usize = 18;
@@ -73,6 +75,16 @@ pub enum RebuildMessage {
         offset: u32,
         bytes: Bytes,
     },
+    /// To the sender, when answers are late: the receiver has sent this many requests before.
+    Probe {
+        id: RebuildId,
+        requests: u64,
+    },
+    /// Follows the answers to all of those requests that have arrived.
+    ProbeReply {
+        id: RebuildId,
+        requests: u64,
+    },
     /// The receiver has durably stored the state at the offered position.
     Done {
         id: RebuildId,
@@ -104,6 +116,8 @@ impl RebuildMessage {
             | RebuildMessage::Slot { id, .. }
             | RebuildMessage::AskState { id, .. }
             | RebuildMessage::State { id, .. }
+            | RebuildMessage::Probe { id, .. }
+            | RebuildMessage::ProbeReply { id, .. }
             | RebuildMessage::Done { id }
             | RebuildMessage::Abort { id } => Some(*id),
         }
@@ -126,6 +140,8 @@ pub fn encode(message: &RebuildMessage) -> (Bytes, Bytes) {
         RebuildMessage::Abort { .. } => ABORT,
         RebuildMessage::Checkpointed { .. } => CHECKPOINTED,
         RebuildMessage::Forget { .. } => FORGET,
+        RebuildMessage::Probe { .. } => PROBE,
+        RebuildMessage::ProbeReply { .. } => PROBE_REPLY,
     });
     if let Some(id) = message.id() {
         out.put_u64_le(id.term.0);
@@ -159,6 +175,9 @@ pub fn encode(message: &RebuildMessage) -> (Bytes, Bytes) {
         }
         RebuildMessage::Checkpointed { index } => out.put_u64_le(*index),
         RebuildMessage::Forget { below } => out.put_u64_le(*below),
+        RebuildMessage::Probe { requests, .. } | RebuildMessage::ProbeReply { requests, .. } => {
+            out.put_u64_le(*requests);
+        }
         RebuildMessage::AskState { offset, .. } => out.put_u32_le(*offset),
         RebuildMessage::State { offset, bytes, .. } => {
             out.put_u32_le(*offset);
@@ -226,6 +245,8 @@ pub fn decode(meta: &Bytes, payload: &Bytes) -> Result<RebuildMessage, DecodeErr
             taken = bounded(payload.len() as u64, STATE_CHUNK_BYTES as u64)? as usize;
             RebuildMessage::State { id, offset, bytes: payload.clone() }
         }
+        PROBE => RebuildMessage::Probe { id: read_id(&mut reader)?, requests: reader.u64("requests")? },
+        PROBE_REPLY => RebuildMessage::ProbeReply { id: read_id(&mut reader)?, requests: reader.u64("requests")? },
         DONE => RebuildMessage::Done { id: read_id(&mut reader)? },
         ABORT => RebuildMessage::Abort { id: read_id(&mut reader)? },
         CHECKPOINTED => RebuildMessage::Checkpointed { index: reader.u64("index")? },
@@ -294,6 +315,8 @@ mod tests {
             RebuildMessage::Abort { id },
             RebuildMessage::Checkpointed { index: 9 },
             RebuildMessage::Forget { below: 9 },
+            RebuildMessage::Probe { id, requests: 9 },
+            RebuildMessage::ProbeReply { id, requests: 9 },
         ]
     }
 

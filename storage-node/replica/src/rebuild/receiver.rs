@@ -7,6 +7,9 @@
 //! slots, and requests the slots whose indices differ. Equal indices mean equal content, because both maps result from
 //! the same log. In a correct history the own map has no slot changed above the base that the sender does not list. If
 //! it has one, or if the hash of the finished map differs from the sender's, everything is compared from index 0, once.
+//!
+//! Late answers may only wait for a full link. So the receiver sends a probe behind its requests, and repeats them only
+//! if the reply to that arrives without their answers.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,9 +21,11 @@ use holdfast_types::id::ReplicaId;
 use holdfast_types::log::Position;
 use holdfast_types::time::Timestamp;
 
+use crate::bugs;
 use crate::rebuild::message::RebuildMessage;
 use crate::rebuild::{
-    COMMIT_BYTES, RESEND_AFTER, RETRY_AFTER, RebuildId, SILENCE_MAX, SLOTS_IN_FLIGHT_MAX, SLOTS_IN_FLIGHT_MIN,
+    COMMIT_BYTES, PROBES_VERSION, RESEND_AFTER, RETRY_AFTER, RebuildId, SILENCE_MAX, SLOTS_IN_FLIGHT_MAX,
+    SLOTS_IN_FLIGHT_MIN,
 };
 
 /// Bytes that every slot counts towards the next commit, in addition to its data: what it takes in memory and in the
@@ -118,7 +123,11 @@ pub struct Receiver {
     committing: bool,
     /// When the sender was last heard, or last owed an answer.
     heard_at: Timestamp,
-    /// When unanswered requests and refused steps are repeated.
+    /// Whether the sender answers probes. If it does not, a late answer counts as lost.
+    can_probe: bool,
+    /// The requests sent so far.
+    requests: u64,
+    /// When the sender is probed for missing answers, and refused steps are repeated.
     again_at: Timestamp,
     /// The number of slots that differed; `compared` counts the slots that the sender listed.
     pub fetched: u64,
@@ -128,8 +137,8 @@ pub struct Receiver {
 
 impl Receiver {
     /// `base` is the index of the own checkpoint. `installing` is the highest index from which an earlier rebuild may
-    /// have installed slots.
-    pub fn new(offer: Offer, base: u64, installing: u64, now: Timestamp) -> Receiver {
+    /// have installed slots. `version` is the protocol version in common with the sender.
+    pub fn new(offer: Offer, base: u64, installing: u64, version: u16, now: Timestamp) -> Receiver {
         // The offer is older than slots installed here before. Some slots may have to return to an older index, which
         // only the full comparison detects.
         let above = if offer.position.index.0 < installing { 0 } else { base };
@@ -144,6 +153,8 @@ impl Receiver {
             uncommitted_bytes: 0,
             committing: false,
             heard_at: now,
+            can_probe: version >= PROBES_VERSION && !bugs::SILENCE_REPEATS_REQUESTS.is_planted(),
+            requests: 0,
             again_at: now,
             fetched: 0,
             compared: 0,
@@ -172,6 +183,8 @@ impl Receiver {
             }
             RebuildMessage::Slot { slot, .. } => self.on_slot(now, slot),
             RebuildMessage::State { offset, bytes, .. } => self.on_state(now, offset, &bytes),
+            // The reply to an earlier probe proves nothing about the requests since.
+            RebuildMessage::ProbeReply { requests, .. } if requests == self.requests => self.repeat_requests(),
             RebuildMessage::Abort { .. } => self.give_up(GiveUp::Aborted),
             // A repeated offer, or a message that only senders handle.
             _ => {}
@@ -245,30 +258,39 @@ impl Receiver {
             self.install(slot);
         }
         let id = self.offer.id;
+        if matches!(self.stage, Stage::Finishing) {
+            // The state had arrived completely and is requested again, because it is not kept twice.
+            self.stage = Stage::State(BytesMut::new());
+            self.request(RebuildMessage::AskState { id, offset: 0 });
+        } else if !self.can_probe {
+            self.repeat_requests();
+        } else if self.awaits_sender() {
+            self.actions.push(ReceiverAction::Send(RebuildMessage::Probe { id, requests: self.requests }));
+        }
+        self.pump(now);
+    }
+
+    /// The unanswered requests, or their answers, are lost.
+    fn repeat_requests(&mut self) {
+        let id = self.offer.id;
         match &self.stage {
             Stage::Listing { from_slot } => {
                 let (above, from_slot) = (self.above, *from_slot);
-                self.send(RebuildMessage::AskChanges { id, above, from_slot });
+                self.request(RebuildMessage::AskChanges { id, above, from_slot });
             }
             Stage::Copying { .. } => {
                 // More was requested than the connection and the disks in between can queue.
                 self.window = SLOTS_IN_FLIGHT_MIN;
                 for change in self.in_flight.values().take(self.window).cloned().collect::<Vec<_>>() {
-                    self.send(RebuildMessage::AskSlot { id, change });
+                    self.request(RebuildMessage::AskSlot { id, change });
                 }
             }
             Stage::State(bytes) => {
                 let offset = bytes.len() as u32;
-                self.send(RebuildMessage::AskState { id, offset });
+                self.request(RebuildMessage::AskState { id, offset });
             }
-            Stage::Finishing => {
-                // The state had arrived completely and is requested again, because it is not kept twice.
-                self.stage = Stage::State(BytesMut::new());
-                self.send(RebuildMessage::AskState { id, offset: 0 });
-            }
-            Stage::Comparing { .. } | Stage::Committing => {}
+            Stage::Comparing { .. } | Stage::Committing | Stage::Finishing => {}
         }
-        self.pump(now);
     }
 
     fn awaits_sender(&self) -> bool {
@@ -283,7 +305,7 @@ impl Receiver {
         self.stage = Stage::Listing { from_slot };
         self.heard_at = self.heard_at.max(now);
         self.again_at = now + RESEND_AFTER;
-        self.send(RebuildMessage::AskChanges { id: self.offer.id, above: self.above, from_slot });
+        self.request(RebuildMessage::AskChanges { id: self.offer.id, above: self.above, from_slot });
     }
 
     fn compare_all(&mut self, now: Timestamp) {
@@ -377,7 +399,7 @@ impl Receiver {
             self.actions.push(ReceiverAction::Finish { state });
         } else {
             self.again_at = now + RESEND_AFTER;
-            self.send(RebuildMessage::AskState { id: self.offer.id, offset });
+            self.request(RebuildMessage::AskState { id: self.offer.id, offset });
         }
     }
 
@@ -397,7 +419,7 @@ impl Receiver {
                 self.again_at = now + RESEND_AFTER;
             }
             self.in_flight.insert(change.slot, change.clone());
-            self.send(RebuildMessage::AskSlot { id: self.offer.id, change });
+            self.request(RebuildMessage::AskSlot { id: self.offer.id, change });
         }
         if self.uncommitted_bytes >= COMMIT_BYTES {
             self.commit();
@@ -427,7 +449,8 @@ impl Receiver {
         }
     }
 
-    fn send(&mut self, message: RebuildMessage) {
+    fn request(&mut self, message: RebuildMessage) {
+        self.requests += 1;
         self.actions.push(ReceiverAction::Send(message));
     }
 }

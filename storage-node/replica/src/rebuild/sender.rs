@@ -4,6 +4,7 @@
 //! lacks.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use holdfast_storage_node_store::chunk::{Changes, Kept, SlotChange};
@@ -12,6 +13,7 @@ use holdfast_storage_node_store::group::{InstalledSlot, ReadError};
 use holdfast_types::log::Position;
 use holdfast_types::time::Timestamp;
 
+use crate::bugs;
 use crate::rebuild::message::RebuildMessage;
 use crate::rebuild::{
     RESEND_AFTER, RebuildId, RebuildPhase, RebuildProgress, SILENCE_MAX, SLOTS_IN_FLIGHT_MAX, STATE_CHUNK_BYTES,
@@ -19,6 +21,11 @@ use crate::rebuild::{
 
 /// The largest number of requests that are being read for; a correct receiver sends no more.
 const REQUESTS_MAX: usize = SLOTS_IN_FLIGHT_MAX + 1;
+/// A receiver is silent while it ends one checkpoint and takes another. That is six flushes, each of which may wait for
+/// one of its log.
+const SILENT_FLUSHES: u32 = 12;
+/// The most that a slow disk adds to [`SILENCE_MAX`]. The time of a disk that hangs grows without end.
+const DISK_WAIT_MAX: Duration = Duration::from_secs(240);
 
 /// The requests of the sender to its driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +73,8 @@ pub struct Sender {
     heard: bool,
     /// When the receiver was last heard; the start of the rebuild before that.
     heard_at: Timestamp,
+    /// For how long the receiver may be silent.
+    silence_max: Duration,
     /// When the offer is repeated if the receiver has not reacted.
     offer_at: Timestamp,
     pub progress: RebuildProgress,
@@ -85,6 +94,7 @@ impl Sender {
             listed_to: None,
             heard: false,
             heard_at: now,
+            silence_max: SILENCE_MAX,
             offer_at: now,
             progress: RebuildProgress { phase: RebuildPhase::Copying, ..RebuildProgress::default() },
             actions: Vec::new(),
@@ -107,7 +117,7 @@ impl Sender {
     }
 
     pub fn deadline(&self) -> Timestamp {
-        let silent = self.heard_at + SILENCE_MAX;
+        let silent = self.heard_at + self.silence_max;
         if self.heard { silent } else { silent.min(self.offer_at) }
     }
 
@@ -115,8 +125,15 @@ impl Sender {
         std::mem::take(&mut self.actions)
     }
 
+    /// The disk of the receiver has lately needed this long for a write.
+    pub fn on_receiver_timed(&mut self, write_time: Duration) {
+        if !bugs::REBUILD_IGNORES_DISK.is_planted() {
+            self.silence_max = SILENCE_MAX + (write_time * SILENT_FLUSHES).min(DISK_WAIT_MAX);
+        }
+    }
+
     pub fn on_deadline(&mut self, now: Timestamp) {
-        if self.heard_at + SILENCE_MAX <= now {
+        if self.heard_at + self.silence_max <= now {
             self.end(false);
         } else if !self.heard && self.offer_at <= now {
             self.offer(now);
@@ -145,6 +162,10 @@ impl Sender {
                     let bytes = self.state.slice(offset as usize..end);
                     self.actions.push(SenderAction::Send(RebuildMessage::State { id: self.id, offset, bytes }));
                 }
+            }
+            // The reply must not overtake an answer that is being read. The receiver probes again.
+            RebuildMessage::Probe { requests, .. } if self.requests.is_empty() => {
+                self.send(RebuildMessage::ProbeReply { id: self.id, requests: *requests });
             }
             RebuildMessage::Done { .. } => self.end(true),
             RebuildMessage::Abort { .. } => self.end(false),

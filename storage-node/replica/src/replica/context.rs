@@ -27,6 +27,8 @@ pub struct Context<'a> {
     pub reads: &'a BTreeMap<NodeId, u16>,
     /// Nodes whose disks had no space for more data when they last reported.
     pub full: &'a BTreeSet<NodeId>,
+    /// The data of all groups that the shard has exchanged with other nodes since its start.
+    pub traffic_bytes: u64,
     pub buffers: &'a mut Buffers,
 }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use holdfast_storage_node_consensus::liveness::disk_times::{DiskTimes, DiskWait};
+use holdfast_storage_node_consensus::liveness::pairs::Pairs;
 use holdfast_storage_node_consensus::{Configuration, PeerStatus, ProgressState, Raft, Refusal};
 use holdfast_storage_node_store::chunk::Need;
 use holdfast_storage_node_store::device::BLOCK_BYTES;
@@ -13,6 +15,7 @@ use holdfast_types::time::Timestamp;
 
 use crate::change::{self, Change};
 use crate::codec::{Directory, LogCommand};
+use crate::replica::slowness::is_late;
 use crate::replica::{Context, Replica, StateMachine};
 
 /// Committed entries that a replica may lack if it is to lead for the sake of speed: about what is in flight under load.
@@ -61,10 +64,15 @@ impl<S: StateMachine> Replica<S> {
         self.leadership.outdated
     }
 
-    /// The nodes whose replicas make entries durable much later than the fastest one; only known to a leader. If all
-    /// followers are late, that is the leader while it tries to hand over, and otherwise they are.
-    pub fn slow_nodes(&self, now: Timestamp) -> Vec<NodeId> {
+    /// The nodes whose replicas make entries durable much later than the fastest one, or read much more slowly than this
+    /// one; only known to a leader. If all followers are late, that is the leader while it tries to hand over, and
+    /// otherwise they are.
+    pub fn slow_nodes(&self, now: Timestamp, pairs: &Pairs) -> Vec<NodeId> {
         let mut voters: BTreeSet<ReplicaId> = self.slowness.slow_voters(now).collect();
+        voters.extend(
+            following_voters(&self.raft)
+                .filter(|voter| self.disk_of(pairs, *voter).reads_slower_than(pairs.own_disk())),
+        );
         if self.slowness.is_remote(now) {
             match self.leadership.handing_over {
                 Some(_) => voters.extend([self.id]),
@@ -74,6 +82,10 @@ impl<S: StateMachine> Replica<S> {
         voters.into_iter().filter_map(|voter| self.node_of(voter)).collect()
     }
 
+    pub(super) fn disk_of(&self, pairs: &Pairs, replica: ReplicaId) -> DiskTimes {
+        self.node_of(replica).and_then(|node| pairs.disk(node)).unwrap_or_default()
+    }
+
     /// Times the voters. Reads wait for the leader's own disk, and every write crosses its own link, so it hands over if
     /// either is slow.
     pub(super) fn watch_slowness(&mut self, context: &mut Context<'_>) {
@@ -81,6 +93,7 @@ impl<S: StateMachine> Replica<S> {
             return;
         }
         let (now, raft, slowness) = (context.now, &self.raft, &mut self.slowness);
+        slowness.on_traffic(context.traffic_bytes);
         let is_measured = slowness.on_flushed(now, raft.id(), |voter| raft.flushed_at(voter));
         // One with a full disk declines entries, and is reported for that.
         let has_space =
@@ -91,21 +104,22 @@ impl<S: StateMachine> Replica<S> {
             self.maybe_start_hand_over(context);
         }
         self.continue_hand_over(context);
+        if context.pairs.own_disk().reads_slowly && self.slowness.may_transfer_for_reads(now) {
+            self.maybe_transfer_for_reads(context);
+        }
     }
 
-    fn maybe_start_hand_over(&mut self, context: &Context<'_>) {
+    fn maybe_start_hand_over(&mut self, context: &mut Context<'_>) {
         let now = context.now;
         let is_trial = self.slowness.is_trial_due(now);
         if !is_trial && self.slowness.slow_voters(now).all(|voter| voter != self.id) {
             return;
         }
-        let is_reached = |voter| self.unreached.get(&voter).is_none_or(|at| now.since(*at) >= UNREACHED_FOR);
-        let successors =
-            following_voters(&self.raft).filter(|voter| !self.slowness.is_suspect(*voter) && is_reached(*voter));
-        let successors =
-            successors.filter(|voter| self.node_of(*voter).is_some_and(|node| !context.full.contains(&node)));
         // Without one, the next measurement tries again.
-        let Some(successor) = successors.max_by_key(|voter| self.raft.flushed_at(*voter)) else { return };
+        let Some(successor) = self.choose_successor(context, |_| true) else { return };
+        if !self.start_transfer(context, successor) {
+            return;
+        }
         self.leadership.handing_over = Some((successor, now + HAND_OVER_MAX));
         if is_trial {
             self.slowness.on_trial(now);
@@ -114,12 +128,43 @@ impl<S: StateMachine> Replica<S> {
 
     /// Starts the next transfer of a slow leader unless one runs, or gives the hand-over up.
     pub(super) fn continue_hand_over(&mut self, context: &mut Context<'_>) {
-        self.leadership.handing_over.take_if(|(successor, until)| {
-            *until <= context.now || following_voters(&self.raft).all(|voter| voter != *successor)
-        });
-        if let Some((successor, _)) = self.leadership.handing_over {
-            self.call(context, |raft, now, view| _ = raft.transfer(now, view, successor));
+        let Some((successor, until)) = self.leadership.handing_over else { return };
+        let follows = following_voters(&self.raft).any(|voter| voter == successor);
+        if until <= context.now || !follows {
+            self.leadership.handing_over = None;
+        } else {
+            self.start_transfer(context, successor);
         }
+    }
+
+    fn maybe_transfer_for_reads(&mut self, context: &mut Context<'_>) {
+        let own = context.pairs.own_disk();
+        if let Some(successor) = self.choose_successor(context, |disk| own.reads_slower_than(disk))
+            && self.start_transfer(context, successor)
+        {
+            self.slowness.on_transfer_for_reads(context.now);
+        }
+    }
+
+    /// The voter with the longest log whose disk passes `select`, and which would have no reason to hand over again.
+    fn choose_successor(&self, context: &Context<'_>, select: impl Fn(DiskTimes) -> bool) -> Option<ReplicaId> {
+        let now = context.now;
+        let own = context.pairs.own_disk();
+        let is_fit = |voter: &ReplicaId| {
+            let disk = self.disk_of(context.pairs, *voter);
+            let is_slower = is_late(disk.write, own.write) || disk.reads_slower_than(own);
+            let is_reached = self.unreached.get(voter).is_none_or(|at| now.since(*at) >= UNREACHED_FOR);
+            let has_space = self.node_of(*voter).is_some_and(|node| !context.full.contains(&node));
+            select(disk) && !is_slower && !self.slowness.is_suspect(now, *voter) && is_reached && has_space
+        };
+        following_voters(&self.raft).filter(is_fit).max_by_key(|voter| self.raft.flushed_at(*voter))
+    }
+
+    /// Returns whether a transfer runs now, which may be an earlier one.
+    fn start_transfer(&mut self, context: &mut Context<'_>, to: ReplicaId) -> bool {
+        let mut result = Err(Refusal::NotLeader { leader: None });
+        self.call(context, |raft, now, view| result = raft.transfer(now, view, to));
+        matches!(result, Ok(()) | Err(Refusal::Transferring))
     }
 
     /// This replica is not the leader, or has no lease.
@@ -141,10 +186,9 @@ impl<S: StateMachine> Replica<S> {
         if self.queue.is_stalled() {
             return Err(Refusal::Busy); // The log here is full: the waiting appends come first.
         }
-        let (mut result, bytes) = (Err(Refusal::NotLeader { leader: None }), command.payload.len());
+        let mut result = Err(Refusal::NotLeader { leader: None });
         self.call(context, |raft, now, view| result = raft.propose(now, view, command));
         if result.is_ok() {
-            self.slowness.on_proposed(bytes);
             self.queue.on_proposed(need.blocks);
         }
         result.map(|index| Position { term: self.raft.term(), index })
@@ -233,15 +277,14 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// The disk hangs or the process shuts down: if this replica leads, transfers the leadership to the reachable peer
-    /// with the longest flushed log. The call may be repeated.
-    pub fn yield_leadership(&mut self, context: &mut Context<'_>) {
-        let peers = self.raft.status().peers.into_iter().filter(|peer| peer.reachable);
-        let Some(best) = peers.max_by_key(|peer| peer.flushed) else { return };
+    /// The disk stalls or the process shuts down: if this replica leads, transfers the leadership to the voter with the
+    /// longest flushed log of those whose disks are faster than `wait`. The call may be repeated.
+    pub fn yield_leadership(&mut self, context: &mut Context<'_>, wait: DiskWait) {
+        let voters =
+            following_voters(&self.raft).filter(|voter| self.disk_of(context.pairs, *voter).is_faster_than(wait));
+        let Some(best) = voters.max_by_key(|voter| self.raft.flushed_at(*voter)) else { return };
         // Refused if no peer can take over yet; the shard repeats the call with the next heartbeat.
-        self.call(context, |raft, now, view| {
-            let _ = raft.transfer(now, view, best.replica);
-        });
+        self.start_transfer(context, best);
     }
 
     /// This disk is full and others are not: transfers the leadership to a peer whose disk has space. False if there is
@@ -257,9 +300,7 @@ impl<S: StateMachine> Replica<S> {
         };
         let peers = self.raft.status().peers.into_iter().filter(has_space);
         let Some(best) = peers.max_by_key(|peer| peer.flushed) else { return false };
-        let mut result = Ok(());
-        self.call(context, |raft, now, view| result = raft.transfer(now, view, best.replica));
-        matches!(result, Ok(()) | Err(Refusal::Transferring))
+        self.start_transfer(context, best.replica)
     }
 
     /// Asks the leader to hand over to this replica, for a client that does not reach the leader. Does nothing if only
@@ -278,7 +319,9 @@ impl<S: StateMachine> Replica<S> {
     pub fn hand_over_if_current(&mut self, context: &mut Context<'_>, node: NodeId) {
         let (status, voter) = (self.raft.status(), self.voter_on(node));
         let is_current = |peer: &PeerStatus| {
-            peer.flushed.0 + HAND_OVER_BEHIND_MAX >= status.committed.0 && !self.slowness.is_suspect(peer.replica)
+            peer.flushed.0 + HAND_OVER_BEHIND_MAX >= status.committed.0
+                && !self.slowness.is_suspect(context.now, peer.replica)
+                && !self.disk_of(context.pairs, peer.replica).reads_slowly
         };
         let is_ready = status.peers.iter().any(|peer| voter == Some(peer.replica) && is_current(peer));
         if is_ready && !context.full.contains(&node) {
@@ -287,12 +330,12 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Transfers the leadership from this replica to the one on that node, if its log is recent enough; otherwise
-    /// nothing changes.
+    /// nothing changes. Nor does it if that disk stalls: the election would cost seconds, to save a round trip.
     pub fn hand_over_to(&mut self, context: &mut Context<'_>, node: NodeId) {
         let Some(peer) = self.voter_on(node) else { return };
-        self.call(context, |raft, now, view| {
-            let _ = raft.transfer(now, view, peer);
-        });
+        if !self.disk_of(context.pairs, peer).writes_stall() {
+            self.start_transfer(context, peer);
+        }
     }
 
     /// A former replica of the node may still be known beside it.

@@ -1,6 +1,7 @@
 //! [`Membership`]: the nodes of the replicas with which this one exchanges messages.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use holdfast_storage_node_consensus::liveness::pairs::Pairs;
 use holdfast_storage_node_consensus::{Configuration, Liveness};
@@ -100,6 +101,14 @@ impl Liveness for View<'_> {
         if let Some(node) = self.directory.get(&peer) {
             self.pairs.withdraw(*node);
         }
+    }
+
+    fn is_suspected(&self, peer: ReplicaId) -> bool {
+        self.directory.get(&peer).is_some_and(|node| self.pairs.is_reported(*node))
+    }
+
+    fn write_time(&self, replica: ReplicaId) -> Option<Duration> {
+        self.pairs.disk(*self.directory.get(&replica)?).map(|disk| disk.write)
     }
 
     fn reads(&self, node: NodeId) -> u16 {

@@ -151,14 +151,16 @@ impl<S: StateMachine> Replica<S> {
             RebuildMessage::AskChanges { id, .. }
             | RebuildMessage::AskSlot { id, .. }
             | RebuildMessage::AskState { id, .. }
+            | RebuildMessage::Probe { id, .. }
             | RebuildMessage::Done { id } => self.on_receiver_message(context, from, *id, &message),
             RebuildMessage::Abort { id } => {
                 self.on_receiver_message(context, from, *id, &message);
                 self.on_sender_message(context, from, *id, message);
             }
-            RebuildMessage::Changes { id, .. } | RebuildMessage::Slot { id, .. } | RebuildMessage::State { id, .. } => {
-                self.on_sender_message(context, from, *id, message)
-            }
+            RebuildMessage::Changes { id, .. }
+            | RebuildMessage::Slot { id, .. }
+            | RebuildMessage::State { id, .. }
+            | RebuildMessage::ProbeReply { id, .. } => self.on_sender_message(context, from, *id, message),
         }
         self.assert_invariants();
     }

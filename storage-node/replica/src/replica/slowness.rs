@@ -10,17 +10,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_storage_node_consensus::liveness::disk_times::SLOWER_FACTOR;
 use holdfast_types::id::ReplicaId;
 use holdfast_types::log::LogIndex;
 use holdfast_types::time::Timestamp;
+
+use crate::bugs;
 
 /// Time between the starts of two measurements.
 const MEASURE_EVERY: Duration = Duration::from_millis(250);
 /// A measurement ends after this time without the voters that are still missing.
 const MEASUREMENT_MAX: Duration = Duration::from_secs(2);
-/// A voter is late if it takes this many times as long as the fastest one, and at least [`LATE_MIN`]: longer than a
-/// flush of a rotating disk or a round trip within a region.
-const LATE_FACTOR: u32 = 3;
+/// A voter is late if it takes much longer than the fastest one, and at least this long: longer than a flush of a
+/// rotating disk or a round trip within a region.
 const LATE_MIN: Duration = Duration::from_millis(50);
 /// A voter changes between slow and normal after this many measurements in a row, over at least [`CHANGE_AFTER`].
 /// So many of the longest measurements fit into that time.
@@ -30,9 +32,9 @@ const CHANGE_AFTER: Duration = Duration::from_secs(10);
 const KNOWN_FOR: Duration = Duration::from_secs(300);
 /// A voter that does not follow the log keeps its verdict for this long: a slow one often misses a heartbeat.
 const UNMEASURED_MAX: Duration = Duration::from_secs(60);
-/// From this many bytes per second on, followers that are all late may only wait behind the group's own writes, as they
-/// would with any leader. Two followers take a sixth of a link of 1 Gbit/s at this rate.
-const BUSY_BYTES_PER_SECOND: f64 = (10 << 20) as f64;
+/// From this many bytes per second of the shard on, followers that are all late may only wait behind the data of its
+/// groups, as they would with any leader. It is half of a link of 100 Mbit/s.
+const BUSY_BYTES_PER_SECOND: f64 = (6 << 20) as f64;
 /// The wait after the first trial; doubled after each further one.
 const TRIAL_WAIT_MIN: Duration = Duration::from_secs(60);
 const TRIAL_WAIT_MAX: Duration = Duration::from_secs(3600);
@@ -48,6 +50,8 @@ pub(super) struct Slowness {
     voters: BTreeMap<ReplicaId, (Verdict, Timestamp)>,
     /// Whether the leader was remote in the last measurement.
     was_remote: bool,
+    /// The traffic of the shard so far.
+    traffic_bytes: u64,
     /// All that outlasts a leadership.
     trials: Trials,
 }
@@ -57,8 +61,8 @@ struct Measurement {
     index: LogIndex,
     /// How long each voter has taken; `None` while it has not flushed the entry.
     durations: BTreeMap<ReplicaId, Option<Duration>>,
-    /// Data proposed since the start.
-    proposed_bytes: usize,
+    /// The traffic of the shard at the start.
+    traffic_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -75,6 +79,8 @@ struct Trials {
     /// Trials since that verdict.
     count: u32,
     next_at: Timestamp,
+    /// No transfer for the sake of faster reads starts before this time.
+    for_reads_from: Timestamp,
 }
 
 impl Slowness {
@@ -83,9 +89,15 @@ impl Slowness {
         self.voters.iter().filter(move |(_, (verdict, _))| is_known && verdict.is_slow).map(|(voter, _)| *voter)
     }
 
-    /// Whether the voter is slow, or was late in the last measurement.
-    pub fn is_suspect(&self, voter: ReplicaId) -> bool {
-        self.voters.get(&voter).is_some_and(|(verdict, _)| verdict.is_slow || verdict.contradicted.is_some())
+    /// Whether the voter is slow, or was late in a recent measurement. Only writes are measured, so both lapse.
+    pub fn is_suspect(&self, now: Timestamp, voter: ReplicaId) -> bool {
+        let Some((verdict, measured_at)) = self.voters.get(&voter) else { return false };
+        let age = now.since(*measured_at);
+        if verdict.is_slow { age < KNOWN_FOR } else { verdict.contradicted.is_some() && age < CHANGE_AFTER }
+    }
+
+    pub fn may_transfer_for_reads(&self, now: Timestamp) -> bool {
+        now >= self.trials.for_reads_from
     }
 
     /// Whether all followers have been late for long, and still are.
@@ -107,10 +119,13 @@ impl Slowness {
         *self = Slowness { trials: self.trials, ..Slowness::default() };
     }
 
-    pub fn on_proposed(&mut self, bytes: usize) {
-        if let Some(measurement) = &mut self.measurement {
-            measurement.proposed_bytes += bytes;
-        }
+    /// Writes wait during a transfer, so one that fails is not repeated at once.
+    pub fn on_transfer_for_reads(&mut self, now: Timestamp) {
+        self.trials.for_reads_from = now + CHANGE_AFTER;
+    }
+
+    pub fn on_traffic(&mut self, total_bytes: u64) {
+        self.traffic_bytes = total_bytes;
     }
 
     /// Starts to time the last entry of the log, if that is new and a measurement is due. `voters`: those that follow the
@@ -120,7 +135,7 @@ impl Slowness {
         if is_new && self.measurement.is_none() && now.since(self.started_at) >= MEASURE_EVERY {
             let durations: BTreeMap<_, _> = voters().into_iter().map(|voter| (voter, None)).collect();
             self.voters.retain(|voter, (_, at)| durations.contains_key(voter) || now.since(*at) < UNMEASURED_MAX);
-            self.measurement = Some(Measurement { index: last, durations, proposed_bytes: 0 });
+            self.measurement = Some(Measurement { index: last, durations, traffic_bytes: self.traffic_bytes });
             self.started_at = now;
         }
     }
@@ -143,7 +158,6 @@ impl Slowness {
     fn judge(&mut self, measurement: &Measurement, leader: ReplicaId, elapsed: Duration) {
         let durations = || measurement.durations.iter().map(|(voter, duration)| (*voter, duration.unwrap_or(elapsed)));
         let of_followers = || durations().filter(|(voter, _)| *voter != leader).map(|(_, duration)| duration);
-        let is_late = |duration: Duration, fastest: Duration| duration >= LATE_MIN.max(fastest * LATE_FACTOR);
         let fastest = durations().map(|(_, duration)| duration).min().unwrap_or(elapsed);
         // With one follower, every write crosses the same link whichever of the two leads.
         let fastest_follower = of_followers().min().filter(|_| of_followers().count() > 1);
@@ -157,7 +171,9 @@ impl Slowness {
             self.was_remote = false;
             return;
         }
-        let is_busy = measurement.proposed_bytes as f64 >= BUSY_BYTES_PER_SECOND * elapsed.as_secs_f64();
+        let traffic_bytes = self.traffic_bytes - measurement.traffic_bytes;
+        let is_busy = traffic_bytes as f64 >= BUSY_BYTES_PER_SECOND * elapsed.as_secs_f64()
+            && !bugs::TRIAL_ON_FULL_LINK.is_planted();
         self.was_remote = all_late_from.is_some() && !is_busy;
         self.trials.remoteness.on_measured(self.started_at, self.was_remote);
         if !self.trials.remoteness.is_slow {
@@ -180,6 +196,10 @@ impl Verdict {
     }
 }
 
+pub(super) fn is_late(duration: Duration, fastest: Duration) -> bool {
+    duration >= LATE_MIN.max(fastest * SLOWER_FACTOR)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -191,8 +211,8 @@ mod tests {
         last: u64,
         /// The number of a voter that does not follow the log.
         absent: Option<u8>,
-        /// Further data that is proposed with each entry.
-        load_bytes: usize,
+        /// The traffic of the shard during each entry.
+        load_bytes: u64,
     }
 
     impl Group {
@@ -205,7 +225,7 @@ mod tests {
                 self.last += 1;
                 let following = voters.into_iter().filter(|voter| Some(number(*voter)) != self.absent);
                 self.slowness.on_log(self.now, LogIndex(self.last), || following.collect());
-                self.slowness.on_proposed(self.load_bytes);
+                self.slowness.on_traffic(self.last * self.load_bytes);
                 for elapsed in 0..1000 {
                     let is_done = |voter| milliseconds[usize::from(number(voter)) - 1] <= elapsed;
                     let flushed = |voter| LogIndex(self.last - u64::from(!is_done(voter)));
@@ -232,6 +252,17 @@ mod tests {
         group.absent = Some(2);
         assert_eq!(group.write(59, [2, 200, 5]), [2]);
         assert_eq!(group.write(1, [2, 200, 5]), [0; 0]);
+    }
+
+    #[test]
+    fn a_suspicion_lapses_without_writes() {
+        let voter = ReplicaId::from_bytes([2; 16]).unwrap();
+        for (late_seconds, lapse) in [(1, CHANGE_AFTER), (11, KNOWN_FOR)] {
+            let mut group = Group::default();
+            group.write(late_seconds, [2, 200, 5]);
+            assert!(group.slowness.is_suspect(group.now + lapse / 2, voter));
+            assert!(!group.slowness.is_suspect(group.now + lapse, voter));
+        }
     }
 
     #[test]

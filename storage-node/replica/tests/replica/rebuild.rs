@@ -9,7 +9,7 @@ use bytes::Bytes;
 use holdfast_storage_node_replica::rebuild::message::{RebuildMessage, decode, encode};
 use holdfast_storage_node_replica::rebuild::receiver::{GiveUp, Offer, Receiver, ReceiverAction};
 use holdfast_storage_node_replica::rebuild::sender::{Sender, SenderAction};
-use holdfast_storage_node_replica::rebuild::{RebuildId, SLOTS_IN_FLIGHT_MAX};
+use holdfast_storage_node_replica::rebuild::{PROBES_VERSION, RebuildId, SLOTS_IN_FLIGHT_MAX};
 use holdfast_storage_node_store::chunk::{Frozen, Kept, RepairEvent};
 use holdfast_storage_node_store::device::memory::MemoryDevice;
 use holdfast_storage_node_store::device::{BLOCK_BYTES, Device};
@@ -316,7 +316,10 @@ impl Run {
             return self.commit();
         }
         let offer = Offer { id, from: replica(1), position, hash, state_bytes };
-        self.receiving = Some(Receiver::new(offer, self.receiver.checkpointed, self.receiver.installing, self.now));
+        // Every other sender is too old for probes.
+        let version = PROBES_VERSION - u16::from(id.number.is_multiple_of(2));
+        self.receiving =
+            Some(Receiver::new(offer, self.receiver.checkpointed, self.receiver.installing, version, self.now));
     }
 
     fn drive_receiver(&mut self) {
@@ -414,6 +417,10 @@ impl Run {
         if lossy && self.random.percent(10) {
             return;
         }
+        self.receive(to_sender, message);
+    }
+
+    fn receive(&mut self, to_sender: bool, message: RebuildMessage) {
         let (meta, payload) = encode(&message);
         assert_eq!(decode(&meta, &payload), Ok(message.clone()));
         if to_sender {
@@ -583,4 +590,48 @@ fn a_lagging_replica_with_lost_map_pages_is_rebuilt() {
         run.receiver.crash(&mut run.random);
         run.check_equal();
     }
+}
+
+#[test]
+fn no_slot_is_sent_twice_over_a_link_that_is_slow_and_loses_nothing() {
+    let mut run = Run::new(1);
+    run.write(200);
+    run.begin();
+    let mut slots = Vec::new();
+    for _ in 0..1000 {
+        // One slot arrives each second, and short messages take no time.
+        while !run.to_receiver.is_empty() {
+            let message = run.to_receiver.remove(0);
+            let slot = if let RebuildMessage::Slot { slot, .. } = &message { Some(slot.slot) } else { None };
+            run.receive(false, message);
+            if let Some(slot) = slot {
+                assert!(!slots.contains(&slot), "slot {slot} arrives again");
+                slots.push(slot);
+                break;
+            }
+        }
+        run.receiver.process_pending();
+        run.drive_receiver();
+        run.now = run.now + Duration::from_secs(1);
+        if let Some(receiver) = run.receiving.as_mut().filter(|_| run.finishing.is_none()) {
+            receiver.on_deadline(run.now);
+        }
+        for message in std::mem::take(&mut run.to_sender) {
+            run.receive(true, message);
+        }
+        run.drive_sender();
+        run.sender.process_pending();
+        run.drive_sender();
+    }
+    assert!(slots.len() > 16, "{slots:?}");
+    run.check_equal();
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn planted_silence_repeats_requests() {
+    holdfast_testkit_planted::must_find(
+        holdfast_storage_node_replica::bugs::SILENCE_REPEATS_REQUESTS,
+        no_slot_is_sent_twice_over_a_link_that_is_slow_and_loses_nothing,
+    );
 }

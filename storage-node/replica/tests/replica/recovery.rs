@@ -151,7 +151,10 @@ impl Follower {
         let Follower { store, pairs, permits, now, .. } = self;
         let reads = &[(node(7), 1)].into();
         let (full, buffers) = (&BTreeSet::new(), &mut Default::default());
-        call(&mut self.replica, &mut Context { now: *now, pairs, store, permits, reads, full, buffers })
+        call(
+            &mut self.replica,
+            &mut Context { now: *now, pairs, store, permits, reads, full, traffic_bytes: 0, buffers },
+        )
     }
 
     fn process_pending(&mut self) {

@@ -160,7 +160,10 @@ impl Single {
     pub fn call<T>(&mut self, call: impl FnOnce(&mut Replica<Slots>, &mut Context<'_>) -> T) -> T {
         let Single { store, pairs, permits, now, reads, .. } = self;
         let (full, buffers) = (&BTreeSet::new(), &mut Default::default());
-        call(&mut self.replica, &mut Context { now: *now, pairs, store, permits, reads, full, buffers })
+        call(
+            &mut self.replica,
+            &mut Context { now: *now, pairs, store, permits, reads, full, traffic_bytes: 0, buffers },
+        )
     }
 
     /// Runs the replica and its store until both are idle.

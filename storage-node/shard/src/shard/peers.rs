@@ -1,11 +1,13 @@
 //! Other storage nodes: their messages, heartbeats, and which of them share groups with this one.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use holdfast_storage_node_consensus::liveness::disk_times::DiskTimes;
 use holdfast_storage_node_consensus::liveness::pairs::PairEvent;
 use holdfast_storage_node_replica::{rebuild, wire};
 use holdfast_types::id::{GroupId, NodeId, ReplicaId};
-use holdfast_wire_protocol::peer::PeerMessage;
+use holdfast_wire_protocol::peer::{DISK_REPORT_VERSION, DiskReport, PeerMessage};
 
 use crate::shard::Shard;
 use crate::shard::groups::{all_groups, with_replica};
@@ -36,10 +38,11 @@ impl Shard {
             // Ignored, as if lost on the network: this node has not yet checked with the peer whether its disk was set
             // back, and a replica that has forgotten votes or entries must not answer.
             PeerMessage::Raft { .. } | PeerMessage::Delta { .. } if !self.lives.exchanges_groups_with(from) => {}
-            PeerMessage::Heartbeat { sequence, boot, disk_stalled, disk_full } => {
+            PeerMessage::Heartbeat { sequence, boot, disk_stalled, disk_full, disk } => {
                 let _ = if disk_full { self.core.full.insert(from) } else { self.core.full.remove(&from) };
                 let support = self.core.pairs.on_heartbeat(self.core.now, from, boot, disk_stalled);
                 if let Some(support) = support {
+                    self.core.pairs.on_disk_timed(from, times_of(disk.unwrap_or_default()));
                     let reply = PeerMessage::HeartbeatReply { sequence, boot, support };
                     self.core.effects.peers.push((from, reply));
                 } else {
@@ -62,6 +65,7 @@ impl Shard {
             // on the network: those are of another build, since the sender's certificate proves that it is a node of
             // this cluster.
             PeerMessage::Raft { group, from: sender, to, meta, payload } => {
+                self.core.traffic_bytes += payload.len() as u64;
                 self.core.pairs.on_heard(self.core.now, from);
                 self.note_missing(from, group, to);
                 with_replica!(self, group, |replica, context| {
@@ -73,6 +77,7 @@ impl Shard {
                 });
             }
             PeerMessage::Delta { group, from: sender, to, meta, payload } => {
+                self.core.traffic_bytes += payload.len() as u64;
                 with_replica!(self, group, |replica, context| {
                     if to == replica.id()
                         && let Ok(message) = rebuild::message::decode(&meta, &payload)
@@ -107,17 +112,34 @@ impl Shard {
         self.damaged.entry((group, replica)).or_insert_with(|| reason.to_owned());
     }
 
-    /// Sends the heartbeats that are due. While the disk stalls, the groups try to give up their leadership as often.
+    /// Sends the heartbeats that are due. While the disk stalls and that of a peer is faster, the groups try to give up
+    /// their leadership as often.
     pub(super) fn send_heartbeats(&mut self) {
-        let heartbeats = self.core.pairs.on_deadline(self.core.now);
-        let (boot, disk_stalled) = (self.core.boot(), !heartbeats.is_empty() && self.core.disk_stalled());
-        if disk_stalled {
-            self.notices.add(Notice::DiskStalled);
+        let core = &mut self.core;
+        let heartbeats = core.pairs.on_deadline(core.now);
+        if heartbeats.is_empty() {
+            return;
         }
+        let times = core.disk_timer.expected(core.now);
+        core.pairs.on_disk_timed(core.node, times);
+        let wait = core.disk_wait();
+        let hangs = wait.is_some() && core.disk_hangs();
+        let mut has_faster_peer = false;
         for due in heartbeats {
-            let disk_full = self.core.store.is_full();
-            let heartbeat = PeerMessage::Heartbeat { sequence: due.sequence, boot, disk_stalled, disk_full };
-            self.core.effects.peers.push((due.to, heartbeat));
+            let is_faster = wait.is_some_and(|wait| core.pairs.disk(due.to).unwrap_or_default().is_faster_than(wait));
+            has_faster_peer |= is_faster;
+            let reads_report = core.versions.get(&due.to).is_some_and(|version| *version >= DISK_REPORT_VERSION);
+            let heartbeat = PeerMessage::Heartbeat {
+                sequence: due.sequence,
+                boot: core.boot(),
+                disk_stalled: hangs && is_faster,
+                disk_full: core.store.is_full(),
+                disk: (reads_report && core.connected.contains(&due.to)).then(|| report_of(times)),
+            };
+            core.effects.peers.push((due.to, heartbeat));
+        }
+        if has_faster_peer {
+            self.notices.add(Notice::DiskStalled);
         }
     }
 
@@ -127,7 +149,8 @@ impl Shard {
         let all = || all_groups(&self.volumes, self.metadata.as_ref());
         let (groups, notices) = self.notices.take(self.options.groups_per_step, all);
         for notice in notices {
-            if notice == Notice::DiskStalled && !self.core.disk_stalled() {
+            let wait = if notice == Notice::DiskStalled { self.core.disk_wait() } else { None };
+            if notice == Notice::DiskStalled && wait.is_none() {
                 continue;
             }
             if let Notice::Connected(node) | Notice::Pair(PairEvent::Suspected(node)) = notice {
@@ -139,7 +162,7 @@ impl Shard {
                     Notice::Connected(node) | Notice::Pair(PairEvent::SupportChanged(node)) => {
                         replica.on_peer_connected(context, node);
                     }
-                    Notice::DiskStalled => replica.yield_leadership(context),
+                    Notice::DiskStalled => replica.yield_leadership(context, wait.expect("checked above")),
                 });
             }
         }
@@ -174,5 +197,22 @@ impl Shard {
             self.core.pairs.watch(self.core.now, *new);
         }
         self.core.watched = nodes;
+    }
+}
+
+fn report_of(times: DiskTimes) -> DiskReport {
+    let milliseconds = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+    DiskReport {
+        write_ms: milliseconds(times.write),
+        read_ms: milliseconds(times.read),
+        reads_slowly: times.reads_slowly,
+    }
+}
+
+fn times_of(report: DiskReport) -> DiskTimes {
+    DiskTimes {
+        write: Duration::from_millis(report.write_ms.into()),
+        read: Duration::from_millis(report.read_ms.into()),
+        reads_slowly: report.reads_slowly,
     }
 }

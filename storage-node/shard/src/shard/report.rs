@@ -155,7 +155,7 @@ impl Shard {
             let hashes = hashes.chain(self.core.store.map_hash(group.replica.group()));
             VolumeReport {
                 volume: volume.id(),
-                slow: group.replica.slow_nodes(self.core.now),
+                slow: group.replica.slow_nodes(self.core.now, &self.core.pairs),
                 name: volume.name().to_string(),
                 replica: replica(&group.replica, group.serving(), group.stopped()),
                 size_bytes: volume.geometry().size_bytes,

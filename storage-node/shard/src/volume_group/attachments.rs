@@ -112,7 +112,7 @@ impl VolumeGroup {
                 take_over || volume.attachments().iter().all(|attachment| attachment.instance == instance)
             }
         };
-        if is_entitled && !core.disk_stalled() {
+        if is_entitled && !core.disk_hangs() {
             self.replica.request_leadership(&mut core.context());
         }
         self.assert_invariants(core);

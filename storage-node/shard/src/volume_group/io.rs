@@ -71,7 +71,10 @@ impl VolumeGroup {
             (Err(Error::OutOfRange), _) => ReadFor::Refusal { size_bytes: geometry.size_bytes },
             (Err(error), _) => return self.answer(core, requester, Err(error)),
             (Ok(()), Operation::Read { offset, length }) => ReadFor::Blocks(ReadRange::of(offset, length)),
-            (Ok(()), Operation::Flush) => ReadFor::Flush,
+            (Ok(()), Operation::Flush) => {
+                self.maybe_show_leadership(core, client);
+                ReadFor::Flush
+            }
             (Ok(()), operation) => return self.on_write(core, PausedWrite { client, stamp, seen, operation }),
         };
         let token = core.next_token();
@@ -79,6 +82,17 @@ impl VolumeGroup {
         if self.replica.read(&mut core.context(), token).is_err() {
             self.reads.remove(&token);
             self.send_not_leader(core, client);
+        }
+    }
+
+    /// A client asks with flushes whether it reaches its leader, and has the leader replaced if nothing arrives. But a
+    /// flush waits until this disk has the entries that the followers have committed, which may take seconds.
+    fn maybe_show_leadership(&self, core: &mut Core, client: ClientId) {
+        if core.pairs.own_disk().writes_stall()
+            && self.replica.status().committed > self.replica.applied().index
+            && !bugs::SLOW_LEADER_SILENT.is_planted()
+        {
+            core.effects.clients.push((client, Reply::Leading { volume: self.volume(), term: self.replica.term() }));
         }
     }
 

@@ -1,6 +1,11 @@
-//! Links that are slow and alive: the node behind one does not lead for long, and is named.
+//! Links that are slow and alive: the node behind one does not lead for long, and is named. A link that is only full
+//! moves no leader, and carries nothing twice.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
+
+use holdfast_wire_protocol::peer::PeerMessage;
 
 use crate::host::Host;
 use crate::world::{Cluster, SlowLink, node};
@@ -32,4 +37,40 @@ fn a_leader_whose_link_has_a_long_delay_hands_over_and_is_named() {
 #[test]
 fn a_leader_whose_link_is_narrow_hands_over_and_is_named() {
     slow_link_of_the_leader(32, 1, Duration::from_millis(10));
+}
+
+#[test]
+fn a_full_link_causes_no_election_and_carries_each_entry_once() {
+    let mut cluster = Cluster::new();
+    let mut host = Host::attach(&cluster, &[0, 1, 2]);
+    host.write_for(&mut cluster, 1);
+    let term = cluster.term();
+    let sent_bytes = Rc::new(Cell::new(0));
+    let counter = Rc::clone(&sent_bytes);
+    cluster.on_the_way = Box::new(move |message| {
+        if let PeerMessage::Raft { payload, .. } = &message {
+            counter.set(counter.get() + payload.len() as u64);
+        }
+        Some(message)
+    });
+    // 100 Mbit/s for both followers together.
+    let per_kib = Duration::from_micros(170);
+    cluster.slow_link = Some(SlowLink { node: cluster.leader().unwrap(), delay: Duration::from_millis(1), per_kib });
+    host.depth = 4;
+    host.write_bytes = 1 << 20;
+    let written_bytes = host.write_for(&mut cluster, 15) << 20;
+    assert!(sent_bytes.get() * 10 <= written_bytes * 22, "{} bytes sent for {written_bytes}", sent_bytes.get());
+    assert!(written_bytes >= 75 << 20, "{written_bytes} bytes written");
+    assert_eq!(cluster.term(), term);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn planted_reactions_to_a_full_link_are_found() {
+    for bug in [
+        holdfast_storage_node_consensus::bugs::SILENCE_REPEATS_ENTRIES,
+        holdfast_storage_node_replica::bugs::TRIAL_ON_FULL_LINK,
+    ] {
+        holdfast_testkit_planted::must_find(bug, a_full_link_causes_no_election_and_carries_each_entry_once);
+    }
 }

@@ -58,8 +58,12 @@ pub struct Cluster {
     pub full_below: Option<usize>,
     /// The disk of this node takes [`SLOW_OPERATION`] for each operation.
     pub slow: Option<usize>,
-    /// The operations of that disk, with the times at which they complete.
-    delayed: VecDeque<(Timestamp, DeviceOp)>,
+    /// How long the disk of each node takes for a flush.
+    pub flush_times: Vec<Duration>,
+    /// The same for a read.
+    pub read_times: Vec<Duration>,
+    /// The operations that take time, with their nodes, by the time at which they complete.
+    delayed: VecDeque<(Timestamp, usize, DeviceOp)>,
     /// The messages from and to one node take longer.
     pub slow_link: Option<SlowLink>,
     /// Those messages, by the time at which they arrive.
@@ -128,6 +132,8 @@ impl Cluster {
             hanging_writes: None,
             full_below: None,
             slow: None,
+            flush_times: vec![Duration::ZERO; versions.len()],
+            read_times: vec![Duration::ZERO; versions.len()],
             delayed: VecDeque::new(),
             slow_link: None,
             on_slow_link: VecDeque::new(),
@@ -159,6 +165,7 @@ impl Cluster {
     /// Stops the process; the disk loses everything that was not flushed.
     pub fn stop(&mut self, number: usize) {
         self.stopped.insert(number);
+        self.delayed.retain(|(_, of, _)| *of != number);
         self.network.retain(|(from, to, _)| *from != number && *to != number);
         self.devices[number].crash(|_: usize, _: usize| false);
         for other in self.running() {
@@ -334,15 +341,32 @@ impl Cluster {
             if effects.device.is_empty() || self.hanging == Some(number) {
                 return;
             }
-            if self.slow == Some(number) {
-                let at = self.now + SLOW_OPERATION;
-                return self.delayed.extend(effects.device.into_iter().map(|op| (at, op)));
+            effects.device.retain(|op| !self.maybe_delay(number, op));
+            if effects.device.is_empty() {
+                return;
             }
             events = match self.failing == Some(number) {
                 true => effects.device.iter().filter_map(refuse).collect(),
                 false => effects.device.iter().map(|op| self.perform_or_lack_space(number, op)).collect(),
             };
         }
+    }
+
+    /// Returns whether the operation takes time.
+    fn maybe_delay(&mut self, number: usize, op: &DeviceOp) -> bool {
+        let time = match op {
+            _ if self.slow == Some(number) => SLOW_OPERATION,
+            DeviceOp::Read { .. } => self.read_times[number],
+            DeviceOp::Write { durable: false, .. } => Duration::ZERO,
+            DeviceOp::Write { durable: true, .. } | DeviceOp::Flush { .. } => self.flush_times[number],
+        };
+        if time.is_zero() {
+            return false;
+        }
+        let at = self.now + time;
+        let place = self.delayed.partition_point(|(other, ..)| *other <= at);
+        self.delayed.insert(place, (at, number, op.clone()));
+        true
     }
 
     fn perform_or_lack_space(&self, number: usize, op: &DeviceOp) -> Event {
@@ -388,14 +412,14 @@ impl Cluster {
         }
         let running = self.running();
         let deadlines = running.iter().filter_map(|number| self.shards[*number].deadline());
-        let arrivals = [self.delayed.front().map(|(at, _)| *at), self.on_slow_link.front().map(|(at, _)| *at)];
+        let arrivals = [self.delayed.front().map(|(at, ..)| *at), self.on_slow_link.front().map(|(at, _)| *at)];
         let due = deadlines.chain(arrivals.into_iter().flatten()).min().expect("heartbeats");
         // At least a little later than the last step, so that the time always advances.
         self.now = due.max(self.now + Duration::from_micros(100));
         while let Some((_, message)) = self.on_slow_link.pop_front_if(|(at, _)| *at <= self.now) {
             self.network.push_back(message);
         }
-        while let Some((number, (_, op))) = self.slow.zip(self.delayed.pop_front_if(|(at, _)| *at <= self.now)) {
+        while let Some((_, number, op)) = self.delayed.pop_front_if(|(at, ..)| *at <= self.now) {
             let completion = perform(&self.devices[number], &op);
             self.step(number, vec![completion]);
         }

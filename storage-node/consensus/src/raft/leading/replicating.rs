@@ -69,6 +69,7 @@ impl<C: Command> Raft<C> {
         progress.epoch = progress.epoch.max(Some(support));
         progress.round_acknowledged = progress.round_acknowledged.max(round);
         progress.reachable = true;
+        progress.is_overdue = false;
         let mut has_caught_up = false;
         match result {
             AppendResult::Submitted(index) => {
@@ -98,13 +99,15 @@ impl<C: Command> Raft<C> {
     }
 
     /// After a configuration was appended: tracks the progress of exactly its other members.
-    pub(crate) fn update_peers(&mut self) {
+    pub(crate) fn update_peers(&mut self, liveness: &dyn Liveness) {
         let others = self.others(|_, _| true);
         let next = self.log.last().index.next();
         let State::Leader(leading) = &mut self.state else { return };
         leading.peers.retain(|replica, _| others.contains(replica));
         for replica in others {
-            leading.peers.entry(replica).or_insert_with(|| Progress::new(next));
+            // A suspicion is reported once, which may have been before the election.
+            let reachable = !liveness.is_suspected(replica) || bugs::SUSPECTED_PEER_REACHABLE.is_planted();
+            leading.peers.entry(replica).or_insert_with(|| Progress::new(next, reachable));
         }
     }
 
@@ -150,7 +153,7 @@ impl<C: Command> Raft<C> {
         if configuration.is_joint() {
             let decided = Configuration { outgoing: Vec::new(), ..configuration.clone() };
             self.append(Body::Configuration(decided));
-            self.update_peers();
+            self.update_peers(liveness);
         } else if !configuration.is_voter(self.options.id) {
             self.retire(liveness);
         }
@@ -167,7 +170,8 @@ impl<C: Command> Raft<C> {
             leading.peers.values_mut().for_each(|progress| progress.round_due = leading.round);
         }
         for (peer, progress) in &mut leading.peers {
-            if !progress.reachable {
+            // A suspected node may still answer, and a new member sends no heartbeats before it knows the leader.
+            if !progress.reachable && progress.round_sent > 0 {
                 progress.resend_at = None;
                 continue;
             }
@@ -183,13 +187,15 @@ impl<C: Command> Raft<C> {
                 let body = MessageBody::Append { previous, commit, entries, round };
                 self.effects.push(Effect::Send { to: *peer, message: Message { term, body }, after });
             };
-            let is_sent = send_entries(&self.log, &self.options, progress, &mut send)
-                || send_empty(&self.log, progress, notify, &mut leading.round, &mut send);
+            let mut is_sent = send_entries(&self.log, &self.options, progress, &mut send);
+            if !is_sent || progress.check_due {
+                is_sent |= send_empty(&self.log, progress, notify, &mut leading.round, &mut send);
+            }
             if is_sent {
                 progress.commit_sent = self.committed;
                 progress.round_sent = progress.round_due;
             }
-            progress.rearm(is_sent, self.now, first, most);
+            progress.rearm(is_sent && progress.reachable, self.now, first, most);
         }
         if leading.peers.values().all(|p| !p.reachable || p.commit_sent >= self.committed) {
             leading.notice_at = None;
@@ -237,8 +243,8 @@ fn send_entries<C: Command>(
     progress.next > first
 }
 
-/// Sends an append without entries if one is due: a probe, a commit notice (`notify`) or a round that was requested.
-/// Returns whether it is. `round` is the newest round of this leader.
+/// Sends an append without entries if one is due: a probe, a check, a commit notice (`notify`) or a round that was
+/// requested. Returns whether it is. `round` is the newest round of this leader.
 fn send_empty<C: Command>(
     log: &Log<C>,
     progress: &mut Progress,
@@ -248,7 +254,8 @@ fn send_empty<C: Command>(
 ) -> bool {
     let probe = progress.state != ProgressState::Replicate && progress.resend_at.is_none();
     let ask = progress.round_due > progress.round_sent;
-    if !probe && !notify && !ask {
+    let check = std::mem::take(&mut progress.check_due);
+    if !probe && !check && !notify && !ask {
         return false;
     }
     if !ask {
@@ -256,9 +263,9 @@ fn send_empty<C: Command>(
         progress.round_due = *round;
     }
     // Where the match is known, the append starts there: if it overtakes others, the peer must not take it for a gap in
-    // the log.
+    // the log. Only a check is meant to find one.
     let is_match_known = progress.state == ProgressState::Replicate && progress.submitted >= log.base().index;
-    let previous = if is_match_known { progress.submitted } else { LogIndex(progress.next.0 - 1) };
+    let previous = if is_match_known && !check { progress.submitted } else { LogIndex(progress.next.0 - 1) };
     send(Append { previous, entries: Vec::new(), round: progress.round_due });
     true
 }

@@ -163,7 +163,8 @@ impl<S: StateMachine> Replica<S> {
             return self.resume_if_untouched(context);
         }
         let base = self.checkpoints.durable.0;
-        let receiver = Receiver::new(offer, base, self.rebuilds.own.installing_to, context.now);
+        let version = self.node_of(offer.from).and_then(|node| context.reads.get(&node).copied()).unwrap_or(1);
+        let receiver = Receiver::new(offer, base, self.rebuilds.own.installing_to, version, context.now);
         self.rebuilds.own.receiver = Some(receiver);
     }
 

@@ -335,7 +335,9 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn advance_sender(&mut self, context: &mut Context<'_>, peer: ReplicaId, outputs: &mut Vec<Output<S::Outcome>>) {
+        let write_time = self.disk_of(context.pairs, peer).write;
         let Some(sender) = self.rebuilds.served.sender(peer) else { return };
+        sender.on_receiver_timed(write_time);
         let kept = sender.kept;
         let (heard, lasts) = (sender.heard(), context.now.since(sender.began()));
         let actions = sender.take_actions();

@@ -83,7 +83,8 @@ mod tests {
     const FROM: NodeId = NodeId::from_bytes([1; 16]).unwrap();
 
     fn heartbeat() -> Event {
-        let message = PeerMessage::Heartbeat { sequence: 1, boot: 1, disk_stalled: false, disk_full: false };
+        let message =
+            PeerMessage::Heartbeat { sequence: 1, boot: 1, disk_stalled: false, disk_full: false, disk: None };
         Event::Peer { from: FROM, message }
     }
 

@@ -477,6 +477,10 @@ impl Client {
                 self.effects.push(ClientEffect::Send { to: from, request });
             }
         }
+        if self.outstanding.is_first(sequence) {
+            // The others may only wait behind this one, on a link that repetitions would fill further.
+            self.overdue_from = self.overdue_from.map(|from| from.max(now + self.resend));
+        }
         let pending = self.outstanding.remove(sequence);
         if result == Err(Error::Fenced) && (pending.is_some() || self.outstanding.was_issued(sequence)) {
             if let Some(pending) = pending {

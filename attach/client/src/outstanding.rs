@@ -70,6 +70,11 @@ impl Outstanding {
         self.by_order.values().next().map(|pending| pending.submitted)
     }
 
+    /// Whether no outstanding request was submitted before the one with this sequence number.
+    pub fn is_first(&self, sequence: u64) -> bool {
+        self.by_order.values().next().is_some_and(|pending| pending.sequence == sequence)
+    }
+
     /// Whether this client has used the sequence number, which has the bit [`UNRECORDED`].
     pub fn was_issued(&self, sequence: u64) -> bool {
         (UNRECORDED..self.unrecorded_next).contains(&sequence)

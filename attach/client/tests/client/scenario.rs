@@ -672,3 +672,17 @@ fn an_unknown_leader_is_found_through_a_replica_that_did_not_move() {
         "the leader's report is more reliable"
     );
 }
+
+#[test]
+fn requests_are_not_repeated_while_those_before_them_are_answered() {
+    let mut bench = Bench::serving();
+    (1..=8).for_each(|id| bench.write(id));
+    bench.effects();
+    for sequence in [1, 2, 3, 4, 5, 7] {
+        bench.advance(Duration::from_secs(1));
+        bench.reply(A, answer(sequence, 5, Ok(Bytes::new())));
+    }
+    assert_eq!(bench.sent(), []);
+    bench.advance(Duration::from_secs(1));
+    assert_eq!(bench.sent(), [(A, 6), (A, 8)]);
+}

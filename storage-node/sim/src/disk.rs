@@ -117,6 +117,8 @@ pub struct SimDisk {
     hung: Option<VecDeque<DeviceOp>>,
     next: u64,
     slowness: u32,
+    /// Added to every flush. Its cause is outside of the host, so it outlasts a crash.
+    flush_delay: Duration,
     /// Reads that touch one of these blocks take this much longer.
     slow_reads: (BTreeSet<u64>, Duration),
     full: bool,
@@ -146,6 +148,7 @@ impl SimDisk {
             hung: None,
             next: 0,
             slowness: 1,
+            flush_delay: Duration::ZERO,
             slow_reads: (BTreeSet::new(), Duration::ZERO),
             full: false,
             faults: Vec::new(),
@@ -217,6 +220,11 @@ impl SimDisk {
     /// Multiplies latencies from now on; 1 is normal.
     pub fn set_slowness(&mut self, factor: u32) {
         self.slowness = factor.max(1);
+    }
+
+    /// Makes every flush take this much longer from now on, as on a throttled disk of a cloud.
+    pub fn set_flush_delay(&mut self, delay: Duration) {
+        self.flush_delay = delay;
     }
 
     /// Makes reads of these blocks, given by their offsets, take this much longer, like a disk that tries a sector
@@ -319,13 +327,14 @@ impl SimDisk {
 
     fn start(&mut self, now: Timestamp, op: DeviceOp) {
         let (slow, tried_for) = &self.slow_reads;
-        // The time for such a sector does not depend on what else slows the disk down.
-        let sector = match &op {
+        // These times do not depend on what else slows the disk down.
+        let delay = match &op {
             DeviceOp::Read { offset, length, .. }
                 if slow.range(*offset..*offset + u64::from(*length)).next().is_some() =>
             {
                 *tried_for
             }
+            DeviceOp::Write { durable: true, .. } | DeviceOp::Flush { .. } => self.flush_delay,
             _ => Duration::ZERO,
         };
         let latency = match &op {
@@ -337,7 +346,7 @@ impl SimDisk {
             DeviceOp::Flush { .. } => self.options.flush.draw(&mut self.prng),
         };
         let mark = self.media().mark();
-        self.in_flight.insert((now + latency * self.slowness + sector, self.next), InFlight { op, mark });
+        self.in_flight.insert((now + latency * self.slowness + delay, self.next), InFlight { op, mark });
         self.next += 1;
     }
 

@@ -1,5 +1,5 @@
 //! The run of one seed: a cluster is bootstrapped, works while faults occur, and is healed; then everything is read and
-//! compared.
+//! compared. Some clusters then have to work on disks that stay slow.
 //!
 //! This file has the course of a run. The modules below have what the seed chooses, the cluster, the checks at the end,
 //! and what the run has shown.
@@ -10,6 +10,7 @@ mod cluster;
 mod content;
 mod diagnosis;
 mod evidence;
+mod slowness;
 mod variety;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use holdfast_types::time::Timestamp;
 
 use crate::disk::SectorFault;
 use crate::faults::FaultKind;
+use crate::scenario::slowness::Slowness;
 use crate::world::{Failure, Timer, World};
 
 /// A run with fewer operations or faults is not conclusive.
@@ -27,7 +29,7 @@ pub const OPERATIONS_MIN: u64 = 2_000;
 pub const FAULTS_MIN: u64 = 3;
 
 /// Events that must occur in some of many seeds; otherwise the success of these seeds proves little.
-pub const MARKS: [&str; 34] = [
+pub const MARKS: [&str; 35] = [
     "a second leader",
     "a restart",
     "a checkpoint",
@@ -62,6 +64,7 @@ pub const MARKS: [&str; 34] = [
     "a leader succeeded although its request was lost",
     "volumes serving beside a lost disk",
     "a disk replaced after its clock was ahead",
+    "progress while disks stay slow",
 ];
 
 /// How long faults occur, at least and at most.
@@ -118,6 +121,9 @@ pub fn run(seed: u64, options: Options) -> Result<Report, Failure> {
     scenario.compare()?;
     scenario.repaired()?;
     scenario.compare_content()?;
+    if let Some(slowness) = Slowness::choose(seed) {
+        scenario.work_on_slow_disks(slowness)?;
+    }
     Ok(scenario.report())
 }
 

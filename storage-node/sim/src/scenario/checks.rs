@@ -79,7 +79,7 @@ impl Scenario {
     }
 
     /// Ends all agents, also those whose take-over has not arrived yet, and waits for the messages that they had sent.
-    fn stop_agents(&mut self, power: bool) -> Result<(), Failure> {
+    pub(super) fn stop_agents(&mut self, power: bool) -> Result<(), Failure> {
         let agents: Vec<u32> = self.world.agents.keys().copied().collect();
         for number in agents {
             self.world.kill_agent(number, power);
@@ -87,7 +87,7 @@ impl Scenario {
         self.world.run_for(Duration::from_secs(1))
     }
 
-    fn read_all(&mut self, target: usize, agent: u32) -> Result<(), Failure> {
+    pub(super) fn read_all(&mut self, target: usize, agent: u32) -> Result<(), Failure> {
         let attached = |world: &World| world.agents[&agent].session.is_some();
         if !self.world.run_until(self.world.now + HEAL_MAX, attached)? {
             return Err(self.stuck("no agent can attach to read"));

@@ -42,7 +42,7 @@ impl Scenario {
         }
     }
 
-    fn note_marks(&mut self) {
+    pub(super) fn note_marks(&mut self) {
         for host in &self.world.hosts {
             let Some(shard) = &host.shard else { continue };
             let report = shard.report();

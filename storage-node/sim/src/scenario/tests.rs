@@ -6,6 +6,7 @@ use super::*;
 use crate::connections::End;
 use crate::disk::CrashMode;
 use crate::host::{Host, Power};
+use crate::scenario::slowness::Restart;
 use crate::workload::Mix;
 use holdfast_testkit_random::{MILLION, Prng};
 
@@ -272,6 +273,17 @@ fn writes_to_its_origin_do_not_change_a_clone() {
     a_clone_stays_what_it_was(healed().unwrap()).unwrap();
 }
 
+fn all_disks_stay_slow(restart: Restart) -> Result<(), Failure> {
+    healed()?.work_on_slow_disks(Slowness { flush: Duration::from_secs(2), has_fast_disk: false, restart })
+}
+
+#[test]
+fn writes_continue_while_all_disks_stay_slow() {
+    for restart in [Restart::Nobody, Restart::Leader, Restart::All] {
+        all_disks_stay_slow(restart).unwrap();
+    }
+}
+
 #[cfg(debug_assertions)]
 mod planted {
     use holdfast_testkit_planted::with;
@@ -285,6 +297,17 @@ mod planted {
         let failure =
             with(holdfast_storage_node_replica::bugs::VOTE_NOT_FLUSHED, a_vote_is_lost_with_the_power).unwrap_err();
         assert!(matches!(&failure, Failure::Incorrect(text) if text.contains("both lead")), "{failure}");
+    }
+
+    #[test]
+    fn limits_that_ignore_slow_disks_are_found() {
+        for bug in [
+            holdfast_storage_node_shard::bugs::STALL_IS_ABSOLUTE,
+            holdfast_storage_node_consensus::bugs::ELECTION_IGNORES_DISKS,
+        ] {
+            let failure = with(bug, || all_disks_stay_slow(Restart::Leader)).unwrap_err();
+            assert!(matches!(&failure, Failure::Stuck(text) if text.contains("during Slowness")), "{failure}");
+        }
     }
 
     #[test]

@@ -76,9 +76,18 @@ pub struct FileDevice {
 impl FileDevice {
     /// Opens an existing disk for this process alone.
     pub fn open(path: &Path) -> Result<FileDevice, FileDeviceError> {
+        Self::open_with(path, OpenOptions::new().read(true).write(true))
+    }
+
+    /// As [`FileDevice::open`], but the kernel refuses every write. The disk may be one that only allows reads.
+    pub fn open_read_only(path: &Path) -> Result<FileDevice, FileDeviceError> {
+        Self::open_with(path, OpenOptions::new().read(true))
+    }
+
+    fn open_with(path: &Path, options: &OpenOptions) -> Result<FileDevice, FileDeviceError> {
         let deadline = Instant::now() + IN_USE_MAX;
         loop {
-            match Self::open_now(path) {
+            match Self::open_now(path, options) {
                 Err(FileDeviceError::Locked { .. } | FileDeviceError::Claimed { .. }) if Instant::now() < deadline => {
                     std::thread::sleep(PAUSE);
                 }
@@ -87,13 +96,19 @@ impl FileDevice {
         }
     }
 
-    fn open_now(path: &Path) -> Result<FileDevice, FileDeviceError> {
+    fn open_now(path: &Path, options: &OpenOptions) -> Result<FileDevice, FileDeviceError> {
         let failed = |action| move |source| FileDeviceError::Io { action, path: path.to_owned(), source };
-        let is_device = fs::metadata(path).map_err(failed("open"))?.file_type().is_block_device();
-        let (file, direct) = open_exclusively(path, is_device).map_err(|error| match error.raw_os_error() {
-            Some(libc::EBUSY) if is_device => FileDeviceError::Claimed { path: path.to_owned() },
-            _ => failed("open")(error),
-        })?;
+        let kind = fs::metadata(path).map_err(failed("open"))?.file_type();
+        // Opening it only for reading would wait for a writer.
+        if kind.is_fifo() {
+            return Err(FileDeviceError::NotADisk { path: path.to_owned() });
+        }
+        let is_device = kind.is_block_device();
+        let (file, direct) =
+            open_exclusively(path, options, is_device).map_err(|error| match error.raw_os_error() {
+                Some(libc::EBUSY) if is_device => FileDeviceError::Claimed { path: path.to_owned() },
+                _ => failed("open")(error),
+            })?;
         let kind = file.metadata().map_err(failed("inspect"))?.file_type();
         if kind.is_block_device() != is_device {
             return Err(failed("open")(io::Error::other("it was replaced while it was being opened")));
@@ -193,6 +208,16 @@ impl FileDevice {
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Drops the pages of the whole file from the page cache. After a failed flush, Linux keeps pages as clean that never
+    /// reached the disk.
+    pub fn drop_cache(&self) -> io::Result<()> {
+        // Dirty pages would stay. The first flush may still report the former error.
+        self.flush().or_else(|_| self.flush())?;
+        // SAFETY: the descriptor is open for the length of the call; no memory is passed.
+        let error = unsafe { libc::posix_fadvise(self.file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+        if error == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(error)) }
     }
 
     /// Whether the page cache is bypassed.
@@ -303,15 +328,13 @@ fn mark_if_gone(error: io::Error) -> io::Error {
 
 /// Opens for direct I/O where the file system supports it; the second value states whether it does. For a device the
 /// error is EBUSY if another process has claimed it.
-fn open_exclusively(path: &Path, is_device: bool) -> io::Result<(File, bool)> {
+fn open_exclusively(path: &Path, options: &OpenOptions, is_device: bool) -> io::Result<(File, bool)> {
     let exclusive = if is_device && !bugs::DEVICE_OPENED_TWICE.is_planted() { libc::O_EXCL } else { 0 };
-    let mut options = OpenOptions::new();
-    options.read(true).write(true);
     match options.clone().custom_flags(libc::O_DIRECT | exclusive).open(path) {
         Ok(file) => Ok((file, true)),
         // The file system does not support direct I/O.
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-            Ok((options.custom_flags(exclusive).open(path)?, false))
+            Ok((options.clone().custom_flags(exclusive).open(path)?, false))
         }
         Err(error) => Err(error),
     }

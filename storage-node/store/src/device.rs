@@ -7,6 +7,7 @@
 //! This crate has only the disk in memory. Files and block devices, and everything that waits, are in `holdfast-storage-node-disk`.
 
 pub mod memory;
+pub mod scratch;
 
 use std::io;
 

@@ -214,6 +214,10 @@ impl Store {
         self.process_events();
     }
 
+    pub fn has_failed(&self) -> bool {
+        self.failed
+    }
+
     /// The device cannot be used any more, although no write has failed.
     pub fn fail(&mut self, reason: String) {
         self.report(StoreEvent::Failed { reason });

@@ -114,6 +114,10 @@ impl Layer {
         &self.leaves
     }
 
+    pub fn written_slots(&self) -> &BTreeSet<u64> {
+        &self.slots
+    }
+
     pub fn has_written(&self, slot: u64) -> bool {
         self.slots.contains(&slot)
     }

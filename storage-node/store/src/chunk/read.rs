@@ -132,6 +132,30 @@ impl Chunks {
         if found.applied < found.header.write_back_to {
             return Err(ReadError::Behind { needed: found.header.write_back_to });
         }
+        self.start_layered_read(group, first, count, purpose);
+        Ok(())
+    }
+
+    /// As [`Chunks::read`], but also after an interrupted checkpoint. Blocks that this has overwritten are then corrupt,
+    /// and the caller takes them from the log.
+    pub fn read_below_log(&mut self, group: GroupId, first_block: u64, count: u32, token: u64) {
+        let purpose = Purpose::Bytes { token, cached: false };
+        match self.start_read(group, first_block, u64::from(count), purpose) {
+            Ok(()) => {}
+            Err(ReadError::Behind { .. }) => self.start_layered_read(group, first_block, u64::from(count), purpose),
+            Err(error) => return self.events.push(StoreEvent::Read { token, result: Err(error) }),
+        }
+        self.advance();
+    }
+
+    /// The slots with data that the map of the last checkpoint may lack, in any order and with repetitions.
+    pub fn slots_above_map(&self, group: GroupId) -> impl Iterator<Item = u64> {
+        let layers = self.groups.get(&group).into_iter().flat_map(|found| found.layers().chain([&found.repaired]));
+        layers.flat_map(|layer| layer.written_slots().iter().copied())
+    }
+
+    fn start_layered_read(&mut self, group: GroupId, first: u64, count: u64, purpose: Purpose) {
+        let found = &self.groups[&group];
         let end = first.saturating_add(count);
         let mut pieces = Pieces::new();
         for layer in found.layers().chain([&found.repaired]).filter(|layer| !layer.is_empty()) {
@@ -143,7 +167,6 @@ impl Chunks {
         }
         let map = Map { group, snapshot: None, root: found.header.root };
         self.start_map_read(map, first, count, &pieces, purpose);
-        Ok(())
     }
 
     /// Reads the ranges that the pieces do not cover from a map.

@@ -76,6 +76,17 @@ impl Store {
         self.process_events();
     }
 
+    /// See [`Chunks::read_below_log`](crate::chunk::Chunks::read_below_log).
+    pub fn read_below_log(&mut self, group: GroupId, first_block: u64, count: u32, token: u64) {
+        self.chunks.read_below_log(group, first_block, count, token);
+        self.process_events();
+    }
+
+    /// See [`Chunks::slots_above_map`](crate::chunk::Chunks::slots_above_map).
+    pub fn slots_above_map(&self, group: GroupId) -> impl Iterator<Item = u64> {
+        self.chunks.slots_above_map(group)
+    }
+
     /// Reads a slot for another replica; see [`Chunks::read_slot`](crate::chunk::Chunks::read_slot).
     pub fn read_slot(&mut self, group: GroupId, snapshot: Option<u64>, slot: u64, applied: u64, token: u64) {
         self.chunks.read_slot(group, snapshot, slot, applied, token);

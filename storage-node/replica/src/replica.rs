@@ -26,6 +26,7 @@ mod rebuilding;
 mod recovered_log;
 mod slowness;
 mod state_machine;
+mod unapplied;
 
 use std::collections::BTreeMap;
 

@@ -21,6 +21,7 @@ use holdfast_types::log::{LogIndex, Term};
 use holdfast_wire_protocol::session::{Epoch, Instance};
 
 use crate::lives::SetBack;
+use crate::survivor::{SalvageStep, Survivor, SurvivorError};
 
 #[derive(Clone, Debug)]
 pub enum AdminRequest {
@@ -54,6 +55,8 @@ pub enum AdminRequest {
     /// Reports how much of this node's disk a volume or one of its snapshots uses. If the snapshot is missing here,
     /// only the leader answers.
     Measure { volume: VolumeId, snapshot: Option<SnapshotId> },
+    /// Reads the replica on this disk, with or without a quorum.
+    Salvage { volume: VolumeId, step: SalvageStep },
     /// Reports what this node itself knows, without asking other nodes.
     Report,
     /// Reports the same for the named volumes only, or for all volumes if the list is empty.
@@ -73,6 +76,7 @@ impl AdminRequest {
             | AdminRequest::DeleteSnapshot { volume, .. }
             | AdminRequest::SnapshotBlocks { volume, .. }
             | AdminRequest::ReadSnapshot { volume, .. }
+            | AdminRequest::Salvage { volume, .. }
             | AdminRequest::Measure { volume, .. } => Some(*volume),
             AdminRequest::Bootstrap { .. }
             | AdminRequest::Change(_)
@@ -155,6 +159,7 @@ pub enum AdminReply {
     },
     SnapshotData(Bytes),
     Measured(Space),
+    Survivor(Result<Box<Survivor>, SurvivorError>),
     Report(Box<ShardReport>),
     /// `stall`: that of the disk with these replicas.
     Volumes {

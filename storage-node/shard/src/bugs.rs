@@ -4,6 +4,10 @@ holdfast_testkit_planted::bugs! {
     /// A leader that may have been deposed refuses and fences requests by its own knowledge, although a later leader
     /// may have granted their epochs.
     DEPOSED_LEADER_REFUSES,
+    /// A surviving replica is read only up to the last entry that it knows to be committed.
+    SURVIVOR_ONLY_COMMITTED,
+    /// A surviving replica is read although a rebuild has replaced a part of its blocks.
+    SURVIVOR_READ_WHILE_INSTALLING,
     /// Writes that are paused for a snapshot, or that wait for consensus, are accepted without a limit.
     WAITING_UNBOUNDED,
     /// Each repeated request to pause writes extends the pause, without a limit.

@@ -430,6 +430,12 @@ impl Core {
         }
     }
 
+    pub(crate) fn read_below_log(&mut self, group: GroupId, first_block: u64, count: u32, purpose: ReadPurpose) {
+        let token = self.next_token();
+        self.reads.insert(token, PendingRead { group, first_block, count, purpose });
+        self.store.read_below_log(group, first_block, count, token);
+    }
+
     pub(crate) fn read_kept(&mut self, group: GroupId, kept: Kept, first_block: u64, count: u32, purpose: ReadPurpose) {
         let token = self.next_token();
         self.reads.insert(token, PendingRead { group, first_block, count, purpose });

@@ -17,6 +17,7 @@ mod metadata_group;
 mod recover;
 mod shard;
 mod state_machines;
+pub mod survivor;
 mod volume_group;
 mod waiting;
 
@@ -28,5 +29,6 @@ pub use admin::{
 pub use core::{Changed, ClientId, Effects, NodeAddress, ReplicaNodes, WAITING_BYTES_MAX};
 pub use lives::SetBack;
 pub use recover::{RestoreCatalogueError, restore_catalogue};
+pub use shard::salvage::StoppedDisk;
 pub use shard::{Event, INFLIGHT_BYTES_MAX, ScrubOptions, Shard, ShardError, ShardOptions};
 pub use volume_group::BEHIND_MAX;

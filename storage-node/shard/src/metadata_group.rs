@@ -169,6 +169,7 @@ impl MetadataGroup {
             | AdminRequest::DeleteSnapshot { .. }
             | AdminRequest::SnapshotBlocks { .. }
             | AdminRequest::ReadSnapshot { .. }
+            | AdminRequest::Salvage { .. }
             | AdminRequest::Measure { .. } => unreachable!("answered by the volume's replica"),
         }
         self.assert_invariants();

@@ -15,6 +15,7 @@ mod recovery;
 mod repair;
 mod report;
 mod requests;
+pub(crate) mod salvage;
 mod scrub;
 mod set_back;
 

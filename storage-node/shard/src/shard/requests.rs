@@ -94,6 +94,7 @@ impl Shard {
             (AdminRequest::Measure { volume, snapshot }, _) => {
                 self.on_volume_admin(token, volume, |group, core| group.on_measure(core, token, snapshot));
             }
+            (AdminRequest::Salvage { volume, step }, _) => self.on_salvage(token, volume, step),
             (request, Some(metadata)) => {
                 self.core.touched.insert(metadata.group());
                 metadata.on_admin(&mut self.core, token, request);

@@ -17,6 +17,7 @@ mod slow_leader;
 mod slow_links;
 mod slow_reads;
 mod snapshots;
+mod survivors;
 mod suspected;
 mod unreached;
 mod versions;

@@ -51,6 +51,7 @@ fn check(identity: &Identity, roots: &Roots, holder: &str, now: SystemTime) -> R
             Err(CredentialsError::OtherHost { certified: certified.to_string(), holder: holder.to_owned() })
         }
         Some(_) => Ok(identity.check(identity.peer().role, roots, now)?),
+        None if identity.peer().role == PeerRole::Admin => Ok(identity.check(PeerRole::Admin, roots, now)?),
         None => Ok(identity.check(PeerRole::Agent, roots, now)?),
     }
 }

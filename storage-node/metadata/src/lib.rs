@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod apply;
+pub mod availability;
 pub mod bugs;
 pub mod catalogue;
 pub mod command;

@@ -59,7 +59,8 @@ pub enum Finding {
     BelowQuorum { what: String, left: usize, needed: usize },
     #[error(
         "without it {what} would have {left} usable replicas, and needs {needed} for a quorum: its data would be lost; \
-         add replicas elsewhere first, or delete it"
+         add replicas elsewhere first; if the disk is lost already, salvage or delete the volume first, see: holdfast \
+         explain volume"
     )]
     LosesQuorum { what: String, left: usize, needed: usize },
     #[error("no other node can take the replica of {what}{}; add a node or free space first", List(.nodes))]

@@ -24,7 +24,7 @@ impl Obstacle {
     fn explanation(self) -> (&'static str, &'static str) {
         match self {
             Obstacle::NoSpace => ("its disk is full", "add disks, or delete volumes"),
-            Obstacle::DiskFailed => ("its disk has failed", "replace the disk"),
+            Obstacle::DiskFailed => ("its disk has failed", "see what helps with: holdfast explain node"),
             Obstacle::DiskUnknown => ("it does not have the disk", "put the disk back, or create the volume again"),
             Obstacle::OriginGone => (
                 "the snapshot that the volume is created from does not exist any more",
@@ -137,7 +137,7 @@ fn explain_moves(catalogue: &Catalogue, id: VolumeId, subject: &str) -> Vec<Expl
             Err(Blocked::BelowQuorum { left, needed }) => reason(
                 Reason::BelowQuorum,
                 format!("{old}, but only {left} replicas are available and {needed} must agree to the change"),
-                "start the nodes of the others; data that no node has any more can only be restored from a backup",
+                "start the nodes of the others; if they are lost, see: holdfast explain volume",
             ),
             Err(Blocked::Nowhere(nodes)) => reason(
                 Reason::NowhereToGo,
@@ -171,7 +171,9 @@ pub fn explain_nodes(catalogue: &Catalogue) -> Vec<Explanation> {
                     (Reason::NoSpace, "add nodes")
                 }
                 Shortfall::NoDisk => (Reason::NoDisk, "add a disk to the node"),
-                Shortfall::DiskFailed => (Reason::DiskFailed, "replace the disk"),
+                Shortfall::DiskFailed => {
+                    (Reason::DiskFailed, "give the node a new disk; keep the failed one until all volumes are healthy")
+                }
                 Shortfall::TooLittleSpace { .. } => (Reason::NoSpace, "add disks, or delete volumes"),
             };
             Explanation { code, message: node.to_string(), action, subject: format!("node/{}", node.node) }
@@ -184,8 +186,9 @@ pub fn explain_nodes(catalogue: &Catalogue) -> Vec<Explanation> {
             let subject = format!("node/{node}");
             // Only reported while replicas of the lost disk still have to be created again.
             if catalogue.disk_has_replicas(*id) {
-                let message = format!("{node}: disk {id} failed or was lost; its replicas are created again elsewhere");
-                reasons.push(Explanation { code: Reason::DiskLost, message, action: "", subject });
+                let message = format!("{node}: disk {id} failed or was lost; volumes with a quorum get new replicas");
+                let action = "keep the disk, if it still exists, until all volumes are healthy";
+                reasons.push(Explanation { code: Reason::DiskLost, message, action, subject });
             }
         }
     }

@@ -14,9 +14,10 @@ use std::collections::BTreeSet;
 
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
 
+use crate::availability::{is_out_of_service, is_unused, takes_part};
 use crate::bugs;
 use crate::catalogue::{
-    Catalogue, Disk, DiskState, LEFT_BEHIND_MAX, Member, NodeState, Obstacle, Placement, ReplicaLocation, Tombstone,
+    Catalogue, DiskState, LEFT_BEHIND_MAX, Member, NodeState, Obstacle, Placement, ReplicaLocation, Tombstone,
     VOLUMES_MAX_AT_FIRST, Volume, VolumeMember, VolumeState,
 };
 use crate::command::{
@@ -24,7 +25,9 @@ use crate::command::{
     SetNodeState,
 };
 use crate::lint;
-use crate::planner::{NodeShortfall, plan_elsewhere, plan_removal, plan_replacement, plan_replacement_avoiding};
+use crate::planner::{
+    NodeShortfall, Shortfall, plan_elsewhere, plan_removal, plan_replacement, plan_replacement_avoiding,
+};
 
 /// Volumes that may have a replacement at the same time; each may copy the whole volume.
 pub const REPLACEMENTS_MAX: usize = 8;
@@ -52,8 +55,7 @@ impl Observations {
         if bugs::HOPELESS_REPLACEMENTS_QUEUE.is_planted() {
             return catalogue.counts(location);
         }
-        let is_away = catalogue.nodes().get(&location.node).is_none_or(|node| node.state == NodeState::Away);
-        catalogue.counts(location) && !is_away && !self.absent.contains(&location.node)
+        takes_part(catalogue, location, &self.absent)
     }
 
     /// Whether the node is not expected back: it is away, removed, or absent while it is being removed.
@@ -68,9 +70,9 @@ impl Observations {
         }
     }
 
-    /// Whether the disk is not expected back: its node is gone, or runs with another disk in its place.
+    /// Whether the disk is not expected back: its node is gone, or runs without it.
     fn is_disk_gone(&self, catalogue: &Catalogue, disk: DiskId) -> bool {
-        self.is_gone(catalogue, catalogue.disks()[&disk].node) || is_former_disk(catalogue, disk)
+        self.is_gone(catalogue, catalogue.disks()[&disk].node) || is_unused(catalogue, disk)
     }
 
     /// Members that can take part, and how many of them form a quorum.
@@ -78,15 +80,6 @@ impl Observations {
         let (_, needed) = placement.quorum(catalogue);
         (placement.members.iter().filter(|location| self.sees(catalogue, location)).count(), needed)
     }
-}
-
-/// Whether the node of this disk has registered another one in its place. The disk is kept because some volume has no
-/// quorum without it, and it may return.
-fn is_former_disk(catalogue: &Catalogue, id: DiskId) -> bool {
-    let disk = &catalogue.disks()[&id];
-    let is_successor =
-        |other: &Disk| (other.node, other.number, other.state) == (disk.node, disk.number, DiskState::Active);
-    disk.state == DiskState::Removing && catalogue.disks().values().any(is_successor)
 }
 
 /// A change that a group's members need.
@@ -246,6 +239,9 @@ fn send_elsewhere(
     fresh_replica: ReplicaId,
 ) -> Option<Command> {
     let (node, disk) = plan_elsewhere(catalogue, placement, &observations.disconnected)?;
+    if is_out_of_service(&catalogue.disks()[&disk]) {
+        return None;
+    }
     let replace = ReplaceReplica {
         volume: placement.volume,
         old: placement.replacement?.old,
@@ -329,7 +325,7 @@ fn drop_uncreated_replica(catalogue: &Catalogue, observations: &Observations) ->
     new_volumes.filter(|(_, volume)| volume.replacement.is_none()).find_map(|(id, volume)| {
         let is_hopeless = |entry: &&VolumeMember| {
             let Member { node, disk, .. } = entry.member;
-            let is_unreachable = observations.disconnected.contains(&node) || is_former_disk(catalogue, disk);
+            let is_unreachable = observations.disconnected.contains(&node) || is_unused(catalogue, disk);
             entry.obstacle == Some(Obstacle::OriginGone) || !entry.created && is_unreachable && volume.members.len() > 2
         };
         let old = Some(volume.members.iter().find(is_hopeless)?.member.replica);
@@ -376,9 +372,11 @@ pub fn give_up(catalogue: &Catalogue, node: NodeId, volume: VolumeId, replica: R
     (member.node == node && created && lint::check(catalogue, &command).is_ok()).then_some(command)
 }
 
-/// The next command that moves a replica off a disk that has been stalled for long. The disk keeps its state, because it
-/// may recover, and each replica on it stays until its successor has caught up. A replica without which the others have
-/// no quorum is not moved: the move could not end, and would only keep those of other volumes waiting.
+/// The next command that moves a replica off a disk that is out of service, or has been stalled for long.
+///
+/// The disk keeps its state, because it may recover, and each replica on it stays until its successor has caught up. A
+/// replica without which the others have no quorum is not moved: the move could not end, and would only keep those of
+/// other volumes waiting.
 pub fn leave_stalled_disk(catalogue: &Catalogue, disk: DiskId, fresh_replica: ReplicaId) -> Option<Command> {
     let observations = Observations::default();
     let active_replacements = count_active_replacements(catalogue, &observations);
@@ -389,7 +387,7 @@ pub fn leave_stalled_disk(catalogue: &Catalogue, disk: DiskId, fresh_replica: Re
         }
         let stalled = placement.members.iter().find(|location| location.disk == Some(disk))?;
         let (left, needed) = observations.quorum(catalogue, &placement);
-        if left <= needed {
+        if left - usize::from(observations.sees(catalogue, stalled)) < needed {
             return None;
         }
         // A stalled disk reports no free space. That keeps volumes away from it, but not the catalogue, which reserves none.
@@ -518,6 +516,11 @@ fn choose_target(
     }
     let target = plan_replacement_avoiding(catalogue, placement, old, &observations.disconnected);
     let target = target.map_err(Blocked::Nowhere)?;
+    // The catalogue reserves no space, so the planner takes a disk without capacity for it if there is no other.
+    if is_out_of_service(&catalogue.disks()[&target.1]) {
+        let node = catalogue.node_label(target.0);
+        return Err(Blocked::Nowhere(vec![NodeShortfall { node, why: Shortfall::DiskFailed }]));
+    }
     // The metadata group is small, and everything else depends on it: it does not wait for the replacements of volumes.
     let must_queue = placement.volume != catalogue.metadata_id() && placement.replacement.is_none();
     if must_queue && active_replacements >= REPLACEMENTS_MAX { Err(Blocked::Queue) } else { Ok(Some(target)) }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_storage_node_metadata::availability::groups_that_need;
 use holdfast_storage_node_metadata::catalogue::{DiskState, InitialMember, Member};
 use holdfast_storage_node_metadata::command::{
     CreateVolume, RegisterDisk, SEVERAL_DISKS_VERSION, SetDiskState, UpdateDisk, VolumeReplicaCreated,
@@ -285,4 +286,24 @@ fn a_replica_that_the_quorum_needs_stays_on_a_stalled_disk() {
     plane.apply(&Command::SetDiskState(SetDiskState { disk: disk(1), state: DiskState::Failed }));
     plane.stall(LARGE);
     assert_eq!(plane.leave(LARGE), 0);
+}
+
+#[test]
+fn a_disk_out_of_service_keeps_the_replicas_that_a_quorum_needs_and_gets_no_new_one() {
+    let out_of_service = |number| {
+        Command::UpdateDisk(UpdateDisk { disk: disk(number), capacity_bytes: 0, free_bytes: 0, failed: false })
+    };
+    let mut plane = Plane::new();
+    plane.create(0);
+    plane.apply(&out_of_service(LARGE));
+    let needing = |plane: &Plane| groups_that_need(&plane.catalogue, disk(LARGE), &BTreeSet::new());
+    assert!(needing(&plane).is_empty());
+    assert!(upkeep::leave_stalled_disk(&plane.catalogue, disk(LARGE), replica(99)).is_some());
+
+    // The second node has lost its disk, and its new one has failed too.
+    plane.register(21, 1, 400, 0);
+    plane.apply(&out_of_service(21));
+    assert_eq!(needing(&plane), [volume(0)]);
+    assert_eq!(plane.leave(LARGE), 0);
+    assert!(upkeep::next(&plane.catalogue, &Observations::default(), replica(99)).is_none());
 }

@@ -1,19 +1,23 @@
 //! Creates volumes, empty or from a snapshot, and changes what their replicas record. Runs at the metadata leader.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::catalogue::VolumeState;
 use holdfast_storage_node_metadata::command::{Command, UpdateVolume};
+use holdfast_storage_node_metadata::planner::plan_volume_avoiding;
 use holdfast_storage_node_metadata::spec::{LABELS_BYTES_MAX, Name, SpecError, VolumeSpec, WrappedKey, check_labels};
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, NewOrigin, NewVolume};
+use holdfast_types::id::ReplicaId;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
+use holdfast_wire_api::v1::node_client::NodeClient;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::services::{POLL_INTERVAL, Services, new_replica_id, new_volume_id};
-use super::{convert, lookup, origin};
+use super::services::{PEER_WITHIN, POLL_INTERVAL, Services, new_replica_id, new_volume_id};
+use super::{convert, lookup, nodes, origin};
 
 /// How long a request waits at most until the volume is ready.
 const READY_WITHIN: Duration = Duration::from_secs(30);
@@ -140,11 +144,14 @@ async fn record(
         }
         key.clone_from(&source.key);
     }
-    let preferred = request.preferred_nodes.clone();
+    let mut preferred = request.preferred_nodes.clone();
     if preferred.len() > usize::from(spec.replicas) {
         return Err(invalid("more nodes are preferred than there are replicas"));
     }
     let replicas = (0..spec.replicas).map(|_| new_replica_id()).collect::<Result<Vec<_>, Status>>()?;
+    if spec.replicas <= 2 && origin.is_none() {
+        preferred = prefer_running(services, &spec, preferred, &replicas).await?;
+    }
     let new =
         NewVolume { volume: new_volume_id()?, replicas, name: name.clone(), spec, preferred, labels, key, origin };
     match services.admin(AdminRequest::CreateVolume(new)).await? {
@@ -157,4 +164,46 @@ async fn record(
         }
         reply => Ok(!convert::changed(reply)?),
     }
+}
+
+/// The nodes to prefer for a volume that cannot start without any one of its replicas. The planner avoids a node only some
+/// seconds after its end, so the nodes that it would choose are asked first.
+async fn prefer_running(
+    services: &Services,
+    spec: &VolumeSpec,
+    preferred: Vec<String>,
+    replicas: &[ReplicaId],
+) -> Result<Vec<String>, Status> {
+    let mut silent = BTreeSet::new();
+    loop {
+        let catalogue = services.catalogue().await?;
+        let Ok(members) = plan_volume_avoiding(&catalogue, spec, &preferred, &silent, replicas) else {
+            return Ok(preferred);
+        };
+        let planned: Vec<_> =
+            members.iter().map(|member| (member.node, catalogue.nodes()[&member.node].clone())).collect();
+        drop(catalogue);
+        let silent_before = silent.len();
+        for (id, node) in &planned {
+            if *id != services.node && !silent.contains(id) && !answers(services, &node.api_address).await {
+                silent.insert(*id);
+            }
+        }
+        if silent.is_empty() {
+            return Ok(preferred);
+        }
+        if silent.len() == silent_before {
+            return Ok(planned.iter().map(|(_, node)| node.name.to_string()).collect());
+        }
+    }
+}
+
+async fn answers(services: &Services, address: &str) -> bool {
+    let ask = async {
+        // No volume has this identifier, so the answer costs the node next to nothing.
+        let request = v1::ListReplicasRequest { volume_ids: vec![new_volume_id()?.to_string()], ..Default::default() };
+        NodeClient::new(services.peer(address).await?).list_replicas(request).await
+    };
+    let ask = async { tokio::time::timeout(PEER_WITHIN, ask).await.ok()?.ok() };
+    services.silent_peers.ask(address, ask, nodes::probe(services.tls(), address.to_owned())).await.is_some()
 }

@@ -12,6 +12,7 @@ mod mirror;
 mod node;
 mod quantity;
 mod s3;
+mod salvage;
 mod secrets;
 mod serve;
 mod share;
@@ -33,6 +34,7 @@ pub use self::keyspace::{Keyspace, KeyspaceSettings, Tls};
 pub use self::mirror::{Mirror, MirrorVerb, Named as NamedMirror};
 pub use self::node::{Disk, Node};
 pub use self::s3::{Access, BucketOptions, CreateStore, S3, S3Bucket, S3Key, StoreSettings};
+pub use self::salvage::{Export, Import, Salvage};
 pub use self::serve::{PoolServer, Serve};
 pub use self::share::Share;
 pub use self::ui::Ui;
@@ -94,7 +96,7 @@ pub enum Verb {
     Detach(Detach),
     /// Explain what is wrong with the cluster, a volume, a node or a disk, and what to do
     Explain(Explain),
-    /// List, remove and replace disks, or inspect a disk that no node has open
+    /// List, remove, replace and revive disks, or read a disk that no node has open
     #[command(subcommand)]
     Disk(Disk),
     /// Rebuild a lost metadata plane from the disks of all storage nodes

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
+use holdfast_attach_peers::IdentityPaths;
 use holdfast_views::outage::{self, KnownNode};
 use holdfast_wire_api::cluster_client::{CallError, Client, tls_from_files};
 use holdfast_wire_api::v1::cluster_client::ClusterClient;
@@ -20,6 +21,7 @@ pub struct Cluster {
     /// Control APIs of its nodes.
     api: Vec<String>,
     client: Client,
+    identity: IdentityPaths,
 }
 
 impl Cluster {
@@ -46,10 +48,18 @@ impl Cluster {
     }
 
     fn with(api: Vec<String>, pki: &Path, name: &str) -> Result<Cluster> {
-        let file = |name: String| pki.join(name);
-        let tls =
-            tls_from_files(&file(format!("{name}.pem")), &file(format!("{name}.key")), &file("ca.pem".to_owned()))?;
-        Ok(Cluster { home: None, client: Client::new(api.clone(), tls), api })
+        let identity = IdentityPaths {
+            certificate: pki.join(format!("{name}.pem")),
+            key: pki.join(format!("{name}.key")),
+            roots: pki.join("ca.pem"),
+        };
+        let tls = tls_from_files(&identity.certificate, &identity.key, &identity.roots)?;
+        Ok(Cluster { home: None, client: Client::new(api.clone(), tls), api, identity })
+    }
+
+    /// The certificate of the administrator.
+    pub fn identity(&self) -> &IdentityPaths {
+        &self.identity
     }
 
     /// # Errors

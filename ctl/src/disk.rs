@@ -8,7 +8,7 @@ use holdfast_wire_api::v1;
 use crate::args::{ClusterOptions, Disk, Format};
 use crate::client::{Cluster, block_on, open};
 use crate::output::print_line;
-use crate::show;
+use crate::{salvage, show};
 
 /// Sets the desired state of a disk in the catalogue. Returns it, and then the other disks of its device.
 pub async fn set_life(cluster: &Cluster, disk: &str, life: v1::DiskLife) -> Result<Vec<v1::ClusterDisk>> {
@@ -32,6 +32,8 @@ pub fn run(cluster: ClusterOptions, verb: Disk) -> Result<()> {
         Disk::Add { disk, format } => change(cluster, &disk, v1::DiskLife::Active, format),
         Disk::Remove { disk, format } => change(cluster, &disk, v1::DiskLife::Removing, format),
         Disk::Replace { disk, format } => change(cluster, &disk, v1::DiskLife::Lost, format),
+        Disk::Revive { disk, format } => block_on(salvage::revive::run(&open(cluster)?, &disk, format)),
+        Disk::Export(options) => block_on(salvage::export::run(&options)),
         Disk::Describe { device } => {
             describe(&FileDevice::open(&device)?).with_context(|| device.display().to_string())
         }

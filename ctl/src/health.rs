@@ -30,7 +30,8 @@ pub async fn query_each_node(cluster: &Cluster, error: anyhow::Error) -> Result<
     reasons.push(v1::Reason {
         code: Reason::NoMetadataLeader.to_string(),
         message: format!("{error:#}"),
-        action: "start the nodes that are not running".into(),
+        action: "start the nodes that are not running, and revive failed disks; if they are lost: holdfast recover"
+            .into(),
         subject: String::new(),
     });
     Ok(reasons)

@@ -19,9 +19,14 @@ pub async fn wrap(options: &WrappingKeys, key: &VolumeKey) -> Result<WrappedKey>
 
 /// `None`: the volume is not encrypted.
 pub async fn unwrap(options: &WrappingKeys, volume: &v1::Volume) -> Result<Option<VolumeKey>> {
-    let context = || format!("cannot unwrap the key of volume {}", volume.name);
-    let Some(wrapped) = WrappedKey::from_field(&volume.wrapped_key).with_context(context)? else { return Ok(None) };
-    ensure!(is_given(options), "volume {} is encrypted, with the wrapping key {}: {HOW}", volume.name, wrapped.key_id);
+    unwrap_text(options, &volume.name, &volume.wrapped_key).await
+}
+
+/// As [`unwrap`], for the volume with this name and this wrapped key.
+pub async fn unwrap_text(options: &WrappingKeys, name: &str, wrapped_key: &str) -> Result<Option<VolumeKey>> {
+    let context = || format!("cannot unwrap the key of volume {name}");
+    let Some(wrapped) = WrappedKey::from_field(wrapped_key).with_context(context)? else { return Ok(None) };
+    ensure!(is_given(options), "volume {name} is encrypted, with the wrapping key {}: {HOW}", wrapped.key_id);
     sources(options).keyring()?.unwrap(&wrapped).await.map(Some).with_context(context)
 }
 

@@ -12,6 +12,7 @@ mod demo;
 mod dev;
 mod device;
 mod disk;
+mod filling;
 mod health;
 mod keys;
 mod keyspace;
@@ -25,6 +26,7 @@ mod recover;
 #[cfg(test)]
 mod reference;
 mod s3;
+mod salvage;
 mod service;
 mod share;
 mod show;
@@ -36,7 +38,7 @@ use std::process::ExitCode;
 
 use holdfast_daemon_process::logging::{self, Format};
 
-use crate::args::{Arguments, Serve, Verb};
+use crate::args::{Arguments, Serve, Verb, Volume};
 
 fn main() -> ExitCode {
     allocator::count_if_measured();
@@ -70,6 +72,8 @@ fn main() -> ExitCode {
         Verb::Disk(verb) => disk::run(arguments.cluster, verb),
         Verb::Status(format) => show::status(arguments.cluster, format),
         Verb::Ui(options) => ui::run(arguments.cluster, options),
+        Verb::Volume(Volume::Salvage(options)) => salvage::running::run(arguments.cluster, &options),
+        Verb::Volume(Volume::Import(options)) => salvage::import::run(arguments.cluster, &options),
         Verb::Volume(verb) => volume::run(arguments.cluster, verb),
         Verb::Share(verb) => share::run(arguments.cluster, verb),
         Verb::Keyspace(verb) => keyspace::run(arguments.cluster, verb),

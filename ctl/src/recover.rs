@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_storage_node::recover::{StoppedNode, Summary, recover};
+use holdfast_storage_node_metadata::recover::Concessions;
 
 use crate::args::{ClusterOptions, Recover};
 use crate::dev::layout::{ClusterFile, NodeEntry};
@@ -19,18 +20,29 @@ pub fn run(cluster: &ClusterOptions, options: Recover) -> Result<()> {
             let stopped = move |device| StoppedNode { name: of.name.clone(), dir: of.dir.clone(), device };
             node.devices().into_iter().map(stopped)
         };
-        nodes = ClusterFile::load(dir)?.nodes.into_iter().flat_map(stopped).collect();
+        let is_gone =
+            |node: &NodeEntry| options.lost.contains(&node.id) && !node.devices().iter().any(|path| path.exists());
+        nodes = ClusterFile::load(dir)?.nodes.into_iter().filter(|node| !is_gone(node)).flat_map(stopped).collect();
     }
-    let Summary { cluster, volumes, left_out, members, lost } = recover(&nodes, options.lost, options.without)?;
+    let concessions = Concessions {
+        lost: options.lost.into_iter().collect(),
+        without: options.without.into_iter().collect(),
+        salvage: options.salvage,
+        returning: Vec::new(),
+    };
+    let Summary { cluster, volumes, left_out, to_salvage, members, lost } = recover(&nodes, concessions)?;
     print_line!("rebuilt the metadata plane of cluster {cluster} on {}", members.join(", "));
     print_line!("{} volumes: {}", volumes.len(), volumes.join(", "));
     if !left_out.is_empty() {
         print_line!("left out, with their data still on the disks: {}", left_out.join(", "));
     }
     if lost > 0 {
-        print_line!("{lost} disks are lost: their replicas will be created again from the remaining ones");
+        print_line!("{lost} disks are lost: volumes that have a quorum will get new replicas");
     }
     print_line!("now start the storage nodes");
+    for name in to_salvage {
+        print_line!("then copy what is left of {name} with: holdfast volume salvage {name} --to NEW");
+    }
     Ok(())
 }
 

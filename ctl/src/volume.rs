@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::args::{Changes, ClusterOptions, Format, Volume, WrappingKeys};
 use crate::client::{self, Cluster, block_on};
 use crate::mirror_spec::SpecFile;
-use crate::output::{print_json, print_result, print_table};
+use crate::output::{print_error, print_json, print_result, print_table};
 use crate::{keys, show};
 
 pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
@@ -74,6 +74,7 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
             };
             print_result(format, &message, &json!({ "fenced": holder }))
         }
+        Volume::Salvage(_) | Volume::Import(_) => unreachable!("they build on this module, so `main` runs them"),
         Volume::Delete { name, force, format } => {
             let volume = block_on(get(&cluster, &name)).unwrap_or_default();
             for (is_service, kind) in [(volume.is_share(), "share"), (volume.is_keyspace(), "keyspace")] {
@@ -175,7 +176,18 @@ pub async fn create(cluster: &Cluster, request: v1::CreateVolumeRequest) -> Resu
          storage nodes",
         volume.name
     );
+    warn_of_two_replicas(&volume);
     Ok(volume)
+}
+
+fn warn_of_two_replicas(volume: &v1::Volume) {
+    if volume.replicas_wanted == 2 {
+        print_error(&format!(
+            "warning: volume {} has two replicas and needs both: it stops while either is away, and must be salvaged if \
+             one is lost; three replicas tolerate the loss of one",
+            volume.name
+        ));
+    }
 }
 
 /// Returns the name of the new wrapping key.
@@ -273,6 +285,7 @@ async fn set(cluster: &Cluster, name: &str, changes: &Changes) -> Result<v1::Vol
             async move { client.set_volume_replicas(request).await }
         });
         volume = response.await?.volume.context("the answer of the cluster contains no volume")?;
+        warn_of_two_replicas(&volume);
     }
     Ok(volume)
 }

@@ -150,7 +150,7 @@ pub fn is_certificate_refused(error: &(dyn Error + 'static)) -> bool {
 }
 
 /// See [`names::resolve`].
-pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(literal) = address.parse() {
         return Ok(vec![literal]);
     }

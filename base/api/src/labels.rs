@@ -8,6 +8,8 @@ pub const LINE_LABEL: &str = "holdfast.dev/backup-line";
 pub const RESTORE_LABEL: &str = "holdfast.dev/restore";
 /// The value of [`RESTORE_LABEL`] from the creation of a volume for a mirror until the mirror holds it.
 pub const RESERVED_FOR_MIRROR: &str = "mirror";
+/// Marks the copy of a volume that has lost its quorum. The value begins with the identifier of that volume.
+pub const SALVAGED_LABEL: &str = "holdfast.dev/salvaged";
 
 /// The line of a volume's backups: a clone is in the one named after its origin.
 pub fn line_of(volume: &v1::Volume) -> &str {

@@ -328,8 +328,9 @@ reasons! {
     }
     Failed "Failed" {
         [Disk("Ready"), Disk("Schedulable")]
-            "the disk failed an operation and is out of use permanently; its replicas are created again elsewhere"
-            => "replace the disk";
+            "the disk failed an operation and is out of use; volumes that have a quorum without it get new \
+             replicas"
+            => "replace the disk, unless a volume needs it: then remove the cause, and run `holdfast disk revive`";
     }
     Lost "Lost" {
         [Disk("Ready"), Disk("Schedulable")]
@@ -447,8 +448,9 @@ reasons! {
     }
     DiskFailed "DiskFailed" {
         [Explain, Node("Schedulable")]
-            "the disk failed an operation and is out of use permanently; its replicas are created again elsewhere"
-            => "replace the disk";
+            "the disk failed an operation and is out of use; volumes that have a quorum without it get new \
+             replicas"
+            => "replace the disk, unless a volume needs it: then remove the cause, and run `holdfast disk revive`";
     }
     DiskLost "DiskLost" {
         [Explain]
@@ -555,7 +557,7 @@ reasons! {
     WaitingForReplica "WaitingForReplica" {
         [Explain]
             "a storage node has not confirmed yet that it has created a replica"
-            => "wait; if it stays, check whether the storage node runs";
+            => "wait; if it stays, start the storage node, or delete a new volume and create another one";
     }
     ReplicaRefused "ReplicaRefused" {
         [Explain]
@@ -599,13 +601,19 @@ reasons! {
     BelowQuorum "BelowQuorum" {
         [Explain, Refusal]
             "a replica is to be created, moved or removed, and too few of the others are available to agree to that"
-            => "start the storage nodes of the others; data that no storage node has any more can only be restored \
-                from a backup";
+            => "start the storage nodes of the others; if they are lost, see `holdfast explain volume NAME`";
+    }
+    QuorumLost "QuorumLost" {
+        [Explain]
+            "too few replicas of the volume work for a quorum, so it answers no request; the message names those \
+             that are left"
+            => "start their storage nodes, or revive their disks; if they are lost, copy a survivor with `holdfast \
+                volume salvage`; erase no disk before";
     }
     CopyLost "CopyLost" {
         [Explain]
             "the disk of a replica failed or was declared lost"
-            => "wait: another replica is being created";
+            => "nothing while the volume has a quorum and a disk has space: another replica is then created";
     }
     ReplicaUnreachable "ReplicaUnreachable" {
         [Explain]
@@ -725,7 +733,7 @@ reasons! {
         [Refusal]
             "without the disk or replica, a volume or the metadata plane would have no quorum, and its data would be \
              lost"
-            => "create replicas elsewhere first, start the storage nodes of the others, or delete the volume";
+            => "create replicas elsewhere first; if the disk is lost, salvage or delete the volume first";
     }
     NameTaken "NameTaken" {
         [Refusal]
@@ -902,8 +910,8 @@ reasons! {
     VolumeUnavailable "VolumeUnavailable" {
         [Refusal]
             "the volume has no leader, and only a leader knows its attachment and its snapshots"
-            => "start the storage nodes that do not run; if they are lost, delete the volume with `holdfast volume \
-                delete NAME --force`";
+            => "start the storage nodes that do not run; if they are lost, save the data with `holdfast volume \
+                salvage`, or give it up with `holdfast volume delete NAME --force`";
     }
 
     // Health of volumes, as the CSI driver reports it.

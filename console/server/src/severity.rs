@@ -21,7 +21,7 @@ impl Severity {
         match code.parse() {
             Ok(
                 DiskFull | NoMetadataLeader | CatalogueDiffers | BelowQuorum | BlocksLost | CopiesDiffer | NoServer
-                | ServerFailed | UnsuitableFileSystem | DuplicateIdentity,
+                | ServerFailed | UnsuitableFileSystem | DuplicateIdentity | QuorumLost,
             ) => Severity::Critical,
             Ok(
                 Draining | Removing | DisksChanged | DiskRemoving | DiskRemoved | LogRepaired | WaitingForReplica

@@ -109,4 +109,7 @@ pub struct Recover {
     /// Volume to leave out, by name or identifier; its data stays on the disks
     #[arg(long, value_name = "VOLUME")]
     pub without: Vec<String>,
+    /// Keep volumes of which too few replicas are left, for `volume salvage`, and let lost nodes join with empty disks
+    #[arg(long)]
+    pub salvage: bool,
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 
 use super::format::Format;
+use super::salvage::Export;
 
 #[derive(Subcommand)]
 pub enum Node {
@@ -62,6 +63,19 @@ pub enum Disk {
         #[command(flatten)]
         format: Format,
     },
+    /// Use a failed disk again that a quorum needs, after the cause of its errors is removed
+    ///
+    /// Its storage node restarts, tests the disk, and recovers it as after a power failure.
+    Revive {
+        /// Identifier, or the name of its node
+        disk: String,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Copy a volume from a disk that no storage node has open to a file, without a cluster
+    ///
+    /// It never writes to the disk. Blocks that cannot be read are listed, and are zero in the file.
+    Export(Export),
     /// Describe the content of a disk that no storage node has open
     Describe {
         /// Block device or file of the disk

@@ -9,6 +9,7 @@ use holdfast_views::quantity::{limit, rate, size};
 use super::format::Format;
 use super::keys::WrappingKeys;
 use super::quantity::{SECOND, time};
+use super::salvage::{Import, Salvage};
 
 #[derive(Subcommand)]
 pub enum Volume {
@@ -102,6 +103,12 @@ pub enum Volume {
         #[command(flatten)]
         format: Format,
     },
+    /// Copy a volume that has lost its quorum to a new one, from the running replica with the latest log
+    ///
+    /// Writes that only the lost replicas had are missing. An encrypted volume keeps its key.
+    Salvage(Salvage),
+    /// Create a volume from a raw image, such as that of `disk export`
+    Import(Import),
     /// Delete a volume and its data
     Delete {
         /// Name or identifier of the volume

@@ -7,9 +7,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use holdfast_attach_handle::Volume;
 use holdfast_attach_peers::AttachMode;
 use holdfast_backup_cluster::Destination;
@@ -25,17 +24,14 @@ use serde_json::{Value, json};
 use crate::args::{ClusterOptions, RestoreBackup, WrappingKeys};
 use crate::client::{self, Cluster};
 use crate::dev::bootstrap;
+use crate::filling::{ATTACH_TIMEOUT, IN_PLACE, create, create_file, create_in_place, remove};
 use crate::output::print_result;
 use crate::volume::local_agent::nodes_of;
 use crate::{keys, progress, show, volume};
 
 /// The label of a temporary volume. Its value is the name that was requested.
 const RESTORING_LABEL: &str = "holdfast.dev/restoring";
-/// The value of [`RESTORE_LABEL`] for a restore of this command.
-const IN_PLACE: &str = "command";
 const HOLDER: &str = "restore";
-/// As long as `holdfast attach` waits.
-const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Job<'a> {
     store: &'a Arc<BackupStore>,
@@ -80,26 +76,8 @@ impl Job<'_> {
     }
 
     async fn restore_file(&self, path: &Path) -> Result<Restored> {
-        let context = || format!("cannot create {}", path.display());
-        ensure!(path.symlink_metadata().is_err(), "{} exists, and is not overwritten; name a new file", path.display());
-        let path = std::path::absolute(path).with_context(context)?;
-        let directory = path.parent().with_context(context)?;
-        let file =
-            tempfile::Builder::new().prefix(".holdfast-restore-").tempfile_in(directory).with_context(context)?;
-        file.as_file().set_len(self.manifest.summary.size_bytes).with_context(context)?;
-        let restored = self.restore(Arc::new(Image(file.as_file().try_clone()?))).await?;
-        file.as_file().sync_all().with_context(context)?;
-        if let Err(failure) = file.persist_noclobber(&path) {
-            // File systems without hard links can only rename, which would replace a file.
-            ensure!(
-                path.symlink_metadata().is_err(),
-                "{} was created meanwhile, and is not overwritten",
-                path.display()
-            );
-            failure.file.persist(&path).map_err(|failure| failure.error).with_context(context)?;
-        }
-        File::open(directory).and_then(|directory| directory.sync_all()).with_context(context)?;
-        Ok(restored)
+        create_file(path, self.manifest.summary.size_bytes, async |file| self.restore(Arc::new(Image(file))).await)
+            .await
     }
 
     async fn restore_volume(&self, cluster: &Cluster, name: &str, options: &RestoreBackup) -> Result<Restored> {
@@ -155,27 +133,17 @@ impl Job<'_> {
     async fn restore_in_place(
         &self,
         cluster: &Cluster,
-        mut request: v1::CreateVolumeRequest,
+        request: v1::CreateVolumeRequest,
         keys: &WrappingKeys,
     ) -> Result<Restored> {
-        request.labels.insert(RESTORE_LABEL.into(), IN_PLACE.into());
-        let volume = create(cluster, request).await?;
-        let fill = async {
+        let fill = async |volume: &v1::Volume| {
             let destination = attach(cluster, &volume.volume_id, keys).await?;
             let restored = self.restore(destination.target()).await?;
             destination.confirm().await.context("the volume may have been changed; run the restore again")?;
             destination.detach().await?;
             anyhow::Ok(restored)
         };
-        let restored = fill.await;
-        if restored.is_ok() {
-            let (volume, remove_label) = (volume.volume_id, RESTORE_LABEL.into());
-            let request = &v1::UpdateVolumeRequest { volume, remove_label, ..Default::default() };
-            cluster.call(|mut client| async move { client.update_volume(request.clone()).await }).await?;
-        } else if let Err(error) = remove(cluster, &volume).await {
-            eprintln!("holdfast: warning: failed to delete the incomplete volume {}: {error:#}", volume.name);
-        }
-        restored
+        create_in_place(cluster, request, fill).await
     }
 
     /// The temporary volume stays attached until it is cloned, so that nobody else can write to it unnoticed.
@@ -217,24 +185,6 @@ async fn attach(cluster: &Cluster, volume_id: &str, keys: &WrappingKeys) -> Resu
     let peers = bootstrap::peers(cluster.home()?.1, HOLDER)?;
     let replicas = Volume { id: volume_id.parse()?, nodes: nodes_of(&volume)? };
     Destination::attach(peers, replicas, AttachMode::Attach, key, ATTACH_TIMEOUT).await
-}
-
-/// Creates a volume with its replicas. A clone that lacks them would still depend on its origin, which is deleted next.
-async fn create(cluster: &Cluster, request: v1::CreateVolumeRequest) -> Result<v1::Volume> {
-    let created = volume::create(cluster, request).await?;
-    if created.state() != v1::VolumeState::Ready {
-        volume::delete(cluster, &created.volume_id, true).await?;
-        bail!("the replicas of volume {} were not created in time; see `holdfast explain cluster`", created.name);
-    }
-    Ok(created)
-}
-
-async fn remove(cluster: &Cluster, temporary: &v1::Volume) -> Result<()> {
-    // A restore leaves its volume attached, which prevents the deletion. If it stays so, the deletion reports that.
-    if let Err(error) = volume::fence(cluster, &temporary.volume_id, None).await {
-        tracing::debug!("failed to detach volume {}: {error:#}", temporary.name);
-    }
-    volume::delete(cluster, &temporary.volume_id, true).await.map(drop)
 }
 
 impl Target for Image {

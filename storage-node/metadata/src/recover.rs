@@ -4,7 +4,7 @@
 //! guesses. A volume is included if a majority of its members is whole, according to the newest configuration found in
 //! any of their logs: at least one replica of a majority has every committed entry, and so every later configuration.
 //! If a volume's members are being changed, or fewer than a majority are whole, that is an error, and the volume is
-//! left out only on request; its data stays on the disks.
+//! left out only on request; its data stays on the disks. On request it is included as it is, so that it can be salvaged.
 //!
 //! The disks do not show: labels of missing nodes and disks, deletions that were not confirmed (their replicas stay),
 //! and which nodes were being removed. Nodes register their names and addresses again when they start.
@@ -90,6 +90,18 @@ pub struct Concessions {
     pub lost: BTreeSet<NodeId>,
     /// Volumes to leave out, by name or identifier.
     pub without: BTreeSet<String>,
+    /// Include volumes whose replicas do not prove their members. Their groups are not changed, and may have no quorum.
+    pub salvage: bool,
+    /// Those of the lost nodes that may join again with empty disks. The others are removed.
+    pub returning: Vec<ReturningNode>,
+}
+
+/// A node that has lost its disks, with its last known addresses.
+#[derive(Clone, Debug)]
+pub struct ReturningNode {
+    pub node: NodeId,
+    pub peer_address: String,
+    pub api_address: String,
 }
 
 impl Concessions {
@@ -104,6 +116,8 @@ pub struct Recovered {
     pub catalogue: Catalogue,
     /// Volumes that were left out.
     pub left_out: Vec<String>,
+    /// Volumes that are included only to be salvaged.
+    pub to_salvage: Vec<String>,
 }
 
 /// Why no catalogue can be built. Nothing was changed.
@@ -130,13 +144,14 @@ pub enum RecoverError {
     DiskMissing { volume: String, node: NodeId },
     #[error(
         "only {found} of {members} replicas of volume {volume} are whole, fewer than a majority: acknowledged writes \
-         may be missing; give the disks of the others, or leave the volume out with --without {volume}; it cannot be \
-         added later"
+         may be missing; give the disks of the others, keep what is left with --salvage, or leave the volume out with \
+         --without {volume}; it cannot be added later"
     )]
     BelowQuorum { volume: String, found: usize, members: usize },
     #[error(
         "the members of volume {volume} were being changed: start all nodes for a minute, stop them, and try \
-         again; or leave the volume out with --without {volume}; it cannot be added later"
+         again; or keep it as it is with --salvage; or leave the volume out with --without {volume}; it cannot be \
+         added later"
     )]
     Changing { volume: String },
     #[error(
@@ -167,15 +182,21 @@ pub fn catalogue(
     check_lost(disks, concessions)?;
     let mut made = with_disks(cluster, disks, fresh)?;
     let mut left_out = Vec::new();
+    let mut to_salvage = Vec::new();
+    for ReturningNode { node, peer_address, api_address } in concessions.returning.iter().cloned() {
+        let away = Node { name: lost_name(node)?, peer_address, api_address, zone: None, state: NodeState::Away };
+        made.nodes.entry(node).or_insert(away);
+    }
     for found in volumes_on(disks) {
         if found.is_left_out(concessions)? {
             left_out.push(found.newest.name.clone());
         } else {
             made.add_volume(disks, &found, concessions)?;
+            to_salvage.extend(found.check_members().is_err().then(|| found.newest.name.clone()));
         }
     }
     made.check()?;
-    Ok(Recovered { catalogue: made, left_out })
+    Ok(Recovered { catalogue: made, left_out, to_salvage })
 }
 
 fn check_lost(disks: &[FoundDisk], concessions: &Concessions) -> Result<(), RecoverError> {
@@ -290,9 +311,8 @@ impl FoundVolume<'_> {
         }
     }
 
-    /// Whether the replicas prove what the volume is: a majority of its members is whole, their change is complete, and
-    /// no replica contradicts another.
-    fn check(&self) -> Result<(), RecoverError> {
+    /// Whether the replicas prove who the members are: a majority of them is whole, and their change is complete.
+    fn check_members(&self) -> Result<(), RecoverError> {
         let (volume, members) = (self.label(), self.newest.voters.len());
         let is_whole_member =
             |replica: &&&FoundReplica| replica.whole && self.newest.voters.contains_key(&replica.replica);
@@ -303,6 +323,11 @@ impl FoundVolume<'_> {
         if self.newest.changing {
             return Err(RecoverError::Changing { volume });
         }
+        Ok(())
+    }
+
+    fn check_agreement(&self) -> Result<(), RecoverError> {
+        let volume = self.label();
         if self.replicas.iter().any(|replica| replica.name != self.newest.name) {
             return Err(RecoverError::Contradiction { volume, what: "names" });
         }
@@ -323,12 +348,18 @@ impl Catalogue {
         for node in found.newest.voters.values().chain(found.newest.learners.values()) {
             self.note_lost(*node, found, concessions)?;
         }
-        found.check()?;
+        if !concessions.salvage || found.newest.voters.is_empty() {
+            found.check_members()?;
+        }
+        found.check_agreement()?;
         let volume = self.volume_of(found)?;
         if let Some((first, _)) = self.volume_named(volume.name.as_str()) {
             return Err(RecoverError::NameTwice { name: volume.name.to_string(), first, second: found.id });
         }
-        self.bury_former(disks, found.id, &volume);
+        // Otherwise a replica that seems to be a former one may have the latest data.
+        if found.check_members().is_ok() {
+            self.bury_former(disks, found.id, &volume);
+        }
         self.volumes.insert(found.id, volume);
         self.more_volumes |= self.taken_volumes() > self.volumes_max();
         Ok(())
@@ -365,7 +396,7 @@ impl Catalogue {
             self.disks.insert(unknown_disk(node), lost(of, number));
             return Ok(());
         }
-        let name = Name::new(&format!("lost-{:.8}", node.to_string()))?;
+        let name = lost_name(node)?;
         let (peer_address, api_address) = (NOWHERE.to_owned(), NOWHERE.to_owned());
         self.nodes.insert(node, Node { name, peer_address, api_address, zone: None, state: NodeState::Removed });
         self.disks.insert(unknown_disk(node), lost(node, 0));
@@ -444,6 +475,10 @@ impl Catalogue {
         };
         (voters, replacement)
     }
+}
+
+fn lost_name(node: NodeId) -> Result<Name, SpecError> {
+    Name::new(&format!("lost-{:.8}", node.to_string()))
 }
 
 /// Derived from the node's identifier, because the disk's own identifier is lost with it.
@@ -573,6 +608,20 @@ mod tests {
         let former = with(4, found_replica(1, 4, &[1, 2, 4], 5));
         let made = recovered(&[disks.to_vec(), vec![former]].concat()).unwrap().catalogue;
         assert_eq!(made.tombstones().keys().copied().collect::<Vec<_>>(), [replica(16 + 4)]);
+    }
+
+    #[test]
+    fn a_volume_below_its_quorum_is_included_only_on_request_and_loses_no_replica() {
+        let disks = [
+            FoundDisk { found_replicas: vec![found_replica(1, 1, &[1, 2, 3], 9)], ..disk(1, 9, &[1, 2, 3]) },
+            FoundDisk { found_replicas: vec![found_replica(1, 4, &[1, 2, 4], 5)], metadata: None, ..disk(4, 0, &[]) },
+        ];
+        let refused = recovered_with(&disks, &lost(&[2, 3])).unwrap_err();
+        assert!(refused.to_string().contains("--salvage"), "{refused}");
+        let made = recovered_with(&disks, &Concessions { salvage: true, ..lost(&[2, 3]) }).unwrap();
+        assert_eq!(made.to_salvage, ["data"]);
+        assert_eq!(made.catalogue.volume_named("data").unwrap().1.members.len(), 3);
+        assert!(made.catalogue.tombstones().is_empty());
     }
 
     /// A volume was deleted while a node was away, and another volume took its name.

@@ -85,7 +85,7 @@ pub(crate) enum DiskState {
     Formatted(Superblock),
     /// The disk contains something else and is not changed; the text says why.
     Foreign(String),
-    /// The disk failed and is never used again, whatever it contains.
+    /// The disk failed and is not used again, whatever it contains, unless an administrator revives it.
     Failed(FailedDisk),
     /// The disk could not be opened at the start, while others could; the text says why.
     Unopened(String),

@@ -23,12 +23,12 @@ use holdfast_types::memory::QueueMap;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_uring::Uring;
 
-use crate::clock;
 use crate::config::Config;
 use crate::control::{DiskState, DiskView, Place};
 use crate::devices::{claim, reinstall_advice};
 use crate::medium::Medium;
 use crate::records::{self, FailedDisk};
+use crate::{clock, revival};
 
 pub(crate) struct Disk {
     medium: Arc<Medium>,
@@ -92,6 +92,7 @@ impl Disk {
                     index + 1
                 );
                 let number = check_owner(config, path, node, &superblock)?;
+                revival::maybe_revive(&config.dir, number, &medium.file, &*device)?;
                 let failed: Option<FailedDisk> = records::read(&config.dir.join(FailedDisk::file(number)))?;
                 match failed.filter(|failed| failed.disk == superblock.disk) {
                     Some(failed) => {

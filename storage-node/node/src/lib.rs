@@ -19,6 +19,7 @@ mod medium;
 mod peers;
 mod records;
 pub mod recover;
+mod revival;
 mod served;
 mod sharding;
 mod sockets;

@@ -35,6 +35,15 @@ pub(crate) fn write(path: &Path, value: &impl Serialize) -> Result<()> {
     Ok(())
 }
 
+/// Removes an existing file durably.
+pub(crate) fn remove(path: &Path) -> Result<()> {
+    fs::remove_file(path).with_context(|| format!("remove {}", path.display()))?;
+    if let Some(directory) = path.parent() {
+        fs::File::open(directory)?.sync_all()?;
+    }
+    Ok(())
+}
+
 /// `failed-disk.json`; for disks with a number above 0, `failed-disk-NUMBER.json`. After a failed flush a disk may seem intact, although it has lost data that it had accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FailedDisk {

@@ -6,10 +6,12 @@ use anyhow::{Context, Result, bail, ensure};
 use holdfast_storage_node_disk::file::FileDevice;
 use holdfast_storage_node_metadata::Catalogue;
 use holdfast_storage_node_metadata::catalogue::DiskState;
-use holdfast_storage_node_metadata::recover::{Concessions, FoundDisk, MEMBERS_MAX, Recovered, catalogue};
+use holdfast_storage_node_metadata::recover::{
+    Concessions, FoundDisk, MEMBERS_MAX, Recovered, ReturningNode, catalogue,
+};
 use holdfast_storage_node_metadata::spec::Name;
 use holdfast_storage_node_shard::{Shard, ShardOptions, restore_catalogue};
-use holdfast_types::id::{ClusterId, DiskId, NodeId, ReplicaId};
+use holdfast_types::id::{ClusterId, DiskId, ReplicaId};
 
 use crate::addresses::{Address, AddressBook};
 use crate::{clock, random_bytes};
@@ -29,6 +31,8 @@ pub struct Summary {
     pub cluster: ClusterId,
     pub volumes: Vec<String>,
     pub left_out: Vec<String>,
+    /// Volumes that may have no quorum.
+    pub to_salvage: Vec<String>,
     /// Nodes with the new metadata plane.
     pub members: Vec<String>,
     /// Disks that were declared lost.
@@ -39,7 +43,7 @@ pub struct Summary {
 ///
 /// # Errors
 /// A disk is open in a running node or cannot be read, or the catalogue is uncertain; the message says what to do.
-pub fn recover(nodes: &[StoppedNode], lost: Vec<NodeId>, without: Vec<String>) -> Result<Summary> {
+pub fn recover(nodes: &[StoppedNode], mut concessions: Concessions) -> Result<Summary> {
     let (mut found, mut devices, mut cluster) = (Vec::new(), Vec::new(), None);
     for node in nodes {
         let path = || node.device.display().to_string();
@@ -52,12 +56,23 @@ pub fn recover(nodes: &[StoppedNode], lost: Vec<NodeId>, without: Vec<String>) -
     }
     let cluster = cluster.context("no disk was given")?;
     let fresh = (0..MEMBERS_MAX).map(|_| fresh_replica()).collect::<Result<Vec<ReplicaId>>>()?;
-    let concessions = Concessions { lost: lost.into_iter().collect(), without: without.into_iter().collect() };
-    let Recovered { catalogue, left_out } = catalogue(cluster, &found, &concessions, &fresh)?;
+    if concessions.salvage {
+        // The copies need disks, and on Kubernetes a pod with a new disk is the same node as before.
+        for (node, Address { peer, api }) in AddressBook::open(&nodes[0].dir)?.iter() {
+            if concessions.lost.contains(&node) {
+                concessions.returning.push(ReturningNode {
+                    node,
+                    peer_address: peer.clone(),
+                    api_address: api.clone(),
+                });
+            }
+        }
+    }
+    let Recovered { catalogue, left_out, to_salvage } = catalogue(cluster, &found, &concessions, &fresh)?;
     for (node, device) in &devices {
         restore_catalogue(device, &catalogue).with_context(|| format!("{}: try again", node.device.display()))?;
     }
-    Ok(summary(cluster, &catalogue, left_out))
+    Ok(summary(cluster, &catalogue, left_out, to_salvage))
 }
 
 fn read_disk(node: &StoppedNode, device: &FileDevice) -> Result<(ClusterId, FoundDisk)> {
@@ -91,13 +106,14 @@ fn fresh_replica() -> Result<ReplicaId> {
     ReplicaId::from_bytes(random_bytes()?).context("the random identifier is all zeroes")
 }
 
-fn summary(cluster: ClusterId, catalogue: &Catalogue, left_out: Vec<String>) -> Summary {
+fn summary(cluster: ClusterId, catalogue: &Catalogue, left_out: Vec<String>, to_salvage: Vec<String>) -> Summary {
     let lost: Vec<DiskId> =
         catalogue.disks().iter().filter(|(_, disk)| disk.state == DiskState::Failed).map(|(id, _)| *id).collect();
     Summary {
         cluster,
         volumes: catalogue.volumes().values().map(|volume| volume.name.to_string()).collect(),
         left_out,
+        to_salvage,
         members: catalogue.metadata().members.iter().map(|member| catalogue.node_label(member.node)).collect(),
         lost: lost.len(),
     }

@@ -233,6 +233,8 @@ impl Client {
         // A node has reported that it waits for its disk or for a quorum. That is the cause of the failure, unless a
         // later node knows no leader.
         let mut no_answer: Option<CallError> = None;
+        // The leader was found, and the volume that the request needs has none.
+        let mut volume_unavailable: Option<CallError> = None;
         loop {
             // True while every attempt failed because one end rejected the certificate of the other.
             let mut refused = !addresses.is_empty();
@@ -261,6 +263,9 @@ impl Client {
                         search.note_attempt(address, began);
                         refused &= channel::is_certificate_refused(&status);
                         last_error = message(&status);
+                        if refusal::reason(&status) == Some(Reason::VolumeUnavailable.into()) {
+                            volume_unavailable = Some(CallError::refused(&status));
+                        }
                         if refusal::reason(&status) == Some(Reason::NoAnswer.into()) {
                             no_answer = Some(CallError::refused(&status));
                         } else if leader.is_none() {
@@ -278,7 +283,8 @@ impl Client {
                 return Err(CallError::CertificateRefused { what: what.to_owned(), last: last_error });
             }
             if search.is_over() {
-                return Err(no_answer.unwrap_or(CallError::NoLeader { what: what.to_owned(), last: last_error }));
+                let cause = volume_unavailable.or(no_answer);
+                return Err(cause.unwrap_or(CallError::NoLeader { what: what.to_owned(), last: last_error }));
             }
             if hint.is_none() {
                 tokio::time::sleep(POLL_INTERVAL).await;

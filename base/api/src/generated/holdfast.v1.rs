@@ -964,6 +964,67 @@ pub struct ByteRange {
     #[prost(uint64, tag = "2")]
     pub length: u64,
 }
+/// The replica to read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadReplicaRequest {
+    /// Identifier of the volume, not its name.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Identifier of the disk with the replica.
+    #[prost(string, tag = "2")]
+    pub disk_id: ::prost::alloc::string::String,
+    /// Name of a snapshot; empty: the volume itself.
+    #[prost(string, tag = "3")]
+    pub snapshot: ::prost::alloc::string::String,
+    /// Without it, the stream ends after its first message.
+    #[prost(bool, tag = "4")]
+    pub with_data: bool,
+}
+/// The description of a replica, or a piece of its data. Pieces come in rising order; what lies between them is zero.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadReplicaResponse {
+    /// Only in the first message, which has no data.
+    #[prost(message, optional, tag = "1")]
+    pub replica: ::core::option::Option<SurvivingReplica>,
+    /// Offset in the volume, in bytes.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    /// At most 1 MiB, as it is stored: that of an encrypted volume is encrypted.
+    #[prost(bytes = "vec", tag = "3")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+    /// Offsets in the volume of the blocks of 4096 bytes that cannot be read. They are zero in `data`.
+    #[prost(uint64, repeated, tag = "4")]
+    pub damaged_offsets: ::prost::alloc::vec::Vec<u64>,
+}
+/// What one replica has of a volume or of a snapshot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SurvivingReplica {
+    /// Term of the last entry in its log. The replica with the highest term, and then index, has the latest data.
+    #[prost(uint64, tag = "1")]
+    pub last_term: u64,
+    /// Index of the last entry that the data contains.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// Size of the volume at that index, in bytes.
+    #[prost(uint64, tag = "3")]
+    pub size_bytes: u64,
+    /// No write was acknowledged without this replica, as far as it knows the members of its group.
+    #[prost(bool, tag = "4")]
+    pub complete: bool,
+    /// As in CreateVolumeRequest.
+    #[prost(string, tag = "5")]
+    pub spread: ::prost::alloc::string::String,
+}
+/// The disk to use again.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReviveDiskRequest {
+    /// Identifier of the disk. The other disks of its device are revived with it.
+    #[prost(string, tag = "1")]
+    pub disk_id: ::prost::alloc::string::String,
+}
+/// The node is about to end.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReviveDiskResponse {}
 /// Generated client implementations.
 pub mod node_client {
     #![allow(
@@ -1407,6 +1468,58 @@ pub mod node_client {
             req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Node", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Reads one replica with its whole log, committed or not, and without a quorum. Changes nothing. Only for role admin.
+        /// The data is valid only if the stream ends without an error: it ends with ABORTED if the replica has changed.
+        pub async fn read_replica(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadReplicaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ReadReplicaResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Node/ReadReplica",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Node", "ReadReplica"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Ends the node's process, and lets its next start test the device of a failed disk and use it again. Only for role
+        /// admin. Refused with FAILED_PRECONDITION if the node has no such failed disk.
+        pub async fn revive_disk(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReviveDiskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReviveDiskResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Node/ReviveDisk",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Node", "ReviveDisk"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1550,6 +1663,30 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::WatchRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+        /// Server streaming response type for the ReadReplica method.
+        type ReadReplicaStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ReadReplicaResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Reads one replica with its whole log, committed or not, and without a quorum. Changes nothing. Only for role admin.
+        /// The data is valid only if the stream ends without an error: it ends with ABORTED if the replica has changed.
+        async fn read_replica(
+            &self,
+            request: tonic::Request<super::ReadReplicaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ReadReplicaStream>,
+            tonic::Status,
+        >;
+        /// Ends the node's process, and lets its next start test the device of a failed disk and use it again. Only for role
+        /// admin. Refused with FAILED_PRECONDITION if the node has no such failed disk.
+        async fn revive_disk(
+            &self,
+            request: tonic::Request<super::ReviveDiskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReviveDiskResponse>,
+            tonic::Status,
+        >;
     }
     /// A single storage node. Every node answers, whether it belongs to a cluster or not, and with or without a quorum.
     #[derive(Debug)]
@@ -2237,6 +2374,95 @@ pub mod node_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Node/ReadReplica" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadReplicaSvc<T: Node>(pub Arc<T>);
+                    impl<
+                        T: Node,
+                    > tonic::server::ServerStreamingService<super::ReadReplicaRequest>
+                    for ReadReplicaSvc<T> {
+                        type Response = super::ReadReplicaResponse;
+                        type ResponseStream = T::ReadReplicaStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadReplicaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::read_replica(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadReplicaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Node/ReviveDisk" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReviveDiskSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::ReviveDiskRequest>
+                    for ReviveDiskSvc<T> {
+                        type Response = super::ReviveDiskResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReviveDiskRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::revive_disk(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReviveDiskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -230,9 +230,11 @@ impl Cluster for Services {
         };
         let catalogue = self.catalogue().await?;
         let node = lookup::node(&catalogue, &request.node)?;
+        let connected = !nodes::absent(self, &catalogue).await?.contains(&node);
         self.change(Command::SetNodeState(SetNodeState { node, state })).await?;
         let catalogue = self.catalogue().await?;
         let view = catalogue.nodes().get(&node).map(|known| convert::node(&catalogue, node, known));
+        let view = view.map(|view| v1::ClusterNode { connected, metadata_leader: node == self.node, ..view });
         Ok(Response::new(v1::SetNodeStateResponse { node: view }))
     }
 

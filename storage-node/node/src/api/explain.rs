@@ -1,7 +1,10 @@
 //! Explains why a volume, a node, a disk or the cluster is not in its desired state. Runs at the metadata leader.
 
+use std::collections::BTreeSet;
+
 use holdfast_reasons::Reason;
 use holdfast_service_names::pool_of;
+use holdfast_storage_node_metadata::availability::{is_former_disk, is_out_of_service, lacks_quorum};
 use holdfast_storage_node_metadata::catalogue::{Catalogue, DiskState, ReplicaLocation};
 use holdfast_storage_node_metadata::reason::{Explanation, explain_metadata, explain_nodes, explain_volume};
 use holdfast_types::id::DiskId;
@@ -10,7 +13,11 @@ use holdfast_wire_api::v1;
 use tonic::{Code, Status};
 
 use super::services::Services;
-use super::{convert, health, lookup, nodes, replicas, snapshots};
+use super::volume_health::{judge_volume, places};
+use super::{convert, health, lookup, nodes, quorum, replicas, snapshots};
+
+/// Volumes without a quorum that one answer explains. The list of volumes has the reason of each.
+const WITHOUT_QUORUM_MAX: usize = 1000;
 
 pub(super) async fn explain(services: &Services, request: &v1::ExplainRequest) -> Result<Vec<v1::Reason>, Status> {
     let catalogue = services.catalogue().await?;
@@ -30,9 +37,39 @@ async fn cluster(services: &Services, catalogue: &Catalogue) -> Result<Vec<v1::R
     let listed = nodes::list(services).await?;
     let volumes = catalogue.volumes().keys().flat_map(|id| explain_volume(catalogue, *id));
     let own = explain_metadata(catalogue).into_iter();
-    let planned = own.chain(of_nodes(catalogue, &listed.nodes)).chain(volumes).map(convert::explanation);
+    let planned = own.chain(of_nodes(catalogue, &listed.nodes)).chain(volumes).map(convert::explanation).collect();
+    let planned = with_lost_quorums(services, catalogue, &listed.nodes, planned, |_| true).await;
     let nodes = listed.nodes.into_iter().flat_map(|node| node.reasons);
     Ok(listed.catalogue.into_iter().chain(nodes).chain(planned).chain(unserved(services, catalogue).await).collect())
+}
+
+/// Explains the volumes with a replica at such a place that have no quorum, in place of what is planned for them.
+async fn with_lost_quorums(
+    services: &Services,
+    catalogue: &Catalogue,
+    nodes: &[v1::ClusterNode],
+    mut planned: Vec<v1::Reason>,
+    there: impl Fn(&ReplicaLocation) -> bool,
+) -> Vec<v1::Reason> {
+    let absent = quorum::absent(nodes);
+    let mut volumes: Vec<_> = catalogue.volumes().iter().map(|(id, volume)| (*id, volume)).collect();
+    volumes.retain(|(id, volume)| places(volume).any(|place| there(&place)) && lacks_quorum(catalogue, *id, &absent));
+    volumes.truncate(WITHOUT_QUORUM_MAX);
+    let answers = replicas::ask(services, catalogue, &volumes, false).await;
+    let mut reasons = Vec::new();
+    for (id, volume) in volumes {
+        let mut view = convert::volume(catalogue, id, volume);
+        judge_volume(catalogue, volume, &mut view, &answers);
+        reasons.extend(view.reason.filter(is_quorum_lost));
+    }
+    let subjects: BTreeSet<String> = reasons.iter().map(|reason| reason.subject.clone()).collect();
+    planned.retain(|reason| !subjects.contains(&reason.subject));
+    reasons.extend(planned);
+    reasons
+}
+
+fn is_quorum_lost(reason: &v1::Reason) -> bool {
+    reason.code == Reason::QuorumLost.code()
 }
 
 /// The volumes of pools that no server serves.
@@ -47,7 +84,10 @@ async fn unserved(services: &Services, catalogue: &Catalogue) -> impl Iterator<I
 async fn volume(services: &Services, catalogue: &Catalogue, name: &str) -> Result<Vec<v1::Reason>, Status> {
     let (id, volume) = lookup::volume(catalogue, name)?;
     let view = replicas::inspect(services, catalogue, id, volume).await;
-    let planned = explain_volume(catalogue, id).into_iter().map(convert::explanation);
+    let planned = match view.reason.clone().filter(is_quorum_lost) {
+        Some(lost) => vec![lost],
+        None => explain_volume(catalogue, id).into_iter().map(convert::explanation).collect(),
+    };
     let names = catalogue.nodes().iter().map(|(id, node)| (id.to_string(), node.name.to_string())).collect();
     let repairs = view.replicas.iter().flat_map(|replica| {
         let repair = replica.repair.clone().unwrap_or_default();
@@ -55,32 +95,37 @@ async fn volume(services: &Services, catalogue: &Catalogue, name: &str) -> Resul
     });
     let reported = repairs.chain(health::contents_differ(&view)).chain(snapshots::few_left(&view));
     let nodes = nodes::list(services).await?.nodes;
-    let reported: Vec<v1::Reason> = health::lacks_space(&view, &nodes).into_iter().chain(reported).collect();
+    let members = &view.replicas[..volume.members.len()];
+    let reported: Vec<v1::Reason> =
+        health::lacks_space(&view.name, members, &nodes).into_iter().chain(reported).collect();
     let has_replica = |node: &v1::ClusterNode| view.replicas.iter().any(|replica| replica.node_id == node.node_id);
     let of_nodes = nodes.into_iter().filter(has_replica).flat_map(|node| node.reasons);
     let slow: Vec<v1::Reason> = of_nodes.filter(|reason| reason.code == Reason::NodeSlow.code()).collect();
     let judged = view.replicas.into_iter().filter_map(|replica| replica.reason);
-    Ok(planned.chain(view.unserved).chain(judged).chain(reported).chain(slow).collect())
+    Ok(planned.into_iter().chain(view.unserved).chain(judged).chain(reported).chain(slow).collect())
 }
 
 async fn node(services: &Services, catalogue: &Catalogue, name: &str) -> Result<Vec<v1::Reason>, Status> {
     convert::given("name", name)?;
     let subject = format!("node/{name}");
     let nodes = nodes::list(services).await?.nodes;
-    let node = nodes.into_iter().find(|node| node.name == name || node.node_id == name);
+    let node = nodes.iter().find(|node| node.name == name || node.node_id == name).cloned();
     let node = node.ok_or_else(|| lookup::unknown_node(name))?;
     let planned =
         of_nodes(catalogue, std::slice::from_ref(&node)).into_iter().filter(|reason| reason.subject == subject);
     let id = catalogue.node_named(&node.name).map(|(id, _)| id);
-    let moves = explain_places(catalogue, |place| Some(place.node) == id);
+    let there = |place: &ReplicaLocation| Some(place.node) == id;
+    let moves = with_lost_quorums(services, catalogue, &nodes, explain_places(catalogue, there), there).await;
     Ok(node.reasons.into_iter().chain(planned.map(convert::explanation)).chain(moves).collect())
 }
 
-/// What the catalogue says of nodes. A stalled disk reports no free space to it, but more disks would not help.
+/// What the catalogue says of nodes. A stalled or failed disk reports no free space to it, but more disks would not help.
 fn of_nodes(catalogue: &Catalogue, nodes: &[v1::ClusterNode]) -> Vec<Explanation> {
     let is_stalled =
         |node: &&v1::ClusterNode| node.reasons.iter().any(|reason| reason.code == Reason::DiskStalled.code());
-    let stalled: Vec<String> = nodes.iter().filter(is_stalled).map(|node| format!("node/{}", node.name)).collect();
+    let mut stalled: Vec<String> = nodes.iter().filter(is_stalled).map(|node| format!("node/{}", node.name)).collect();
+    let failed = catalogue.disks().values().filter(|disk| is_out_of_service(disk));
+    stalled.extend(failed.map(|disk| format!("node/{}", catalogue.node_label(disk.node))));
     let mut reasons = explain_nodes(catalogue);
     reasons.retain(|reason| reason.code != Reason::NoSpace || !stalled.contains(&reason.subject));
     reasons
@@ -89,10 +134,12 @@ fn of_nodes(catalogue: &Catalogue, nodes: &[v1::ClusterNode]) -> Vec<Explanation
 async fn disk(services: &Services, catalogue: &Catalogue, name: &str) -> Result<Vec<v1::Reason>, Status> {
     let disk = lookup::disk(catalogue, name).or_else(|refusal| lookup::lost_disk(catalogue, name).ok_or(refusal))?;
     let (node_id, subject) = (catalogue.disks()[&disk].node.to_string(), format!("disk/{disk}"));
-    let node = nodes::list(services).await?.nodes.into_iter().find(|node| node.node_id == node_id);
+    let nodes = nodes::list(services).await?.nodes;
+    let there = |place: &ReplicaLocation| place.disk == Some(disk);
+    let moves = with_lost_quorums(services, catalogue, &nodes, explain_places(catalogue, there), there).await;
+    let node = nodes.into_iter().find(|node| node.node_id == node_id);
     let concerns_disk = |reason: &v1::Reason| reason.subject == subject || reason.code == Reason::NodeSlow.code();
     let reported = node.into_iter().flat_map(|node| node.reasons).filter(concerns_disk);
-    let moves = explain_places(catalogue, |place| place.disk == Some(disk));
     Ok(reported.chain(disk_reason(catalogue, disk)).chain(moves).collect())
 }
 
@@ -101,6 +148,11 @@ fn disk_reason(catalogue: &Catalogue, disk: DiskId) -> Option<v1::Reason> {
     let node = catalogue.node_label(known.node);
     let (code, message) = match known.state {
         DiskState::Active => return None,
+        DiskState::Removing if is_former_disk(catalogue, disk) => {
+            let message = format!("{node} runs with another disk in place of {disk}, which still has replicas");
+            let action = "do not erase the former disk before all volumes are healthy";
+            return Some(convert::reason(Reason::DiskMissing, message, action, format!("disk/{disk}")));
+        }
         DiskState::Removing => {
             let message = format!("disk {disk} of {node} is being removed: its data is moving to other disks");
             (Reason::DiskRemoving, message)
@@ -108,7 +160,8 @@ fn disk_reason(catalogue: &Catalogue, disk: DiskId) -> Option<v1::Reason> {
         DiskState::Removed => (Reason::DiskRemoved, format!("disk {disk} of {node} was removed permanently")),
         DiskState::Failed => {
             let message = format!("disk {disk} of {node} is permanently lost: it failed or was declared lost");
-            (Reason::DiskLost, message)
+            let action = "keep the disk, if it still exists, until all volumes are healthy";
+            return Some(convert::reason(Reason::DiskLost, message, action, format!("disk/{disk}")));
         }
     };
     Some(convert::reason(code, message, "", format!("disk/{disk}")))

@@ -1,9 +1,13 @@
 //! Checks before data is given up: a volume is deleted, or a disk is declared lost.
 
+use std::collections::BTreeSet;
+
 use holdfast_reasons::Reason;
 use holdfast_service_names::{pool_of, server_address};
+use holdfast_storage_node_metadata::availability::lacks_quorum;
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Volume, VolumeState};
 use holdfast_types::id::{DiskId, VolumeId};
+use holdfast_wire_api::labels::{RESTORE_LABEL, SALVAGED_LABEL};
 use holdfast_wire_api::refusal::refuse;
 use tonic::{Code, Status};
 
@@ -38,7 +42,21 @@ pub(super) async fn must_be_unused(
         services.silent_peers.forget();
     }
     let answers = replicas::ask_leader(services, catalogue, id, volume).await;
+    // Without a quorum, an attachment cannot be ended and a snapshot cannot be deleted.
+    if leader_of(volume, &answers).is_none() && is_given_up(catalogue, id) {
+        return check_unused(catalogue, volume, &Answers::new(), force);
+    }
     check_unused(catalogue, volume, &answers, force)
+}
+
+/// Whether the volume's quorum is not expected back: its disks or nodes are gone, or it was salvaged.
+fn is_given_up(catalogue: &Catalogue, id: VolumeId) -> bool {
+    let prefix = id.to_string();
+    let is_copy = |other: &Volume| {
+        let origin = other.labels.get(SALVAGED_LABEL);
+        origin.is_some_and(|origin| origin.starts_with(&prefix)) && !other.labels.contains_key(RESTORE_LABEL)
+    };
+    lacks_quorum(catalogue, id, &BTreeSet::new()) || catalogue.volumes().values().any(is_copy)
 }
 
 /// A volume that is not created yet, or has lost all its replicas, can be deleted without a leader. For any other, the
@@ -65,7 +83,8 @@ fn check_unused(catalogue: &Catalogue, volume: &Volume, answers: &Answers, force
     if leader_of(volume, answers).is_none() && may_know && !force {
         let message = format!(
             "too few replicas of volume {name} answer to know whether it is attached or has snapshots: start their \
-             nodes, or delete it anyway with: holdfast volume delete {name} --force"
+             nodes, save its data with `holdfast volume salvage`, or delete it anyway with: \
+             holdfast volume delete {name} --force"
         );
         return refuse(Reason::VolumeUnavailable, message);
     }

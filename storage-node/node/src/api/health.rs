@@ -153,25 +153,30 @@ pub(super) fn space(node: &str, report: &ShardReport, until_full: Option<Duratio
 /// (`docs/operations/nodes-and-disks.md`).
 fn is_full(total: u64, left: u64) -> bool {
     let reserve = (total / 64).clamp(RESERVE_BYTES.0, RESERVE_BYTES.1);
-    left < reserve + reserve / 8
+    // The longest write needs as much as the smallest reserve.
+    left < reserve + (reserve / 8).max(RESERVE_BYTES.0)
 }
 
-/// Why writes to a volume fail: the nodes of at least half of its replicas report a full disk.
-pub(super) fn lacks_space(volume: &v1::Volume, nodes: &[v1::ClusterNode]) -> Option<v1::Reason> {
-    let is_full = |name: &str| {
-        let node = nodes.iter().find(|node| node.name == name);
-        node.is_some_and(|node| node.reasons.iter().any(|reason| reason.code == Reason::DiskFull.code()))
+/// Why writes to a volume fail: the disks of at least half of its members are full.
+pub(super) fn lacks_space(
+    volume: &str,
+    members: &[v1::ReplicaStatus],
+    nodes: &[v1::ClusterNode],
+) -> Option<v1::Reason> {
+    let is_full = |member: &&v1::ReplicaStatus| {
+        let subject = format!("disk/{}", member.disk_id);
+        let mut reasons = nodes.iter().flat_map(|node| &node.reasons);
+        reasons.any(|reason| reason.code == Reason::DiskFull.code() && reason.subject == subject)
     };
-    let full = volume.replicas.iter().map(|replica| replica.node_name.as_str()).filter(|name| is_full(name));
-    let full: Vec<&str> = full.collect();
-    if full.is_empty() || 2 * full.len() < volume.replicas.len() {
+    let full: Vec<&str> = members.iter().filter(is_full).map(|member| member.node_name.as_str()).collect();
+    if full.is_empty() || 2 * full.len() < members.len() {
         return None;
     }
     let message = format!(
         "writes that need space fail with \"No space left on device\": the disks of {} are full",
         full.join(", ")
     );
-    Some(convert::reason(Reason::NoSpace, message, FREE_SPACE, format!("volume/{}", volume.name)))
+    Some(convert::reason(Reason::NoSpace, message, FREE_SPACE, format!("volume/{volume}")))
 }
 
 /// Why the replicas on a disk that was rolled back do not count yet, or did not count for a time.
@@ -324,27 +329,29 @@ mod tests {
 
     #[test]
     fn a_volume_lacks_space_if_half_its_replicas_do() {
-        let reason = v1::Reason { code: Reason::DiskFull.to_string(), ..v1::Reason::default() };
-        let node = |name: &str, full: bool| v1::ClusterNode {
-            name: name.into(),
-            reasons: full.then(|| reason.clone()).into_iter().collect(),
+        let members = ["a", "b", "c"].map(|name| v1::ReplicaStatus {
+            node_name: name.into(),
+            disk_id: format!("{name}1"),
+            ..v1::ReplicaStatus::default()
+        });
+        let node_with_full = |disk: &&str| v1::ClusterNode {
+            name: disk[..1].into(),
+            reasons: vec![convert::reason(Reason::DiskFull, String::new(), "", format!("disk/{disk}"))],
             ..v1::ClusterNode::default()
         };
-        let replica_status =
-            |name: &&str| v1::ReplicaStatus { node_name: (*name).into(), ..v1::ReplicaStatus::default() };
-        let volume =
-            v1::Volume { replicas: ["a", "b", "c"].iter().map(replica_status).collect(), ..v1::Volume::default() };
-        let judge = |full: [bool; 3]| {
-            let nodes: Vec<_> = ["a", "b", "c"].iter().zip(full).map(|(name, full)| node(name, full)).collect();
-            lacks_space(&volume, &nodes).map(|reason| reason.message)
+        let judge = |full: &[&str]| {
+            let nodes: Vec<_> = full.iter().map(node_with_full).collect();
+            lacks_space("v", &members, &nodes).map(|reason| reason.message)
         };
-        assert_eq!(judge([true, false, false]), None, "another replica leads");
-        assert!(judge([true, false, true]).unwrap().ends_with("the disks of a, c are full"));
+        assert_eq!(judge(&["a1"]), None, "another replica leads");
+        assert_eq!(judge(&["a1", "c2"]), None, "the replica on c is on another disk");
+        assert!(judge(&["a1", "c1"]).unwrap().ends_with("the disks of a, c are full"));
     }
 
     #[test]
     fn a_disk_is_full_before_its_last_byte() {
         let gib = 1 << 30;
+        assert!(is_full(128 << 20, 3 << 20), "a write of 1 MiB does not fit beside the reserve");
         assert!(is_full(gib, 17 << 20) && !is_full(gib, 19 << 20));
         assert!(is_full(4096 * gib, 280 << 20) && !is_full(4096 * gib, 300 << 20));
     }

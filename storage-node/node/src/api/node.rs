@@ -22,7 +22,7 @@ use tonic::{Code, Request, Response, Status};
 use super::inventory::{ERASE, Inventory};
 use super::reports::NodeReport;
 use super::services::{Services, WATCHERS_MAX, random_id};
-use super::{convert, duplicates, health, lookup, registration, snapshots};
+use super::{convert, duplicates, health, lookup, quorum, registration, salvage, snapshots};
 use crate::change_feed::ChangeFeed;
 use crate::control::{Call, DiskState};
 use crate::disks;
@@ -325,6 +325,23 @@ impl Node for Services {
     ) -> Result<Response<v1::GetVolumeUsageResponse>, Status> {
         snapshots::usage(self, &request.into_inner().volume_id).await.map(Response::new)
     }
+
+    type ReadReplicaStream = salvage::Pieces;
+
+    async fn read_replica(
+        &self,
+        request: Request<v1::ReadReplicaRequest>,
+    ) -> Result<Response<Self::ReadReplicaStream>, Status> {
+        salvage::read_replica(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn revive_disk(
+        &self,
+        request: Request<v1::ReviveDiskRequest>,
+    ) -> Result<Response<v1::ReviveDiskResponse>, Status> {
+        salvage::revive_disk(self, &request.into_inner()).await?;
+        Ok(Response::new(v1::ReviveDiskResponse {}))
+    }
 }
 
 /// One client's stream of changes.
@@ -432,7 +449,7 @@ fn missing(node: &str, disk: &str) -> v1::Reason {
 }
 
 fn stopped(reason: &str) -> v1::Reason {
-    let action = "the other replicas serve; see this node's log for the cause";
+    let action = "the other replicas serve if they are a quorum; see this node's log for the cause";
     convert::reason(Reason::ReplicaStopped, reason.to_owned(), action, String::new())
 }
 
@@ -458,18 +475,18 @@ fn initial_member(member: &v1::FoundingMember) -> Result<InitialMember, Status> 
 }
 
 fn disk_state(state: &DiskState) -> (v1::DiskState, Option<v1::Reason>) {
-    let reason = |code, message: &str, action| Some(convert::reason(code, message.to_owned(), action, String::new()));
+    let reason =
+        |code, message: &str, action: &str| Some(convert::reason(code, message.to_owned(), action, String::new()));
     match state {
         DiskState::Empty => (v1::DiskState::Empty, None),
         DiskState::Formatted(_) => (v1::DiskState::Formatted, None),
         DiskState::Foreign(message) => (v1::DiskState::Foreign, reason(Reason::ForeignDisk, message, ERASE)),
-        DiskState::Failed(failed) => (
-            v1::DiskState::Failed,
-            reason(Reason::DiskFailed, &failed.reason, "replace the disk; other nodes have replicas of its volumes"),
-        ),
+        DiskState::Failed(failed) => {
+            (v1::DiskState::Failed, reason(Reason::DiskFailed, &failed.reason, &quorum::keep_failed_disk(failed.disk)))
+        }
         DiskState::Unopened(message) => (
             v1::DiskState::Failed,
-            reason(Reason::DiskFailed, message, "repair or replace the disk, then restart the storage node"),
+            reason(Reason::DiskFailed, message, "repair the disk or add another one, then restart the storage node"),
         ),
     }
 }

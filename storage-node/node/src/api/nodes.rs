@@ -6,7 +6,7 @@ use holdfast_reasons::Reason;
 use holdfast_storage_node_consensus::{Member, Role};
 use holdfast_storage_node_metadata::catalogue::{Catalogue, NodeState};
 use holdfast_storage_node_shard::{BEHIND_MAX, ReplicaReport};
-use holdfast_types::id::DiskId;
+use holdfast_types::id::{DiskId, NodeId};
 use holdfast_types::log::LogIndex;
 use holdfast_wire_api::channel;
 use holdfast_wire_api::v1;
@@ -15,7 +15,7 @@ use holdfast_wire_transport::TlsConfigs;
 use tonic::Status;
 
 use super::services::{PEER_WITHIN, Services};
-use super::{convert, health};
+use super::{convert, health, quorum};
 
 pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, Status> {
     let catalogue = services.catalogue().await?;
@@ -51,6 +51,7 @@ pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, S
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
     let with_catalogue = ask_for_status(services, &mut nodes).await;
     services.duplicates.attribute(&mut nodes);
+    quorum::advise_on_disks(&catalogue, &mut nodes);
     let voters = report.metadata().map(|(leader, _)| catalogue_voters(&catalogue, leader, &with_catalogue));
     let is_at_risk =
         |voters: &Vec<health::CatalogueVoter>| 2 * voters.iter().filter(|voter| voter.current).count() <= voters.len();
@@ -62,6 +63,17 @@ pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, S
         revision: catalogue.revision(),
         overcommit_percent: u32::from(catalogue.overcommit_percent()),
     })
+}
+
+/// The nodes that this one has no working connection to. It asks none of them.
+pub(super) async fn absent(services: &Services, catalogue: &Catalogue) -> Result<BTreeSet<NodeId>, Status> {
+    let peers = services.report().await?.peers(services.node);
+    let links = services.links().await;
+    let is_present = |node: &NodeId| match peers.get(node) {
+        Some((connected, suspected)) => *connected && !suspected,
+        None => *node == services.node || links.get(node).is_some_and(|link| link.connected),
+    };
+    Ok(catalogue.nodes().keys().copied().filter(|node| !is_present(node)).collect())
 }
 
 /// Asks a node for its own state, also if it is not connected. `None` if it does not answer in time.

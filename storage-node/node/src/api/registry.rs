@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holdfast_reasons::Reason;
+use holdfast_storage_node_metadata::availability::{groups_that_need, is_out_of_service};
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Disk, DiskState, NodeState};
 use holdfast_storage_node_metadata::command::{
     Command, RegisterDisk, RegisterNode, SetDiskState, SetNodeState, UpdateDisk,
@@ -64,14 +65,14 @@ pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -
         Some(known) if known.state.is_gone() => {
             return Err(convert::refused(&Refusal::DiskRetired { disk }));
         }
+        Some(_) if request.disk_failed => on_failed_disk(services, &catalogue, &request.api_address, disk).await?,
         // Changes of less than a sixty-fourth of the capacity do not affect placement, unless nothing is free.
         Some(known)
             if known.free_bytes.abs_diff(free_bytes) > capacity_bytes / 64
                 || (known.free_bytes == 0) != (free_bytes == 0)
-                || known.capacity_bytes != capacity_bytes
-                || request.disk_failed =>
+                || known.capacity_bytes != capacity_bytes =>
         {
-            let update = UpdateDisk { disk, capacity_bytes, free_bytes, failed: request.disk_failed };
+            let update = UpdateDisk { disk, capacity_bytes, free_bytes, failed: false };
             services.change(Command::UpdateDisk(update)).await?;
         }
         Some(_) => {}
@@ -92,6 +93,37 @@ pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -
         leave_stalled_disk(services, disk).await?;
     }
     Ok(response(&catalogue, node))
+}
+
+/// Declares a failed disk lost, which is permanent, unless a group has no quorum without it. It is then only out of
+/// service, so that it can be revived. Each registration decides again.
+async fn on_failed_disk(services: &Services, catalogue: &Catalogue, address: &str, disk: DiskId) -> Result<(), Status> {
+    let absent = nodes::absent(services, catalogue).await?;
+    let of_device = disks_of_device(services, catalogue, address, disk).await;
+    let is_needed = of_device.into_iter().any(|part| !groups_that_need(catalogue, part, &absent).is_empty());
+    // The command is refused if another disk of some quorum was declared lost meanwhile.
+    let lost = Command::SetDiskState(SetDiskState { disk, state: DiskState::Failed });
+    let failed = !is_needed && services.change(lost).await.is_ok();
+    if !is_out_of_service(&catalogue.disks()[&disk]) {
+        services.change(Command::UpdateDisk(UpdateDisk { disk, capacity_bytes: 0, free_bytes: 0, failed })).await?;
+    }
+    if failed {
+        return Ok(());
+    }
+    leave_stalled_disk(services, disk).await
+}
+
+/// The disks that fail and are revived together with this one. If the node does not say which they are, all of its disks.
+async fn disks_of_device(services: &Services, catalogue: &Catalogue, address: &str, disk: DiskId) -> Vec<DiskId> {
+    let node = catalogue.disks()[&disk].node;
+    let of_node = catalogue.disks().iter().filter(|(_, other)| other.node == node && !other.state.is_gone());
+    let mut disks: Vec<DiskId> = of_node.map(|(id, _)| *id).collect();
+    if disks.len() > 1 {
+        let devices = nodes::status(services.tls(), address.to_owned()).await.unwrap_or_default().devices;
+        let path = |disk: DiskId| devices.iter().find(|device| device.disk_id == disk.to_string()).map(|it| &it.path);
+        disks.retain(|other| path(*other) == path(disk));
+    }
+    disks
 }
 
 /// Starts as many moves as may run at a time. The next registration starts further ones, if the disk is still stalled.

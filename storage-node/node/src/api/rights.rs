@@ -50,6 +50,8 @@ pub const RIGHTS: &[(&str, &[PeerRole])] = &[
     ("/holdfast.v1.Node/ReadSnapshot", READERS),
     ("/holdfast.v1.Node/GetVolumeUsage", ADMIN),
     ("/holdfast.v1.Node/Watch", ADMIN),
+    ("/holdfast.v1.Node/ReadReplica", ADMIN),
+    ("/holdfast.v1.Node/ReviveDisk", ADMIN),
     ("/holdfast.v1.Pools/StandBy", &[PeerRole::Service]),
 ];
 

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use holdfast_reasons::Reason;
+use holdfast_storage_node_metadata::availability::is_unused;
 use holdfast_storage_node_metadata::catalogue::{Catalogue, ReplicaLocation, Volume};
 use holdfast_storage_node_shard::BEHIND_MAX;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::ReplicaCondition as Condition;
 
-use super::convert;
+use super::{convert, quorum};
 
 /// What replicas reported, by their identifier. Replicas that did not answer are missing.
 pub(super) type Answers = BTreeMap<String, v1::LocalReplica>;
@@ -39,7 +40,7 @@ pub(super) fn judge_volume(catalogue: &Catalogue, volume: &Volume, view: &mut v1
     let (leader, latest) = (leader_of(volume, answers), latest_of(volume, answers));
     for (replica, place) in view.replicas.iter_mut().zip(places(volume)) {
         let (condition, reason) = match answers.get(&place.replica.to_string()) {
-            None => judge_silent(replica, catalogue.counts(&place), &view.name),
+            None => judge_silent(catalogue, replica, &place, &view.name),
             Some(answer) => {
                 copy_state(replica, answer, leader);
                 judge_answer(replica, answer, leader, &view.name)
@@ -61,6 +62,8 @@ pub(super) fn judge_volume(catalogue: &Catalogue, volume: &Volume, view: &mut v1
     if let Some(leader) = leader {
         view.leader_node_id.clone_from(&leader.leader_node_id);
         view.unserved.clone_from(&leader.unserved);
+    } else {
+        judge_quorum(catalogue, volume, view, answers);
     }
     if let Some(latest) = latest {
         view.epoch = latest.epoch;
@@ -70,12 +73,32 @@ pub(super) fn judge_volume(catalogue: &Catalogue, volume: &Volume, view: &mut v1
     }
 }
 
-/// Judges a replica that did not answer. `counts`: its disk is neither removed nor lost.
-fn judge_silent(replica: &v1::ReplicaStatus, counts: bool, volume: &str) -> (Condition, Option<v1::Reason>) {
+/// Without a quorum, no change of the volume or of its replicas makes progress.
+fn judge_quorum(catalogue: &Catalogue, volume: &Volume, view: &mut v1::Volume, answers: &Answers) {
+    let of_members: Vec<_> =
+        volume.members.iter().map(|entry| answers.get(&entry.member.replica.to_string())).collect();
+    let Some(lost) = quorum::lost(catalogue, volume, &of_members) else { return };
+    view.reason = Some(lost);
+    for replica in &mut view.replicas {
+        let has_own_remedy = matches!(replica.condition(), Condition::Stopped | Condition::Unreachable);
+        if let Some(reason) = replica.reason.as_mut().filter(|_| !has_own_remedy) {
+            quorum::NEEDS_QUORUM.clone_into(&mut reason.action);
+        }
+    }
+}
+
+/// Judges a replica that did not answer.
+fn judge_silent(
+    catalogue: &Catalogue,
+    replica: &v1::ReplicaStatus,
+    place: &ReplicaLocation,
+    volume: &str,
+) -> (Condition, Option<v1::Reason>) {
     let node = &replica.node_name;
-    let (condition, code, message, action) = if !counts {
+    let lacks_disk = !catalogue.counts(place) || place.disk.is_some_and(|disk| is_unused(catalogue, disk));
+    let (condition, code, message, action) = if lacks_disk {
         let message = format!("the disk of the replica on {node} failed or was lost");
-        (Condition::Lost, Reason::CopyLost, message, "wait: another replica is being created")
+        (Condition::Lost, Reason::CopyLost, message, "another replica is created as soon as a disk can take it")
     } else if !replica.created {
         (Condition::Creating, Reason::WaitingForReplica, format!("waiting for {node} to create its replica"), "")
     } else {

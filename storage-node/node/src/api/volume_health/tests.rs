@@ -202,3 +202,21 @@ fn a_replica_that_answers_is_judged_with_what_the_leader_knows() {
     let outdated = v1::LocalReplica { outdated_node_id, ..leader.clone() };
     assert_eq!(world.third(outdated, Some(learner)), reason(Condition::Learner, "NodeOutdated"));
 }
+
+#[test]
+fn without_a_quorum_the_survivors_and_the_way_out_are_named_and_nothing_advises_to_wait() {
+    let mut world = World::new();
+    assert_eq!(world.judged([world.follower(0), world.follower(1)]).reason, None, "they are electing a leader");
+    world.lose(2);
+    let damaged = v1::LocalReplica { may_vote: false, last_index: 7, ..world.follower(0) };
+    let view = world.judged([damaged]);
+    let lost = view.reason.unwrap();
+    assert!(lost.code == "QuorumLost" && lost.message.contains("n0 has a survivor, with the log up to entry 7"));
+    assert!(lost.action.contains("start n1") && lost.action.contains("volume salvage v"), "{lost:?}");
+    for reason in view.replicas.iter().filter_map(|replica| replica.reason.as_ref()) {
+        assert!(!reason.action.is_empty() && !reason.action.contains("wait"), "{reason:?}");
+    }
+    let rebuilding = v1::LocalReplica { rebuilding: true, ..world.follower(0) };
+    let lost = world.judged([rebuilding]).reason.unwrap();
+    assert!(lost.action.contains("disk export") && !lost.action.contains("salvage"), "{lost:?}");
+}

@@ -1,0 +1,132 @@
+//! Advice for groups that have no quorum, and for the disks that they need. Pure.
+
+use std::collections::BTreeSet;
+
+use holdfast_reasons::Reason;
+use holdfast_storage_node_metadata::availability::{groups_that_need, is_former_disk, is_out_of_service};
+use holdfast_storage_node_metadata::catalogue::{Catalogue, Member, Volume, VolumeState};
+use holdfast_types::id::{DiskId, NodeId};
+use holdfast_wire_api::v1;
+
+use super::convert;
+
+/// Replaces advice to wait for something that needs a quorum.
+pub(super) const NEEDS_QUORUM: &str = "this does not change until the volume has a quorum; see QuorumLost";
+/// Groups that are named in the advice for a disk.
+const NAMED_MAX: usize = 3;
+
+/// Why a volume without a leader cannot elect one; `None` if it can. `answers` has one element for each member.
+pub(super) fn lost(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    answers: &[Option<&v1::LocalReplica>],
+) -> Option<v1::Reason> {
+    // Replicas with damaged logs heal each other if all of them answer.
+    let all_answer = answers.iter().all(Option::is_some);
+    let works = |answer: &v1::LocalReplica| answer.stopped.is_none() && (answer.may_vote || all_answer);
+    let working = answers.iter().flatten().filter(|answer| works(answer)).count();
+    let needed = answers.len() / 2 + 1;
+    if volume.state != VolumeState::Ready || working >= needed {
+        return None;
+    }
+    let name = &volume.name;
+    let mut facts = vec![format!("volume {name} needs {needed} of {} replicas, and has {working}", answers.len())];
+    let mut remedies = Vec::new();
+    let mut has_survivor = false;
+    for (entry, answer) in volume.members.iter().zip(answers) {
+        let node = catalogue.node_label(entry.member.node);
+        let Some(answer) = answer else {
+            let Missing { fact, remedy } = missing(catalogue, entry.member);
+            facts.push(fact);
+            remedies.extend(remedy);
+            continue;
+        };
+        if answer.rebuilding {
+            facts.push(format!("the replica on {node} is only partly rebuilt"));
+        } else {
+            facts.push(format!("{node} has a survivor, with the log up to entry {}", answer.last_index));
+            has_survivor = true;
+        }
+        remedies.extend(answer.stopped.as_ref().map(|_| format!("remove what has stopped the replica on {node}")));
+    }
+    let last_resort = if has_survivor {
+        format!("copy a survivor with: holdfast volume salvage {name} --to NEW")
+    } else {
+        format!("restore a backup, or read one of its disks with: holdfast disk export DEVICE {name} --to FILE")
+    };
+    let action = if remedies.is_empty() {
+        format!("erase no disk; {last_resort}")
+    } else {
+        format!("erase no disk; {}; if that is not possible, {last_resort}", remedies.join("; "))
+    };
+    Some(convert::reason(Reason::QuorumLost, facts.join("; "), &action, format!("volume/{name}")))
+}
+
+/// What is known of a replica that does not answer, and what brings it back.
+struct Missing {
+    fact: String,
+    remedy: Option<String>,
+}
+
+fn missing(catalogue: &Catalogue, member: Member) -> Missing {
+    let node = catalogue.node_label(member.node);
+    let disk = &catalogue.disks()[&member.disk];
+    let (fact, remedy) = if disk.state.is_gone() {
+        (format!("the disk of {node} is lost"), None)
+    } else if is_former_disk(catalogue, member.disk) {
+        (format!("{node} runs with another disk"), Some(format!("give {node} its former disk back")))
+    } else if is_out_of_service(disk) {
+        (format!("the disk of {node} has failed"), Some(revive(member.disk)))
+    } else {
+        (format!("the replica on {node} does not answer"), Some(format!("start {node} with its disk")))
+    };
+    Missing { fact, remedy }
+}
+
+fn revive(disk: DiskId) -> String {
+    format!("remove the cause of the disk's error, then run: holdfast disk revive {disk}")
+}
+
+/// The advice of the node itself, which does not know what needs the disk.
+pub(super) fn keep_failed_disk(disk: DiskId) -> String {
+    format!("do not erase the disk while a quorum may need it; {}", revive(disk))
+}
+
+/// The nodes that are not connected.
+pub(super) fn absent(nodes: &[v1::ClusterNode]) -> BTreeSet<NodeId> {
+    nodes.iter().filter(|node| !node.connected).filter_map(|node| node.node_id.parse().ok()).collect()
+}
+
+/// Adds what the catalogue knows to the advice that nodes give for disks that they cannot use.
+pub(super) fn advise_on_disks(catalogue: &Catalogue, nodes: &mut [v1::ClusterNode]) {
+    let absent = absent(nodes);
+    let codes = [Reason::DiskFailed, Reason::DiskMissing, Reason::ForeignDisk].map(Reason::code);
+    for node in nodes {
+        let disks: Vec<DiskId> = node.disks.iter().filter_map(|disk| disk.disk_id.parse().ok()).collect();
+        let whole_node = format!("node/{}", node.name);
+        for reason in node.reasons.iter_mut().filter(|reason| codes.contains(&reason.code.as_str())) {
+            let mut concerned = disks.clone();
+            concerned.retain(|disk| reason.subject == whole_node || reason.subject == format!("disk/{disk}"));
+            let needed = concerned.iter().find_map(|disk| Some((*disk, needed_by(catalogue, *disk, &absent)?)));
+            let has_failed = reason.code == Reason::DiskFailed.code();
+            // A disk that is kept without being needed shares its device with one that is.
+            let is_given_up = |disk: &DiskId| catalogue.disks()[disk].state.is_gone();
+            if let Some((disk, groups)) = needed {
+                let remedy = if has_failed { revive(disk) } else { "give it back to its node".to_owned() };
+                reason.action = format!("do not erase the disk: there is no quorum without it for {groups}; {remedy}");
+            } else if has_failed && !concerned.is_empty() && concerned.iter().all(is_given_up) {
+                "replace the disk; its volumes have a quorum without it".clone_into(&mut reason.action);
+            }
+        }
+    }
+}
+
+/// The groups that have no quorum without the disk, in words; `None` if there are none.
+fn needed_by(catalogue: &Catalogue, disk: DiskId, absent: &BTreeSet<NodeId>) -> Option<String> {
+    let groups = groups_that_need(catalogue, disk, absent);
+    let mut names: Vec<String> = groups.iter().take(NAMED_MAX).map(|group| catalogue.volume_label(*group)).collect();
+    if groups.len() > NAMED_MAX {
+        names.push(format!("and {} more", groups.len() - NAMED_MAX));
+    }
+    (!names.is_empty()).then(|| names.join(", "))
+}

@@ -33,6 +33,7 @@ mod released_json;
 mod requests;
 mod rights;
 mod rot;
+mod salvage;
 mod shards;
 mod sharing;
 mod slow_disks;

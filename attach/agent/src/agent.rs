@@ -187,7 +187,7 @@ impl Agent {
 
     /// Whether every request is answered and every record written.
     fn has_drained(&self) -> bool {
-        self.recorder.is_idle() && self.volumes.values().all(|volume| volume.outstanding() == 0)
+        self.recorder.is_idle() && self.volumes.values().all(Volume::has_drained)
     }
 
     fn deadline(&self) -> Option<Timestamp> {

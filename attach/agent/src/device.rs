@@ -4,6 +4,7 @@
 mod fuse;
 mod nbd;
 mod notes;
+mod when_full_notes;
 
 use std::collections::VecDeque;
 use std::io;
@@ -31,6 +32,7 @@ use mio::{Interest, Registry, Token, Waker};
 use self::fuse::FuseChannel;
 use self::nbd::NbdChannel;
 use self::notes::NbdNotes;
+use self::when_full_notes::WhenFullNotes;
 use crate::config::KeeperConfig;
 use crate::keeper_link::{KeeperLink, KeeperLinkError};
 use crate::sys;
@@ -73,6 +75,7 @@ pub(crate) struct Devices {
     keeps_requests: bool,
     prefers_nbd: bool,
     pub notes: NbdNotes,
+    pub when_full_notes: WhenFullNotes,
     /// The answer of [`check_host`] once it was favourable; it holds as long as the kernel runs.
     recovery: Option<Recovery>,
     /// Set if the thread that serves the devices may wait for them when memory is short.
@@ -93,13 +96,12 @@ impl Devices {
         if let Err(error) = sys::lock_memory(&buffer) {
             tracing::info!(%error, "the agent cannot lock its request buffer in memory; continuing without");
         }
-        let (keeps_requests, prefers_nbd, notes) =
-            (config.keeps_requests, config.prefers_nbd, NbdNotes(state_directory));
         Devices {
+            keeps_requests: config.keeps_requests,
+            prefers_nbd: config.prefers_nbd,
             keeper: KeeperLink::new(config),
-            keeps_requests,
-            prefers_nbd,
-            notes,
+            notes: NbdNotes(state_directory.clone()),
+            when_full_notes: WhenFullNotes(state_directory),
             recovery: None,
             unprotected: reclaim::protect().err(),
             buffer,

@@ -8,10 +8,13 @@ pub(crate) mod context;
 pub(crate) mod device_slot;
 mod nbd_server;
 mod requests;
+mod space_queue;
 mod status;
 
+use std::time::Duration;
+
 use holdfast_attach_client::{Client, ClientEffect};
-use holdfast_attach_control::{Code, Failure, VolumeSpec};
+use holdfast_attach_control::{Code, Failure, VolumeSpec, WhenFull};
 use holdfast_attach_kernel::loop_device::{DeviceError, Removal};
 use holdfast_types::block::Geometry;
 use holdfast_types::memory::recycle;
@@ -24,7 +27,7 @@ use self::context::Context;
 use self::device_slot::{DeviceNote, DeviceSlot};
 use self::nbd_server::NbdServer;
 use self::requests::Requests;
-use crate::device::{Device, Done, Outcome};
+use crate::device::{Device, Devices, Done, Outcome};
 use crate::record::Record;
 use crate::socket::SocketError;
 use crate::throttle::Origin;
@@ -56,10 +59,12 @@ impl Volume {
         token_base: usize,
         context: &mut Context<'_>,
     ) -> Result<Volume, SocketError> {
-        let (id, is_read_only) = (spec.volume, spec.read_only);
+        let id = spec.volume;
+        let is_read_only = spec.read_only;
+        let wait_max = spec.unavailable_after_ms.map(Duration::from_millis);
         let mut volume = Volume {
             attachment: Attachment::new(spec, record),
-            requests: Requests::default(),
+            requests: Requests::new(wait_max),
             nbd: NbdServer::new(id, is_read_only, token_base),
             device: DeviceSlot::new(id, Token(token_base)),
             geometry: None,
@@ -84,6 +89,11 @@ impl Volume {
         self.requests.outstanding()
     }
 
+    /// Whether an agent that shuts down has nothing to wait for. The next one gets the writes that wait for space.
+    pub fn has_drained(&self) -> bool {
+        self.outstanding() == self.requests.space.delayed_count()
+    }
+
     pub fn device(&self) -> Option<&Device> {
         self.device.device()
     }
@@ -105,7 +115,8 @@ impl Volume {
         let can_submit = self.attachment.client.as_ref().is_some_and(Client::can_submit);
         let throttled = self.requests.throttled_until().filter(|_| can_submit);
         let device = self.device.deadline(self.attachment.is_fenced());
-        [self.attachment.deadline(), throttled, device, self.nbd.deadline()].into_iter().flatten().min()
+        let retry = self.requests.space.deadline();
+        [self.attachment.deadline(), throttled, retry, device, self.nbd.deadline()].into_iter().flatten().min()
     }
 
     /// An event of the socket or device (slot 0), or of the connection in `slot`.
@@ -148,13 +159,40 @@ impl Volume {
         Ok(())
     }
 
+    /// Continues with what an earlier agent has noted for an adopted device.
+    pub fn adopt_when_full(&mut self, devices: &Devices) {
+        if let Some(path) = self.device.path() {
+            self.requests.space.set_when_full(devices.when_full_notes.read(self.attachment.spec.volume, &path));
+        }
+    }
+
+    pub fn set_when_full(&mut self, when_full: WhenFull, context: &Context<'_>) -> Result<(), Failure> {
+        if !self.attachment.spec.device {
+            let message = "the volume is served over NBD, where writes cannot wait for space: attach a device".into();
+            return Err(Failure { code: Code::Exists, message });
+        }
+        self.requests.space.set_when_full(when_full);
+        self.note_when_full(context);
+        Ok(())
+    }
+
+    fn note_when_full(&self, context: &Context<'_>) {
+        if let Some(devices) = context.devices.as_deref() {
+            devices.when_full_notes.write(self.attachment.spec.volume, self.requests.space.when_full());
+        }
+    }
+
     /// Detaches the volume at the cluster unless `keep`, and removes its record. Refused while a client uses the
     /// device, unless `force`.
     ///
     /// A device is removed first; [`Volume::on_device`] then continues the detach.
     pub fn detach(&mut self, force: bool, keep: bool, context: &mut Context<'_>) -> Result<(), Failure> {
         self.attachment.on_detach_command(context.now, force, keep);
-        self.begin_detach(force, context).inspect_err(|_| self.attachment.withdraw_force())
+        self.begin_detach(force, context).inspect_err(|_| self.attachment.withdraw_force())?;
+        if force {
+            self.requests.space.set_when_full(WhenFull::Stop);
+        }
+        Ok(())
     }
 
     fn begin_detach(&mut self, force: bool, context: &mut Context<'_>) -> Result<(), Failure> {
@@ -185,10 +223,12 @@ impl Volume {
             self.device.close(context);
             self.attachment.abandon(unconfirmed_writes, context);
         }
+        self.requests.space.on_deadline(context.now);
         loop {
             let mut progress = self.run_effects(context);
             self.update_access(context);
             self.update_note(context);
+            progress |= self.submit_delayed(context);
             let (submitted, mut more) = self.device.serve(&mut self.attachment, &mut self.requests, context);
             progress |= submitted;
             more |= self.nbd.serve(context);
@@ -206,6 +246,15 @@ impl Volume {
         }
     }
 
+    fn submit_delayed(&mut self, context: &Context<'_>) -> bool {
+        let Some(client) = self.attachment.client.as_mut().filter(|_| context.takes_input) else { return false };
+        self.requests.submit_delayed(context.now, self.attachment.spec.volume, client, |completion| {
+            if let Some(device) = self.device.device_mut() {
+                device.on_completion(completion);
+            }
+        })
+    }
+
     /// Opens and closes the ways to the volume, as its stage requires: the device, the NBD socket, new connections.
     fn update_access(&mut self, context: &mut Context<'_>) {
         if !self.attachment.admits_users() {
@@ -219,6 +268,7 @@ impl Volume {
         }
         if self.attachment.spec.device && self.attachment.is_in_use() && self.device.is_vacant(context.now) {
             let geometry = self.geometry.expect("a volume is served once its geometry is known");
+            self.note_when_full(context);
             self.device.create(&self.note(), geometry, context);
         }
         // One of the effects may just have started to serve the volume, while connections wait to be accepted.
@@ -250,7 +300,8 @@ impl Volume {
                 ClientEffect::Send { to, request } => context.peers.send(to, &request),
                 ClientEffect::Complete(completion) => {
                     let volume = self.attachment.spec.volume;
-                    let (origin, completion) = self.requests.on_completion(context.now, volume, completion);
+                    let completed = self.requests.on_completion(context.now, volume, completion);
+                    let Some((origin, completion)) = completed else { continue };
                     match origin {
                         Origin::Device => {
                             if let Some(device) = self.device.device_mut() {

@@ -7,6 +7,7 @@ use crate::answer::{Code, Failure};
 use crate::share::ShareSpec;
 use crate::spec::VolumeSpec;
 use crate::status::FormattedState;
+use crate::when_full::WhenFull;
 
 pub const CONTROL_VERSION: u32 = 1;
 const WAIT_DEFAULT_MS: u64 = 30_000;
@@ -36,6 +37,10 @@ pub enum Command {
         formatted: FormattedState,
         #[serde(default = "wait_default")]
         wait_ms: u64,
+    },
+    SetWhenFull {
+        volume: VolumeId,
+        when_full: WhenFull,
     },
     MountShare {
         share: ShareSpec,

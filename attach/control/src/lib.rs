@@ -11,6 +11,9 @@
 //! `{"version":1,"result":...}` or `{"version":1,"error":{"code":"...","message":"..."}}`. A command that is not finished
 //! after `wait_ms` continues in the background; the answer is then the error `pending`.
 //!
+//! `{"version":1,"command":"set-when-full","volume":"<id>","when_full":"wait"}` sets [`WhenFull`] for a device, and is
+//! answered immediately. It holds until the device is removed, also for the next agent.
+//!
 //! `{"version":1,"command":"mount-share","share":{...}}` mounts a share, and `shares` in the status shows whether its server
 //! answers. It ends when it is unmounted, or at once with `{"version":1,"command":"stop-share","volume":"<id>"}`.
 
@@ -22,6 +25,7 @@ mod command;
 mod share;
 mod spec;
 mod status;
+mod when_full;
 
 pub use answer::{Abandoned, Code, Failure};
 pub use client::{ANSWER_BYTES_MAX, CallError, call, call_for_descriptor, parse_answer};
@@ -29,3 +33,4 @@ pub use command::{CONTROL_VERSION, Command};
 pub use share::{SHARE_CACHE_MS, ShareSpec, ShareStatus};
 pub use spec::{VOLUMES_MAX, VolumeSpec};
 pub use status::{AgentStatus, FormattedState, VolumeState, VolumeStatus};
+pub use when_full::WhenFull;

@@ -101,6 +101,9 @@ pub struct VolumeStatus {
     pub outstanding: u64,
     /// How long the oldest outstanding request has been waiting.
     pub waiting_ms: u64,
+    /// Writes wait because the disks of the storage nodes are full.
+    #[serde(default)]
+    pub waits_for_space: bool,
     /// Longest I/O stall: time without a completion while requests were outstanding, including a current one.
     pub longest_gap_ms: u64,
     /// Answered requests by how long they took, in the classes of [`holdfast_types::block::Latencies`].

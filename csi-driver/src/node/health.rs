@@ -36,6 +36,7 @@ pub fn of_volume(record: &Record, status: Option<&VolumeStatus>, read_only: bool
                 format!("the volume is attached with another epoch than {}, with which it was staged", record.epoch);
             add(inaccessible, Reason::OtherEpoch, message);
         }
+        VolumeState::Attached if status.waits_for_space => add(VolumeHealthErrorType::Degraded, Reason::NoSpace, why),
         VolumeState::Attached if status.waiting_ms > WAITING_MS_MAX => {
             let message = format!("a request has been waiting for {} s: {why}", status.waiting_ms / 1000);
             add(inaccessible, Reason::NoQuorum, message);
@@ -115,6 +116,7 @@ mod tests {
             term: 0,
             outstanding: 0,
             waiting_ms: 0,
+            waits_for_space: false,
             longest_gap_ms: 0,
             latency_counts: Vec::new(),
             latency_sum_us: 0,

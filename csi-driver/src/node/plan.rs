@@ -76,6 +76,7 @@ mod tests {
             term: 0,
             outstanding: 0,
             waiting_ms: 0,
+            waits_for_space: false,
             longest_gap_ms: 0,
             latency_counts: Vec::new(),
             latency_sum_us: 0,

@@ -49,6 +49,9 @@ impl Agent {
         if let Some(mut volume) = self.volumes.remove(&id) {
             volume.attachment.release_nodes(&mut self.peers);
         }
+        if let Some(devices) = &self.devices {
+            devices.when_full_notes.remove(id);
+        }
         self.by_token.retain(|_, volume| *volume != id);
     }
 

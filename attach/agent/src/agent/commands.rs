@@ -1,6 +1,6 @@
 //! Executes the commands of the control socket, and answers them once their volume has reached the requested state.
 
-use holdfast_attach_control::{Code, Command, Failure, VolumeState, VolumeStatus};
+use holdfast_attach_control::{Code, Command, Failure, VolumeState, VolumeStatus, WhenFull};
 use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
 use serde_json::{Value, json};
@@ -38,6 +38,10 @@ impl Agent {
             Command::StopShare { volume } => {
                 let stopped = self.stop_share(volume);
                 return self.controls.answer(slot, stopped.map(|()| Value::Null));
+            }
+            Command::SetWhenFull { volume, when_full } => {
+                let set = self.set_when_full(now, volume, when_full);
+                return self.controls.answer(slot, set.map(|()| Value::Null));
             }
             Command::Attach { volume, wait_ms } => {
                 let id = volume.volume;
@@ -77,6 +81,13 @@ impl Agent {
         let attached = self.volumes.get_mut(&volume).ok_or_else(|| not_attached(volume))?;
         self.dirty.insert(volume);
         Ok(attached)
+    }
+
+    fn set_when_full(&mut self, now: Timestamp, volume: VolumeId, when_full: WhenFull) -> Result<(), Failure> {
+        let (volumes, context) = self.lend(now);
+        volumes.get_mut(&volume).ok_or_else(|| not_attached(volume))?.set_when_full(when_full, &context)?;
+        self.dirty.insert(volume);
+        Ok(())
     }
 
     fn detach(&mut self, now: Timestamp, volume: VolumeId, force: bool, keep: bool) -> Result<(), Failure> {

@@ -36,7 +36,11 @@ impl Agent {
                 Err(_) => self.adopt_device(left)?,
             }
         }
-        self.adopt_nbd_devices()
+        self.adopt_nbd_devices()?;
+        if let Some(devices) = &self.devices {
+            self.volumes.values_mut().for_each(|volume| volume.adopt_when_full(devices));
+        }
+        Ok(())
     }
 
     fn adopt_nbd_devices(&mut self) -> Result<(), AgentError> {

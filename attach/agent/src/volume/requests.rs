@@ -2,7 +2,9 @@
 //!
 //! A request is submitted at once, or waits until the volume's rate limits allow it. The client knows it by an
 //! identifier of this module, because users choose theirs independently of each other. The client has only ciphertext
-//! of an encrypted volume.
+//! of an encrypted volume. A mutation of a device may also wait for space, in the [`SpaceQueue`].
+
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use holdfast_attach_client::Client;
@@ -14,6 +16,7 @@ use holdfast_types::id::VolumeId;
 use holdfast_types::memory::QueueMap;
 use holdfast_types::time::Timestamp;
 
+use super::space_queue::{SpaceQueue, Step};
 use crate::stall::Stall;
 use crate::throttle::{Origin, Throttle, data_bytes};
 
@@ -23,6 +26,8 @@ pub(super) const NO_SPACE: &str = "the disks of the storage nodes are full; dele
 /// Bytes of data in the unanswered requests of one volume; above this the agent reads no more requests. Enough for 64
 /// requests of maximum length.
 const BYTES_OUTSTANDING_MAX: u64 = 64 << 20;
+/// The same, including the writes that wait for space. A loop device has 128 requests of 1280 KiB by default.
+const BYTES_WITH_HELD_MAX: u64 = 192 << 20;
 /// Requests that wait for the volume's rate limits; above this the agent reads no more requests.
 const THROTTLED_MAX: usize = 1024;
 
@@ -53,6 +58,8 @@ pub(super) struct Totals {
 /// The unanswered requests of one volume.
 #[derive(Default)]
 pub(super) struct Requests {
+    /// Has the mutations of the device that are in `routes`.
+    pub space: SpaceQueue,
     /// Every request that was submitted to the client and has not completed, by the identifier that the client knows it
     /// by. Added by [`Requests::submit`], removed by [`Requests::on_completion`].
     routes: QueueMap<u64, Route>,
@@ -77,6 +84,16 @@ pub(super) struct Requests {
 }
 
 impl Requests {
+    /// `wait_max`: how long a write may wait for space.
+    pub fn new(wait_max: Option<Duration>) -> Requests {
+        Requests { space: SpaceQueue::new(wait_max), ..Requests::default() }
+    }
+
+    /// When the oldest unanswered request was submitted.
+    pub fn waiting_since(&self) -> Option<Timestamp> {
+        self.routes.first_key_value().map(|(_, route)| route.submitted_at)
+    }
+
     /// Number of unanswered requests.
     pub fn outstanding(&self) -> usize {
         self.routes.len() + self.throttle.waiting()
@@ -89,7 +106,11 @@ impl Requests {
 
     /// Whether the limits for unanswered data and for throttled requests allow another request.
     pub fn has_capacity(&self) -> bool {
-        self.bytes_outstanding < BYTES_OUTSTANDING_MAX && self.throttle.waiting() < THROTTLED_MAX
+        self.may_send_more() && self.bytes_outstanding < BYTES_WITH_HELD_MAX && self.throttle.waiting() < THROTTLED_MAX
+    }
+
+    fn may_send_more(&self) -> bool {
+        self.bytes_outstanding - self.space.held_bytes() < BYTES_OUTSTANDING_MAX
     }
 
     pub fn totals(&self) -> Totals {
@@ -153,7 +174,35 @@ impl Requests {
         }
         self.stall.on_submit(now);
         request.id = RequestId(self.route_last);
-        client.submit(now, request);
+        if origin != Origin::Device || self.space.on_submit(now, &request) {
+            client.submit(now, request);
+        }
+    }
+
+    /// Continues with the mutations that have waited for space; `fail` gets those that are given up. Returns whether
+    /// there were any.
+    pub fn submit_delayed(
+        &mut self,
+        now: Timestamp,
+        volume: VolumeId,
+        client: &mut Client,
+        mut fail: impl FnMut(Completion),
+    ) -> bool {
+        let mut any = false;
+        while client.can_submit()
+            && self.may_send_more()
+            && let Some(step) = self.space.poll()
+        {
+            any = true;
+            match step {
+                Step::Send(request) => client.submit(now, request),
+                Step::Fail(id) => {
+                    let (_, completion) = self.complete(now, volume, Completion { id, result: Err(Error::NoSpace) });
+                    fail(completion);
+                }
+            }
+        }
+        any
     }
 
     /// Submits the waiting requests that the rate limits allow now; with `all`, regardless of them. Returns whether
@@ -170,13 +219,25 @@ impl Requests {
         any
     }
 
-    /// A request is completed. Returns the user that gets the completion, with the identifier that the user knows.
+    /// The client has completed a request. Returns the user that gets the completion, with the identifier that the user
+    /// knows, or `None` if the request waits for space.
     pub fn on_completion(
         &mut self,
         now: Timestamp,
         volume: VolumeId,
-        mut completion: Completion,
-    ) -> (Origin, Completion) {
+        completion: Completion,
+    ) -> Option<(Origin, Completion)> {
+        let was_waiting = self.space.delayed_count() > 0;
+        if self.space.on_completion(now, &completion) {
+            return Some(self.complete(now, volume, completion));
+        }
+        if !was_waiting {
+            tracing::warn!(%volume, "writes wait for space: {NO_SPACE}");
+        }
+        None
+    }
+
+    fn complete(&mut self, now: Timestamp, volume: VolumeId, mut completion: Completion) -> (Origin, Completion) {
         let route = self.routes.remove(&completion.id.0).expect("the client completes each submitted request once");
         self.bytes_outstanding -= route.bytes;
         self.stall.on_complete(now);

@@ -33,18 +33,19 @@ impl Volume {
         let client = self.attachment.client.as_ref().map(Client::status);
         let spec = &self.attachment.spec;
         let nodes: Vec<_> = self.attachment.nodes.entries().iter().map(|entry| peers.status(entry)).collect();
-        let waiting = client.as_ref().and_then(|client| client.waiting_since).map(|since| now.since(since));
+        let waiting = self.requests.waiting_since().map(|since| now.since(since));
         let totals = self.requests.totals();
         VolumeStatus {
             volume: spec.volume,
             state: self.state(),
-            reason: self.reason(client.as_ref(), &nodes),
+            reason: self.reason(now, client.as_ref(), &nodes),
             epoch: self.attachment.epoch(),
             session: client.as_ref().and_then(|client| client.session).map(|session| session.0),
             leader: client.as_ref().and_then(|client| client.leader),
             term: client.as_ref().map_or(0, |client| client.term.0),
             outstanding: self.outstanding() as u64,
             waiting_ms: waiting.map_or(0, |waiting| waiting.as_millis() as u64),
+            waits_for_space: self.requests.space.waits_for_space(now),
             longest_gap_ms: self.requests.stall().longest(now).as_millis() as u64,
             latency_counts: self.requests.latencies().counts().to_vec(),
             latency_sum_us: self.requests.latencies().sum().as_micros() as u64,
@@ -63,10 +64,13 @@ impl Volume {
     }
 
     /// Why the volume is not served, or why its requests get no answer.
-    fn reason(&self, client: Option<&Status>, nodes: &[NodeStatus]) -> Option<String> {
+    fn reason(&self, now: Timestamp, client: Option<&Status>, nodes: &[NodeStatus]) -> Option<String> {
         let known = self.attachment.reason().or(self.device.failure()).or(self.device.delay());
         if let Some(reason) = known {
             return Some(reason.clone());
+        }
+        if self.requests.space.waits_for_space(now) {
+            return Some(format!("writes wait for space: {NO_SPACE}"));
         }
         if self.requests.lacks_space() {
             return Some(format!("writes fail: {NO_SPACE}"));

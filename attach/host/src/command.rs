@@ -41,6 +41,16 @@ pub fn run(command: &mut Command, within: Duration, good: &[i32]) -> Result<Stri
 
 /// Like [`run`], but also returns the exit code.
 pub fn run_coded(command: &mut Command, within: Duration, good: &[i32]) -> Result<(i32, String), CommandError> {
+    run_with_input(command, Stdio::null(), within, good)
+}
+
+/// Like [`run_coded`], with a standard input.
+pub(crate) fn run_with_input(
+    command: &mut Command,
+    input: Stdio,
+    within: Duration,
+    good: &[i32],
+) -> Result<(i32, String), CommandError> {
     if stuck() >= STUCK_MAX {
         return Err(CommandError::Stuck);
     }
@@ -49,7 +59,7 @@ pub fn run_coded(command: &mut Command, within: Duration, good: &[i32]) -> Resul
     let start = |source| CommandError::Start { program: program.clone(), source };
     let mut out = tempfile::tempfile().map_err(start)?;
     let mut err = tempfile::tempfile().map_err(start)?;
-    command.stdin(Stdio::null()).env("LC_ALL", "C").process_group(0);
+    command.stdin(input).env("LC_ALL", "C").process_group(0);
     command.stdout(out.try_clone().map_err(start)?).stderr(err.try_clone().map_err(start)?);
     let mut child = command.spawn().map_err(start)?;
     let until = Instant::now() + within;

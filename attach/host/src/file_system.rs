@@ -13,7 +13,7 @@ use crate::command::{self, CommandError};
 /// mkfs writes little, but the storage cluster may be slow.
 const MKFS_WITHIN: Duration = Duration::from_secs(600);
 /// A check that only replays a journal takes seconds. A full check of a large file system takes much longer.
-const FSCK_WITHIN: Duration = Duration::from_secs(1800);
+pub(crate) const FSCK_WITHIN: Duration = Duration::from_secs(1800);
 const GROW_WITHIN: Duration = Duration::from_secs(600);
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(120);
 /// mke2fs and resize2fs do not use the end of a device if a last block group would have no space for data after its own
@@ -48,6 +48,10 @@ pub enum FileSystemError {
          mounted next"
     )]
     NotWhileMounted(PathBuf),
+    #[error("the file system on {device} is damaged, and e2fsck does not repair it automatically: {report}")]
+    Damaged { device: PathBuf, report: String },
+    #[error("cannot check or grow the file system on {device}; the next mount undoes what was begun")]
+    Change { device: PathBuf, source: io::Error },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,19 +170,6 @@ pub fn wipe(device: &Path) -> Result<(), FileSystemError> {
     Ok(())
 }
 
-/// Checks the file system, and repairs what can be repaired automatically. It must not be mounted.
-pub fn check(device: &Path, kind: FileSystem) -> Result<(), FileSystemError> {
-    match kind {
-        // Exit code 1 means that errors were repaired. Higher ones need a person.
-        FileSystem::Ext4 => {
-            command::run(Command::new("e2fsck").arg("-p").arg(device), FSCK_WITHIN, &[0, 1]).map(drop)?
-        }
-        // Mounting XFS replays its log. No other repair is safe to do automatically.
-        FileSystem::Xfs => {}
-    }
-    Ok(())
-}
-
 /// Checks all of a file system whose journal is replayed, and changes nothing. Returns the checker's report if it has
 /// errors.
 pub fn find_errors(device: &Path, kind: FileSystem) -> Result<Option<String>, FileSystemError> {
@@ -189,20 +180,6 @@ pub fn find_errors(device: &Path, kind: FileSystem) -> Result<Option<String>, Fi
     let (code, report) =
         command::run_coded(Command::new(program).args(options).arg(device), FSCK_WITHIN, &[0, has_errors])?;
     Ok((code == has_errors).then(|| format!("{program} finds errors: {report:.600}")))
-}
-
-/// Grows a file system that is not mounted to the size of its device, if that is necessary and possible.
-pub fn grow_unmounted(device: &Path, kind: FileSystem) -> Result<(), FileSystemError> {
-    match kind {
-        FileSystem::Ext4 if ext4_lacks(ext4_bytes(device)?, size(device)?) => {
-            // resize2fs requires a full check first.
-            command::run(Command::new("e2fsck").args(["-f", "-p"]).arg(device), FSCK_WITHIN, &[0, 1])?;
-            command::run(Command::new("resize2fs").arg(device), GROW_WITHIN, &[0])?;
-        }
-        // XFS can grow only while it is mounted.
-        FileSystem::Ext4 | FileSystem::Xfs => {}
-    }
-    Ok(())
 }
 
 /// Grows a mounted file system to the size of its device.
@@ -277,7 +254,7 @@ pub fn usage(path: &Path) -> Result<Usage, FileSystemError> {
 }
 
 /// Returns whether a file system of `now` bytes should grow on a device of `device_bytes` bytes.
-fn ext4_lacks(now: u64, device_bytes: u64) -> bool {
+pub(crate) fn ext4_lacks(now: u64, device_bytes: u64) -> bool {
     device_bytes.saturating_sub(now) > EXT4_REST_BYTES_MAX
 }
 
@@ -315,10 +292,8 @@ mod tests {
         assert!(!ext4_lacks(2 * gib, gib), "a device smaller than its file system does not grow it");
     }
 
-    /// Runs the real tools on a file, and checks that their options, output and exit codes are as the code above
-    /// expects.
     #[test]
-    fn a_file_system_is_created_checked_and_grown_needs_mkfs() {
+    fn a_file_system_is_created_over_another_one_needs_mkfs() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let device = file.path();
         for kind in [FileSystem::Ext4, FileSystem::Xfs] {
@@ -326,12 +301,9 @@ mod tests {
             file.as_file().set_len(400 << 20).unwrap();
             make(device, kind, Before::Zeroes, &[]).unwrap();
             make(device, kind, Before::Anything, &["-L".into(), "data".into()]).unwrap();
-            check(device, kind).unwrap();
-            file.as_file().set_len(600 << 20).unwrap();
-            grow_unmounted(device, kind).unwrap();
             if kind == FileSystem::Ext4 {
-                assert_eq!(ext4_bytes(device).unwrap(), 600 << 20);
-                check(device, kind).unwrap();
+                assert_eq!(ext4_bytes(device).unwrap(), 400 << 20);
+                assert_eq!(find_errors(device, kind).unwrap(), None);
             }
         }
     }

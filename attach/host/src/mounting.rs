@@ -2,7 +2,11 @@
 
 use std::path::Path;
 
+use holdfast_attach_kernel::reclaim;
+
+use crate::command::CommandError;
 use crate::content::{Content, Note, Plan};
+use crate::ext4::{self, Superblock};
 use crate::file_system::{self, Before, FileSystem, FileSystemError};
 use crate::mounts::{self, MountsError};
 
@@ -34,6 +38,7 @@ impl Mounting<'_> {
             file_system::wipe(self.device)?;
             Plan::Make(Before::Anything)
         } else {
+            ext4::undo_interrupted(self.device)?;
             Content::of(self.device)?.plan(self.device, noted, self.desired)?
         };
         // Records the steps in their order, and never goes back.
@@ -53,20 +58,62 @@ impl Mounting<'_> {
         };
         advance(Note::Carries)?;
         // If the device is already mounted elsewhere, it is in use, and must neither be checked nor changed.
-        if !is_new && mounts::of_device(self.device)?.is_empty() {
-            file_system::check(self.device, kind)?;
-            file_system::grow_unmounted(self.device, kind)?;
+        if kind == FileSystem::Ext4 && !is_new && mounts::of_device(self.device)?.is_empty() {
+            return self.mount_used_ext4();
         }
-        let mut options: Vec<String> = kind.mount_options().iter().map(|option| (*option).to_owned()).collect();
-        options.extend(self.mount_options.iter().cloned());
-        if self.read_only {
-            options.push("ro".into());
-        }
-        mounts::mount(kind.name(), self.device, self.target, &options)?;
+        // Mounting XFS replays its log. No other repair is safe to do automatically, and it grows only while mounted.
+        self.mount(kind, self.read_only)?;
         if kind == FileSystem::Xfs && !is_new && !self.read_only {
             file_system::grow_mounted(self.device, self.target, kind)?;
         }
         Ok(())
+    }
+
+    /// The kernel replays the journal and grows the file system if it can. It keeps the journal if a write fails meanwhile,
+    /// whereas e2fsck empties it.
+    fn mount_used_ext4<E: From<FileSystemError> + From<MountsError>>(&self) -> Result<(), E> {
+        let before = Superblock::of(self.device)?;
+        // Both need the capability CAP_SYS_RESOURCE.
+        let can_grow_mounted = !self.read_only && reclaim::check().is_ok();
+        let needs_tools = before.needs_check() || (before.needs_growth() && !can_grow_mounted);
+        if !needs_tools || before.needs_replay() {
+            match self.mount(FileSystem::Ext4, self.read_only || before.needs_check()) {
+                Ok(()) if !needs_tools && self.finish_mounted_ext4()? => return Ok(()),
+                Ok(()) => mounts::unmount_topmost(self.target, false)?,
+                // If the check does not remove the cause, the mount after it reports that.
+                Err(MountsError::Command(CommandError::Failed { .. })) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        ext4::check_and_grow(self.device)?;
+        Ok(self.mount(FileSystem::Ext4, self.read_only)?)
+    }
+
+    /// Returns whether it can stay mounted. An error that only the journal had recorded is in the superblock now.
+    fn finish_mounted_ext4(&self) -> Result<bool, FileSystemError> {
+        let superblock = Superblock::of(self.device)?;
+        if superblock.has_errors() {
+            return Ok(false);
+        }
+        if !superblock.needs_growth() {
+            return Ok(true);
+        }
+        match file_system::grow_mounted(self.device, self.target, FileSystem::Ext4) {
+            Ok(()) => Ok(true),
+            Err(FileSystemError::NotWhileMounted(_) | FileSystemError::Command(CommandError::Failed { .. })) => {
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn mount(&self, kind: FileSystem, read_only: bool) -> Result<(), MountsError> {
+        let mut options: Vec<String> = kind.mount_options().iter().map(|option| (*option).to_owned()).collect();
+        options.extend(self.mount_options.iter().cloned());
+        if read_only {
+            options.push("ro".into());
+        }
+        mounts::mount(kind.name(), self.device, self.target, &options)
     }
 }
 

@@ -55,6 +55,10 @@ pub enum NodeError {
     NotAdmitted,
     #[error("the share waits: {0}")]
     ShareWaits(String),
+    #[error("{0}")]
+    WaitsForSpace(String),
+    #[error("cannot record when to trim the volume")]
+    Trims(#[source] io::Error),
     #[error(transparent)]
     ShareMount(#[from] holdfast_attach_kernel::loop_device::DeviceError),
     #[error(transparent)]
@@ -72,6 +76,11 @@ pub enum NodeError {
          volumeMode: Block; to start empty, create a new claim"
     )]
     Content { name: String, source: FileSystemError },
+    #[error(
+        "volume {name}: {source}; take a snapshot, and run `e2fsck -fy` in a pod that has the volume with volumeMode: \
+         Block, or restore a backup"
+    )]
+    Damaged { name: String, source: FileSystemError },
 }
 
 impl NodeError {
@@ -95,10 +104,15 @@ impl NodeError {
             NodeError::StagedDifferently { .. } | NodeError::PublishedReadOnly { .. } => Code::AlreadyExists,
             NodeError::NotStaged(_)
             | NodeError::NotAdmitted
+            | NodeError::Damaged { .. }
             | NodeError::PublishedElsewhere { .. }
             | NodeError::Refused(Refusal::Fenced { .. } | Refusal::Stale { .. }) => Code::FailedPrecondition,
-            NodeError::Path { .. } | NodeError::Record(_) | NodeError::ShareMount(_) => Code::Internal,
-            NodeError::NotGrown { .. } | NodeError::Key(_) | NodeError::ShareWaits(_) => Code::Unavailable,
+            NodeError::Path { .. } | NodeError::Record(_) | NodeError::ShareMount(_) | NodeError::Trims(_) => {
+                Code::Internal
+            }
+            NodeError::NotGrown { .. } | NodeError::Key(_) | NodeError::ShareWaits(_) | NodeError::WaitsForSpace(_) => {
+                Code::Unavailable
+            }
             NodeError::TooLarge { .. } => Code::OutOfRange,
             NodeError::Agent(error) => agent_code(error),
             NodeError::Mounts(MountsError::Read(_)) => Code::Internal,
@@ -108,11 +122,14 @@ impl NodeError {
                 FileSystemError::Missing(_)
                 | FileSystemError::Other { .. }
                 | FileSystemError::Holds { .. }
+                | FileSystemError::Damaged { .. }
                 | FileSystemError::NoBlkid(_)
                 | FileSystemError::NotWhileMounted(_)
                 | FileSystemError::TooSmall { .. } => Code::FailedPrecondition,
                 FileSystemError::Command(error) => command_code(error),
-                FileSystemError::Io { .. } | FileSystemError::Size(_) => Code::Internal,
+                FileSystemError::Io { .. } | FileSystemError::Size(_) | FileSystemError::Change { .. } => {
+                    Code::Internal
+                }
             },
         }
     }

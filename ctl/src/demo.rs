@@ -383,6 +383,8 @@ fn attach_options(how: AttachHow) -> Attach {
         shared: false,
         read_only: false,
         no_cache: false,
+        when_full: None,
+        trim_every: None,
         unavailable_after: Some(REQUEST_WITHIN_SECONDS),
         agent: AGENT.into(),
         format: Format { json: false },

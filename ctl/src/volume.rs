@@ -2,6 +2,8 @@
 
 pub mod attaching;
 pub mod local_agent;
+pub mod mount_notes;
+mod when_full;
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_backup_mirror::is_passing_snapshot;

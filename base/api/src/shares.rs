@@ -63,6 +63,22 @@ impl Client {
         answer(self.shares_at(server).await?.revoke(request).await).map(drop)
     }
 
+    pub async fn set_share_trim(&self, server: &str, volume_id: &str, every_seconds: u32) -> Result<(), CallError> {
+        let request = v1::SetShareTrimRequest { volume_id: volume_id.to_owned(), every_seconds };
+        answer(self.shares_at(server).await?.set_share_trim(request).await).map(drop)
+    }
+
+    /// For this call it is enough that the server holds the share.
+    pub async fn repair_share(
+        &self,
+        server: &str,
+        volume_id: &str,
+        again: bool,
+    ) -> Result<v1::RepairShareResponse, CallError> {
+        let request = v1::RepairShareRequest { volume_id: volume_id.to_owned(), again };
+        answer(self.shares_at(server).await?.repair_share(request).await)
+    }
+
     async fn shares_at(&self, server: &str) -> Result<SharesClient<Channel>, CallError> {
         self.process(server, PeerRole::Service, ANSWER_WITHIN).await.map(SharesClient::new)
     }

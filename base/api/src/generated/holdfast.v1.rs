@@ -7601,6 +7601,40 @@ pub struct RevokeRequest {
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
 }
+/// The share to repair.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepairShareRequest {
+    /// Identifier of the share's volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Begin another repair if the last one has ended. Otherwise one begins only if this server has made none since it got
+    /// the share.
+    #[prost(bool, tag = "2")]
+    pub again: bool,
+}
+/// The state of the last repair.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepairShareResponse {
+    /// It has succeeded or failed.
+    #[prost(bool, tag = "1")]
+    pub ended: bool,
+    /// Why it has failed; empty: it has not.
+    #[prost(string, tag = "2")]
+    pub failure: ::prost::alloc::string::String,
+    /// What e2fsck has printed, up to 1 MiB; empty unless the repair has succeeded.
+    #[prost(string, tag = "3")]
+    pub report: ::prost::alloc::string::String,
+}
+/// The interval to set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetShareTrimRequest {
+    /// Identifier of the share's volume.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Seconds between two trims; zero: the share is never trimmed, not even after deletions.
+    #[prost(uint32, tag = "2")]
+    pub every_seconds: u32,
+}
 /// The state of a share.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareStatus {
@@ -7774,6 +7808,54 @@ pub mod shares_client {
             req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Shares", "Revoke"));
             self.inner.unary(req, path, codec).await
         }
+        /// Stops serving a share, repairs its file system, and serves it again. Returns at once: repeat the call until the repair
+        /// has ended. The server has to hold the share, but need not be able to serve it.
+        pub async fn repair_share(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RepairShareRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RepairShareResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Shares/RepairShare",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Shares", "RepairShare"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets how often a share is trimmed, and returns once that is durable. Safe to repeat.
+        pub async fn set_share_trim(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetShareTrimRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShareStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Shares/SetShareTrim",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Shares", "SetShareTrim"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -7805,6 +7887,20 @@ pub mod shares_server {
         async fn revoke(
             &self,
             request: tonic::Request<super::RevokeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShareStatus>, tonic::Status>;
+        /// Stops serving a share, repairs its file system, and serves it again. Returns at once: repeat the call until the repair
+        /// has ended. The server has to hold the share, but need not be able to serve it.
+        async fn repair_share(
+            &self,
+            request: tonic::Request<super::RepairShareRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RepairShareResponse>,
+            tonic::Status,
+        >;
+        /// Sets how often a share is trimmed, and returns once that is durable. Safe to repeat.
+        async fn set_share_trim(
+            &self,
+            request: tonic::Request<super::SetShareTrimRequest>,
         ) -> std::result::Result<tonic::Response<super::ShareStatus>, tonic::Status>;
     }
     /// What a server of shares does for the CSI controller and the operator. Only for role admin. A server that does not
@@ -7999,6 +8095,96 @@ pub mod shares_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RevokeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Shares/RepairShare" => {
+                    #[allow(non_camel_case_types)]
+                    struct RepairShareSvc<T: Shares>(pub Arc<T>);
+                    impl<
+                        T: Shares,
+                    > tonic::server::UnaryService<super::RepairShareRequest>
+                    for RepairShareSvc<T> {
+                        type Response = super::RepairShareResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RepairShareRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Shares>::repair_share(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RepairShareSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Shares/SetShareTrim" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetShareTrimSvc<T: Shares>(pub Arc<T>);
+                    impl<
+                        T: Shares,
+                    > tonic::server::UnaryService<super::SetShareTrimRequest>
+                    for SetShareTrimSvc<T> {
+                        type Response = super::ShareStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetShareTrimRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Shares>::set_share_trim(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetShareTrimSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

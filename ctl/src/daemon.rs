@@ -14,6 +14,7 @@ use holdfast_wire_api::channel;
 
 use crate::args::{Agent, Enrollment, Keeper, Mover, PoolServer, Serve, StorageNode};
 use crate::keys;
+use crate::volume::mount_notes;
 
 pub fn storage_node(options: StorageNode) -> Result<()> {
     // Pods get an empty string if their Kubernetes node has no zone, or if Kubernetes does not give the zone to pods.
@@ -54,6 +55,10 @@ pub fn storage_node(options: StorageNode) -> Result<()> {
 
 pub fn agent(options: Agent) -> Result<()> {
     let enrolment = enrolment(options.enrollment, &options.pki, Bearer::Agent { host: options.holder.clone() })?;
+    // In a pod, which has a separate keeper, the CSI plugin mounts and trims.
+    if options.keeper_socket.is_none() {
+        mount_notes::start_trims(options.dir.clone()).context("start the thread that trims mounted volumes")?;
+    }
     let program = options.keeper_socket.is_none().then(std::env::current_exe);
     let keeper = KeeperConfig {
         socket: options.keeper_socket.unwrap_or_else(|| options.dir.join("keeper.sock")),
@@ -115,6 +120,7 @@ pub fn serve(verb: Serve) -> Result<()> {
             volume: options.volume,
             dir: options.dir,
             pki: options.pki,
+            repair: options.repair,
         }),
         Serve::DropPages => Ok(holdfast_attach_agent::drop_pages()?),
     }

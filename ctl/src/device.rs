@@ -57,6 +57,11 @@ pub fn mount(status: &Value, desired: &MountOptions<'_>, agent: impl Fn(Value) -
     };
     run_mounting(&mounting, status, agent).map_err(|error| match error.downcast_ref::<FileSystemError>() {
         Some(refusal) if refusal.is_about_content() => with_next_steps(refusal, desired, &device),
+        Some(damage @ FileSystemError::Damaged { .. }) => anyhow!(
+            "volume {0}: {damage}; to repair it, run `holdfast snapshot create {0} before-repair` and `e2fsck -fy {1}`",
+            desired.volume,
+            device.display()
+        ),
         _ => error,
     })?;
     Ok(forget_share(desired.directory)?)

@@ -1,6 +1,7 @@
 //! `holdfast share …`.
 
 pub mod mounting;
+mod upkeep;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_encryption_cipher::VolumeKey;
@@ -31,6 +32,8 @@ pub fn run(cluster: ClusterOptions, verb: Share) -> Result<()> {
             };
             volume::print_changed(&cluster, &block_on(volume::create(&cluster, request))?, format)
         }
+        Share::Set { name, trim_every, format } => block_on(upkeep::set_trim(&cluster, &name, trim_every, format)),
+        Share::Repair { name, no_snapshot, format } => block_on(upkeep::repair(&cluster, &name, !no_snapshot, format)),
         Share::Delete { name, format } => volume::print_deletion(block_on(delete(&cluster, &name))?, format),
     }
 }

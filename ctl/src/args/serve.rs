@@ -89,4 +89,7 @@ pub struct ShareFiles {
     /// The directory of the server
     #[arg(long)]
     pub dir: PathBuf,
+    /// Repair the file system first
+    #[arg(long)]
+    pub repair: bool,
 }

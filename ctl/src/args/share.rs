@@ -1,6 +1,7 @@
 //! Arguments of the commands on shares.
 
 use clap::Subcommand;
+use holdfast_host::trim::TrimEvery;
 use holdfast_views::quantity::size;
 
 use super::format::Format;
@@ -28,6 +29,28 @@ pub enum Share {
         encrypt: bool,
         #[command(flatten)]
         keys: WrappingKeys,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Change how often the space of deleted files returns to the cluster
+    Set {
+        /// Name or identifier of the share
+        name: String,
+        /// Time between two trims, such as 6h; at first 1d. `off` also ends the trims that follow deletions
+        #[arg(long, value_name = "TIME")]
+        trim_every: TrimEvery,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Take a snapshot of a share, and repair its file system in place
+    ///
+    /// The repair may remove damaged files, or move them to lost+found. Hosts keep the share mounted, and their calls wait.
+    Repair {
+        /// Name or identifier of the share
+        name: String,
+        /// Take no snapshot first; what the repair removes is lost
+        #[arg(long)]
+        no_snapshot: bool,
         #[command(flatten)]
         format: Format,
     },

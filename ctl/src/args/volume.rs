@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use holdfast_attach_control::WhenFull;
 use holdfast_host::file_system::FileSystem;
+use holdfast_host::trim::TrimEvery;
 use holdfast_views::quantity::{limit, rate, size};
 
 use super::format::Format;
@@ -224,6 +226,12 @@ pub struct Attach {
     /// Fail requests that the volume does not answer within this time; by default, they wait until it does
     #[arg(long, value_name = "SECONDS", value_parser = time::<u32>(SECOND, 1..=u32::MAX.into()))]
     pub unavailable_after: Option<u32>,
+    /// What writes do while the disks of the cluster are full: wait or fail (default: wait with --mount, else fail)
+    #[arg(long, value_name = "ACTION", conflicts_with_all = ["nbd_socket", "share"])]
+    pub when_full: Option<WhenFull>,
+    /// With --mount: how often the space of deleted files returns to the cluster, such as 6h, or `off` (default: 1d)
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["device", "nbd_socket", "share"])]
+    pub trim_every: Option<TrimEvery>,
     /// Agent of this host that attaches the volume; each agent has its own attachments
     #[arg(long, default_value = "local")]
     pub agent: String,

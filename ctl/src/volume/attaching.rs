@@ -3,15 +3,17 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
-use holdfast_attach_control::VolumeSpec;
+use anyhow::{Context, Result, bail, ensure};
+use holdfast_attach_control::{VolumeSpec, WhenFull};
 use holdfast_attach_peers::AttachMode;
 use holdfast_encryption_cipher::VolumeKey;
+use holdfast_host::trim::Trims;
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
 use super::local_agent::{agent_dir, call_agent, ensure_agent, nodes_of, status_of};
+use super::{mount_notes, when_full};
 use crate::args::{Attach, ClusterOptions, Detach};
 use crate::client::{Cluster, block_on};
 use crate::output::print_line;
@@ -104,16 +106,38 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
     };
     std::fs::write(name_note(dir, &options.agent, &volume.volume_id), &volume.name)
         .context("record the volume's name")?;
-    if let Some(directory) = &directory
-        && !device::is_mounted_at(&device::device_of(&status)?, directory)?
-    {
-        // Record the directory before the mount, so that `detach` finds it even if this process dies in between.
-        let note = mount_note(dir, &options.agent, &volume.volume_id);
-        std::fs::write(&note, directory.as_os_str().as_encoded_bytes()).context("record the mount")?;
-        let (volume, kind, overwrite) = (volume.name.as_str(), options.fs, options.overwrite);
-        device::mount(&status, &device::MountOptions { volume, directory, kind, overwrite }, call)?;
+    if let Some(directory) = &directory {
+        mount(dir, &volume, &status, directory, options)?;
+    }
+    if let Some(chosen) = options.when_full {
+        when_full::set(dir, &volume.volume_id, &options.agent, chosen)?;
     }
     Ok(status)
+}
+
+/// Writes wait for space while the tools run, whatever was chosen for later. A mounted volume keeps the settings that the
+/// options do not name.
+fn mount(dir: &Path, volume: &v1::Volume, status: &Value, directory: &Path, options: &Attach) -> Result<()> {
+    let id = &volume.volume_id;
+    let agent = &options.agent;
+    let is_mounted = device::is_mounted_at(&device::device_of(status)?, directory)?;
+    if !is_mounted || options.trim_every.is_some() {
+        let trims = Trims::new(agent_dir(dir, agent));
+        trims.set(id.parse()?, options.trim_every.unwrap_or_default()).context("record when to trim the volume")?;
+    }
+    if is_mounted {
+        return Ok(());
+    }
+    if let Some(reason) = when_full::reason(status) {
+        bail!("an earlier use of volume {} has not ended, because {reason}", volume.name);
+    }
+    // Record the directory before the mount, so that `detach` finds it even if this process dies in between.
+    let note = mount_notes::path(&agent_dir(dir, agent), id);
+    std::fs::write(&note, directory.as_os_str().as_encoded_bytes()).context("record the mount")?;
+    when_full::set(dir, id, agent, WhenFull::Wait)?;
+    let desired =
+        device::MountOptions { volume: &volume.name, directory, kind: options.fs, overwrite: options.overwrite };
+    when_full::reporting(dir, id, agent, || device::mount(status, &desired, |command| call_agent(dir, agent, command)))
 }
 
 /// The control API grants a shared epoch, and the agent serves it.
@@ -149,11 +173,6 @@ fn spec(volume: &v1::Volume, key: Option<VolumeKey>, options: &Attach) -> Result
         unavailable_after_ms: options.unavailable_after.map(|seconds| u64::from(seconds) * 1000),
         key,
     })
-}
-
-/// File with the directory at which `attach --mount` has mounted a volume.
-fn mount_note(cluster_dir: &Path, agent: &str, volume: &str) -> PathBuf {
-    agent_dir(cluster_dir, agent).join(format!("{volume}.mount"))
 }
 
 /// File with the name under which a volume was attached. With it, `detach` finds the volume even if no storage node
@@ -211,9 +230,19 @@ fn attached_as(dir: &Path, agent: &str, name: &str) -> Option<String> {
 
 /// Unmounts the volume if `attach --mount` has mounted it, and detaches it. Returns the agent's answer.
 pub fn detach_here(dir: &Path, volume: &str, agent: &str, force: bool) -> Result<Value> {
-    let note = mount_note(dir, agent, volume);
+    let note = mount_notes::path(&agent_dir(dir, agent), volume);
     let status = status_of(dir, volume, agent)?;
     let device = status.as_ref().and_then(|status| device::device_of(status).ok());
+    if let Some(reason) = status.as_ref().and_then(when_full::reason) {
+        ensure!(force, "{reason}; to give these writes up and detach the volume anyway, add --force");
+        eprintln!("warning: the writes that wait for space are given up, as by a loss of power");
+    }
+    if force && device.is_some() {
+        // The unmount writes, too.
+        when_full::set(dir, volume, agent, WhenFull::Stop)?;
+    }
+    let trims = Trims::new(agent_dir(dir, agent));
+    let _pause = if force { None } else { trims.pause(volume.parse()?) };
     let mounted = std::fs::read(&note).ok().zip(device);
     let unmount = || match &mounted {
         Some((directory, device)) => device::unmount(device, Path::new(std::ffi::OsStr::from_bytes(directory)), force),
@@ -227,7 +256,7 @@ pub fn detach_here(dir: &Path, volume: &str, agent: &str, force: bool) -> Result
         unmount()?;
         detached
     } else {
-        unmount()?;
+        when_full::reporting(dir, volume, agent, unmount)?;
         match detach() {
             Err(error) if !answers => return Err(error.context("to detach it anyway, add --force")),
             detached => detached?,
@@ -241,6 +270,7 @@ pub fn detach_here(dir: &Path, volume: &str, agent: &str, force: bool) -> Result
             _ => {}
         }
     }
+    trims.remove(volume.parse()?);
     Ok(detached)
 }
 

@@ -6,13 +6,17 @@
 mod detaching;
 mod file_systems;
 mod files;
+mod full_disks;
 mod guides;
 mod killed_agents;
 mod pods;
 mod postgres;
 mod reclaim;
+mod repairs;
 mod requests;
 mod shares;
 mod sharing;
+mod small_disk;
+mod trims;
 mod ways;
 mod world;

@@ -3,6 +3,7 @@
 mod mirror;
 mod needs_suites;
 mod take_over;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -94,7 +95,8 @@ impl Share {
 
     /// Checks a snapshot of the file system, which is what a loss of power would leave.
     fn check_file_system(&self) {
-        self.run(&["volume", "create", "check", "--from-volume", "s", "--replicas", "1"]);
+        let clone = || self.cluster.run(&["volume", "create", "check", "--from-volume", "s", "--replicas", "1"]);
+        wait_for("the disk reports space for a clone", clone).unwrap();
         let device = self.run(&["attach", "check", "--device", "--agent", "a"]);
         host("e2fsck", &["-E", "journal_only", "-p", device.trim()]);
         host("e2fsck", &["-f", "-n", device.trim()]);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use holdfast_attach_control::{AgentStatus, CallError, Code, VolumeSpec};
+use holdfast_attach_control::{AgentStatus, CallError, Code, VolumeSpec, VolumeStatus, WhenFull};
 use holdfast_attach_peers::{AttachMode, NodeAddress};
 use holdfast_daemon_process::supervisor::end_with_this_thread;
 use holdfast_encryption_cipher::VolumeKey;
@@ -81,6 +81,7 @@ impl Agent {
             key,
         };
         self.call::<Value>(json!({ "command": "attach", "volume": spec, "wait_ms": WAIT_MS })).await?;
+        self.call::<()>(WhenFull::Wait.command(id)).await?;
         Ok(())
     }
 
@@ -98,9 +99,9 @@ impl Agent {
         tokio::time::timeout(Duration::from_secs(1), self.call(json!({ "command": "status" }))).await.ok()?.ok()
     }
 
-    /// How many requests the device has got; `None` as for [`Agent::status`].
-    pub async fn requests(&self, volume: VolumeId) -> Option<u64> {
-        self.status().await?.volumes.into_iter().find(|status| status.volume == volume).map(|status| status.requests)
+    /// `None` as for [`Agent::status`], or if the volume is not attached.
+    pub async fn volume(&self, volume: VolumeId) -> Option<VolumeStatus> {
+        self.status().await?.volumes.into_iter().find(|status| status.volume == volume)
     }
 
     pub async fn shut_down(&self) {

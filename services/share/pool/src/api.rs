@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_reasons::Reason;
 use holdfast_share_server::{Order, Status as ShareStatus};
+use holdfast_types::id::VolumeId;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1::shares_server::{Shares, SharesServer};
 use holdfast_wire_api::{channel, v1};
@@ -13,7 +14,7 @@ use holdfast_wire_share::message::HOST_BYTES_MAX;
 use tokio::net::TcpListener;
 use tonic::{Code, Request, Response, Status};
 
-use crate::server::Server;
+use crate::server::{Repair, Server};
 
 /// Time for a share that starts, or that waits for its volume.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -54,17 +55,41 @@ impl Shares for Server {
     async fn revoke(&self, request: Request<v1::RevokeRequest>) -> Answer {
         self.answer(&request.get_ref().volume_id, Order::Revoke { epoch: request.get_ref().epoch }).await
     }
+
+    async fn repair_share(
+        &self,
+        request: Request<v1::RepairShareRequest>,
+    ) -> Result<Response<v1::RepairShareResponse>, Status> {
+        let v1::RepairShareRequest { volume_id, again } = request.into_inner();
+        let ended = v1::RepairShareResponse { ended: true, ..Default::default() };
+        Ok(Response::new(match self.repair(parse_id(&volume_id)?, again).ok_or_else(|| self.not_served())? {
+            Repair::None | Repair::Requested => v1::RepairShareResponse::default(),
+            Repair::Succeeded { report } => v1::RepairShareResponse { report, ..ended },
+            Repair::Failed { cause } => v1::RepairShareResponse { failure: cause, ..ended },
+        }))
+    }
+
+    async fn set_share_trim(&self, request: Request<v1::SetShareTrimRequest>) -> Answer {
+        self.answer(&request.get_ref().volume_id, Order::TrimEvery { seconds: request.get_ref().every_seconds }).await
+    }
 }
 
 impl Server {
     async fn answer(&self, volume_id: &str, order: Order) -> Answer {
-        let invalid = |_| refuse(Code::InvalidArgument, Reason::InvalidArgument, "volume_id: it is no identifier");
-        let status = tokio::time::timeout(ANSWER_WITHIN, self.order(volume_id.parse().map_err(invalid)?, order)).await;
-        status.ok().flatten().map(|status| Response::new(share_status(status))).ok_or_else(|| {
-            let message = format!("the server at {} does not serve the share yet", self.config.listen);
-            refuse(Code::Unavailable, Reason::NoServer, &message)
-        })
+        let status = tokio::time::timeout(ANSWER_WITHIN, self.order(parse_id(volume_id)?, order)).await;
+        status.ok().flatten().map(|status| Response::new(share_status(status))).ok_or_else(|| self.not_served())
     }
+
+    fn not_served(&self) -> Status {
+        let message = format!("the server at {} does not serve the share yet", self.config.listen);
+        refuse(Code::Unavailable, Reason::NoServer, &message)
+    }
+}
+
+fn parse_id(volume_id: &str) -> Result<VolumeId, Status> {
+    volume_id
+        .parse()
+        .map_err(|_| refuse(Code::InvalidArgument, Reason::InvalidArgument, "volume_id: it is no identifier"))
 }
 
 pub(crate) fn share_status(ShareStatus { admissions, connected_hosts, usage }: ShareStatus) -> v1::ShareStatus {

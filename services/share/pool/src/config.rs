@@ -32,6 +32,8 @@ pub struct Files {
     pub volume: VolumeId,
     pub dir: PathBuf,
     pub pki: PathBuf,
+    /// Repair the file system before it is mounted.
+    pub repair: bool,
 }
 
 /// The certificate of the pool. Its files have the names under which the server's agent expects them.

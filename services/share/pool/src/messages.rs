@@ -14,12 +14,22 @@ pub(crate) enum Request {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Report {
     Status(Status),
+    /// The repair has succeeded, with this output of e2fsck.
+    Repaired(String),
     /// The process ends.
     Failed {
         message: String,
-        /// No server can use the content of the volume.
-        is_unsuitable: bool,
+        fault: Fault,
     },
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Fault {
+    /// No server can use the content of the volume.
+    Unsuitable,
+    /// The file system needs a repair to which a person has to agree.
+    Damaged,
+    Other,
 }
 
 pub(crate) fn line(message: &impl Serialize) -> Vec<u8> {

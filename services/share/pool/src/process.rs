@@ -18,13 +18,13 @@ use holdfast_attach_kernel::loop_device::{self, Removal};
 use holdfast_host::content::Note;
 use holdfast_host::file_system::{self, FileSystem, FileSystemError};
 use holdfast_host::mounting::Mounting;
-use holdfast_host::mounts;
+use holdfast_host::{ext4, mounts};
 use holdfast_share_server::{Ext4, Ext4Error, Lease, Orders, Serving, check_features, inbox};
 use serde_json::json;
 
 use crate::agent::Agent;
 use crate::config::{Files, identity, mount_point};
-use crate::messages::{Report, Request, line};
+use crate::messages::{Fault, Report, Request, line};
 
 /// From this size on, the journal would be larger than 64 MiB by default, and its replay is part of every pause.
 const LARGE_FROM_BYTES: u64 = 8 << 30;
@@ -40,10 +40,15 @@ pub fn serve_files(files: &Files) -> Result<()> {
     let Err(error) = run(files, &server);
     let is_unsuitable = error.downcast_ref().is_some_and(FileSystemError::is_about_content)
         || matches!(error.downcast_ref(), Some(Ext4Error::Needs(_)));
-    Ok((&server).write_all(&line(&Report::Failed { message: format!("{error:#}"), is_unsuitable }))?)
+    let fault = match error.downcast_ref() {
+        Some(FileSystemError::Damaged { .. }) => Fault::Damaged,
+        _ if is_unsuitable => Fault::Unsuitable,
+        _ => Fault::Other,
+    };
+    Ok((&server).write_all(&line(&Report::Failed { message: format!("{error:#}"), fault }))?)
 }
 
-fn run(Files { volume, dir, pki }: &Files, mut server: &UnixStream) -> Result<Infallible> {
+fn run(Files { volume, dir, pki, repair }: &Files, mut server: &UnixStream) -> Result<Infallible> {
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     let ((orders, inbox), (size_sender, sizes), requests) = (inbox(), channel(), server.try_clone()?);
     thread::Builder::new().name("orders".into()).spawn(move || read_requests(requests, &orders, &size_sender))?;
@@ -64,6 +69,9 @@ fn run(Files { volume, dir, pki }: &Files, mut server: &UnixStream) -> Result<In
     std::fs::create_dir_all(&target).with_context(|| format!("create {}", target.display()))?;
     // A process before this one may have died here.
     mounts::unmount_lazily(&target)?;
+    if *repair {
+        server.write_all(&line(&Report::Repaired(ext4::repair(&device)?)))?;
+    }
     let tree = mount(&agent, &status, &device, &target).and_then(|()| Ok(Ext4::open(&target)?));
     // Only the descriptors of this process keep the file system from now on, so it is unmounted however the process ends.
     mounts::unmount_lazily(&target)?;

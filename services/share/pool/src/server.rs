@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use holdfast_daemon_standby::Standby;
 use holdfast_share_server::{Directory, Order, Status};
 use holdfast_types::id::VolumeId;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::agent::Agent;
 use crate::config::Config;
@@ -20,17 +20,46 @@ pub(crate) struct Server {
     pub agent: Agent,
     pub directory: Directory,
     /// The way to the task of each share that this server holds.
-    pub shares: Mutex<BTreeMap<VolumeId, mpsc::Sender<Call>>>,
+    pub shares: Mutex<BTreeMap<VolumeId, Mailbox>>,
+}
+
+pub(crate) struct Mailbox {
+    pub calls: mpsc::Sender<Call>,
+    pub repair: watch::Sender<Repair>,
+}
+
+/// The last repair of a share since this server got it. The API requests it, and the task of the share ends it.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) enum Repair {
+    #[default]
+    None,
+    Requested,
+    Succeeded {
+        report: String,
+    },
+    Failed {
+        cause: String,
+    },
 }
 
 impl Server {
-    pub fn shares(&self) -> MutexGuard<'_, BTreeMap<VolumeId, mpsc::Sender<Call>>> {
+    pub fn shares(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Mailbox>> {
         self.shares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Requests a repair if there was none, or `again`. `None`: this server does not hold the share.
+    pub fn repair(&self, volume: VolumeId, again: bool) -> Option<Repair> {
+        let repair = self.shares().get(&volume)?.repair.clone();
+        if again || *repair.borrow() == Repair::None {
+            repair.send_replace(Repair::Requested);
+        }
+        Some(repair.borrow().clone())
     }
 
     /// Waits while the share starts. `None`: this server does not hold it, or its process has ended meanwhile.
     pub async fn order(&self, volume: VolumeId, order: Order) -> Option<Status> {
-        let (share, (answer, answered)) = (self.shares().get(&volume)?.clone(), oneshot::channel());
+        let share = self.shares().get(&volume)?.calls.clone();
+        let (answer, answered) = oneshot::channel();
         share.send((order, answer)).await.ok()?;
         answered.await.ok()
     }

@@ -16,12 +16,12 @@ use holdfast_wire_api::v1;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use crate::agent::remove_mount;
-use crate::messages::{Report, Request, line};
-use crate::server::{Call, Server};
+use crate::messages::{Fault, Report, Request, line};
+use crate::server::{Call, Mailbox, Repair, Server};
 
 /// One for each volume that an agent can have.
 const PORTS: RangeInclusive<u16> = 7800..=8823;
@@ -48,6 +48,9 @@ pub(crate) struct Share {
     volume: Assignment,
     pause: Duration,
     deaths: u32,
+    repair: watch::Sender<Repair>,
+    /// The present process was started for the requested repair, and has not ended it.
+    is_repairing: bool,
 }
 
 /// Whether the process works.
@@ -65,17 +68,28 @@ enum End {
     Hangs,
     /// The epoch has ended, or the server does not hold the volume.
     Deposed,
-    Failed(Reason, String),
+    RepairRequested,
+    /// A tool has reached its time limit while the disks are full. No other server would do better.
+    WaitsForSpace,
+    Failed(Fault, String),
 }
 
 impl Share {
     pub fn new(server: Arc<Server>, id: VolumeId, volume: Assignment) -> Share {
-        Share { server, id, volume, pause: PAUSES.start, deaths: 0 }
+        Share {
+            server,
+            id,
+            volume,
+            pause: PAUSES.start,
+            deaths: 0,
+            repair: watch::Sender::default(),
+            is_repairing: false,
+        }
     }
 
     pub async fn run(mut self) {
         let (sender, mut calls) = mpsc::channel(ORDERS_MAX);
-        self.server.shares().insert(self.id, sender);
+        self.server.shares().insert(self.id, Mailbox { calls: sender, repair: self.repair.clone() });
         while let Some(volume) = self.present() {
             let started = Instant::now();
             let end = self.run_process(&volume, &mut calls).await;
@@ -83,10 +97,10 @@ impl Share {
                 self.pause = PAUSES.start;
                 self.deaths = 0;
             }
-            match end.unwrap_or_else(|error| End::Failed(Reason::ServerFailed, format!("{error:#}"))) {
+            match end.unwrap_or_else(|error| End::Failed(Fault::Other, format!("{error:#}"))) {
                 End::Killed if self.deaths >= DEATHS_MAX => {
                     let cause = "its process dies again and again; the server may lack memory";
-                    self.on_failure(&volume, Reason::ServerFailed, cause).await;
+                    self.on_failure(&volume, Fault::Other, cause).await;
                 }
                 End::Killed => {
                     self.deaths += 1;
@@ -97,10 +111,15 @@ impl Share {
                     if self.server.standby.view().borrow().servers.len() > 1 {
                         self.pause = PAUSES.end;
                     }
-                    self.on_failure(&volume, Reason::ServerFailed, "its process or its device does not answer").await;
+                    self.on_failure(&volume, Fault::Other, "its process or its device does not answer").await;
                 }
                 End::Deposed => tracing::info!(share = volume.name, epoch = volume.epoch, "stopped serving a share"),
-                End::Failed(reason, message) => self.on_failure(&volume, reason, &message).await,
+                End::RepairRequested => tracing::info!(share = volume.name, "stopped serving a share for its repair"),
+                End::WaitsForSpace => {
+                    tracing::warn!(share = volume.name, "the mount of a share waits for space; starting it again");
+                    tokio::time::sleep(PAUSES.start).await;
+                }
+                End::Failed(fault, message) => self.on_failure(&volume, fault, &message).await,
             }
         }
         self.server.shares().remove(&self.id);
@@ -114,10 +133,20 @@ impl Share {
     }
 
     async fn run_process(&mut self, volume: &v1::PoolVolume, calls: &mut mpsc::Receiver<Call>) -> Result<End> {
+        self.is_repairing = *self.repair.borrow() == Repair::Requested;
+        if self.is_repairing {
+            // Otherwise the storage nodes might move the share during its repair.
+            self.server.standby.set_failure(self.id, None);
+        }
         let key = self.server.config.keys.unwrap_field(&volume.wrapped_key).await.context("unwrap its key")?;
         self.server.agent.attach(self.id, volume, key).await.context("attach its volume")?;
         let (mut process, socket) = self.spawn()?;
-        let end = self.converse(volume, socket, calls).await;
+        let mut end = self.converse(volume, socket, calls).await;
+        if matches!(end, End::Failed(Fault::Other, _))
+            && self.server.agent.volume(self.id).await.is_some_and(|device| device.waits_for_space)
+        {
+            end = End::WaitsForSpace;
+        }
         // This fails only if the process has ended.
         let _ = process.start_kill();
         while tokio::time::timeout(UNMOUNTED_WITHIN, process.wait()).await.is_err() {
@@ -136,6 +165,7 @@ impl Share {
         let mut command = Command::new(std::env::current_exe().context("find the path of this program")?);
         command.args(["serve", "share-files", "--volume", &self.id.to_string()]);
         command.arg("--dir").arg(&config.dir).arg("--pki").arg(&config.pki);
+        command.args(self.is_repairing.then_some("--repair"));
         command.stdin(OwnedFd::from(listener)).stdout(OwnedFd::from(theirs));
         Ok((command.spawn().context("start its process")?, UnixStream::from_std(ours)?))
     }
@@ -171,6 +201,7 @@ impl Share {
                         request = Some(Request::Order(order));
                     }
                 }
+                () = requested(&self.repair), if !self.is_repairing => return End::RepairRequested,
                 _ = probes.tick(), if probe.has_answered => {
                     if waiting.is_empty() {
                         waiting.push_back(None);
@@ -189,20 +220,21 @@ impl Share {
                             self.on_served(volume);
                         }
                     }
-                    Some(Report::Failed { message, is_unsuitable: true }) => {
-                        return End::Failed(Reason::UnsuitableFileSystem, message);
-                    }
-                    Some(Report::Failed { message, .. }) => return End::Failed(Reason::ServerFailed, message),
+                    Some(Report::Repaired(report)) => self.maybe_end_repair(Repair::Succeeded { report }),
+                    Some(Report::Failed { message, fault }) => return End::Failed(fault, message),
                     None => return End::Killed,
                 },
             }
         }
     }
 
-    /// Call this after each interval in which an answer was due. A volume with a rate limit may be slow without hanging.
+    /// Call this after each interval in which an answer was due. A volume with a rate limit may be slow without hanging,
+    /// and one on full disks would wait on every server.
     async fn hangs(&self, probe: &mut Probe) -> bool {
-        let requests = self.server.agent.requests(self.id).await;
-        probe.silent_intervals = if requests > probe.device_requests { 0 } else { probe.silent_intervals + 1 };
+        let device = self.server.agent.volume(self.id).await;
+        let requests = device.as_ref().map(|device| device.requests);
+        let is_working = requests > probe.device_requests || device.is_some_and(|device| device.waits_for_space);
+        probe.silent_intervals = if is_working { 0 } else { probe.silent_intervals + 1 };
         probe.device_requests = requests.or(probe.device_requests);
         probe.silent_intervals >= SILENT_INTERVALS_MAX
     }
@@ -212,17 +244,39 @@ impl Share {
         self.server.standby.set_failure(self.id, None);
     }
 
+    fn maybe_end_repair(&mut self, outcome: Repair) {
+        if std::mem::take(&mut self.is_repairing) {
+            self.repair.send_replace(outcome);
+        }
+    }
+
     /// Reports the failure, and waits before the next attempt.
-    async fn on_failure(&mut self, volume: &v1::PoolVolume, reason: Reason, cause: &str) {
+    async fn on_failure(&mut self, volume: &v1::PoolVolume, fault: Fault, cause: &str) {
+        self.maybe_end_repair(Repair::Failed { cause: cause.to_owned() });
+        let (reason, action) = match fault {
+            Fault::Unsuitable => (Reason::UnsuitableFileSystem, String::new()),
+            Fault::Damaged => (Reason::ServerFailed, format!("run `holdfast share repair {}`", volume.name)),
+            Fault::Other => (Reason::ServerFailed, String::new()),
+        };
+        // Hosts and the events of pods show only the message.
+        let cause = if action.is_empty() { format!("{cause:.500}") } else { format!("{action}, because {cause:.400}") };
         tracing::error!(share = volume.name, cause, "cannot serve a share; trying again");
-        let message = format!("its server at {} has failed: {cause:.500}", self.server.config.listen);
+        let message = format!("its server at {} has failed: {cause}", self.server.config.listen);
         self.server.directory.listing().own.insert(self.id.as_u128(), Err(format!("{reason}: {cause}")));
-        let failure = v1::Reason { code: reason.code().into(), message, ..v1::Reason::default() };
+        let failure = v1::Reason { code: reason.code().into(), message, action, ..v1::Reason::default() };
         self.server.standby.set_failure(self.id, Some(failure));
         let has_ended = self.volume.wait_for(|present| present.as_ref().is_none_or(|it| it.epoch != volume.epoch));
-        let _ = tokio::time::timeout(self.pause, has_ended).await;
+        tokio::select! {
+            _ = tokio::time::timeout(self.pause, has_ended) => {}
+            () = requested(&self.repair) => {}
+        }
         self.pause = PAUSES.end.min(2 * self.pause);
     }
+}
+
+async fn requested(repair: &watch::Sender<Repair>) {
+    // This fails only without a sender.
+    let _ = repair.subscribe().wait_for(|repair| *repair == Repair::Requested).await;
 }
 
 /// `None`: the process has ended.

@@ -24,6 +24,7 @@ use rustix::fs::{self, AtFlags, Mode, OFlags, XattrFlags};
 
 pub(crate) use self::files::Files;
 use crate::sys;
+use crate::trimmer::Trimmer;
 
 const RECORD: &str = "trusted.holdfast";
 
@@ -39,6 +40,7 @@ pub struct Ext4 {
     files: Arc<Files>,
     sessions: OwnedFd,
     hidden_links: OwnedFd,
+    trimmer: Arc<Trimmer>,
     /// The files with writes that are not synced. Only a descriptor that was open meanwhile is sure to report a failure.
     written: BTreeMap<Node, File>,
 }
@@ -72,7 +74,10 @@ impl Ext4 {
         })?;
         let files = Files::new(root, inodes);
         files.check_access().map_err(step("open a file by its inode, for which CAP_DAC_READ_SEARCH is needed"))?;
-        Ok(Ext4 { files: Arc::new(files), sessions, hidden_links, written: BTreeMap::new() })
+        let of_trimmer =
+            rustix::io::fcntl_dupfd_cloexec(&sessions, 0).map_err(step("open the records of the sessions"))?;
+        let trimmer = Arc::new(Trimmer::new(of_trimmer));
+        Ok(Ext4 { files: Arc::new(files), sessions, hidden_links, trimmer, written: BTreeMap::new() })
     }
 
     /// Returns a function that grows the file system to a number of bytes while it is in use, and may be called by any
@@ -83,6 +88,10 @@ impl Ext4 {
     pub fn grower(&self) -> io::Result<impl Fn(u64) -> io::Result<()> + Send + use<>> {
         let directory = self.sessions.try_clone()?;
         Ok(move |size_bytes: u64| Ok(sys::resize(&directory, size_bytes / 4096)?))
+    }
+
+    pub(crate) fn trimmer(&self) -> Arc<Trimmer> {
+        Arc::clone(&self.trimmer)
     }
 
     pub(crate) fn files(&self) -> Arc<Files> {
@@ -104,6 +113,7 @@ impl Tree for Ext4 {
     }
 
     fn change(&mut self, change: &Change) -> Result<(), Errno> {
+        self.trimmer.sample();
         changes::make(&self.files, change).map_err(errno)
     }
 
@@ -131,6 +141,7 @@ impl Tree for Ext4 {
     }
 
     fn release(&mut self, node: Node) -> Result<(), Errno> {
+        self.trimmer.sample();
         fs::unlinkat(&self.hidden_links, node.0.to_string(), AtFlags::empty()).map_err(errno)
     }
 

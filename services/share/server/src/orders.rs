@@ -10,6 +10,7 @@ pub enum Order {
     Report,
     Admit { host: String, is_read_only: bool },
     Revoke { epoch: u64 },
+    TrimEvery { seconds: u32 },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -22,7 +23,8 @@ pub struct Status {
 impl Order {
     pub(crate) fn carry_out(self, server: &mut Server<impl Tree>) -> Result<Status, Failed> {
         match self {
-            Order::Report => {}
+            // The state machine knows nothing of trims.
+            Order::Report | Order::TrimEvery { .. } => {}
             Order::Admit { host, is_read_only } => server.admit(host, is_read_only)?,
             Order::Revoke { epoch } => server.revoke(epoch)?,
         }

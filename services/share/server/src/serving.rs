@@ -1,5 +1,6 @@
 //! The threads of a server, and what they pass to each other.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::net::TcpListener;
@@ -9,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use holdfast_attach_peers::IdentityPaths;
+use holdfast_host::trim::TrimEvery;
 use holdfast_share_core::{Connection, Effect, Failed, Server};
 use holdfast_wire_share::Errno;
 use holdfast_wire_share::message::{Answer, Reply, Request};
@@ -35,6 +37,8 @@ pub enum ServeError {
     Thread(#[from] io::Error),
     #[error("cannot read the volume: another server may have taken over")]
     Lease(#[source] io::Error),
+    #[error("cannot record how often the share is trimmed")]
+    Trim(#[source] rustix::io::Errno),
 }
 
 /// What the thread of the state machine gets.
@@ -51,6 +55,10 @@ struct Outbox {
     effects: Sender<Effect>,
     waker: Arc<Waker>,
 }
+
+/// The connections of which a ping waits for the state machine. That may wait for space for days, so one has to do.
+#[derive(Clone, Default)]
+struct QueuedPings(Arc<Mutex<BTreeSet<Connection>>>);
 
 /// What a server needs to start.
 pub struct Serving {
@@ -88,7 +96,10 @@ impl Serving {
     pub fn run(self, mut report: impl FnMut(Status)) -> Result<Infallible, ServeError> {
         let Serving { tree, mut lease, volume, listener, identity, inbox: Inbox(event_sender, events) } = self;
         let files = tree.files();
+        let trimmer = tree.trimmer();
         let mut server = Server::start(tree, volume)?;
+        let of_thread = Arc::clone(&trimmer);
+        thread::Builder::new().name("trim".into()).spawn(move || of_thread.run())?;
         let ((effect_sender, effects), (read_sender, reads)) = (channel(), channel());
         let (endpoint, waker) = Endpoint::new(listener, identity)?;
         let (outbox, reads) = (Outbox { effects: effect_sender, waker }, Arc::new(Mutex::new(reads)));
@@ -97,9 +108,11 @@ impl Serving {
                 (Arc::clone(&files), Arc::clone(&reads), outbox.clone(), event_sender.clone());
             thread::Builder::new().name("read".into()).spawn(move || read_files(&files, &reads, &outbox, &events))?;
         }
+        let pings = QueuedPings::default();
+        let of_endpoint = pings.clone();
         thread::Builder::new()
             .name("connections".into())
-            .spawn(move || run_endpoint(endpoint, &effects, &event_sender))?;
+            .spawn(move || run_endpoint(endpoint, &effects, &event_sender, &of_endpoint))?;
         let pass_on = |effects: Vec<Effect>| {
             let (reads, others): (Vec<_>, Vec<_>) =
                 effects.into_iter().partition(|effect| matches!(effect, Effect::Read { .. }));
@@ -111,13 +124,20 @@ impl Serving {
             let wait =
                 if server.has_work() { Duration::ZERO } else { next_second.saturating_duration_since(Instant::now()) };
             for event in events.recv_timeout(wait).into_iter().chain(events.try_iter()).take(REQUESTS_PER_TURN) {
-                if !matches!(event, Event::Input(Input::Request(_, Request::Ping))) {
+                if let Event::Input(Input::Request(connection, Request::Ping)) = &event {
+                    pings.remove(*connection);
+                } else {
                     lease.confirm().map_err(ServeError::Lease)?;
                 }
                 match event {
                     Event::Input(Input::Request(connection, request)) => server.on_request(connection, request),
                     Event::Input(Input::Closed(connection)) => server.on_closed(connection),
-                    Event::Order(order) => report(order.carry_out(&mut server)?),
+                    Event::Order(order) => {
+                        if let Order::TrimEvery { seconds } = order {
+                            trimmer.set(TrimEvery { seconds }).map_err(ServeError::Trim)?;
+                        }
+                        report(order.carry_out(&mut server)?);
+                    }
                     Event::ReadFailed(connection, id, errno) => server.on_read_failed(connection, id, errno),
                     Event::EndpointFailed(error) => return Err(error.into()),
                 }
@@ -135,6 +155,18 @@ impl Serving {
     }
 }
 
+impl QueuedPings {
+    /// Returns whether the input has to be queued.
+    fn admit(&self, input: &Input) -> bool {
+        let Input::Request(connection, Request::Ping) = input else { return true };
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(*connection)
+    }
+
+    fn remove(&self, connection: Connection) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&connection);
+    }
+}
+
 impl Outbox {
     /// Sending fails only while the process ends.
     fn send(&self, effects: Vec<Effect>) {
@@ -145,10 +177,13 @@ impl Outbox {
     }
 }
 
-fn run_endpoint(mut endpoint: Endpoint, effects: &Receiver<Effect>, events: &Sender<Event>) {
+fn run_endpoint(mut endpoint: Endpoint, effects: &Receiver<Effect>, events: &Sender<Event>, pings: &QueuedPings) {
     loop {
         match endpoint.receive() {
-            Ok(inputs) => inputs.into_iter().for_each(|input| drop(events.send(Event::Input(input)))),
+            Ok(inputs) => {
+                let admitted = inputs.into_iter().filter(|input| pings.admit(input));
+                admitted.for_each(|input| drop(events.send(Event::Input(input))));
+            }
             Err(error) => return drop(events.send(Event::EndpointFailed(error))),
         }
         for effect in effects.try_iter() {

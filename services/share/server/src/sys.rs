@@ -79,3 +79,13 @@ pub(crate) fn resize(file: impl AsFd, blocks: u64) -> Result<()> {
     // SAFETY: the kernel reads one integer.
     checked(unsafe { libc::ioctl(file.as_fd().as_raw_fd(), RESIZE, &raw const blocks) }.into()).map(drop)
 }
+
+/// Discards the free blocks of the file system that `file` is on.
+pub(crate) fn trim(file: impl AsFd) -> Result<()> {
+    /// `FITRIM` of Linux `include/uapi/linux/fs.h`.
+    const TRIM: libc::Ioctl = libc::_IOWR::<[u64; 3]>(b'X' as u32, 121);
+    // `struct fstrim_range`: the start, the length, and the shortest extent to discard.
+    let mut range = [0, u64::MAX, 0];
+    // SAFETY: the kernel reads and writes these three integers.
+    checked(unsafe { libc::ioctl(file.as_fd().as_raw_fd(), TRIM, &raw mut range) }.into()).map(drop)
+}

@@ -1,0 +1,92 @@
+//! Shares on a full disk, their trims and their repair.
+
+use std::fs;
+
+use anyhow::Context as _;
+use holdfast_testkit_cluster::wait_for;
+
+use super::{Share, directory_of};
+use crate::small_disk::{
+    self, Filler, LARGE_BYTES, assert_written, damage, refusal, run, start_writer, wait_for_usage, wait_until_waiting,
+    write_synced,
+};
+use crate::world::host;
+
+fn small_share() -> Share {
+    Share::on(small_disk::cluster(&["--serve", "share"]), &["--size", "48Mi", "--replicas", "1"])
+}
+
+#[test]
+fn a_share_that_waits_for_space_keeps_its_process_and_its_files_needs_root_needs_fuse() {
+    /// Longer than a process may be silent.
+    const WAITING_MS: u64 = 36_000;
+    let share = small_share();
+    let [here, there] = &share.mounts;
+    write_synced(&here.join("kept"), 100).unwrap();
+    let server = share.server();
+    let filler = Filler::new(&share.cluster);
+    filler.fill();
+    let writer = start_writer(here.join("large"));
+    wait_until_waiting(&directory_of(&server), WAITING_MS, || writer.is_finished() || share.server().pid != server.pid);
+    // After a take-over, the next process mounts the share on the full disk.
+    run(&share.cluster, "volume fence s");
+    wait_for("another process runs", || (share.server().pid != server.pid).then_some(()).context("not yet")).unwrap();
+    wait_until_waiting(&directory_of(&server), 1000, || writer.is_finished());
+    filler.free();
+    writer.join().unwrap().unwrap();
+    assert_written(&there.join("kept"), 100);
+    assert_written(&there.join("large"), LARGE_BYTES);
+    share.check_file_system();
+}
+
+#[test]
+fn a_share_is_trimmed_after_deletions_and_by_a_schedule_that_outlasts_its_server_needs_root_needs_fuse() {
+    let share = small_share();
+    let write_and_delete = || {
+        let [here, there] = share.paths("large");
+        write_synced(&here, LARGE_BYTES).unwrap();
+        wait_for_usage(&share.cluster, "s", true);
+        fs::remove_file(there).unwrap();
+    };
+    write_and_delete();
+    wait_for_usage(&share.cluster, "s", false);
+
+    assert_eq!(run(&share.cluster, "share set s --trim-every off"), "share s is not trimmed");
+    write_and_delete();
+    // The next process knows nothing of the deletion.
+    share.kill_server();
+    run(&share.cluster, "share set s --trim-every 2s");
+    share.kill_server();
+    wait_for_usage(&share.cluster, "s", false);
+}
+
+#[test]
+fn a_damaged_share_is_repaired_in_place_as_its_advice_says_needs_root_needs_fuse() {
+    let share = Share::unmounted(small_disk::cluster(&["--serve", "share"]));
+    let cluster = &share.cluster;
+    let [here, there] = &share.mounts;
+    run(cluster, "volume create copy --size 32Mi --replicas 1 --block 4096");
+    assert!(refusal(cluster, "share repair copy").contains("is not a share"));
+    let device = run(cluster, &format!("attach copy --mount {} --agent a", here.display()));
+    write_synced(&here.join("kept"), 100).unwrap();
+    host("umount", &[&device]);
+    damage(&device);
+    run(cluster, "detach copy --agent a");
+    run(cluster, "snapshot create copy damaged");
+    run(cluster, "share create s --from-snapshot copy@damaged --replicas 1");
+
+    let advice = wait_for("the damage is explained", || {
+        let explained = String::from_utf8(cluster.output(&["explain", "volume", "s"])?.stdout)?;
+        let (_, rest) = explained.split_once("what to do: run `holdfast").context(explained.clone())?;
+        Ok(rest.split('`').next().unwrap().to_owned())
+    });
+    let printed = run(cluster, &advice.unwrap());
+    assert!(printed.contains("Resize inode not valid") && printed.ends_with("repaired"), "{printed}");
+    assert!(run(cluster, "snapshot list s").contains("before-repair-"));
+    share.mount();
+    assert_written(&here.join("kept"), 100);
+
+    assert!(!run(cluster, "share repair s --no-snapshot").contains("Resize inode"));
+    assert_written(&there.join("kept"), 100);
+    share.check_file_system();
+}

@@ -76,6 +76,10 @@ pub mod context {
     pub const NODES: &str = "nodes";
     /// Arguments for mkfs, from the volume's class.
     pub const MKFS_OPTIONS: &str = "mkfsOptions";
+    /// What writes do on full disks, from the volume's class.
+    pub const WHEN_FULL: &str = "whenFull";
+    /// How often the file system is trimmed, from the volume's class.
+    pub const TRIM_EVERY: &str = "trimEvery";
     /// The file system to use if the capability names none.
     pub const FILE_SYSTEM: &str = "fsType";
     /// Set if the volume was created from a snapshot or another volume: it may already contain a file system.

@@ -176,7 +176,8 @@ async fn serve_node(options: NodeOptions) -> Result<()> {
     serve_metrics(options.http, &metrics).await?;
     let paths = Paths::below(&options.kubelet_dir);
     let keys = WrappingKeys { directory: options.wrapping_keys, kms_sockets: options.kms_socket };
-    let volumes = node::open(&options.agent_socket, paths.records, keys)?;
+    let volumes = node::open(&options.agent_socket, &paths, keys)?;
+    volumes.start_trims().context("start the thread that trims staged volumes")?;
     let host =
         Host::open(Arc::clone(&volumes), &paths.notes).with_context(|| format!("use {}", paths.notes.display()))?;
     if let Some((address, pki)) = options.host_api.zip(options.agent_pki) {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use futures::{StreamExt as _, stream};
+use holdfast_host::trim::TrimEvery;
 use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client, CredentialsError};
 use holdfast_wire_api::v1;
@@ -212,6 +213,11 @@ impl Cluster {
         let request = v1::AdmitRequest { volume_id: volume_id.to_owned(), host: host.to_owned(), read_only };
         let mut admissions = self.client()?.admit(&server, request).await?.admissions.into_iter();
         Ok((admissions.find(|admission| admission.holder == host).unwrap_or_default().epoch, server))
+    }
+
+    pub async fn set_share_trim(&self, volume_id: &str, every: TrimEvery) -> Result<(), ClusterError> {
+        let server = self.server_of(volume_id).await?;
+        Ok(self.client()?.set_share_trim(&server, volume_id, every.seconds).await?)
     }
 
     /// Ends an epoch of one of [`v1::Volume::holders`]: its requests have no effect any more.

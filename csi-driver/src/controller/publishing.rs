@@ -55,6 +55,9 @@ impl Inner {
             self.fence(&cluster_volume, attachment, why).await?;
         }
         let (epoch, publish_context) = if cluster_volume.is_share() {
+            if let Some(every) = request.volume_context.get(context::TRIM_EVERY).and_then(|text| text.parse().ok()) {
+                self.cluster.set_share_trim(&cluster_volume.volume_id, every).await?;
+            }
             self.admit(&cluster_volume, &applicant).await?
         } else {
             self.attach(&cluster_volume, &applicant).await?

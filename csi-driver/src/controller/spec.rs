@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_attach_control::WhenFull;
 use holdfast_crds::names::ADOPTED;
 use holdfast_crds::{
     ClusterRef, KeyProvider, Placement, Qos, Service, Spread, Volume, VolumeSource, VolumeSpec, quantity,
 };
 use holdfast_host::file_system::FileSystem;
+use holdfast_host::trim::TrimEvery;
 use holdfast_service_names::SHARE_BYTES_MIN;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
@@ -28,6 +30,8 @@ const MAX_WRITE_IOPS: &str = "holdfast.dev/maxWriteIops";
 const MAX_READ_BPS: &str = "holdfast.dev/maxReadBps";
 const MAX_WRITE_BPS: &str = "holdfast.dev/maxWriteBps";
 const SHARE_CACHE: &str = "holdfast.dev/shareCache";
+const WHEN_FULL: &str = "holdfast.dev/whenFull";
+const TRIM_EVERY: &str = "holdfast.dev/trimEvery";
 const MKFS_OPTIONS: &str = "holdfast.dev/mkfsOptions";
 /// The provisioner moves this parameter into the capability; other COs leave it in the class.
 pub(super) const FILE_SYSTEM: &str = "csi.storage.k8s.io/fstype";
@@ -59,7 +63,7 @@ pub enum SpecError {
     Parameter { key: String, value: String, expected: &'static str },
     #[error(
         "the StorageClass parameter {0} is not known; known ones: replicas, logicalBlockSize, spread, cluster, \
-         encryption, mkfsOptions, shareCache, maxReadIops, maxWriteIops, maxReadBps and maxWriteBps"
+         encryption, mkfsOptions, shareCache, whenFull, trimEvery, maxReadIops, maxWriteIops, maxReadBps and maxWriteBps"
     )]
     UnknownParameter(String),
     #[error("the StorageClass parameter {key} belongs to {whose} and is not supported; use instead: {ours}")]
@@ -273,6 +277,14 @@ impl Class {
                     "0s" | "0" => drop(class.volume_context.insert(context::NO_SHARE_CACHE.into(), "true".into())),
                     _ => return Err(refuse("1s and 0s are allowed")),
                 },
+                WHEN_FULL => {
+                    value.parse::<WhenFull>().map_err(refuse)?;
+                    class.volume_context.insert(context::WHEN_FULL.into(), value.clone());
+                }
+                TRIM_EVERY => {
+                    let every: TrimEvery = value.parse().map_err(refuse)?;
+                    class.volume_context.insert(context::TRIM_EVERY.into(), every.to_string());
+                }
                 FILE_SYSTEM if value.is_empty() => {}
                 FILE_SYSTEM => {
                     let kind: FileSystem = value.parse().map_err(|_| refuse("ext4 and xfs are allowed"))?;
@@ -482,6 +494,8 @@ mod tests {
         let class = Class::of(&map(&class), &ours()).unwrap();
         assert_eq!((class.replicas, class.logical_block_size, class.spread), (Some(2), Some(512), Spread::Zone));
         assert_eq!(class.volume_context, map(&[("fsType", "xfs")]));
+        let class = Class::of(&map(&[(WHEN_FULL, "fail"), (TRIM_EVERY, " 48H")]), &ours()).unwrap();
+        assert_eq!(class.volume_context, map(&[("whenFull", "fail"), ("trimEvery", "2d")]));
     }
 
     #[test]
@@ -508,6 +522,8 @@ mod tests {
             (SPREAD, "host"),
             (CLUSTER, "other/main"),
             (FILE_SYSTEM, "btrfs"),
+            (WHEN_FULL, "stop"),
+            (TRIM_EVERY, "24"),
         ] {
             let error = Class::of(&map(&[(key, value)]), &ours()).expect_err(key).to_string();
             assert!(error.contains(value) || error.contains(key), "{error}");

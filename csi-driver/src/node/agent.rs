@@ -6,7 +6,7 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use holdfast_attach_control::{
-    AgentStatus, CallError, Code, FormattedState, ShareSpec, ShareStatus, VolumeSpec, VolumeStatus,
+    AgentStatus, CallError, Code, FormattedState, ShareSpec, ShareStatus, VolumeSpec, VolumeStatus, WhenFull,
 };
 use holdfast_attach_peers::{AttachMode, NodeAddress};
 use holdfast_encryption_cipher::VolumeKey;
@@ -109,6 +109,17 @@ impl Agent {
         self.call(json!({
             "command": "set-formatted", "volume": volume, "formatted": formatted, "wait_ms": WAIT.as_millis() as u64
         }))
+    }
+
+    /// During an upgrade the agent may not know the command yet. Its successor lets the writes of mounted devices wait.
+    pub fn set_when_full(&self, volume: VolumeId, when_full: WhenFull) -> Result<(), AgentError> {
+        match self.call::<()>(when_full.command(volume)) {
+            Err(AgentError::Call(CallError::Refused { code: Code::Malformed, .. })) => {
+                tracing::warn!(%volume, "writes fail on full disks until the agent of this node is updated");
+                Ok(())
+            }
+            result => result,
+        }
     }
 
     fn call<T: DeserializeOwned>(&self, command: Value) -> Result<T, AgentError> {

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_host::trim::Trims;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
@@ -298,14 +299,18 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// Opens the volumes of this node: the agent's control socket and the directory of records.
+/// Opens the volumes of this node: the agent's control socket and the directories of records and trims.
 pub fn open(
     agent_socket: &Path,
-    records: PathBuf,
+    paths: &volumes::Paths,
     keys: keys::WrappingKeys,
 ) -> Result<Arc<Volumes>, record::RecordError> {
     let agent = agent::Agent::new(agent_socket.to_owned());
-    Ok(Arc::new(Volumes { agent, records: record::Records::open(records)?, keys, locks: Locks::default() }))
+    let records = record::Records::open(paths.records.clone())?;
+    let created = std::fs::create_dir_all(&paths.trims);
+    created.map_err(|source| record::RecordError::Io { path: paths.trims.clone(), source })?;
+    let trims = Trims::new(paths.trims.clone());
+    Ok(Arc::new(Volumes { agent, records, trims, keys, locks: Locks::default() }))
 }
 
 #[cfg(test)]

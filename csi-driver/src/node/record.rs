@@ -88,6 +88,12 @@ impl Records {
         Ok(Some(record))
     }
 
+    /// All records that can be read.
+    pub fn all(&self) -> Vec<Record> {
+        let load = |file: fs::DirEntry| self.load(file.file_name().to_str()?.strip_suffix(".json")?).ok()?;
+        fs::read_dir(&self.directory).into_iter().flatten().flatten().filter_map(load).collect()
+    }
+
     pub fn save(&self, name: &str, record: &Record) -> Result<(), RecordError> {
         assert!(names::is_label(name), "callers have checked the name, which becomes a file name");
         let path = self.path(name);

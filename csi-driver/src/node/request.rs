@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use holdfast_attach_control::WhenFull;
 use holdfast_attach_peers::NodeAddress;
 use holdfast_encryption_keyring::WrappedKey;
 use holdfast_host::file_system::FileSystem;
+use holdfast_host::trim::TrimEvery;
 use holdfast_types::id::VolumeId;
 
 use super::error::NodeError;
@@ -37,6 +39,8 @@ pub struct Stage {
     pub has_source: bool,
     pub mkfs_options: Vec<String>,
     pub share_cache_ms: u32,
+    pub when_full: WhenFull,
+    pub trim_every: TrimEvery,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +73,16 @@ impl Stage {
         let has_source = request.volume_context.contains_key(context::HAS_SOURCE);
         let is_cached = !request.volume_context.contains_key(context::NO_SHARE_CACHE);
         let share_cache_ms = if is_cached { holdfast_attach_control::SHARE_CACHE_MS } else { 0 };
-        Ok(Stage { name, grant, staging, access, has_source, mkfs_options, share_cache_ms })
+        let when_full = match request.volume_context.get(context::WHEN_FULL) {
+            Some(text) => parse("volume_context.whenFull", text)?,
+            None if access.is_block() => WhenFull::Fail,
+            None => WhenFull::Wait,
+        };
+        let trim_every = match request.volume_context.get(context::TRIM_EVERY) {
+            Some(text) => parse("volume_context.trimEvery", text)?,
+            None => TrimEvery::default(),
+        };
+        Ok(Stage { name, grant, staging, access, has_source, mkfs_options, share_cache_ms, when_full, trim_every })
     }
 }
 

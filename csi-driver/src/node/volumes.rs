@@ -8,15 +8,18 @@ use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use holdfast_attach_control::{CallError, Code as AgentCode, FormattedState, ShareSpec, VolumeStatus};
+use holdfast_attach_control::{CallError, Code as AgentCode, FormattedState, ShareSpec, VolumeStatus, WhenFull};
 use holdfast_attach_kernel::share_mount;
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_host::content::{Content, Note};
-use holdfast_host::file_system::{self, FileSystem, Usage};
+use holdfast_host::file_system::{self, FileSystem, FileSystemError, Usage};
 use holdfast_host::mounting::{Mounting, forget_share};
 use holdfast_host::mounts::{self, Mount};
+use holdfast_host::trim::{Mounted, Trims};
+use holdfast_types::id::VolumeId;
 use tokio::runtime::Handle;
 
 use super::agent::{Agent, AgentError};
@@ -39,12 +42,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Volumes {
     pub agent: Agent,
     pub records: Records,
+    pub trims: Trims,
     pub keys: WrappingKeys,
     /// Of the volumes that a request is changing.
     pub locks: Locks,
 }
 
 impl Volumes {
+    /// Trims the staged file systems for as long as the process runs. The server of a share trims that itself.
+    pub fn start_trims(self: &Arc<Volumes>) -> io::Result<()> {
+        let volumes = Arc::clone(self);
+        self.trims.clone().start(move || {
+            let mounted = volumes.records.all().into_iter().filter(|record| !record.block && !record.share);
+            mounted.map(|record| Mounted { volume: record.volume, target: record.staging }).collect()
+        })
+    }
+
     /// Attaches the volume to this node and mounts its file system at `staging`. A request that is refused permanently
     /// leaves nothing behind.
     pub fn stage(&self, stage: &Stage) -> Result<(), NodeError> {
@@ -94,7 +107,7 @@ impl Volumes {
         }
         let served = self.device(stage)?;
         match &stage.access.kind {
-            Kind::Block if stage.grant.is_read_only => Ok(()),
+            Kind::Block if stage.grant.is_read_only => {}
             Kind::Block => {
                 // Marks the volume as formatted, so that no file system is ever created over its user's data. The state
                 // changes one step at a time.
@@ -104,17 +117,25 @@ impl Volumes {
                 if served.formatted != FormattedState::Formatted {
                     self.agent.set_formatted(stage.grant.volume, FormattedState::Formatted)?;
                 }
-                Ok(())
             }
-            Kind::Mount { file_system, options } => self.mount(stage, &served, *file_system, options),
+            Kind::Mount { file_system, options } => {
+                self.trims.set(stage.grant.volume, stage.trim_every).map_err(NodeError::Trims)?;
+                self.mount(stage, &served, *file_system, options)?;
+            }
         }
+        Ok(self.agent.set_when_full(stage.grant.volume, stage.when_full)?)
     }
 
     /// Unmounts the volume from `staging` and releases it from this node; the controller ends the attachment itself.
     pub fn unstage(&self, name: &str, staging: &Path) -> Result<(), NodeError> {
         shares::unmount(staging)?;
+        let record = self.records.load(name)?;
+        if let Some(record) = &record {
+            self.check_not_waiting(record.volume)?;
+        }
+        let _pause = record.as_ref().and_then(|record| self.trims.pause(record.volume));
         mounts::unmount(staging)?;
-        let Some(record) = self.records.load(name)? else { return Ok(()) };
+        let Some(record) = record else { return Ok(()) };
         if record.staging != staging {
             // The volume is staged at another path, which this request does not concern.
             return Ok(());
@@ -125,6 +146,7 @@ impl Volumes {
             self.agent.release(record.volume, false)?;
         }
         self.records.remove(name)?;
+        self.trims.remove(record.volume);
         Ok(())
     }
 
@@ -215,6 +237,7 @@ impl Volumes {
         if !record.block {
             let mount = mounts::at(&record.staging)?.filter(|mount| mount.source == device);
             let mount = mount.ok_or_else(|| NodeError::NotStaged(name.to_owned()))?;
+            self.check_not_waiting(record.volume)?;
             file_system::grow_mounted(&device, &record.staging, mount.file_system.parse()?)?;
         }
         Ok(size)
@@ -285,6 +308,15 @@ impl Volumes {
         Err(NodeError::DeviceChanging)
     }
 
+    /// Kubelet repeats its requests. Each would leave another command hanging in the kernel, until no volume of this node
+    /// could run one.
+    pub fn check_not_waiting(&self, volume: VolumeId) -> Result<(), NodeError> {
+        match self.agent.volume(volume)? {
+            Some(status) if status.waits_for_space => Err(NodeError::WaitsForSpace(status.reason.unwrap_or_default())),
+            _ => Ok(()),
+        }
+    }
+
     /// Only a new device needs the key. The agent and the keeper have that of an existing one.
     fn key(&self, stage: &Stage) -> Result<Option<VolumeKey>, NodeError> {
         let Some(wrapped) = &stage.grant.key else { return Ok(None) };
@@ -311,6 +343,9 @@ impl Volumes {
             }
             unmount_unusable(&stage.staging, &mount, device)?;
         }
+        self.check_not_waiting(stage.grant.volume)?;
+        // Writes wait while the tools run, whatever the class has chosen for later.
+        self.agent.set_when_full(stage.grant.volume, WhenFull::Wait)?;
         let present = if stage.has_source { Content::of(device)?.file_system() } else { None };
         let mounting = Mounting {
             device,
@@ -326,6 +361,9 @@ impl Volumes {
         mounting.run((*formatted).into(), note).map_err(|error| match error {
             NodeError::FileSystem(source) if source.is_about_content() => {
                 NodeError::Content { name: stage.name.clone(), source }
+            }
+            NodeError::FileSystem(source @ FileSystemError::Damaged { .. }) => {
+                NodeError::Damaged { name: stage.name.clone(), source }
             }
             error => error,
         })?;
@@ -408,6 +446,7 @@ pub struct Paths {
     pub records: PathBuf,
     /// Notes of what the next plugin must undo.
     pub notes: PathBuf,
+    pub trims: PathBuf,
 }
 
 impl Paths {
@@ -418,6 +457,7 @@ impl Paths {
             registration: kubelet.join("plugins_registry").join(format!("{}-reg.sock", crate::DRIVER)),
             records: plugin.join("volumes"),
             notes: plugin.join("notes"),
+            trims: plugin.join("trims"),
         }
     }
 }

@@ -3,6 +3,8 @@
 //! The test acts as the controller, which requests the epochs, and as kubelet, which calls the driver. `holdfast` is
 //! expected in the parent directory of this test's executable: `cargo build -p holdfast-ctl` creates it.
 
+mod space;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -75,14 +77,18 @@ async fn channel(socket: PathBuf) -> Channel {
 
 impl World {
     async fn new() -> World {
-        let cluster = Cluster::start(holdfast(), &["--nodes", "3", "--disk-size", "2GiB"]).unwrap();
+        World::with_disks("3", "2GiB").await
+    }
+
+    async fn with_disks(nodes: &str, size: &str) -> World {
+        let cluster = Cluster::start(holdfast(), &["--nodes", nodes, "--disk-size", size]).unwrap();
         let kubelet = cluster.dir().join("kubelet");
         let cli = |arguments: &[&str]| cluster.run(arguments).unwrap();
         // The nodes reserve their whole disks on this host, and the volumes stay almost empty.
         cli(&["cluster", "set", "--overcommit", "500"]);
         // The command line creates the agent's certificate and starts the agent.
         let socket = cluster.dir().join("nbd.sock");
-        cli(&["volume", "create", "first", "--size", "64Mi"]);
+        cli(&["volume", "create", "first", "--size", "64Mi", "--replicas", nodes]);
         cli(&["attach", "first", "--nbd-socket", socket.to_str().unwrap(), "--agent", NODE_NAME]);
         cli(&["detach", "first", "--agent", NODE_NAME]);
         let nodes = cluster.json(&["node", "list", "--json"]).unwrap();

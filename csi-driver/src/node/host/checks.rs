@@ -4,10 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_attach_control::WhenFull;
 use holdfast_attach_peers::NodeAddress;
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_host::command::CommandError;
 use holdfast_host::content::{Content, Note, Plan};
+use holdfast_host::ext4;
 use holdfast_host::file_system::{self, FileSystem};
 use holdfast_host::mounts::{self, MountsError};
 use holdfast_types::id::VolumeId;
@@ -55,7 +57,11 @@ impl Checks {
         let _lock = self.volumes.locks.lock(&volume.to_string()).map_err(NodeError::from)?;
         self.notes.add(&volume.to_string())?;
         let attached = self.volumes.agent.attach(volume, grant.epoch, nodes, key, false).map_err(NodeError::from);
-        let device = attached.and_then(|status| status.device.ok_or(NodeError::DeviceChanging));
+        let device = attached.and_then(|status| {
+            // A mount that fails for lack of space would count as lost data.
+            self.volumes.agent.set_when_full(volume, WhenFull::Wait)?;
+            status.device.ok_or(NodeError::DeviceChanging)
+        });
         let checked = device.map_err(Status::from).and_then(|device| check(&device));
         self.release(volume);
         checked
@@ -75,6 +81,7 @@ impl Checks {
 
 /// `None`: the device seems to be empty. Content that a mount would refuse is lost data.
 fn check(device: &Path) -> Result<Option<FileSystem>, Status> {
+    ext4::undo_interrupted(device).map_err(NodeError::from)?;
     let plan = Content::of(device).map_err(NodeError::from)?.plan(device, Note::Nothing, None);
     let Plan::Use(kind) = plan.map_err(|refusal| Status::data_loss(rpc::text(&refusal)))? else { return Ok(None) };
     // A backup of a mounted file system has a journal and open files that were deleted. A mount resolves both. The

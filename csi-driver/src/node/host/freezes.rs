@@ -63,6 +63,7 @@ impl Freezes {
     pub fn flush(self: &Arc<Freezes>, name: &str, and_freeze: bool) -> Result<u64, Status> {
         let (record, status) = self.volumes.known(name, &PathBuf::new())?;
         let device = status.and_then(|status| status.device).ok_or_else(|| NodeError::NotStaged(name.to_owned()))?;
+        self.volumes.check_not_waiting(record.volume)?;
         if record.block {
             return freeze::flush_device(&device).map(|()| 0).map_err(failed);
         }

@@ -7,9 +7,9 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use holdfast_attach_handle::{Error, Handle};
 
-/// A write that finds no space is repeated for a minute, so that reads go on while somebody makes room.
+/// A write beyond the end is repeated for a minute, because the volume may be growing.
 const WRITE_ATTEMPTS_MAX: u32 = 120;
-const WRITE_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const WRITE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The methods are those of [`Handle`].
 pub trait Device: Send + Sync + 'static {
@@ -19,7 +19,7 @@ pub trait Device: Send + Sync + 'static {
     fn discard(&self, offset: u64, length: u64) -> BoxFuture<'_, Result<(), Error>>;
     fn confirm(&self) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// A write that does not wait for space.
+    /// A write that does not wait for the volume to grow.
     fn try_write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, Result<(), Error>> {
         self.write(offset, data)
     }
@@ -38,7 +38,7 @@ impl Device for Handle {
         Box::pin(async move {
             for _ in 1..WRITE_ATTEMPTS_MAX {
                 match Handle::write(self, offset, data.clone()).await {
-                    Err(Error::NoSpace | Error::OutOfRange) => tokio::time::sleep(WRITE_PAUSE).await,
+                    Err(Error::OutOfRange) => tokio::time::sleep(WRITE_PAUSE).await,
                     result => return result,
                 }
             }

@@ -18,6 +18,7 @@ use crate::backend::{Backend, lock};
 use crate::device::Device;
 use crate::error::Error;
 use crate::tree::Database;
+use crate::waiting_device::{Phase, WaitingDevice};
 
 /// A volume whose opening ends the process would take all other services of the pool with it, on one server after the other.
 /// After this many unfinished openings in a row the next one waits, twice as long each time.
@@ -31,7 +32,7 @@ const IDLE_JOURNAL_BYTES_MIN: u64 = 1 << 20;
 
 /// Its waits end only while [`Index::run`] is polled. Whatever uses it has to end with that.
 pub struct Index {
-    device: Arc<dyn Device>,
+    device: Arc<WaitingDevice>,
     database: Arc<Database>,
     journal: Mutex<Journal>,
     has_work: Notify,
@@ -56,8 +57,9 @@ enum Done {
 impl Index {
     /// A volume whose first block is empty gets an empty map.
     pub async fn open(device: Arc<dyn Device>, config: Config) -> Result<Index, Error> {
+        let device = Arc::new(WaitingDevice::new(device));
         let header = begin_opening(&*device, &config).await?;
-        let database = Arc::new(Database::new(Backend::new(Arc::clone(&device), header), config.cache_bytes));
+        let database = Arc::new(Database::new(Backend::new(Arc::clone(&device) as _, header), config.cache_bytes));
         let opening = Arc::clone(&database);
         let (tree, position) =
             spawn_blocking(move || opening.open(header.tree_bytes > 0)).await.map_err(|_| Error::Stopped)??;
@@ -70,6 +72,7 @@ impl Index {
             tokio::task::block_in_place(|| replay.on_read(&results));
         }
         let journal = Mutex::new(replay.finish(tree, config.limits, getrandom::u64()?));
+        device.enter(Phase::Open);
         Ok(Index { device, database, journal, has_work: Notify::new(), has_advanced: Notify::new() })
     }
 
@@ -125,7 +128,8 @@ impl Index {
     /// # Errors
     /// The index is useless from then on. What was not acknowledged may be there at the next opening, or not.
     pub async fn run(&self) -> Result<Infallible, Error> {
-        let (mut requests, mut checkpoints) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut requests = FuturesUnordered::new();
+        let mut checkpoints = FuturesUnordered::new();
         let mut idle_checks = std::pin::pin!(self.checkpoint_when_idle());
         loop {
             {
@@ -135,6 +139,11 @@ impl Index {
             }
             let done = tokio::select! {
                 () = self.has_work.notified() => continue,
+                () = self.device.refusals.notified() => {
+                    // Reads may count on the waiting write to confirm the holder, so they need a request of their own.
+                    self.journal().confirm();
+                    continue;
+                }
                 Some(round) = requests.next() => Done::Request(round?),
                 Some(tree) = checkpoints.next() => Done::Checkpoint(tree?),
                 never = &mut idle_checks => match never {},
@@ -194,6 +203,13 @@ impl Index {
         // So that the ring takes little space in the cluster and in backups.
         try_join_all(released.into_iter().map(|(offset, length)| self.device.discard(offset, length.into()))).await?;
         Ok(tree)
+    }
+}
+
+/// The thread of a checkpoint would otherwise go on waiting for space.
+impl Drop for Index {
+    fn drop(&mut self) {
+        self.device.enter(Phase::Closed);
     }
 }
 

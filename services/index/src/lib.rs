@@ -12,6 +12,7 @@ mod error;
 mod extents;
 mod index;
 mod tree;
+mod waiting_device;
 
 pub use device::Device;
 pub use error::Error;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -46,6 +47,7 @@ enum Event {
 struct Recorder {
     blocks: Mutex<Blocks>,
     events: Mutex<Vec<Event>>,
+    is_full: AtomicBool,
 }
 
 impl Change {
@@ -70,6 +72,9 @@ impl Recorder {
     /// Stays in flight for a few polls, so that requests overlap and end in another order.
     fn change(&self, change: Change) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
+            if self.is_full.load(Ordering::Relaxed) {
+                return Err(Error::NoSpace);
+            }
             let number = self.note(|number| Event::Sent(number, change.clone()));
             let mut polls = 1 + Prng::new(number as u64).below(4);
             std::future::poll_fn(|context| {
@@ -226,6 +231,42 @@ async fn a_crash_at_any_write_leaves_whole_transactions_with_all_that_were_ackno
         for (blocks, acknowledged) in crashes(blocks, &events, &mut random) {
             check(blocks, &later_states[acknowledged..]).await;
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn an_index_on_full_disks_opens_and_is_read_while_a_transaction_waits_for_space() {
+    let mut random = Prng::new(2);
+    let (events, mut states) = run(Blocks::new(), 40, random.split("first", 0)).await;
+    let (blocks, _) = crashes(Blocks::new(), &events, &mut random).pop().expect("the run has written");
+    let before = states.pop().expect("there is a first state");
+    let device = Arc::new(Recorder { blocks: Mutex::new(blocks.clone()), is_full: true.into(), ..Recorder::default() });
+    let index = Index::open(Arc::clone(&device) as Arc<dyn Device>, CONFIG).await.expect("it opens without a write");
+
+    let view = index.latest_view();
+    let mut transaction = Transaction::new(&view);
+    transaction.put(Bytes::from("new key"), Bytes::from("value"));
+    let ticket = index.commit(transaction.finish()).expect("there is room");
+    let using = async {
+        index.confirm().await;
+        assert!(content(&index) == before, "a read must show exactly what is durable");
+        device.is_full.store(false, Ordering::Relaxed);
+        index.wait_for_ticket(ticket).await;
+        device.note(|_| Event::Acknowledged(1));
+    };
+    tokio::select! {
+        // The read comes first, so that it counts on the write of the transaction.
+        biased;
+        () = using => {}
+        Err(error) = index.run() => panic!("{error}"),
+    }
+
+    let mut after = before.clone();
+    after.insert("new key".into(), "value".into());
+    let states = [before, after];
+    let events = device.events.lock().expect("no test has panicked").clone();
+    for (blocks, acknowledged) in crashes(blocks, &events, &mut random) {
+        check(blocks, &states[acknowledged..]).await;
     }
 }
 

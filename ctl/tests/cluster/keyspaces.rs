@@ -32,7 +32,7 @@ fn create(cluster: &Cluster, name: &str, options: &[&str]) -> Result<Target> {
 }
 
 /// They are in the directory that is named like the keyspace.
-fn credentials(cluster: &Cluster, name: &str) -> Result<Target> {
+pub fn credentials(cluster: &Cluster, name: &str) -> Result<Target> {
     let dir = cluster.dir().join(name);
     cluster.must(&["keyspace", "credentials", name, "--dir", dir.to_str().context("UTF-8")?]);
     Target::with_tls(cluster.keyspace(name).0, &dir, &dir)

@@ -34,6 +34,7 @@ mod requests;
 mod rights;
 mod rot;
 mod salvage;
+mod services_on_full_disks;
 mod shards;
 mod sharing;
 mod slow_disks;

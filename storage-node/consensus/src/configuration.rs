@@ -83,7 +83,7 @@ impl Configuration {
     }
 
     /// The greatest value that a majority of the voters (of each side) have reached.
-    pub(crate) fn agreed<T: Ord + Copy>(&self, value: impl Fn(ReplicaId) -> T) -> T {
+    pub fn agreed<T: Ord + Copy>(&self, value: impl Fn(ReplicaId) -> T) -> T {
         let incoming = majority(&self.members, &value).expect("a configuration in use has a voter");
         majority(&self.outgoing, &value).map_or(incoming, |outgoing| incoming.min(outgoing))
     }

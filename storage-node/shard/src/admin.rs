@@ -307,6 +307,8 @@ pub struct VolumeReport {
     pub attachments: Vec<Attachment>,
     /// The encoded [`holdfast_storage_node_metadata::spec::Description`]; empty until one is recorded.
     pub description: Bytes,
+    /// No majority of the voters has space for data, other than that of an index.
+    pub are_disks_full: bool,
     /// Replicas that need entries which the leader's log does not have any more, as the leader knows them.
     pub lagging: Vec<ReplicaId>,
     /// Rebuilds that this replica serves, and the last rebuild of each peer since this replica began to lead.

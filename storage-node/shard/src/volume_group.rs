@@ -17,6 +17,7 @@ mod io;
 mod proposals;
 mod recent_io;
 mod snapshots;
+mod space;
 
 use std::collections::BTreeSet;
 
@@ -40,6 +41,7 @@ use crate::volume_group::attachments::Doubted;
 use crate::volume_group::io::{ClientRead, Requester};
 use crate::volume_group::proposals::Proposal;
 use crate::volume_group::recent_io::RecentIo;
+use crate::volume_group::space::SpaceState;
 use crate::waiting::{Backlog, WritePause};
 
 /// A replica more than this many entries behind its leader cannot take over immediately.
@@ -78,6 +80,7 @@ pub(crate) struct VolumeGroup {
     clients: BTreeSet<ClientId>,
     /// Which holders have sent reads and writes to this replica lately.
     recent_io: RecentIo,
+    space: SpaceState,
     /// Set while writes are paused for a snapshot: from the request of the control API until the snapshot, the deadline
     /// or the end of the leadership.
     write_pause: Option<WritePause>,
@@ -107,6 +110,7 @@ impl VolumeGroup {
             reads: QueueMap::new(),
             clients: BTreeSet::new(),
             recent_io: RecentIo::default(),
+            space: SpaceState::default(),
             write_pause: None,
             lapsed: None,
             turned_away: BTreeSet::new(),
@@ -252,6 +256,7 @@ impl VolumeGroup {
                 core.encoder.release_payloads();
                 self.count_waiting(core);
                 self.notice_whole(core);
+                self.follow_space(core);
                 return self.assert_processed(core);
             }
             for output in outputs.drain(..) {

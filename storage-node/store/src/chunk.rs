@@ -230,6 +230,8 @@ pub struct Chunks {
     payload_slots: u64,
     /// See [`Chunks::set_full`].
     full: bool,
+    /// See [`Chunks::allow_headroom`].
+    headroom_users: BTreeSet<GroupId>,
     /// Number of slots of the longest state stored since open. The next state is about as long, and both exist until
     /// its checkpoint is done.
     longest_state: u64,
@@ -323,6 +325,7 @@ impl Chunks {
             reserved_blocks_at_restart: 0,
             payload_slots: 0,
             full: false,
+            headroom_users: BTreeSet::new(),
             longest_state: 0,
             shortage: Shortage::default(),
             unrequested_bytes: 0,
@@ -395,6 +398,7 @@ impl Chunks {
         self.reserved_blocks -= found.cuts.drain(..).map(|cut| cut.layer.blocks_needed()).sum::<u64>();
         found.committing = true;
         found.deleting = true;
+        self.headroom_users.remove(&group);
         let header = found.header.clone().into_deleted();
         self.commits.push_back(Commit::new(Kind::Delete, header, VecDeque::new(), self.next_read));
         self.advance();

@@ -327,7 +327,7 @@ pub enum OpenError {
 pub struct Usage {
     pub data_total: u64,
     pub data_used: u64,
-    /// Reserved for appends that are not yet written back.
+    /// Reserved for appends that are not yet written back, and for the indexes of services.
     pub data_reserved: u64,
     pub wal_total: u64,
     pub wal_used: u64,

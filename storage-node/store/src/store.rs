@@ -254,10 +254,10 @@ impl Store {
 
     /// Whether there would be space for an entry that is not in the log yet, after other proposed entries that need
     /// `proposed` blocks.
-    pub fn space_for(&mut self, proposed: u64, need: Need) -> SpaceAvailable {
+    pub fn space_for(&mut self, group: GroupId, proposed: u64, need: Need) -> SpaceAvailable {
         let space = if self.lacks_space_below() && !need.frees_space {
             SpaceAvailable::Never
-        } else if self.chunks.has_space_for_new(proposed, need) {
+        } else if self.chunks.has_space_for_new(group, proposed, need) {
             SpaceAvailable::Now
         } else if self.chunks.may_get_space() {
             SpaceAvailable::Later
@@ -276,6 +276,11 @@ impl Store {
     /// See [`Chunks::is_full`].
     pub fn is_full(&self) -> bool {
         self.lacks_space_below() || self.chunks.is_full()
+    }
+
+    /// See [`Chunks::allow_headroom`].
+    pub fn allow_headroom(&mut self, group: GroupId, is_allowed: bool) {
+        self.chunks.allow_headroom(group, is_allowed);
     }
 
     /// See [`Chunks::set_full`].

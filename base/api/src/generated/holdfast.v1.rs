@@ -7269,6 +7269,9 @@ pub struct PoolVolume {
     /// The value of its label `holdfast.dev/service`.
     #[prost(string, tag = "10")]
     pub service: ::prost::alloc::string::String,
+    /// Its disks are full. An index can still be written for a time, and should accept only what frees space.
+    #[prost(bool, tag = "11")]
+    pub disks_full: bool,
 }
 /// Generated client implementations.
 pub mod pools_client {

@@ -158,9 +158,10 @@ async fn next_part(messages: &mut Streaming<v1::ImportSnapshotRequest>) -> Resul
 fn status(error: Error) -> Status {
     match error {
         Error::Invalid(message) => invalid(&message),
-        Error::NoSpace => {
-            invalid("the snapshot is larger than the keyspace; raise its size, and import the snapshot again")
-        }
+        Error::NoSpace => invalid(
+            "the snapshot is larger than the keyspace, or the disks are full; raise its size or free space, and \
+             import the snapshot again",
+        ),
         error => refuse(Code::Unavailable, Reason::NoServer, &error.to_string()),
     }
 }

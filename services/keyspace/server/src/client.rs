@@ -71,7 +71,8 @@ impl Client {
         Context {
             caller: self.caller.clone(),
             header: self.header(0),
-            quota_bytes: self.keyspace.quota_bytes(),
+            // The space that full disks keep for an index is only for deletions and compaction.
+            quota_bytes: if self.keyspace.are_disks_full() { 0 } else { self.keyspace.quota_bytes() },
             response_bytes_max: if is_short { 2 * REQUEST_BYTES_MAX } else { RESPONSE_BYTES_MAX },
         }
     }

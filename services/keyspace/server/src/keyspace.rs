@@ -124,6 +124,10 @@ impl Keyspace {
         keyspace_quota_bytes(self.handle.size().max(reported))
     }
 
+    pub fn are_disks_full(&self) -> bool {
+        self.pool.borrow().volumes.get(&self.id).is_some_and(|volume| volume.disks_full)
+    }
+
     pub fn settings(&self) -> Arc<Settings> {
         self.settings.borrow().clone().expect("the settings are loaded before the keyspace is served")
     }

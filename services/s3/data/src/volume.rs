@@ -110,9 +110,7 @@ impl DataVolume {
         let refusal = match outcome {
             Ok(answer) => return Ok(answer),
             Err(Failure::Refused(refusal)) => refusal,
-            Err(Failure::Volume(VolumeError::NoSpace)) => DataError::Failed(
-                Code::InsufficientStorage.with("the disks of the storage cluster are full: add some, or delete data"),
-            ),
+            Err(Failure::Volume(VolumeError::NoSpace)) => DataError::Failed(Error::disks_full()),
             Err(Failure::Volume(error @ (VolumeError::Corrupt | VolumeError::OutOfRange))) => internal(error),
             Err(Failure::Volume(error)) => return Err(Unanswered(error.to_string())),
         };

@@ -175,10 +175,17 @@ fn execute_once(rows: &dyn Rows, context: Context, request: &Request) -> Result<
 fn run(store: &mut Store<'_>, call: &AnyCall) -> Result<Vec<u8>> {
     let is_server = *store.caller == Caller::Server;
     Code::AccessDenied.unless(is_server || call.kind().1 == Who::Anybody, "only servers make this call")?;
-    let (former_bytes, quota) = (store.state.index_bytes, store.context.index_quota_bytes);
+    let former_bytes = store.state.index_bytes;
+    let quota = store.context.index_quota_bytes;
     let answer = call.run(store)?;
     // A deletion may add a delete marker.
-    let limit = if matches!(call, AnyCall::DeleteObjects(_)) { quota + quota / 4 } else { quota };
+    let is_deletion = matches!(call, AnyCall::DeleteObjects(_));
+    // A lifecycle rule deletes too.
+    let may_grow = is_server || is_deletion || matches!(call, AnyCall::PutConfiguration(_));
+    if store.context.is_index_on_full_disks && store.state.index_bytes > former_bytes && !may_grow {
+        return Err(Error::disks_full());
+    }
+    let limit = if is_deletion { quota + quota / 4 } else { quota };
     let has_room = is_server || store.state.index_bytes <= former_bytes.max(limit);
     Code::InsufficientStorage.unless(has_room, "the index of the store is full: grow the store, or delete objects")?;
     Code::InvalidRequest.unless(store.changed_bytes() <= CALL_BYTES_MAX, "the request changes too much at once")?;

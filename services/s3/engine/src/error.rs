@@ -93,6 +93,13 @@ codes! {
     IndexUnreadable 503,
 }
 
+impl Error {
+    pub fn disks_full() -> Error {
+        Code::InsufficientStorage
+            .with("the disks of the storage cluster are full: delete objects, snapshots or volumes")
+    }
+}
+
 impl Code {
     pub fn with(self, message: impl Into<String>) -> Error {
         Error { code: self, message: message.into() }

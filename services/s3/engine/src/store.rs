@@ -23,6 +23,10 @@ pub struct Context {
     /// Another one for each call, so that a restored store gives out no identifier again.
     pub random: u64,
     pub index_quota_bytes: u64,
+    /// The disks of the index have space only for deletions.
+    pub is_index_on_full_disks: bool,
+    /// The disks of the index or of a data volume are full.
+    pub is_any_part_on_full_disks: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

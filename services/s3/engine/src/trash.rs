@@ -64,7 +64,8 @@ impl Run for EmptyTrash {
     type Answer = bool;
 
     fn run(&self, store: &mut Store<'_>) -> Result<bool> {
-        let is_urgent = store.state.is_fuller_than(URGENT_PERCENT)
+        let is_urgent = store.context.is_any_part_on_full_disks
+            || store.state.is_fuller_than(URGENT_PERCENT)
             || store.state.index_bytes * 100 >= store.context.index_quota_bytes * URGENT_PERCENT;
         let kept_for = KEPT_FOR.min(store.state.day() / 5);
         let mut work = 0;

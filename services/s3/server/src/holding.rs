@@ -25,13 +25,15 @@ pub(crate) async fn hold_index(
     store: &str,
     attached: Attached<'_, Held>,
 ) -> Result<Infallible> {
-    let index = Arc::new(HeldIndex::open(&attached).await.context("open its index")?);
-    let (held, id) = (Arc::new(Held::Index(Arc::clone(&index))), attached.route.id);
+    let index = Arc::new(HeldIndex::open(store, &attached).await.context("open its index")?);
+    let held = Arc::new(Held::Index(Arc::clone(&index)));
+    let id = attached.route.id;
     let opening = Some(Arc::clone(&held));
     let holders: Arc<dyn Holders> =
         Arc::new(StoreHolders { process: Arc::clone(process), store: store.to_owned(), index: id, opening });
     // Tasks of their own, since a read that blocks would keep the journal from being written.
-    let (mut tasks, of_journal) = (JoinSet::new(), Arc::clone(&index));
+    let mut tasks = JoinSet::new();
+    let of_journal = Arc::clone(&index);
     tasks.spawn(async move { of_journal.run().await });
     let beginning = async {
         let status = Client::status(Arc::clone(&holders)).await?;

@@ -15,6 +15,7 @@ use holdfast_s3_engine::{CHANGES_BYTES_MAX, Context, Millis, Report, Request, de
 use holdfast_service_index::{Config, Index};
 use holdfast_service_journal::{Changes, Limits, View};
 use holdfast_service_names::s3::index_quota_bytes;
+use holdfast_service_names::{S3_POOL, part_in};
 use holdfast_service_server::Attached;
 use holdfast_types::id::VolumeId;
 use tokio::sync::{Semaphore, watch};
@@ -32,6 +33,8 @@ const SHORT_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) struct HeldIndex {
     id: VolumeId,
+    /// The name of the store.
+    store: String,
     index: Index,
     handle: Arc<Handle>,
     pool: watch::Receiver<Pool>,
@@ -46,7 +49,7 @@ pub(crate) struct HeldIndex {
 }
 
 impl HeldIndex {
-    pub async fn open<H>(attached: &Attached<'_, H>) -> anyhow::Result<HeldIndex> {
+    pub async fn open<H>(store: &str, attached: &Attached<'_, H>) -> anyhow::Result<HeldIndex> {
         let index = Index::open(Arc::clone(&attached.handle) as _, INDEX).await?;
         let request = Request { caller: Caller::Server, turn: None, call: GetStatus.into() };
         let status = decode::<holdfast_s3_engine::Result<Status>>(
@@ -55,6 +58,7 @@ impl HeldIndex {
         let date = status.ok_or_else(|| anyhow!("its state cannot be read"))??.state.date;
         Ok(HeldIndex {
             id: attached.route.id,
+            store: store.to_owned(),
             index,
             handle: Arc::clone(&attached.handle),
             pool: attached.server.standby.view(),
@@ -139,9 +143,20 @@ impl HeldIndex {
         let mut date = lock(&self.date);
         let elapsed = date.1.elapsed().as_millis() as Millis;
         *date = (advance_date(date.0, now, elapsed), date.1 + Duration::from_millis(elapsed));
-        // An idle handle learns of a new size only with its next request.
-        let reported = self.pool.borrow().volumes.get(&self.id).map_or(0, |volume| volume.size_bytes);
         let random = getrandom::u64().expect("the kernel gave random numbers when the process started");
-        Context { now, date: date.0, random, index_quota_bytes: index_quota_bytes(self.handle.size().max(reported)) }
+        let pool = self.pool.borrow();
+        let own_volume = pool.volumes.get(&self.id);
+        // An idle handle learns of a new size only with its next request.
+        let size = self.handle.size().max(own_volume.map_or(0, |volume| volume.size_bytes));
+        let full_volumes = pool.volumes.values().filter(|volume| volume.disks_full);
+        let mut full_parts = full_volumes.filter_map(|volume| part_in(S3_POOL, &volume.service));
+        Context {
+            now,
+            date: date.0,
+            random,
+            index_quota_bytes: index_quota_bytes(size),
+            is_index_on_full_disks: own_volume.is_some_and(|volume| volume.disks_full),
+            is_any_part_on_full_disks: full_parts.any(|(store, _)| store == self.store),
+        }
     }
 }

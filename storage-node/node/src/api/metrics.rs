@@ -124,7 +124,7 @@ fn disks(page: &mut Page, disks: &[(Labels, &ShardReport)]) {
         }),
         (
             "holdfast_disk_reserved_bytes",
-            "Disk space reserved for writes that are only in the write-ahead log yet",
+            "Disk space reserved for writes that are only in the write-ahead log yet, and for the indexes of services",
             |disk| disk.usage.data_reserved as f64,
         ),
         ("holdfast_disk_wal_capacity_bytes", "Size of the write-ahead log", |disk| disk.usage.wal_total as f64),

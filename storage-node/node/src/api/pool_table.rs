@@ -181,6 +181,7 @@ fn pool_volume(
         service: description.labels.get(SERVICE_LABEL).cloned().unwrap_or_default(),
         wrapped_key: description.key.map(String::from).unwrap_or_default(),
         replicas: replicas.collect(),
+        disks_full: report.are_disks_full,
     }
 }
 

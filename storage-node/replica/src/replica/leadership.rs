@@ -196,7 +196,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Refuses a command for which this disk, or too many of the others, have no space.
     fn check_space(&mut self, context: &mut Context<'_>, need: Need) -> Result<(), Refusal> {
-        let space = context.store.space_for(self.queue.proposed_blocks(), need);
+        let space = context.store.space_for(self.group, self.queue.proposed_blocks(), need);
         // Commands that free space are accepted even if disks are full.
         if self.raft.lacks_space() && !need.frees_space {
             return Err(Refusal::DisksFull);

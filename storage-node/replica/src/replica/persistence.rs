@@ -280,7 +280,9 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn submit_appends(&mut self, store: &mut Store, outputs: &mut Vec<Output<S::Outcome>>) {
         let shortage = match self.queue.submit(store) {
             Ok(()) => return self.raft.set_full(self.rebuilds.installing().then_some(Shortage::Passing)),
-            Err(AppendError::NoSpace) if store.space_for(0, ONE_BLOCK) == SpaceAvailable::Never => Shortage::Data,
+            Err(AppendError::NoSpace) if store.space_for(self.group, 0, ONE_BLOCK) == SpaceAvailable::Never => {
+                Shortage::Data
+            }
             Err(AppendError::NoSpace | AppendError::Full) => Shortage::Passing,
             Err(error) => return self.stop(Stopped::Failed, error.to_string(), outputs),
         };

@@ -162,6 +162,7 @@ impl Shard {
                 epoch: volume.epoch(),
                 attachments: volume.attachments().to_vec(),
                 description: volume.description().clone(),
+                are_disks_full: group.are_disks_full(&self.core),
                 lagging: lagging(&group.replica),
                 repair: self.repairs.report(group.replica.group(), self.core.now),
                 rebuilds: group.replica.rebuilds(),

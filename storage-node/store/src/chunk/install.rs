@@ -68,7 +68,8 @@ impl Chunks {
         let reserved =
             found.reservations.iter().take_while(|(index, _)| **index <= towards).map(|(_, blocks)| blocks).sum();
         let pages = u64::from(LEVEL_MAX) + 1;
-        let needed = if present > 0 { SLOT_BLOCKS + pages + self.kept(4) } else { pages + self.kept(1) };
+        let kept_from_data = self.kept(4) + self.headroom_closed_to(group);
+        let needed = if present > 0 { SLOT_BLOCKS + pages + kept_from_data } else { pages + self.kept(1) };
         if self.available_without(reserved) < needed {
             self.request_checkpoints();
             return Err(StoreError::Full);

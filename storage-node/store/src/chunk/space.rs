@@ -23,6 +23,9 @@
 //! 4. Checkpoints themselves, for what they write beside their layers before the previous checkpoint is freed: the
 //!    state, the table of snapshots, and up to three pages once in a map's life, when it grows. Space for the disk's
 //!    longest state is kept in addition.
+//!
+//! A service has to write to its index in order to delete anything. So the data of all other groups also leaves the
+//! *headroom* free, which lies above the reserve. A disk without such an index has none.
 
 use std::collections::VecDeque;
 
@@ -46,6 +49,12 @@ const RESERVE_SLOTS_MIN: u64 = 20;
 const _: () = assert!(RESERVE_SLOTS_MIN * SLOT_BLOCKS / 4 >= pages_for_run(ZERO_BLOCKS_MAX));
 /// 256 MiB: an upper bound for the pages that writing back a whole overlay of scattered blocks needs.
 const RESERVE_SLOTS_MAX: u64 = 4096;
+/// 64 MiB for each group that may use the headroom: the longest journal of an index, and its checkpoint.
+const HEADROOM_SLOTS_EACH: u64 = 1024;
+/// The headroom is at most this fraction of the slots.
+const HEADROOM_SHARE: u64 = 16;
+/// 1 GiB, because few of many indexes need theirs at once.
+const HEADROOM_SLOTS_MAX: u64 = 16 * HEADROOM_SLOTS_EACH;
 
 /// Disk space that an entry needs until a checkpoint has passed it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -105,10 +114,11 @@ const fn pages_for_run(blocks: u64) -> u64 {
 impl Chunks {
     pub fn usage(&self) -> Usage {
         let total = self.layout.slots;
+        let headroom_left = self.headroom_blocks().min(self.available_blocks());
         Usage {
             data_total: total * SLOT_BYTES as u64,
             data_used: (total - self.allocator.free_slots()) * SLOT_BYTES as u64,
-            data_reserved: self.reserved_blocks * BLOCK_BYTES as u64,
+            data_reserved: (self.reserved_blocks + headroom_left) * BLOCK_BYTES as u64,
             ..Usage::default()
         }
     }
@@ -130,24 +140,25 @@ impl Chunks {
         need: Need,
     ) -> Result<(), StoreError> {
         let all = Need { blocks: slots * SLOT_BLOCKS + need.blocks, ..need };
-        if !self.has_space(all, if need.frees_space { 1 } else { 3 }) {
+        if !self.has_space(group, all, if need.frees_space { 1 } else { 3 }) {
             return Err(StoreError::Full);
         }
         self.set_reservation(group, index, need.blocks)
     }
 
     /// Whether an entry that is not in the log yet would find space, after `proposed` blocks for the entries before it.
-    pub fn has_space_for_new(&mut self, proposed: u64, need: Need) -> bool {
+    pub fn has_space_for_new(&mut self, group: GroupId, proposed: u64, need: Need) -> bool {
         let all = Need { blocks: if need.blocks == 0 { 0 } else { proposed + need.blocks }, ..need };
-        self.has_space(all, if need.frees_space { 2 } else { 4 })
+        self.has_space(group, all, if need.frees_space { 2 } else { 4 })
     }
 
     /// Whether this much could be reserved now while this many quarters of the reserve stay free. If not, a checkpoint
     /// is requested if it would help.
-    fn has_space(&mut self, need: Need, quarters: u64) -> bool {
+    fn has_space(&mut self, group: GroupId, need: Need, quarters: u64) -> bool {
         let reserves_nothing = need.frees_space && bugs::FULL_DISK_FAILS.is_planted();
-        let has_space =
-            need.blocks == 0 || reserves_nothing || self.available_blocks() >= need.blocks + self.kept(quarters);
+        let headroom = if need.frees_space { 0 } else { self.headroom_closed_to(group) };
+        let needed = need.blocks + self.kept(quarters) + headroom;
+        let has_space = need.blocks == 0 || reserves_nothing || self.available_blocks() >= needed;
         if !has_space {
             self.request_checkpoints();
         }
@@ -167,7 +178,30 @@ impl Chunks {
     /// Whether the longest write would find no space, and nothing is under way that may free some.
     pub fn is_full(&self) -> bool {
         const LONGEST: u64 = blocks_for_payload((PAYLOAD_BYTES_MAX / BLOCK_BYTES) as u64);
-        self.available_blocks() < LONGEST + self.kept(4) && !self.may_get_space()
+        let needed = LONGEST + self.kept(4) + self.headroom_blocks();
+        // Something is always under way while the headroom is written, so only what checkpoints have stored counts.
+        let unstored_blocks = (self.allocator.free_slots() + self.payload_slots) * SLOT_BLOCKS;
+        let has_only_headroom = !self.headroom_users.is_empty() && unstored_blocks < needed;
+        has_only_headroom || self.available_blocks() < needed && !self.may_get_space()
+    }
+
+    /// Sets whether the group may use the headroom. This is not stored.
+    pub fn allow_headroom(&mut self, group: GroupId, is_allowed: bool) {
+        if is_allowed && self.groups.get(&group).is_some_and(|group| !group.deleting) {
+            self.headroom_users.insert(group);
+        } else {
+            self.headroom_users.remove(&group);
+        }
+    }
+
+    /// The blocks above the reserve that the data of this group must leave free.
+    pub(super) fn headroom_closed_to(&self, group: GroupId) -> u64 {
+        if self.headroom_users.contains(&group) { 0 } else { self.headroom_blocks() }
+    }
+
+    fn headroom_blocks(&self) -> u64 {
+        let slots_max = HEADROOM_SLOTS_MAX.min(self.layout.slots / HEADROOM_SHARE);
+        slots_max.min(self.headroom_users.len() as u64 * HEADROOM_SLOTS_EACH) * SLOT_BLOCKS
     }
 
     /// Cancels the reservations for entries from `index` on, which were truncated, or whose append was refused.
@@ -247,7 +281,7 @@ impl Chunks {
     pub(super) fn request_checkpoints(&mut self) {
         let owed = self.reserved_blocks_at_restart + self.payload_slots * SLOT_BLOCKS;
         let half = (self.allocator.free_slots() + self.payload_slots) * SLOT_BLOCKS / 2;
-        let tight = self.available_blocks() < 2 * self.kept(4)
+        let tight = self.available_blocks() < 2 * self.kept(4) + self.headroom_blocks()
             || owed > half && !self.groups.values().any(|group| group.requested);
         while self.unrequested_bytes > self.limits.overlay_bytes || tight && self.unrequested_bytes > 0 {
             // The group with the largest overlay; of equal ones the first.

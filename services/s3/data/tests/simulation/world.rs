@@ -111,7 +111,13 @@ impl World {
         let (request, mut state): (Request, _) = (decode(&message.content).unwrap(), self.state());
         request.turn.iter().for_each(|turn| self.presence.on_heard(turn.session));
         let now = 1 + self.began.elapsed().as_millis() as u64;
-        let context = Context { now, date: now, random: state.random.next_u64(), index_quota_bytes: 1 << 30 };
+        let context = Context {
+            now,
+            date: now,
+            random: state.random.next_u64(),
+            index_quota_bytes: 1 << 30,
+            ..Context::default()
+        };
         let (answer, changes) = execute(&state.rows, context, &request).unwrap();
         changes.apply_to(&mut state.rows);
         Ok(Message { content: answer.into(), ..Message::default() })

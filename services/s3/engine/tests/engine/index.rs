@@ -31,7 +31,8 @@ pub struct Index {
 
 impl Index {
     pub fn new() -> Index {
-        let context = Context { now: 1000 * DAY + 1, date: 1000 * DAY + 1, random: 0, index_quota_bytes: 1 << 20 };
+        let context =
+            Context { now: 1000 * DAY + 1, date: 1000 * DAY + 1, index_quota_bytes: 1 << 20, ..Context::default() };
         let turn = Turn { session: 0, slot: 0, number: 0 };
         let mut index =
             Index { rows: BTreeMap::new(), context, caller: Caller::Server, turn, granted: Vec::new(), filled: 0 };

@@ -27,6 +27,7 @@ fn report() -> ShardReport {
         metadata: Some(leader(group, peer)),
         catalogue: None,
         volumes: vec![VolumeReport {
+            are_disks_full: false,
             volume,
             name: "data".into(),
             description: Default::default(),

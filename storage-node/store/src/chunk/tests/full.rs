@@ -2,6 +2,7 @@
 
 use holdfast_testkit_random::Prng;
 
+use crate::chunk::layout::SLOT_BLOCKS;
 use crate::chunk::page::LEAF_BLOCKS;
 use crate::chunk::space::Need;
 use crate::chunk::tests::harness::{Fixture, group, replica, state, write, zero};
@@ -88,6 +89,39 @@ fn a_full_disk_is_discarded_to_the_last_block() {
     fixture.check_leaks();
     assert!(fixture.chunks.usage().data_used < used / 10, "only tombstones are left");
     assert_eq!(fixture.chunks.reserve(group(0), u64::MAX, 256), Ok(()));
+}
+
+#[test]
+fn only_its_users_write_into_the_headroom_and_the_disk_counts_as_full_meanwhile() {
+    let mut fixture = Fixture::new(1, 1024);
+    for id in 0..2 {
+        fixture.create(group(id), replica(id as u8 + 1), state(1, 0));
+    }
+    fixture.process_pending();
+    fixture.chunks.allow_headroom(group(1), true);
+    let write_new_slot = |fixture: &mut Fixture, id: u16| {
+        let index = fixture.models[&group(id)].last() + 1;
+        if fixture.chunks.reserve(group(id), index, 1).is_err() {
+            checkpoint(fixture, id, 0);
+            if fixture.chunks.reserve(group(id), index, 1).is_err() {
+                return false;
+            }
+        }
+        let numbers = fixture.numbers(1);
+        fixture.apply(group(id), vec![write(index * SLOT_BLOCKS, &numbers)]);
+        fixture.collect();
+        true
+    };
+    while write_new_slot(&mut fixture, 0) {}
+    for _ in 0..50 {
+        assert!(write_new_slot(&mut fixture, 1));
+        assert!(fixture.chunks.is_full());
+    }
+    checkpoint(&mut fixture, 1, 0);
+    assert!(!write_new_slot(&mut fixture, 0));
+
+    fixture.chunks.allow_headroom(group(1), false);
+    assert!(write_new_slot(&mut fixture, 0), "a disk without an index has no headroom");
 }
 
 #[cfg(debug_assertions)]

@@ -78,7 +78,7 @@ fn a_disk_without_space_below_survives_and_a_deletion_frees_some() {
     assert_eq!(sparse.fill(1, 8), [], "the checkpoint is not done, and the disk has not failed");
 
     assert!(sparse.disk.store.is_full());
-    assert_eq!(sparse.disk.store.space_for(0, NEED), SpaceAvailable::Never);
+    assert_eq!(sparse.disk.store.space_for(group(1), 0, NEED), SpaceAvailable::Never);
     assert_eq!(sparse.disk.store.append(append(1, 9, 9, vec![1; BLOCK])), Err(AppendError::NoSpace));
     assert_eq!(sparse.disk.read(1, 16, 1).unwrap(), vec![1; BLOCK]);
     // Discards have no payload.
@@ -90,7 +90,7 @@ fn a_disk_without_space_below_survives_and_a_deletion_frees_some() {
     sparse.disk.store.delete_group(group(2), replica(2)).unwrap();
     let deleted = StoreEvent::GroupDeleted { group: group(2), replica: replica(2) };
     assert_eq!(sparse.run(), [deleted, done(1)], "slots that were written before have space below the disk");
-    assert_eq!(sparse.disk.store.space_for(0, NEED), SpaceAvailable::Now);
+    assert_eq!(sparse.disk.store.space_for(group(1), 0, NEED), SpaceAvailable::Now);
     let mut disk = sparse.disk.reopen();
     assert_eq!(disk.groups[0].checkpoint_index, 8);
     assert_eq!(disk.read(1, 16 * 8, 1).unwrap(), vec![1; BLOCK]);

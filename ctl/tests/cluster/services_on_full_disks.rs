@@ -1,0 +1,65 @@
+//! S3 stores and keyspaces while the disks below them are full.
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use holdfast_testkit_etcd::{Method, pb};
+use tonic::Code;
+
+use crate::harness::{Cluster, signal, until};
+use crate::keyspaces::credentials;
+
+const FULL: &str = "InsufficientStorage";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn buckets_and_keyspaces_read_and_delete_on_full_disks_which_ends_the_shortage() -> Result<()> {
+    let mut cluster = Cluster::start_with_disks("256MiB", &[], &[]);
+    cluster.must(&["cluster", "set", "--overcommit", "1000"]);
+    cluster.restart(&["--serve", "s3", "--serve", "etcd"], None);
+    cluster.must(&["s3", "set", "default", "--size", "400Mi"]);
+    cluster.must(&["s3", "key", "create", "default", "owner", "--create-buckets"]);
+    let (store, _) = cluster.s3_store("default", "owner");
+    until("the bucket exists", async || store.put("data", "").await.is_ok()).await?;
+    let keyspace = credentials(&cluster, "default")?.client(0)?;
+    keyspace.put("old", "value").await?;
+
+    let object = Bytes::from(vec![7; 4 << 20]);
+    let put = async |key: &str, body: Bytes| {
+        let reply = store.send(&format!("PUT /data/{key}"), &[], body).await;
+        reply.map(|reply| reply.code()).unwrap_or_default()
+    };
+    let mut objects = 0;
+    while put(&objects.to_string(), object.clone()).await != FULL {
+        objects += 1;
+        assert!(objects < 200, "the disks must become full");
+    }
+    // An upload that is refused gives its segments back, so small objects take the rest.
+    until("the index of the store stops growing", async || {
+        objects += 1;
+        put(&objects.to_string(), object.slice(..256 << 10)).await;
+        put(&format!("empty-{objects}"), Bytes::new()).await == FULL
+    })
+    .await?;
+    until("the keyspace refuses puts", async || {
+        objects += 1;
+        put(&objects.to_string(), object.slice(..256 << 10)).await;
+        keyspace.put("new", "value").await.is_err_and(|status| status.code() == Code::ResourceExhausted)
+    })
+    .await?;
+
+    let deletion = pb::DeleteRangeRequest { key: "old".into(), ..Default::default() };
+    let deleted: pb::DeleteRangeResponse = keyspace.call(Method::DeleteRange, deletion).await?;
+    assert_eq!(deleted.deleted, 1);
+    let compaction = pb::CompactionRequest { revision: deleted.header.context("a header")?.revision, physical: true };
+    keyspace.call::<pb::HeaderResponse>(Method::Compact, compaction).await?;
+
+    signal(cluster.s3_store("default", "owner").1[0].pid, libc::SIGKILL);
+    until("the next holder reads", async || store.get("data/0").await.is_ok_and(|body| body == object)).await?;
+    for key in 1..9 {
+        store.send(&format!("DELETE /data/{key}"), &[], "").await?.success()?;
+    }
+    until("an object fits again", async || put("again", object.slice(..1 << 20)).await == "OK").await?;
+    store.send("DELETE /data/again", &[], "").await?.success()?;
+    until("the keyspace accepts puts again", async || keyspace.put("new", "value").await.is_ok()).await?;
+    cluster.must(&["s3", "check", "default"]);
+    Ok(())
+}

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 
 use crate::run::{self, Step};
 use crate::tasks::tools::utf8;
-use crate::tasks::{packages, test};
+use crate::tasks::{build, packages};
 use crate::workspace::Workspace;
 
 const SOURCE: &str = "e2e/console";
@@ -38,7 +38,7 @@ pub fn run(workspace: &Workspace, arguments: &Arguments) -> Result<()> {
         Step::cargo(workspace, "build the program for release", &["build", "--release", "--locked"]).run()?;
         return node(workspace, &directory, "release", &["built/measure.js", &nodes.to_string()]).run();
     }
-    test::build(workspace)?;
+    build::programs_and_tests(workspace)?;
     let Some(pictures) = &arguments.pictures else { return run_tests(workspace, &directory) };
     let (pictures, of_readme) = (std::path::absolute(pictures)?, workspace.root.join("docs/console.png"));
     node(workspace, &directory, "debug", &["built/pictures.js", utf8(&pictures)?, utf8(&of_readme)?]).run()

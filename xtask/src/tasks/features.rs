@@ -2,25 +2,17 @@
 //! `base/features` says how.
 
 use anyhow::{Result, ensure};
-use serde_json::Value;
 
 use crate::run::Step;
-use crate::tasks::test;
+use crate::tasks::build::{self, PROGRAMS_AND_TESTS, artifacts};
 use crate::workspace::Workspace;
 
 /// The crates that other projects use.
 const CLIENT_CRATES: [&str; 3] = ["holdfast-crds", "holdfast-wire-api", "holdfast-attach-handle"];
 
-/// One build of a crate. The names of its files have a hash of its features, settings and dependencies.
-#[derive(PartialEq, Eq)]
-struct Artifact {
-    name: String,
-    last_file: String,
-}
-
 pub fn check(workspace: &Workspace) -> Result<()> {
-    test::build(workspace)?;
-    let of_workspace = artifacts(workspace, &["--workspace", "--bins", "--tests"])?;
+    build::programs_and_tests(workspace)?;
+    let of_workspace = artifacts(workspace, PROGRAMS_AND_TESTS)?;
     for package in workspace.manifests.keys() {
         for selection in [&["-p", package][..], &["-p", package, "--tests"]] {
             let mut further = artifacts(workspace, selection)?;
@@ -48,16 +40,4 @@ pub fn check_client_crates(workspace: &Workspace) -> Result<()> {
             .run()?;
     }
     Ok(())
-}
-
-/// Builds the selection, and returns all that it consists of.
-fn artifacts(workspace: &Workspace, selection: &[&str]) -> Result<Vec<Artifact>> {
-    let arguments = [&["build", "--quiet", "--frozen", "--message-format=json"], selection].concat();
-    let messages = Step::cargo(workspace, "list what is compiled", &arguments).output()?;
-    let artifact = |line: &str| {
-        let message: Value = serde_json::from_str(line).ok()?;
-        let last_file = message["filenames"].as_array()?.last()?.to_string();
-        Some(Artifact { name: message["target"]["name"].as_str()?.to_owned(), last_file })
-    };
-    Ok(messages.lines().filter_map(artifact).collect())
 }

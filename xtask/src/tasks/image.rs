@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use crate::run::{Step, git};
-use crate::tasks::test;
+use crate::tasks::build;
 use crate::workspace::Workspace;
 
 /// How the programs of an image are built.
@@ -105,7 +105,7 @@ pub fn program(workspace: &Workspace, how: Build, name: &str) -> PathBuf {
 fn build(workspace: &Workspace, how: Build, programs: &[(&str, &str)]) -> Result<()> {
     if let Build::Tested = how {
         // The same packages and targets enable the same features, so that what the tests have built is reused.
-        return test::build(workspace);
+        return build::programs_and_tests(workspace);
     }
     // Not quiet: cargo names the crates that are waited for.
     let mut arguments = vec!["build", "--locked", "--profile", how.subdirectory()];

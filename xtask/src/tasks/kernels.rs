@@ -8,14 +8,13 @@ use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::cargo;
 use crate::run::Step;
-use crate::tasks::packages;
 use crate::tasks::tools::utf8;
+use crate::tasks::{build, packages};
 use crate::workspace::Workspace;
 
 /// Releases of Debian, each with the version of its kernel: 6.1 forgets the requests of a dead agent, 6.12 sends them
@@ -60,20 +59,10 @@ pub fn run(workspace: &Workspace) -> Result<()> {
 
 /// Builds the tests of devices; returns the path of their program.
 fn test_program(workspace: &Workspace) -> Result<PathBuf> {
-    let arguments = ["build", "--workspace", "--bins", "--tests", "--locked", "--message-format=json"];
-    eprintln!("== build the tests of devices");
-    let output = cargo::command()
-        .args(arguments)
-        .current_dir(&workspace.root)
-        .stdin(Stdio::null())
-        .stderr(Stdio::inherit())
-        .output()
-        .context("cannot start cargo")?;
-    ensure!(output.status.success(), "build the tests of devices: {}", output.status);
-    let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<serde_json::Value>();
-    let tests = messages.filter_map(Result::ok).filter(|message| message["target"]["name"] == "device");
-    let program = tests.filter_map(|message| Some(message["executable"].as_str()?.into()));
-    program.last().context("cargo names no program with the tests of devices")
+    build::programs_and_tests(workspace)?;
+    let artifacts = build::artifacts(workspace, build::PROGRAMS_AND_TESTS)?;
+    let tests = artifacts.into_iter().find(|artifact| artifact.name == "device");
+    Ok(tests.context("cargo names no program with the tests of devices")?.last_file)
 }
 
 struct Kernel {

@@ -3,6 +3,7 @@
 pub mod alerts;
 pub mod backup_tools;
 pub mod bench;
+pub mod build;
 pub mod chart;
 pub mod cluster;
 pub mod console;

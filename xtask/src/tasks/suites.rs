@@ -12,7 +12,7 @@ use crate::selection::suites::{SUITES, Suite, Work};
 use crate::selection::{areas, changes};
 use crate::tasks::cluster::Options;
 use crate::tasks::lanes::{Lanes, UNINSTALLING_LANE, WITH_OWN_CLUSTER};
-use crate::tasks::{console, features, kernels, s3_clients, test, tiers};
+use crate::tasks::{build, console, features, kernels, s3_clients, test, tiers};
 use crate::workspace::Workspace;
 
 /// All suites, the most urgent first.
@@ -82,7 +82,7 @@ pub fn documentation(workspace: &Workspace) -> Result<()> {
 
 fn run_one(workspace: &Workspace, lanes: &mut Lanes<'_>, suite: &Suite) -> Result<()> {
     if matches!(suite.work, Work::Simulator(_) | Work::S3Clients | Work::Browser) {
-        test::build(workspace)?;
+        build::programs_and_tests(workspace)?;
     }
     match suite.work {
         Work::Tests(group) => {

@@ -11,7 +11,8 @@ use crate::report::Report;
 use crate::run::Step;
 use crate::selection::suites::TestGroup;
 use crate::selection::{areas, changes};
-use crate::tasks::{tiers, tools};
+use crate::tasks::tiers::{self, union};
+use crate::tasks::{build, tools};
 use crate::workspace::Workspace;
 
 /// The tests in `ctl/tests`, which start whole clusters.
@@ -60,7 +61,7 @@ pub fn run(workspace: &Workspace, arguments: &Arguments) -> Result<()> {
 /// Runs those tests of a filter that this host can run, and names the tiers that it cannot.
 pub fn run_filtered(workspace: &Workspace, title: &str, filter: &str) -> Result<()> {
     tools::provide(workspace, &tools::NEXTEST)?;
-    build(workspace)?;
+    build::programs_and_tests(workspace)?;
     let tests = list(workspace, &["--workspace", "--filterset", filter])?;
     ensure!(!tests.is_empty(), "there are no {title}: give a path of this repository, or a part of a test's name");
     let tiers = tiers::occurring_in(&tests);
@@ -124,13 +125,6 @@ fn filter_for_path(workspace: &Workspace, path: &str, predicate: &str) -> String
     format!("({of_crates} & not {CLUSTER_TESTS} | {of_clusters} & {CLUSTER_TESTS})")
 }
 
-fn union(filters: impl Iterator<Item = String>) -> String {
-    let mut filters: Vec<String> = filters.collect();
-    filters.sort();
-    filters.dedup();
-    format!("({})", filters.join(" | "))
-}
-
 /// Runs `cargo nextest run` with these arguments.
 pub fn nextest_step<A: AsRef<OsStr>>(workspace: &Workspace, title: &str, arguments: &[A]) -> Step {
     let mut all_arguments = ["nextest", "run", "--locked"].map(OsStr::new).to_vec();
@@ -142,10 +136,4 @@ pub fn nextest_step<A: AsRef<OsStr>>(workspace: &Workspace, title: &str, argumen
         .env("NEXTEST_TEST_THREADS", threads.to_string())
         // At their usual, lowest priority, backups and mirrors would wait for all other tests.
         .env("HOLDFAST_BACKUP_KEEP_PRIORITY", "1")
-}
-
-/// Tests start the programs of other packages, which nextest does not build.
-pub fn build(workspace: &Workspace) -> Result<()> {
-    Step::cargo(workspace, "build the programs and tests", &["build", "--workspace", "--bins", "--tests", "--locked"])
-        .run()
 }

@@ -100,7 +100,14 @@ pub fn without(filter: &str, tiers: impl Iterator<Item = &'static str>) -> Strin
 
 /// Returns nextest's filter for the tests that have one of these words in their path.
 pub fn any_of(names: impl Iterator<Item = &'static str>) -> String {
-    let filters: Vec<String> = names.map(|name| format!("test({name})")).collect();
+    union(names.map(|name| format!("test({name})")))
+}
+
+/// Returns the filter for the tests that any of these selects.
+pub fn union(filters: impl Iterator<Item = String>) -> String {
+    let mut filters: Vec<String> = filters.collect();
+    filters.sort();
+    filters.dedup();
     if filters.is_empty() { "none()".to_owned() } else { format!("({})", filters.join(" | ")) }
 }
 

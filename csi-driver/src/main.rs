@@ -16,7 +16,7 @@ use holdfast_csi_driver::node::host::Host;
 use holdfast_csi_driver::node::keys::WrappingKeys;
 use holdfast_csi_driver::node::volumes::Paths;
 use holdfast_csi_driver::node::{self, AgentReady, Node};
-use holdfast_csi_driver::registration::Registrar;
+use holdfast_csi_driver::registration;
 use holdfast_csi_driver::server;
 use holdfast_daemon_process::logging::{self, Format};
 
@@ -186,13 +186,12 @@ async fn serve_node(options: NodeOptions) -> Result<()> {
     }
     let routes = tonic::service::Routes::new(Identity::service(Arc::new(AgentReady(volumes.clone()))))
         .add_service(Node::service(options.node_name, volumes, metrics));
-    let registration = tonic::service::Routes::new(Registrar::service(&paths.endpoint));
     tracing::info!(endpoint = %paths.endpoint.display(), "starting the node service");
     // Kubelet calls the driver immediately after the registration: both sockets are served together, and early calls
     // wait.
     let served = tokio::try_join!(
         server::serve(routes, &paths.endpoint, shutdown.clone()),
-        server::serve(registration, &paths.registration, shutdown),
+        registration::serve(&paths.registration, &paths.endpoint, shutdown),
     );
     host.thaw_all();
     Ok(served.map(drop)?)

@@ -7,7 +7,7 @@ mod space;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -17,8 +17,8 @@ use holdfast_csi_driver::csi::node_client::NodeClient;
 use holdfast_csi_driver::csi::volume_capability::access_mode::Mode;
 use holdfast_csi_driver::csi::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
 use holdfast_csi_driver::csi::{self, VolumeCapability};
-use holdfast_csi_driver::kubelet::InfoRequest;
 use holdfast_csi_driver::kubelet::registration_client::RegistrationClient;
+use holdfast_csi_driver::kubelet::{InfoRequest, RegistrationStatus};
 use holdfast_testkit_cluster::{Cluster, WAIT_TIMEOUT};
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_api::v1;
@@ -316,8 +316,26 @@ async fn pods_use_volumes_and_find_their_data_again_needs_root_needs_fuse() {
     assert!(world.mounts().is_empty(), "{:?}", world.mounts());
 }
 
+/// Kubelet tries again only if there is a new socket.
+async fn fail_a_registration(socket: &Path) {
+    let mut registration = RegistrationClient::new(channel(socket.to_owned()).await);
+    // The link keeps the number of the inode from being used again.
+    let former = socket.with_extension("former");
+    fs::hard_link(socket, &former).unwrap();
+    let former_inode = former.metadata().unwrap().ino();
+    let failure = RegistrationStatus { plugin_registered: false, error: "connection refused".into() };
+    registration.notify_registration_status(failure).await.unwrap();
+    let until = Instant::now() + WAIT_TIMEOUT;
+    while !socket.metadata().is_ok_and(|metadata| metadata.ino() != former_inode) {
+        assert!(Instant::now() < until, "the driver must create its socket again");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    fs::remove_file(former).unwrap();
+}
+
 async fn registers(world: &World) {
     let socket = world.kubelet.join("plugins_registry/csi.holdfast.dev-reg.sock");
+    fail_a_registration(&socket).await;
     let mut registration = RegistrationClient::new(channel(socket).await);
     let info = registration.get_info(InfoRequest {}).await.unwrap().into_inner();
     assert_eq!((info.r#type.as_str(), info.name.as_str()), ("CSIPlugin", "csi.holdfast.dev"));

@@ -85,8 +85,14 @@ pub fn assert_written(path: &Path, bytes: usize) {
     assert!(fs::read(path).unwrap() == vec![7; bytes], "{}", path.display());
 }
 
+/// Another process has the file. If this one had, each command that it starts would close a copy, and wait for a share.
 pub fn start_writer(path: PathBuf) -> JoinHandle<io::Result<()>> {
-    thread::spawn(move || write_synced(&path, LARGE_BYTES))
+    thread::spawn(move || {
+        let script =
+            format!(r"head -c {LARGE_BYTES} /dev/zero | tr '\0' '\7' | dd of=$0 bs=1M iflag=fullblock conv=fsync");
+        let output = Command::new("sh").args(["-c", &script]).arg(path).output()?;
+        if output.status.success() { Ok(()) } else { Err(io::Error::other(format!("{output:?}"))) }
+    })
 }
 
 /// Waits until the agent with this directory reports that a write has waited this long for space.

@@ -477,7 +477,7 @@ impl Client {
                 self.effects.push(ClientEffect::Send { to: from, request });
             }
         }
-        if self.outstanding.is_first(sequence) {
+        if self.outstanding.is_first(sequence) && self.control.is_none() {
             // The others may only wait behind this one, on a link that repetitions would fill further.
             self.overdue_from = self.overdue_from.map(|from| from.max(now + self.resend));
         }

@@ -96,7 +96,7 @@ impl Progress {
         }
     }
 
-    /// The state for all decisions but what to send: a peer that owes the answer to a check counts as probed.
+    /// A peer that owes the answer to a check counts as probed.
     pub(crate) fn proven_state(&self) -> ProgressState {
         if self.is_overdue && self.state == ProgressState::Replicate { ProgressState::Probe } else { self.state }
     }

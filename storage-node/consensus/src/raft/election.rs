@@ -295,6 +295,12 @@ impl<C: Command> Raft<C> {
         if self.awaits_hard_state_flush() {
             return true;
         }
+        if let State::Candidate(ballot) = &self.state
+            && !ballot.rejected.is_empty()
+            && !self.configuration().agreed(|voter| !ballot.rejected.contains(&voter) && !liveness.is_suspected(voter))
+        {
+            return false;
+        }
         // Disks that were idle do not know yet that they have become as slow as this one.
         let own = liveness.write_time(self.options.id).unwrap_or_default();
         let wait = vote_wait(self.quorum_write_time(liveness).max(own));

@@ -139,7 +139,8 @@ impl<S: StateMachine> Replica<S> {
 
     fn maybe_transfer_for_reads(&mut self, context: &mut Context<'_>) {
         let own = context.pairs.own_disk();
-        if let Some(successor) = self.choose_successor(context, |disk| own.reads_slower_than(disk))
+        if let Some(successor) =
+            self.choose_successor(context, |disk| own.reads_slower_than(disk) && !disk.writes_stall())
             && self.start_transfer(context, successor)
         {
             self.slowness.on_transfer_for_reads(context.now);

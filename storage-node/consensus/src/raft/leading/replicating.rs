@@ -231,7 +231,8 @@ fn send_entries<C: Command>(
     send: &mut impl FnMut(Append<C>),
 ) -> bool {
     let first = progress.next;
-    while progress.state == ProgressState::Replicate
+    // Behind a gap, the peer would reject the whole window.
+    while progress.proven_state() == ProgressState::Replicate
         && progress.next <= log.last().index
         && progress.window_open(options.inflight_bytes_max)
     {

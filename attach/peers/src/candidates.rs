@@ -39,9 +39,13 @@ impl Candidates {
 
     /// The last attempt has succeeded, so the next one begins with its address.
     pub fn on_connected(&mut self) {
-        if let Some(address) = self.tried.take() {
+        if let Some(address) = self.tried.take().filter(|address| *address != self.known) {
             self.reported.take_if(|reported| *reported == address);
-            self.known = address;
+            let former = std::mem::replace(&mut self.known, address);
+            // A name or a path stays right when the node moves again.
+            if !matches!(former, Address::Tcp(_)) {
+                self.reported.get_or_insert(former);
+            }
         }
     }
 
@@ -65,7 +69,7 @@ mod tests {
     fn a_reported_address_replaces_the_known_one_only_when_it_has_worked() {
         let mut candidates = Candidates::new(address(1));
         assert_eq!([2, 2, 1].map(|port| candidates.on_reported(address(port))), [true, false, false]);
-        for ports in [&[1, 2, 1][..], &[1, 2], &[2, 2, 2]] {
+        for ports in [&[1, 2, 1][..], &[1, 2], &[2, 1, 2]] {
             for port in ports {
                 assert_eq!(*candidates.take_turn(), address(*port));
             }

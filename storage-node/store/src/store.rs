@@ -259,7 +259,7 @@ impl Store {
             SpaceAvailable::Never
         } else if self.chunks.has_space_for_new(group, proposed, need) {
             SpaceAvailable::Now
-        } else if self.chunks.may_get_space() {
+        } else if self.chunks.may_get_space_for(group, need) {
             SpaceAvailable::Later
         } else {
             SpaceAvailable::Never

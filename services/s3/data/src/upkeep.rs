@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use holdfast_s3_engine::Result;
 use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::lifecycle::ApplyLifecycle;
 use holdfast_s3_engine::segments::{FreeSegments, Grant, ListDead, SetDataVolume};
 use holdfast_s3_engine::sessions::{EndSession, ListSessions};
 use holdfast_s3_engine::state::{GetStatus, SaveDate};
 use holdfast_s3_engine::trash::EmptyTrash;
+use holdfast_s3_engine::{Code, Error, Result};
 use holdfast_service_names::s3::segments_of;
 use tokio::time::sleep;
 
@@ -116,14 +116,25 @@ async fn end_sessions(link: &Link, presence: &Presence) -> Result<bool> {
     Ok(false)
 }
 
+/// On full disks a reset discards its segment, and then finds no space for the next generation. Further segments are then
+/// discarded, until that has freed enough.
 async fn reset_segments(link: &Link) -> Result<bool> {
-    let dead = link.ask(&Caller::Server, ListDead { limit_of_each: RESETS_AT_ONCE }).await?;
-    let resets = dead.chunk_by(|a, b| a.segment.part == b.segment.part).map(|grants| reset(link, grants.to_vec()));
-    let outcomes = join_all(resets.collect::<Vec<_>>()).await;
-    if outcomes.iter().any(Result::is_ok) {
-        Ok(true)
-    } else {
-        outcomes.into_iter().collect::<Result<()>>().map(|()| false)
+    let mut discarded = 0;
+    loop {
+        let dead = link.ask(&Caller::Server, ListDead { limit_of_each: discarded + RESETS_AT_ONCE }).await?;
+        let parts = dead.chunk_by(|a, b| a.segment.part == b.segment.part).filter(|grants| grants.len() > discarded);
+        let resets: Vec<_> = parts.map(|grants| reset(link, grants[discarded..].to_vec())).collect();
+        if resets.is_empty() && discarded > 0 {
+            return Err(Error::disks_full());
+        }
+        let outcomes = join_all(resets).await;
+        if outcomes.iter().any(Result::is_ok) {
+            return Ok(true);
+        }
+        if !outcomes.iter().any(|outcome| matches!(outcome, Err(Error { code: Code::InsufficientStorage, .. }))) {
+            return outcomes.into_iter().collect::<Result<()>>().map(|()| false);
+        }
+        discarded += RESETS_AT_ONCE;
     }
 }
 

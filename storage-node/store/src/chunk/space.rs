@@ -167,22 +167,42 @@ impl Chunks {
 
     /// Whether anything is under way that may free space.
     pub fn may_get_space(&self) -> bool {
-        let waits = |group: &GroupId| self.shortage.is_waiting(*group) || self.waiting_cuts.contains(group);
         self.commit.is_some()
             || !self.commits.is_empty()
             || !self.frees.is_empty()
             || self.drops.iter().any(Difference::frees)
-            || self.groups.iter().any(|(id, group)| group.holds_reservations() && !waits(id))
+            || self.groups.iter().any(|(id, group)| group.holds_reservations() && !self.waits_for_space(*id))
     }
 
     /// Whether the longest write would find no space, and nothing is under way that may free some.
     pub fn is_full(&self) -> bool {
-        const LONGEST: u64 = blocks_for_payload((PAYLOAD_BYTES_MAX / BLOCK_BYTES) as u64);
-        let needed = LONGEST + self.kept(4) + self.headroom_blocks();
-        // Something is always under way while the headroom is written, so only what checkpoints have stored counts.
+        self.has_only_headroom() || self.available_blocks() < self.full_below() && !self.may_get_space()
+    }
+
+    /// Whether an entry of this group that finds no space now should wait for what is under way.
+    pub fn may_get_space_for(&self, group: GroupId, need: Need) -> bool {
+        if need.frees_space || self.headroom_users.contains(&group) || !self.has_only_headroom() {
+            return self.may_get_space();
+        }
+        let mut others = self.groups.iter().filter(|(id, _)| !self.headroom_users.contains(id));
+        self.drops.iter().any(Difference::frees)
+            || others.any(|(id, other)| (other.committing || other.holds_reservations()) && !self.waits_for_space(*id))
+    }
+
+    fn waits_for_space(&self, group: GroupId) -> bool {
+        self.shortage.is_waiting(group) || self.waiting_cuts.contains(&group)
+    }
+
+    /// Something is always under way while the headroom is written, so only what checkpoints have stored counts.
+    fn has_only_headroom(&self) -> bool {
         let unstored_blocks = (self.allocator.free_slots() + self.payload_slots) * SLOT_BLOCKS;
-        let has_only_headroom = !self.headroom_users.is_empty() && unstored_blocks < needed;
-        has_only_headroom || self.available_blocks() < needed && !self.may_get_space()
+        !self.headroom_users.is_empty() && unstored_blocks < self.full_below()
+    }
+
+    /// With fewer available blocks, the longest write is refused.
+    fn full_below(&self) -> u64 {
+        const LONGEST: u64 = blocks_for_payload((PAYLOAD_BYTES_MAX / BLOCK_BYTES) as u64);
+        LONGEST + self.kept(4) + self.headroom_blocks()
     }
 
     /// Sets whether the group may use the headroom. This is not stored.

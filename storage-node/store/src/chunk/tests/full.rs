@@ -116,6 +116,7 @@ fn only_its_users_write_into_the_headroom_and_the_disk_counts_as_full_meanwhile(
     for _ in 0..50 {
         assert!(write_new_slot(&mut fixture, 1));
         assert!(fixture.chunks.is_full());
+        assert!(!fixture.chunks.may_get_space_for(group(0), Need::of(1, Footprint::Payload)), "others must not wait");
     }
     checkpoint(&mut fixture, 1, 0);
     assert!(!write_new_slot(&mut fixture, 0));

@@ -9,6 +9,8 @@ use std::time::Duration;
 use crate::command::{self, CommandError};
 
 const MOUNT_WITHIN: Duration = Duration::from_secs(120);
+/// A mount replays the journal, which takes minutes under a limit of IOPS, and begins again if it is cut off.
+const REPLAY_WITHIN: Duration = Duration::from_secs(1800);
 /// Unmounting can take long, because it writes all cached data.
 const UMOUNT_WITHIN: Duration = Duration::from_secs(300);
 
@@ -60,7 +62,7 @@ pub fn mount(file_system: &str, device: &Path, target: &Path, options: &[String]
     if !options.is_empty() {
         command.arg("-o").arg(options.join(","));
     }
-    command::run(command.arg("--").arg(device).arg(target), MOUNT_WITHIN, &[0])?;
+    command::run(command.arg("--").arg(device).arg(target), REPLAY_WITHIN, &[0])?;
     Ok(())
 }
 

@@ -55,7 +55,7 @@ pub enum NodeError {
     NotAdmitted,
     #[error("the share waits: {0}")]
     ShareWaits(String),
-    #[error("{0}")]
+    #[error("{0}; to give these writes up, as by a loss of power, run `kubectl holdfast volume fence NAME`")]
     WaitsForSpace(String),
     #[error("cannot record when to trim the volume")]
     Trims(#[source] io::Error),
@@ -77,8 +77,8 @@ pub enum NodeError {
     )]
     Content { name: String, source: FileSystemError },
     #[error(
-        "volume {name}: {source}; take a snapshot, and run `e2fsck -fy` in a pod that has the volume with volumeMode: \
-         Block, or restore a backup"
+        "volume {name}: {source}; take a snapshot, create a PersistentVolume for it with volumeMode: Block and run \
+         `e2fsck -fy` in a pod, or restore a backup"
     )]
     Damaged { name: String, source: FileSystemError },
 }

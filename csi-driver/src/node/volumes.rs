@@ -339,7 +339,17 @@ impl Volumes {
             }
             if mount.source == *device && (stage.access.read_only || !mount.file_system_read_only) {
                 // The former call may have ended just after the mount.
-                return if stage.has_source { forget_records(&stage.staging) } else { Ok(()) };
+                if !stage.has_source {
+                    return Ok(());
+                }
+                if !mount.read_only
+                    && self.check_not_waiting(stage.grant.volume).is_ok()
+                    && let Ok(kind) = mount.file_system.parse()
+                    && let Err(error) = file_system::grow_mounted(device, &stage.staging, kind)
+                {
+                    tracing::warn!(%error, "cannot grow the file system; it grows at its next mount");
+                }
+                return forget_records(&stage.staging);
             }
             unmount_unusable(&stage.staging, &mount, device)?;
         }

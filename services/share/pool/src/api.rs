@@ -76,8 +76,14 @@ impl Shares for Server {
 
 impl Server {
     async fn answer(&self, volume_id: &str, order: Order) -> Answer {
-        let status = tokio::time::timeout(ANSWER_WITHIN, self.order(parse_id(volume_id)?, order)).await;
-        status.ok().flatten().map(|status| Response::new(share_status(status))).ok_or_else(|| self.not_served())
+        let id = parse_id(volume_id)?;
+        if let Ok(Some(status)) = tokio::time::timeout(ANSWER_WITHIN, self.order(id, order)).await {
+            return Ok(Response::new(share_status(status)));
+        }
+        if let Some(device) = self.agent.volume(id).await.filter(|device| device.waits_for_space) {
+            return Err(refuse(Code::Unavailable, Reason::NoSpace, &device.reason.unwrap_or_default()));
+        }
+        Err(self.not_served())
     }
 
     fn not_served(&self) -> Status {

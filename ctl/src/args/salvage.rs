@@ -68,9 +68,9 @@ pub struct Salvage {
     /// Number of replicas of the new volume (default: as the former one)
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub replicas: Option<u32>,
-    /// Then delete the former volume with its snapshots, and give its name, claim and service to a clone of NEW
+    /// Delete the former volume with its snapshots, and give its name, claim and service to a clone of NEW
     ///
-    /// NEW may be the result of an earlier run.
+    /// NEW must be the result of an earlier run; otherwise it is only created.
     #[arg(long)]
     pub replace: bool,
     #[command(flatten)]

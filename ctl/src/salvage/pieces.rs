@@ -64,10 +64,6 @@ impl Copied {
         ranges
     }
 
-    pub fn is_damaged(&self) -> bool {
-        !self.lost.is_empty()
-    }
-
     /// `next`: what to do with the copy.
     pub fn print(&self, format: Format, target: &str, next: &str) -> Result<()> {
         let mut lines = vec![format!("copied {} to {target}", format_size(self.written_bytes))];

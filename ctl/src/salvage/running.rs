@@ -64,15 +64,17 @@ async fn salvage(cluster: &Cluster, source: Source<'_>, options: &Salvage) -> Re
     }
     let copied = copy(cluster, source, options).await?;
     let target = format!("volume {to}");
-    if options.replace && !copied.is_damaged() {
-        replace(cluster, source, to).await?;
-        return copied.print(*format, &target, &replaced);
+    if source.snapshot.is_some() && !options.replace {
+        let next =
+            format!("it lacks all later writes; save those with: holdfast volume salvage {} --to NEW", source.volume);
+        return copied.print(*format, &target, &next);
     }
     let command = format!("holdfast volume salvage {} --to {to} --replace", options.source);
     let next =
         format!("check it; to delete {} with its snapshots and put the copy in its place: {command}", source.volume);
     copied.print(*format, &target, &next)?;
-    ensure!(!options.replace, "blocks are lost, so nothing was replaced; run the command again to accept the loss");
+    // A replica that was left out may have more, so nothing is deleted before a person has read that.
+    ensure!(!options.replace, "nothing was replaced yet; read what the copy may lack, and run the command again");
     Ok(())
 }
 

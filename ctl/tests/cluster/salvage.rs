@@ -202,8 +202,9 @@ async fn a_volume_and_a_keyspace_come_back_from_the_last_of_three_disks() -> any
     run(&cluster, "cluster set --overcommit 200");
     for volume in ["v", "default"] {
         let advice = explained(&cluster, volume, &["node-0 has a survivor"]);
-        let printed = run(&cluster, &advised(&advice, "volume salvage").replace("NEW", "saved --replace"));
+        let printed = run(&cluster, &advised(&advice, "volume salvage").replace("NEW", "saved"));
         assert!(printed.contains("are missing"));
+        run(&cluster, &format!("volume salvage {volume} --to saved --replace"));
         cluster.delete_volume("saved");
     }
     assert_content(&cluster, "v", "", &content);

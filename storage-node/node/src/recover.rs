@@ -59,7 +59,7 @@ pub fn recover(nodes: &[StoppedNode], mut concessions: Concessions) -> Result<Su
     if concessions.salvage {
         // The copies need disks, and on Kubernetes a pod with a new disk is the same node as before.
         for (node, Address { peer, api }) in AddressBook::open(&nodes[0].dir)?.iter() {
-            if concessions.lost.contains(&node) {
+            if concessions.lost.iter().any(|lost| node.disk_number(*lost).is_some()) {
                 concessions.returning.push(ReturningNode {
                     node,
                     peer_address: peer.clone(),

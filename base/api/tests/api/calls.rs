@@ -101,6 +101,10 @@ serve! { Node {
             self.lead().await?;
             Ok(Response::new(v1::AttachVolumeResponse { epoch: 7, ..v1::AttachVolumeResponse::default() }))
         }
+        type ReadReplicaStream = tonic::codegen::tokio_stream::Empty<Result<v1::ReadReplicaResponse, Status>>;
+        async fn read_replica(&self, _: Request<v1::ReadReplicaRequest>) -> Result<Response<Self::ReadReplicaStream>, Status> {
+            Err(Status::unimplemented("read_replica"))
+        }
         async fn watch(&self, _: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
             Err(Status::unimplemented("watch"))
         }
@@ -116,6 +120,7 @@ serve! { Node {
     delete_snapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse,
     list_snapshot_blocks(ListSnapshotBlocksRequest) -> ListSnapshotBlocksResponse,
     read_snapshot(ReadSnapshotRequest) -> ReadSnapshotResponse,
+    revive_disk(ReviveDiskRequest) -> ReviveDiskResponse,
     get_volume_usage(GetVolumeUsageRequest) -> GetVolumeUsageResponse
 }
 

@@ -287,7 +287,7 @@ tests:
               runbook: docs/operations/monitoring.md#holdfastdiskfailed
               runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastdiskfailed
               summary: The disk of main-main-0 has failed
-              description: Its replicas are recreated on other disks with enough space. Replace the disk.
+              description: A quorum may need its replicas. Keep the disk until holdfast explain node advises to replace it.
 
   - name: a storage node without a failed disk does not answer
     interval: 1m

@@ -442,7 +442,7 @@ reasons! {
         [Explain]
             "a disk has no space for another volume, or writes to a volume fail because most of its disks are full"
             => "add storage nodes, or delete volumes and snapshots";
-        [Refusal]
+        [Refusal, Health]
             "too many disks with a replica of the volume are full"
             => "delete volumes or snapshots, or add storage nodes";
     }
@@ -491,7 +491,7 @@ reasons! {
     }
     DiskFull "DiskFull" {
         [Explain, Cluster("DiskPressure"), Node("DiskPressure")]
-            "a disk is full: writes that need space fail with \"No space left on device\" if most replicas of the \
+            "a disk is full: writes that need space wait or fail with \"No space left on device\" if most replicas of the \
              volume are on such disks"
             => "delete snapshots or volumes that are not needed, run `fstrim` on mounted file systems, or add a \
                 storage node";

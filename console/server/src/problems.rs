@@ -124,7 +124,7 @@ pub fn of_volumes(status: Status, group: &[&Entry], inventory: &Inventory) -> Op
         }
         Status::DAMAGED => ("has lost blocks", "have lost blocks", "reads of these fail", general(Code::BlocksLost)),
         Status::NO_SPACE => {
-            ("is on full disks", "are on full disks", "writes that need space fail", general(Code::DiskFull))
+            ("is on full disks", "are on full disks", "writes that need space wait or fail", general(Code::DiskFull))
         }
         Status::NO_SERVER => ("has no server", "have no server", "clients wait", first.reason.as_ref()?.remedy()),
         Status::DEGRADED => (

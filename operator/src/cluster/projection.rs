@@ -194,6 +194,8 @@ fn storage_disk(layout: &Layout, node: &v1::ClusterNode, disk: &v1::ClusterDisk)
     let state = match (disk.state(), disk.life()) {
         (_, v1::DiskLife::Lost) => Reason::Lost,
         (v1::DiskState::Failed, _) => Reason::Failed,
+        // A failed disk that a quorum needs is kept, without capacity.
+        (v1::DiskState::Formatted, v1::DiskLife::Active) if disk.capacity_bytes == 0 => Reason::Failed,
         (_, v1::DiskLife::Removing) => Reason::Removing,
         (_, v1::DiskLife::Removed) => Reason::Removed,
         (v1::DiskState::Formatted, v1::DiskLife::Active) => Reason::Active,
@@ -221,8 +223,8 @@ fn storage_disk(layout: &Layout, node: &v1::ClusterNode, disk: &v1::ClusterDisk)
             conditions.ready(Reason::Removing, "the disk works; its replicas are being moved to other disks");
         }
         Reason::Failed => {
-            let message = "the disk has failed permanently: replace it; its replicas are recreated on other disks \
-                           with enough space";
+            let message = "the disk has failed, and a quorum may need it: `holdfast explain node` says whether to \
+                           revive or to replace it";
             conditions.set(condition::READY, false, Reason::Failed, message);
         }
         _ => conditions.set(

@@ -66,7 +66,12 @@ fn reported(answer: &v1::ProbeResponse) -> Reported {
         v1::DiskState::Foreign => Reported::Unusable {
             why: format!("its disk contains other data and is not touched: {}; give it an empty disk", reason()),
         },
-        v1::DiskState::Failed => Reported::Unusable { why: format!("its disk has failed: {}; replace it", reason()) },
+        v1::DiskState::Failed => Reported::Unusable {
+            why: format!(
+                "its disk has failed: {}; keep it until `holdfast explain node` advises to replace it",
+                reason()
+            ),
+        },
         _ => Reported::Nothing { why: format!("it has not opened its disk yet {}", reason()) },
     }
 }

@@ -64,6 +64,9 @@ impl From<&CallError> for Trouble {
             CallError::Refused { code: Code::DeadlineExceeded | Code::Cancelled | Code::Unknown, message, .. } => {
                 Trouble::Unreachable { reason: Reason::TakesLong, message: message.clone() }
             }
+            CallError::Refused { code: Code::Unavailable, .. } if error.reason() == Some(Reason::VolumeUnavailable) => {
+                unreachable(Reason::NoLeader)
+            }
             CallError::Refused { code, reason, message } => {
                 let code = reason.clone().unwrap_or_else(|| ReasonCode::parse(&format!("{code:?}")));
                 Trouble::Refused { code, message: message.clone() }

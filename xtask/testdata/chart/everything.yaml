@@ -1441,7 +1441,7 @@ spec:
             runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastdiskfailed
             runbook: docs/operations/monitoring.md#holdfastdiskfailed
             summary: The disk of {{ with printf "holdfast_node_build_info{instance='%s'}" $labels.instance | query }}{{ . | first | label "node" }}{{ else }}{{ $labels.instance }}{{ end }} has failed
-            description: Its replicas are recreated on other disks with enough space. Replace the disk.
+            description: A quorum may need its replicas. Keep the disk until holdfast explain node advises to replace it.
         - alert: HoldfastDiskCorruption
           expr: increase(holdfast_disk_corrupt_blocks_total[1h]) + increase(holdfast_disk_corrupt_log_segments_total[1h]) > 0
           labels: { severity: warning }

@@ -106,7 +106,7 @@ spec:
           annotations:
             {{- include "holdfast.runbook" (list . "holdfastdiskfailed") | nindent 12 }}
             summary: The disk of {{ $node }} has failed
-            description: Its replicas are recreated on other disks with enough space. Replace the disk.
+            description: A quorum may need its replicas. Keep the disk until holdfast explain node advises to replace it.
         - alert: HoldfastDiskCorruption
           expr: increase(holdfast_disk_corrupt_blocks_total[1h]) + increase(holdfast_disk_corrupt_log_segments_total[1h]) > 0
           labels: { severity: warning }

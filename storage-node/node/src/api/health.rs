@@ -134,7 +134,8 @@ pub(super) fn space(node: &str, report: &ShardReport, until_full: Option<Duratio
     let left = format_size_down(left);
     let total = format_size_down(usage.data_total);
     let (code, message) = if is_full {
-        let message = format!("the disk of {node} is full, {left} of {total} are left: writes that need space fail");
+        let message =
+            format!("the disk of {node} is full, {left} of {total} are left: writes that need space wait or fail");
         (Reason::DiskFull, message)
     } else if let Some(until) = soon {
         let until = format_age(Duration::from_nanos(nanos(until)));
@@ -173,7 +174,7 @@ pub(super) fn lacks_space(
         return None;
     }
     let message = format!(
-        "writes that need space fail with \"No space left on device\": the disks of {} are full",
+        "writes that need space wait or fail with \"No space left on device\": the disks of {} are full",
         full.join(", ")
     );
     Some(convert::reason(Reason::NoSpace, message, FREE_SPACE, format!("volume/{volume}")))

@@ -18,7 +18,7 @@ pub struct Run {
     /// The image under test with this program added
     #[arg(long)]
     pub tests_image: String,
-    /// The image of the lanes `postgres` and `backup`
+    /// The image of the lanes `postgres`, `salvage` and `backup`
     #[arg(long)]
     pub postgres_image: Option<String>,
     /// The program versitygw, for the lane `backup`
@@ -97,6 +97,8 @@ pub enum Lane {
     Backup,
     /// Objects, node disks and the installation are deleted and recovered without data loss
     Recovery,
+    /// Two of three disks are destroyed under PostgreSQL, and the commands of the guide bring it back
+    Salvage,
     /// Idle connections to every port while a pod writes
     Strangers,
     /// Prometheus scrapes the cluster while a pod writes, and each query of the dashboard must have an answer

@@ -12,6 +12,8 @@
 //! 2. A volume that existed and is missing is never silently created again: an empty volume in place of the data would
 //!    hide the loss.
 //! 3. A volume without an object gets one; it is never deleted because its object is missing.
+//! 4. An object changes to another volume only if that names the former one in a label, as `volume salvage --replace`
+//!    does, and Kubernetes has the former one attached nowhere.
 
 pub mod act;
 pub mod adopt;
@@ -23,4 +25,5 @@ pub mod plan;
 mod pods;
 mod ports;
 pub mod reconcile;
+mod replaced;
 pub mod status;

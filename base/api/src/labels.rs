@@ -10,6 +10,8 @@ pub const RESTORE_LABEL: &str = "holdfast.dev/restore";
 pub const RESERVED_FOR_MIRROR: &str = "mirror";
 /// Marks the copy of a volume that has lost its quorum. The value begins with the identifier of that volume.
 pub const SALVAGED_LABEL: &str = "holdfast.dev/salvaged";
+/// The identifier of the deleted volume whose place this one takes. On Kubernetes, it gets the object of that volume.
+pub const REPLACES_LABEL: &str = "holdfast.dev/replaces";
 
 /// The line of a volume's backups: a clone is in the one named after its origin.
 pub fn line_of(volume: &v1::Volume) -> &str {

@@ -285,7 +285,8 @@ reasons! {
     AnotherVolume "AnotherVolume" {
         [Volume("Stalled")]
             "the volume of this object no longer exists, and another volume has its name"
-            => "delete the object, and restore the data from a backup into a volume with another name";
+            => "if that is a salvaged copy, stop the pods of the claim until the object is ready; otherwise delete the \
+                object, and restore the data from a backup into a volume with another name";
     }
     VolumeLost "VolumeLost" {
         [Volume("Stalled")]

@@ -80,9 +80,10 @@ impl Agent {
         let wait_ms = WAIT.as_millis() as u64;
         let command =
             json!({ "command": "detach", "volume": volume, "force": force, "keep": true, "wait_ms": wait_ms });
-        match self.call::<()>(command) {
+        // If no storage node answers, the result has the number of writes that were given up.
+        match self.call::<Value>(command) {
             Err(AgentError::Call(CallError::Refused { code: Code::NotFound, .. })) => Ok(()),
-            result => result,
+            result => result.map(drop),
         }
     }
 

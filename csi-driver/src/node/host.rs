@@ -1,4 +1,4 @@
-//! The service `Host`: what the operator needs on a Kubernetes node for backups and for encryption.
+//! The service `Host`: what the operator needs on a Kubernetes node for backups, encryption and salvage.
 
 mod checks;
 mod freezes;
@@ -73,6 +73,14 @@ impl host_server::Host for Host {
         let (v1::ThawVolumeRequest { volume, freeze_id }, freezes) = (request.into_inner(), Arc::clone(&self.freezes));
         let was_frozen = blocking(move || Ok(freezes.end(&volume, freeze_id))).await?;
         Ok(Response::new(v1::ThawVolumeResponse { was_frozen }))
+    }
+
+    async fn drop_volume(&self, request: Request<v1::DropVolumeRequest>) -> Answer<v1::DropVolumeResponse> {
+        let volume = request.get_ref().volume_id.parse();
+        let volume = volume.map_err(|_| Status::invalid_argument("volume_id must be the identifier of a volume"))?;
+        let volumes = Arc::clone(&self.volumes);
+        blocking(move || Ok(volumes.drop_deleted(volume)?)).await?;
+        Ok(Response::new(v1::DropVolumeResponse {}))
     }
 
     async fn check_file_system(

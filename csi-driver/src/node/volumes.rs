@@ -150,6 +150,13 @@ impl Volumes {
         Ok(())
     }
 
+    /// Makes all requests to a deleted volume fail. The caller takes no lock, because the request that holds it may be
+    /// waiting for this volume.
+    pub fn drop_deleted(&self, volume: VolumeId) -> Result<(), NodeError> {
+        self.agent.stop_share(volume)?;
+        Ok(self.agent.release(volume, true)?)
+    }
+
     /// Makes the staged volume available at the target, as a directory or as a device.
     pub fn publish(&self, publish: &Publish) -> Result<(), NodeError> {
         let Publish { stage, target, read_only } = publish;

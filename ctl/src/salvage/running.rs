@@ -9,7 +9,7 @@ use futures::future::join_all;
 use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::spec::{Labels, Name, check_labels};
 use holdfast_storage_node_shard::survivor::Piece;
-use holdfast_wire_api::labels::{RESTORE_LABEL, SALVAGED_LABEL};
+use holdfast_wire_api::labels::{REPLACES_LABEL, RESTORE_LABEL, SALVAGED_LABEL};
 use holdfast_wire_api::v1;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -198,7 +198,7 @@ fn labels_of_copy(former: &v1::Volume, replica: &v1::SurvivingReplica) -> Labels
 
 fn renamed_labels(volume: &v1::Volume, from: &str, to: &str) -> Labels {
     let renamed = |key: &String| key.strip_prefix(from).map_or_else(|| key.clone(), |rest| format!("{to}{rest}"));
-    let labels = volume.labels.iter().filter(|(key, _)| *key != SALVAGED_LABEL);
+    let labels = volume.labels.iter().filter(|(key, _)| *key != SALVAGED_LABEL && *key != REPLACES_LABEL);
     labels.map(|(key, value)| (renamed(key), value.clone())).collect()
 }
 
@@ -211,7 +211,7 @@ async fn replace(cluster: &Cluster, source: Source<'_>, to: &str) -> Result<()> 
         gets_leader(cluster, &copy, ELECTION_TIMEOUT).await?,
         "volume {to} must have a quorum; see: holdfast explain volume {to}"
     );
-    let mut labels = renamed_labels(&copy, FORMER_LABEL_PREFIX, LABEL_PREFIX).into_iter().collect();
+    let mut labels = renamed_labels(&copy, FORMER_LABEL_PREFIX, LABEL_PREFIX);
     let mut size_bytes = copy.size_bytes;
     match writing::find(cluster, &origin.name).await?.filter(|found| found.state() != v1::VolumeState::Deleting) {
         Some(former) if former.volume_id == origin.id => {
@@ -224,7 +224,7 @@ async fn replace(cluster: &Cluster, source: Source<'_>, to: &str) -> Result<()> 
             );
             volume::delete(cluster, &origin.id, true).await?;
             size_bytes = size_bytes.max(former.size_bytes);
-            labels = former.labels;
+            labels = former.labels.into_iter().collect();
         }
         Some(other) => {
             ensure!(
@@ -237,6 +237,13 @@ async fn replace(cluster: &Cluster, source: Source<'_>, to: &str) -> Result<()> 
         }
         None => {}
     }
+    labels.insert(REPLACES_LABEL.into(), origin.id);
+    if check_labels(&labels).is_err() {
+        labels.remove(REPLACES_LABEL);
+        print_error(&format!(
+            "warning: no room for the label {REPLACES_LABEL}; on Kubernetes, delete the Volume object"
+        ));
+    }
     writing::wait_for_name(cluster, &origin.name).await?;
     let request = v1::CreateVolumeRequest {
         name: origin.name,
@@ -244,7 +251,7 @@ async fn replace(cluster: &Cluster, source: Source<'_>, to: &str) -> Result<()> 
         from_volume: copy.volume_id,
         replicas: copy.replicas_wanted,
         spread: origin.spread,
-        labels,
+        labels: labels.into_iter().collect(),
         ..v1::CreateVolumeRequest::default()
     };
     let failed = || format!("the data is in volume {to}, but its clone failed; remove the cause, and run this again");

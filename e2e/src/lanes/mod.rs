@@ -13,6 +13,7 @@ mod monitoring;
 mod node;
 mod postgres;
 mod recovery;
+mod salvage;
 mod sanity;
 mod scale;
 mod secret_client;
@@ -72,6 +73,7 @@ pub async fn run(run: &Run) -> Result<()> {
                 Lane::Snapshots => snapshots::run(&cases).await,
                 Lane::Backup => backup::run(&cases).await,
                 Lane::Recovery => recovery::run(&cases).await,
+                Lane::Salvage => salvage::run(&cases).await,
                 Lane::Strangers => strangers::run(&cases).await,
                 Lane::Monitoring => monitoring::run(&cases).await,
                 Lane::Conformance => conformance::run(&cases).await,

@@ -51,8 +51,7 @@ async fn under_load(environment: &Environment<'_>) -> Result<()> {
     // Restart the pod, so that PostgreSQL reads everything from the volume.
     kubectl(&["delete", "pod", "--namespace", WORK, POD]).await?;
     environment.writer_runs(CLAIM).await?;
-    until("PostgreSQL answers", ROLLOUT_TIMEOUT, async || Ok(Seen::Done(in_pod(&["pg_isready"], STEP_TIMEOUT).await?)))
-        .await?;
+    answers().await?;
     checked().await?;
     environment.stop_writer(CLAIM).await?;
     environment.delete_claims(&[CLAIM]).await
@@ -64,6 +63,10 @@ pub async fn start(environment: &Environment<'_>) -> Result<()> {
     let sets: Api<StatefulSet> = environment.work();
     sets.create(&PostParams::default(), &objects::postgres(CLAIM, image)?).await?;
     environment.writer_runs(CLAIM).await?;
+    answers().await
+}
+
+pub async fn answers() -> Result<()> {
     until("PostgreSQL answers", ROLLOUT_TIMEOUT, async || Ok(Seen::Done(in_pod(&["pg_isready"], STEP_TIMEOUT).await?)))
         .await
         .map(drop)

@@ -78,7 +78,7 @@ async fn nodes_reinstalled(environment: &Environment<'_>) -> Result<()> {
 }
 
 /// Returns the directory on the Kubernetes node in which a storage node has its disk.
-async fn disk_directory(environment: &Environment<'_>, member: &str) -> Result<String> {
+pub async fn disk_directory(environment: &Environment<'_>, member: &str) -> Result<String> {
     let claims: Api<PersistentVolumeClaim> = environment.system();
     let claim = claims.get(&format!("disk-{member}")).await?;
     let name = claim.spec.and_then(|spec| spec.volume_name).context("the claim is not bound")?;

@@ -15,7 +15,7 @@ use super::error::VolumeError;
 use super::observe::get;
 use super::plan::{self, DesiredVolume, Observed, Step, Trouble};
 use super::status::Seen;
-use super::{content, ports};
+use super::{content, ports, replaced};
 use crate::apply;
 use crate::context::{Context, Running};
 
@@ -26,6 +26,9 @@ pub async fn act(context: &Context, object: &Volume, observed: Observed, running
     let volume = observed.volume.ok().flatten().filter(|volume| step.is_about(volume));
     let mut seen = Seen { volume, step: Some(step), ..Seen::default() };
     let (Some(desired), Some(running)) = (desired, running) else { return seen };
+    if let Some(former_id) = &desired.known_id {
+        replaced::drop_on(context, &object.spec.cluster_ref, former_id, &observed.former_hosts).await;
+    }
     match change(context, object, &desired, &running, &mut seen).await {
         Ok(()) => {}
         // The storage cluster finishes that change first; the volume's status shows its progress.

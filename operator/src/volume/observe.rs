@@ -10,6 +10,7 @@ use kube::api::{Api, ListParams};
 
 use super::error::VolumeError;
 use super::plan::{self, Cluster, DesiredVolume, Observed};
+use super::replaced;
 use super::status::{self, Seen};
 use crate::context::{Context, Running};
 
@@ -24,7 +25,7 @@ pub async fn observe(context: &Context, object: &Volume) -> Result<(Observed, Op
         Some(running) if running.paused => Cluster::Paused,
         Some(running) => Cluster::Ready { default_replicas: running.default_replicas },
     };
-    let mut observed = Observed { cluster, volume: Ok(None), needed_by: None };
+    let mut observed = Observed { cluster, volume: Ok(None), needed_by: None, former_hosts: Vec::new() };
     if let Some(running) = &running
         && let Some(desired) = plan::desired_of(object, observed.cluster)
     {
@@ -32,6 +33,11 @@ pub async fn observe(context: &Context, object: &Volume) -> Result<(Observed, Op
             observed.needed_by = needed_by(context, object).await?;
         }
         observed.volume = get(&running.client, &desired).await.map_err(|error| (&error).into());
+        if let Ok(Some(volume)) = &observed.volume
+            && let Some(former_id) = plan::replaced_id(&desired, volume)
+        {
+            observed.former_hosts = replaced::attached_hosts(context, former_id).await?;
+        }
     }
     Ok((observed, running))
 }

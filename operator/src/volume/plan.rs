@@ -6,6 +6,7 @@ use holdfast_crds::names::{ADOPTED, CSI_DRIVER, VOLUME_FINALIZER, VOLUME_ID};
 use holdfast_crds::{Qos, Service, Spread, Volume, VolumeSource, quantity};
 use holdfast_reasons::{Reason, ReasonCode};
 use holdfast_wire_api::cluster_client::CallError;
+use holdfast_wire_api::labels::{REPLACES_LABEL, RESTORE_LABEL};
 use holdfast_wire_api::v1;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -28,6 +29,8 @@ pub struct Observed {
     pub volume: Result<Option<v1::Volume>, Trouble>,
     /// The PersistentVolume that still needs the data, if the object is being deleted.
     pub needed_by: Option<String>,
+    /// If the volume of the object was [replaced](replaced_id): the Kubernetes nodes that it is still attached to.
+    pub former_hosts: Vec<String>,
 }
 
 /// State of the StorageCluster that the object names.
@@ -216,10 +219,24 @@ pub fn plan(object: &Volume, observed: &Observed) -> Step {
         }
         Cluster::Ready { default_replicas } => default_replicas,
     };
-    let desired = match desired(object, default_replicas) {
+    let mut desired = match desired(object, default_replicas) {
         Ok(desired) => desired,
         Err(message) => return Step::Refuse { message },
     };
+    if let Ok(Some(copy)) = &observed.volume
+        && !deleting
+        && replaced_id(&desired, copy).is_some()
+    {
+        if !observed.former_hosts.is_empty() {
+            let message = format!(
+                "a salvaged copy has replaced the volume, which is still attached to {}: stop its pods until this \
+                 object is ready",
+                observed.former_hosts.join(", ")
+            );
+            return Step::Stuck { reason: Reason::AnotherVolume, message };
+        }
+        desired.known_id = Some(copy.volume_id.clone());
+    }
     match &observed.volume {
         Ok(named_volume) => {
             let named_volume = named_volume.as_ref().filter(|volume| deleting || !is_anothers_end(&desired, volume));
@@ -227,6 +244,15 @@ pub fn plan(object: &Volume, observed: &Observed) -> Step {
         }
         Err(trouble) => Step::Wait(trouble.clone()),
     }
+}
+
+/// The identifier of the object's volume, if `named_volume` is a complete copy that was made to take its place.
+pub fn replaced_id<'a>(desired: &'a DesiredVolume, named_volume: &v1::Volume) -> Option<&'a str> {
+    let known_id = desired.known_id.as_ref()?;
+    let labels = &named_volume.labels;
+    let is_complete = named_volume.state() == v1::VolumeState::Ready && !labels.contains_key(RESTORE_LABEL);
+    let replaces = named_volume.volume_id != *known_id && labels.get(REPLACES_LABEL) == Some(known_id);
+    (is_complete && replaces).then_some(known_id.as_str())
 }
 
 /// # Errors

@@ -463,7 +463,8 @@ mod tests {
     fn a_volume_of_another_object_does_not_change_the_status() {
         let mut requested = object("status: {volumeId: a}");
         let cluster = plan::Cluster::Ready { default_replicas: 3 };
-        let observed = plan::Observed { cluster, volume: Ok(Some(ready_volume("b"))), needed_by: None };
+        let observed =
+            plan::Observed { cluster, volume: Ok(Some(ready_volume("b"))), needed_by: None, former_hosts: Vec::new() };
         for _ in 0..2 {
             let step = plan::plan(&requested, &observed);
             assert!(plan::is_anothers(&step), "{step:?}");

@@ -19,6 +19,8 @@ use crate::workspace::Workspace;
 const POSTGRES: &str = "postgres";
 /// The lane that needs an S3 server, and the image of `postgres`.
 const BACKUP: &str = "backup";
+/// Another lane that needs the image of `postgres`.
+const SALVAGE: &str = "salvage";
 /// The lane on emulators with other kernels.
 const KERNELS: &str = "kernels";
 /// The lane that needs Prometheus.
@@ -111,7 +113,7 @@ pub fn run_lanes(
     for lane in lanes {
         add("--lane", lane);
     }
-    if is_selected(POSTGRES) || is_selected(BACKUP) {
+    if is_selected(POSTGRES) || is_selected(SALVAGE) || is_selected(BACKUP) {
         let image = image::run_foreign(workspace, POSTGRES)?;
         add("--postgres-image", &image);
         cluster.load(&[image])?;

@@ -6455,6 +6455,16 @@ pub struct ThawVolumeResponse {
     #[prost(bool, tag = "1")]
     pub was_frozen: bool,
 }
+/// The deleted volume.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DropVolumeRequest {
+    /// Its identifier, because another volume may have its name.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+}
+/// Nothing waits for the volume any more.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DropVolumeResponse {}
 /// The volume to check.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckFileSystemRequest {
@@ -6650,6 +6660,31 @@ pub mod host_client {
                 .insert(GrpcMethod::new("holdfast.v1.Host", "ThawVolume"));
             self.inner.unary(req, path, codec).await
         }
+        /// Makes all requests to a deleted volume fail on this host, so that its pods can end. Succeeds if it is not here.
+        pub async fn drop_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DropVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DropVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Host/DropVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Host", "DropVolume"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Checks the file system of a volume that is deleted afterwards: replays its journal, and runs the checker without
         /// repairs. Refused with DATA_LOSS if it has errors.
         pub async fn check_file_system(
@@ -6778,6 +6813,14 @@ pub mod host_server {
             request: tonic::Request<super::ThawVolumeRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ThawVolumeResponse>,
+            tonic::Status,
+        >;
+        /// Makes all requests to a deleted volume fail on this host, so that its pods can end. Succeeds if it is not here.
+        async fn drop_volume(
+            &self,
+            request: tonic::Request<super::DropVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DropVolumeResponse>,
             tonic::Status,
         >;
         /// Checks the file system of a volume that is deleted afterwards: replays its journal, and runs the checker without
@@ -6959,6 +7002,49 @@ pub mod host_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ThawVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Host/DropVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct DropVolumeSvc<T: Host>(pub Arc<T>);
+                    impl<T: Host> tonic::server::UnaryService<super::DropVolumeRequest>
+                    for DropVolumeSvc<T> {
+                        type Response = super::DropVolumeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DropVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Host>::drop_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DropVolumeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

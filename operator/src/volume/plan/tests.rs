@@ -41,6 +41,24 @@ fn a_new_volume_is_created_and_a_known_one_never_again() {
 }
 
 #[test]
+fn an_object_changes_to_the_complete_copy_of_its_volume_when_that_is_attached_nowhere() {
+    let step = |labels: &[(&str, &str)], hosts: &[&str]| {
+        let labels = labels.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let observed = Observed {
+            cluster: Cluster::Ready { default_replicas: 3 },
+            volume: Ok(Some(v1::Volume { labels, ..ready_volume("b") })),
+            needed_by: None,
+            former_hosts: hosts.iter().map(|&host| host.to_owned()).collect(),
+        };
+        plan(&object(KNOWN), &observed)
+    };
+    assert_eq!(step(&[(REPLACES_LABEL, "a")], &[]), Step::Idle);
+    assert!(step(&[(REPLACES_LABEL, "a")], &["worker-1"]).to_string().contains("still attached to worker-1"));
+    assert!(is_anothers(&step(&[(REPLACES_LABEL, "c")], &[])));
+    assert!(is_anothers(&step(&[(REPLACES_LABEL, "a"), (RESTORE_LABEL, "any")], &[])));
+}
+
+#[test]
 fn an_adopted_volume_is_never_created() {
     let mut adopted = object("");
     adopted.metadata.annotations = Some([(ADOPTED.to_owned(), "a".to_owned())].into());

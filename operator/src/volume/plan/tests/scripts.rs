@@ -53,6 +53,7 @@ impl World {
             cluster: self.cluster,
             volume: if self.silent { Err(silence()) } else { Ok(self.volume.clone()) },
             needed_by: needed_by(self.disk.as_slice(), "pvc-1"),
+            former_hosts: Vec::new(),
         }
     }
 

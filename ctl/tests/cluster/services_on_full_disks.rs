@@ -12,10 +12,10 @@ const FULL: &str = "InsufficientStorage";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn buckets_and_keyspaces_read_and_delete_on_full_disks_which_ends_the_shortage() -> Result<()> {
-    let mut cluster = Cluster::start_with_disks("256MiB", &[], &[]);
+    let mut cluster = Cluster::start_with_disks("320MiB", &[], &[]);
     cluster.must(&["cluster", "set", "--overcommit", "1000"]);
+    // This creates a store of 256 MiB, which is more than the disks can hold.
     cluster.restart(&["--serve", "s3", "--serve", "etcd"], None);
-    cluster.must(&["s3", "set", "default", "--size", "400Mi"]);
     cluster.must(&["s3", "key", "create", "default", "owner", "--create-buckets"]);
     let (store, _) = cluster.s3_store("default", "owner");
     until("the bucket exists", async || store.put("data", "").await.is_ok()).await?;

@@ -25,7 +25,7 @@ const AREAS: &[Area] = &[
     area("backup/mirror/ backup/site/ ctl/src/mirror operator/src/mirror", "mirror guides", "long-others mirrors"),
     area("backup/ ctl/src/backup", "backups mirror guides", "long-others s3-server mirrors backup"),
     area("operator/src/backup operator/src/schedule", "", "long-others apiserver backup"),
-    area("ctl/src/salvage ctl/src/recover", "salvage recover", "long-processes salvage"),
+    area("ctl/src/salvage ctl/src/recover.rs", "salvage recover", "long-processes salvage"),
     area("console/views/", ALL, "browser console"),
     area("console/ e2e/console/", "", "browser console"),
     area("storage-node/", ALL, "simulator long-cores long-processes smoke kills upgrade disks scale long-simulator"),

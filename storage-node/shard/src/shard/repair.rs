@@ -10,6 +10,7 @@
 //! 3. Nothing here triggers a step of the shard while there is nothing to repair.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::time::Duration;
 
 use holdfast_storage_node_store::chunk::{RepairEvent, RepairResult};
@@ -58,6 +59,8 @@ pub(crate) struct Repairs {
     parked: Vec<(Slot, PendingRead)>,
     /// Slots with blocks that no other replica has either, and when that was found.
     lost: BTreeMap<Slot, Timestamp>,
+    /// The lost slot that is being read again, by the store's token; at most one.
+    rereads: BTreeMap<u64, Slot>,
     /// Slots that the store is reading for other replicas, by the store's token.
     peer_reads: BTreeMap<u64, PeerRead>,
     /// Copies that the store is writing, by its token.
@@ -200,7 +203,12 @@ impl Shard {
             RepairEvent::SlotRead { token, result } => self.on_slot_read(token, result),
             RepairEvent::Repaired { token, result } => self.on_repaired(token, result),
             RepairEvent::Unknown { group } => self.scrub_soon(group),
-            RepairEvent::Scrubbed { bytes, finished } => self.on_scrubbed(bytes, finished),
+            RepairEvent::Scrubbed { bytes, finished } => {
+                self.on_scrubbed(bytes, finished);
+                if finished {
+                    self.review_lost_slots();
+                }
+            }
         }
     }
 
@@ -220,6 +228,12 @@ impl Shard {
     }
 
     fn on_slot_read(&mut self, token: u64, result: Result<holdfast_storage_node_store::chunk::SlotCopy, ReadError>) {
+        if let Some(slot) = self.repairs.rereads.remove(&token) {
+            if result.is_ok_and(|copy| copy.bad == 0) {
+                self.repairs.lost.remove(&slot);
+            }
+            return self.reread_lost_slot(Bound::Excluded(slot));
+        }
         let Some(peer_read) = self.repairs.peer_reads.remove(&token) else { return };
         let copy = result.ok().map(|copy| SlotCopy {
             index: copy.index,
@@ -228,6 +242,23 @@ impl Shard {
             data: copy.data,
         });
         self.reply(&peer_read, copy);
+    }
+
+    /// Forgets the lost slots that were written again, or whose snapshot was deleted. It runs only once for each scrub,
+    /// because a disk may need seconds to refuse a bad sector.
+    fn review_lost_slots(&mut self) {
+        let store = &self.core.store;
+        self.repairs.lost.retain(|slot, _| slot.snapshot.is_none_or(|index| store.has_snapshot(slot.group, index)));
+        self.repairs.rereads.clear();
+        self.reread_lost_slot(Bound::Unbounded);
+    }
+
+    fn reread_lost_slot(&mut self, from: Bound<Slot>) {
+        let Some((&slot, _)) = self.repairs.lost.range((from, Bound::Unbounded)).next() else { return };
+        let token = self.core.next_token();
+        self.repairs.rereads.insert(token, slot);
+        // The copy goes to no other replica, so its log index does not matter.
+        self.core.store.read_slot(slot.group, slot.snapshot, slot.number, 0, token);
     }
 
     fn reply(&mut self, peer_read: &PeerRead, copy: Option<SlotCopy>) {

@@ -1,5 +1,6 @@
 //! The control thread: gRPC over the cluster's mutual TLS, registration with the metadata plane, signals.
 
+mod advice;
 mod cluster;
 mod convert;
 mod create;

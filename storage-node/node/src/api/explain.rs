@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::services::Services;
 use super::volume_health::{judge_volume, places};
-use super::{convert, health, lookup, nodes, quorum, replicas, snapshots};
+use super::{advice, convert, health, lookup, nodes, quorum, replicas, snapshots};
 
 /// Volumes without a quorum that one answer explains. The list of volumes has the reason of each.
 const WITHOUT_QUORUM_MAX: usize = 1000;
@@ -39,6 +39,7 @@ async fn cluster(services: &Services, catalogue: &Catalogue) -> Result<Vec<v1::R
     let own = explain_metadata(catalogue).into_iter();
     let planned = own.chain(of_nodes(catalogue, &listed.nodes)).chain(volumes).map(convert::explanation).collect();
     let planned = with_lost_quorums(services, catalogue, &listed.nodes, planned, |_| true).await;
+    let planned = advice::correct(catalogue, &listed.nodes, planned.into_iter());
     let nodes = listed.nodes.into_iter().flat_map(|node| node.reasons);
     Ok(listed.catalogue.into_iter().chain(nodes).chain(planned).chain(unserved(services, catalogue).await).collect())
 }
@@ -99,10 +100,11 @@ async fn volume(services: &Services, catalogue: &Catalogue, name: &str) -> Resul
     let reported: Vec<v1::Reason> =
         health::lacks_space(&view.name, members, &nodes).into_iter().chain(reported).collect();
     let has_replica = |node: &v1::ClusterNode| view.replicas.iter().any(|replica| replica.node_id == node.node_id);
-    let of_nodes = nodes.into_iter().filter(has_replica).flat_map(|node| node.reasons);
+    let of_nodes = nodes.iter().filter(|node| has_replica(node)).flat_map(|node| node.reasons.clone());
     let slow: Vec<v1::Reason> = of_nodes.filter(|reason| reason.code == Reason::NodeSlow.code()).collect();
     let judged = view.replicas.into_iter().filter_map(|replica| replica.reason);
-    Ok(planned.into_iter().chain(view.unserved).chain(judged).chain(reported).chain(slow).collect())
+    let reasons = planned.into_iter().chain(view.unserved).chain(judged).chain(reported).chain(slow);
+    Ok(advice::correct(catalogue, &nodes, reasons))
 }
 
 async fn node(services: &Services, catalogue: &Catalogue, name: &str) -> Result<Vec<v1::Reason>, Status> {
@@ -116,7 +118,8 @@ async fn node(services: &Services, catalogue: &Catalogue, name: &str) -> Result<
     let id = catalogue.node_named(&node.name).map(|(id, _)| id);
     let there = |place: &ReplicaLocation| Some(place.node) == id;
     let moves = with_lost_quorums(services, catalogue, &nodes, explain_places(catalogue, there), there).await;
-    Ok(node.reasons.into_iter().chain(planned.map(convert::explanation)).chain(moves).collect())
+    let reasons = node.reasons.into_iter().chain(planned.map(convert::explanation)).chain(moves);
+    Ok(advice::correct(catalogue, &nodes, reasons))
 }
 
 /// What the catalogue says of nodes. A stalled or failed disk reports no free space to it, but more disks would not help.
@@ -137,10 +140,10 @@ async fn disk(services: &Services, catalogue: &Catalogue, name: &str) -> Result<
     let nodes = nodes::list(services).await?.nodes;
     let there = |place: &ReplicaLocation| place.disk == Some(disk);
     let moves = with_lost_quorums(services, catalogue, &nodes, explain_places(catalogue, there), there).await;
-    let node = nodes.into_iter().find(|node| node.node_id == node_id);
+    let node = nodes.iter().find(|node| node.node_id == node_id).cloned();
     let concerns_disk = |reason: &v1::Reason| reason.subject == subject || reason.code == Reason::NodeSlow.code();
     let reported = node.into_iter().flat_map(|node| node.reasons).filter(concerns_disk);
-    Ok(reported.chain(disk_reason(catalogue, disk)).chain(moves).collect())
+    Ok(advice::correct(catalogue, &nodes, reported.chain(disk_reason(catalogue, disk)).chain(moves)))
 }
 
 fn disk_reason(catalogue: &Catalogue, disk: DiskId) -> Option<v1::Reason> {
@@ -184,7 +187,7 @@ fn explain_places(catalogue: &Catalogue, there: impl Fn(&ReplicaLocation) -> boo
         if there(&ReplicaLocation { replica: *replica, node: tombstone.node, disk: Some(tombstone.disk) }) {
             let (what, node) = (catalogue.volume_label(tombstone.volume), catalogue.node_label(tombstone.node));
             let message = format!("waiting for {node} to delete a former replica of {what}");
-            let action = "if the node is down, start it; if its disk is permanently lost: holdfast disk replace";
+            let action = "if the node is down, start it";
             let subject = format!("disk/{}", tombstone.disk);
             reasons.push(convert::reason(Reason::WaitingForDeletion, message, action, subject));
         }

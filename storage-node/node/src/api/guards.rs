@@ -24,7 +24,7 @@ pub(super) async fn must_not_serve(services: &Services, catalogue: &Catalogue, d
     }
     let message = format!(
         "node {} serves from this disk, so it is not lost: stop the node first, or move the disk's data with: holdfast \
-         disk remove",
+         disk remove {disk}",
         node.name
     );
     Err(refuse(Code::FailedPrecondition, Reason::DiskServes, &message))
@@ -75,7 +75,7 @@ fn check_unused(catalogue: &Catalogue, volume: &Volume, answers: &Answers, force
     if count > 0 {
         let message = format!(
             "volume {name} has {count} snapshots, which would be deleted too; delete them first with: holdfast \
-             snapshot delete"
+             snapshot delete {name} SNAPSHOT"
         );
         return refuse(Reason::HasSnapshots, message);
     }
@@ -83,7 +83,7 @@ fn check_unused(catalogue: &Catalogue, volume: &Volume, answers: &Answers, force
     if leader_of(volume, answers).is_none() && may_know && !force {
         let message = format!(
             "too few replicas of volume {name} answer to know whether it is attached or has snapshots: start their \
-             nodes, save its data with `holdfast volume salvage`, or delete it anyway with: \
+             nodes, save its data with `holdfast volume salvage {name} --to NEW`, or delete it anyway with: \
              holdfast volume delete {name} --force"
         );
         return refuse(Reason::VolumeUnavailable, message);

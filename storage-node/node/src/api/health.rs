@@ -14,6 +14,8 @@ use crate::config::Config;
 
 const SLOT_BYTES: u64 = 64 << 10;
 const BLOCK_BYTES: u64 = 4 << 10;
+/// The advice of a node for its disk that does not answer. It does not know what needs the disk.
+pub(super) const CHECK_DEVICE: &str = "check the device and its controller, then restart the storage node";
 
 pub(super) fn repair(report: &RepairReport) -> v1::RepairStatus {
     v1::RepairStatus {
@@ -98,7 +100,7 @@ pub(super) fn stalled(config: &Config, stall: Stall, subject: String) -> v1::Rea
     let (cause, action) = if stall.lacks_space {
         ("the storage below it is full", "free space in the file system or thin pool below the disk")
     } else {
-        ("it does not answer", "check the device and its controller; if it does not recover, replace the disk")
+        ("it does not answer", CHECK_DEVICE)
     };
     let message = format!(
         "the disk of {node} has been stalled for {duration}: {cause}; after {limit} its replicas move, if another disk \
@@ -110,8 +112,11 @@ pub(super) fn stalled(config: &Config, stall: Stall, subject: String) -> v1::Rea
 /// Why the replicas of a node are late for the leaders on other nodes.
 pub(super) fn slow(node: &str) -> v1::Reason {
     let message = format!("{node} makes writes durable much later than other nodes: its disk or its network is slow");
-    let action = "check its disk and its network; replace the disk if it stays slow";
-    convert::reason(Reason::NodeSlow, message, action, format!("node/{node}"))
+    let action = format!(
+        "check its disk and its network; if it stays slow, add a node, and move the replicas with: holdfast node remove \
+         {node}"
+    );
+    convert::reason(Reason::NodeSlow, message, &action, format!("node/{node}"))
 }
 
 /// Least and largest reserve of a disk.
@@ -120,8 +125,9 @@ const RESERVE_BYTES: (u64, u64) = (5 << 18, 256 << 20);
 const FILLING_PERCENT: u64 = 85;
 /// So does a disk that is at least half full and would be full within this time.
 const FILLS_WITHIN: Duration = Duration::from_secs(24 * 3600);
-const FREE_SPACE: &str =
-    "delete snapshots or volumes that are not needed, run fstrim on mounted ones, or add a storage node";
+/// Another disk or node does not help by itself, because replicas stay where they are.
+const FREE_SPACE: &str = "delete snapshots or volumes that are not needed, run fstrim on mounted ones, or grow the disk \
+                          and restart its storage node";
 
 /// Warns before a disk is full, and while it is. `until_full`: time until the disk is full at the present rate.
 pub(super) fn space(node: &str, report: &ShardReport, until_full: Option<Duration>) -> Option<v1::Reason> {
@@ -187,7 +193,7 @@ pub(super) fn set_back(node: &str, report: &ShardReport) -> v1::Reason {
         Some(ago) if following == 0 => {
             (format!("all {replica_count} became complete {}", self::ago(nanos(ago))), RESTORED)
         }
-        _ => (format!("{following} of {replica_count} do not vote until they have caught up"), REBUILDING),
+        _ => (format!("{following} of {replica_count} do not vote until they have caught up"), START_OTHERS),
     };
     let message = format!(
         "the disk of {node} was rolled back to an older state: other nodes remember more of it than it has; its \
@@ -196,10 +202,11 @@ pub(super) fn set_back(node: &str, report: &ShardReport) -> v1::Reason {
     convert::reason(Reason::DiskSetBack, message, action, format!("disk/{}", report.disk))
 }
 
-const REBUILDING: &str = "wait, and start the nodes of the other replicas if they are down";
+const START_OTHERS: &str = "start the nodes of the other replicas if they are down, then wait";
 const RESTORED: &str = "no action now; restore volumes from their snapshots, never the disk of a storage node";
 const REPORT: &str = "report this bug: replicas must never differ at the same log entry";
-const WATCH: &str = "no action now; replace the disk if this continues";
+const WATCH: &str =
+    "no action now; if this continues, add a disk, and move the replicas with: holdfast disk remove DISK";
 
 /// Problems of a replica's blocks, the most serious first.
 pub(super) fn repair_reasons(
@@ -216,14 +223,16 @@ pub(super) fn repair_reasons(
             repair.lost_slots,
             repair.first_lost_slot * SLOT_BYTES
         );
-        reasons.push(reason(Reason::BlocksLost, message, "restore them from a backup, or write them again"));
+        let action = "restore them from a backup, or write them again; this is reported until the next scrub ends";
+        reasons.push(reason(Reason::BlocksLost, message, action));
     }
     if repair.lost_snapshot_slots > 0 {
         let message = format!(
             "no replica has all blocks of {} slots of 64 KiB of its snapshots: reads of their clones fail there",
             repair.lost_snapshot_slots
         );
-        reasons.push(reason(Reason::SnapshotBlocksLost, message, "delete the snapshots, and take new ones"));
+        let action = "delete the snapshots, and take new ones; this is reported until the next scrub ends";
+        reasons.push(reason(Reason::SnapshotBlocksLost, message, action));
     }
     if repair.mismatches > 0 {
         let message = format!("{} answers of other replicas contradicted the replica on {node}", repair.mismatches);
@@ -232,7 +241,7 @@ pub(super) fn repair_reasons(
     if repair.pending_slots > 0 {
         let message =
             format!("the replica on {node} requests {} corrupt slots from other replicas", repair.pending_slots);
-        reasons.push(reason(Reason::Repairing, message, ""));
+        reasons.push(reason(Reason::Repairing, message, START_OTHERS));
     }
     if repair.repaired_blocks > 0 {
         let from = names.get(&repair.last_from_node_id).unwrap_or(&repair.last_from_node_id);
@@ -274,7 +283,7 @@ pub(super) struct CatalogueVoter {
 }
 
 /// Names the voters that cannot be relied on if another storage node is lost.
-pub(super) fn lacks_catalogue(voters: &[CatalogueVoter]) -> Option<v1::Reason> {
+pub(super) fn lacks_catalogue(voters: &[CatalogueVoter], nodes: &[v1::ClusterNode]) -> Option<v1::Reason> {
     let missing: Vec<&str> = voters.iter().filter(|voter| !voter.current).map(|voter| voter.node.as_str()).collect();
     let message = match missing[..] {
         // The metadata group is growing from one replica to three.
@@ -284,8 +293,15 @@ pub(super) fn lacks_catalogue(voters: &[CatalogueVoter]) -> Option<v1::Reason> {
         [] => return None,
         _ => format!("the replicas of the catalogue on {} are missing or not current yet", missing.join(", ")),
     };
-    let action = "wait: they are being recreated; start storage nodes that are down";
-    Some(convert::reason(Reason::CatalogueDegraded, message, action, "metadata".into()))
+    let obstacles = [Reason::DiskStalled, Reason::DiskFailed, Reason::DiskMissing].map(Reason::code);
+    let is_halted = |node: &&v1::ClusterNode| {
+        !node.connected || node.reasons.iter().any(|reason| obstacles.contains(&reason.code.as_str()))
+    };
+    let action = match nodes.iter().filter(is_halted).find(|node| missing.contains(&node.name.as_str())) {
+        Some(node) => format!("bring {0} back with a disk that works; see: holdfast explain node {0}", node.name),
+        None => START_OTHERS.to_owned(),
+    };
+    Some(convert::reason(Reason::CatalogueDegraded, message, &action, "metadata".into()))
 }
 
 /// Replicas of the catalogue must have the same hash at the same log index. `hashes`: those of the replicas compared so
@@ -381,7 +397,8 @@ mod tests {
     fn outdated_voters_and_a_missing_third_one_degrade_the_catalogue() {
         let reported = |current: &[bool]| {
             let voter = |(n, current): (usize, &bool)| CatalogueVoter { node: format!("n{n}"), current: *current };
-            lacks_catalogue(&current.iter().enumerate().map(voter).collect::<Vec<_>>()).map(|reason| reason.message)
+            lacks_catalogue(&current.iter().enumerate().map(voter).collect::<Vec<_>>(), &[])
+                .map(|reason| reason.message)
         };
         for whole in [&[true][..], &[true; 3], &[true; 4], &[true; 5]] {
             assert_eq!(reported(whole), None);

@@ -32,7 +32,7 @@ impl Inventory {
             let (views, path) = (opened.get(&device.path).map_or(&[][..], Vec::as_slice), device.path.display());
             let changed = change(views.first(), &device).map(|what| reason(Reason::DisksChanged, what, RESTART));
             let worn = smart.warning().filter(|_| !views.is_empty()).map(|why| {
-                let action = "add another disk, then move the replicas away with: holdfast disk remove";
+                let action = "add another disk, then move the replicas away with: holdfast disk remove DISK";
                 reason(Reason::DiskWorn, format!("{path} is worn: {why}"), action)
             });
             inventory.reasons.extend(changed.iter().chain(&worn).cloned());

@@ -15,7 +15,7 @@ use holdfast_wire_transport::TlsConfigs;
 use tonic::Status;
 
 use super::services::{PEER_WITHIN, Services};
-use super::{convert, health, quorum};
+use super::{advice, convert, health, quorum};
 
 pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, Status> {
     let catalogue = services.catalogue().await?;
@@ -42,7 +42,7 @@ pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, S
             Some(probe) => view.reasons.push(no_disk(view, probe)),
             None => {
                 let message = format!("node {} does not answer the metadata leader", view.name);
-                let action = "start it, or repair its network; if it is lost permanently: holdfast node replace";
+                let action = "start it, or repair its network";
                 let subject = format!("node/{}", view.name);
                 view.reasons.push(convert::reason(Reason::NodeUnreachable, message, action, subject));
             }
@@ -52,12 +52,13 @@ pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, S
     let with_catalogue = ask_for_status(services, &mut nodes).await;
     services.duplicates.attribute(&mut nodes);
     quorum::advise_on_disks(&catalogue, &mut nodes);
+    advice::correct_for_nodes(&catalogue, &mut nodes);
     let voters = report.metadata().map(|(leader, _)| catalogue_voters(&catalogue, leader, &with_catalogue));
     let is_at_risk =
         |voters: &Vec<health::CatalogueVoter>| 2 * voters.iter().filter(|voter| voter.current).count() <= voters.len();
     Ok(v1::ListNodesResponse {
         catalogue_at_risk: voters.as_ref().is_some_and(is_at_risk),
-        catalogue: voters.and_then(|voters| health::lacks_catalogue(&voters)),
+        catalogue: voters.and_then(|voters| health::lacks_catalogue(&voters, &nodes)),
         nodes,
         cluster_id: catalogue.cluster().to_string(),
         revision: catalogue.revision(),

@@ -148,6 +148,9 @@ pub(super) fn unavailable(volume: &Volume) -> Status {
     if let Err(status) = convert::must_stay(volume) {
         return status;
     }
-    let message = format!("volume {} has no leader now, and only a leader knows its snapshots", volume.name);
+    let message = format!(
+        "volume {0} has no leader now, and only a leader knows its snapshots; see: holdfast explain volume {0}",
+        volume.name
+    );
     refuse(Code::Unavailable, Reason::VolumeUnavailable, &message)
 }

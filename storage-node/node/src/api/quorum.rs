@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::availability::{groups_that_need, is_former_disk, is_out_of_service};
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Member, Volume, VolumeState};
-use holdfast_types::id::{DiskId, NodeId};
+use holdfast_types::id::{DiskId, NodeId, VolumeId};
 use holdfast_wire_api::v1;
 
 use super::convert;
@@ -78,7 +78,7 @@ fn missing(catalogue: &Catalogue, member: Member) -> Missing {
     } else if is_out_of_service(disk) {
         (format!("the disk of {node} has failed"), Some(revive(member.disk)))
     } else {
-        (format!("the replica on {node} does not answer"), Some(format!("start {node} with its disk")))
+        (format!("the replica on {node} does not answer"), Some(format!("start {node} with its disk if it is down")))
     };
     Missing { fact, remedy }
 }
@@ -100,7 +100,7 @@ pub(super) fn absent(nodes: &[v1::ClusterNode]) -> BTreeSet<NodeId> {
 /// Adds what the catalogue knows to the advice that nodes give for disks that they cannot use.
 pub(super) fn advise_on_disks(catalogue: &Catalogue, nodes: &mut [v1::ClusterNode]) {
     let absent = absent(nodes);
-    let codes = [Reason::DiskFailed, Reason::DiskMissing, Reason::ForeignDisk].map(Reason::code);
+    let codes = [Reason::DiskFailed, Reason::DiskMissing, Reason::ForeignDisk, Reason::NotJoined].map(Reason::code);
     for node in nodes {
         let disks: Vec<DiskId> = node.disks.iter().filter_map(|disk| disk.disk_id.parse().ok()).collect();
         let whole_node = format!("node/{}", node.name);
@@ -113,7 +113,8 @@ pub(super) fn advise_on_disks(catalogue: &Catalogue, nodes: &mut [v1::ClusterNod
             let is_given_up = |disk: &DiskId| catalogue.disks()[disk].state.is_gone();
             if let Some((disk, groups)) = needed {
                 let remedy = if has_failed { revive(disk) } else { "give it back to its node".to_owned() };
-                reason.action = format!("do not erase the disk: there is no quorum without it for {groups}; {remedy}");
+                let which = if has_failed { "the disk" } else { "the node's own disk" };
+                reason.action = format!("do not erase {which}: there is no quorum without it for {groups}; {remedy}");
             } else if has_failed && !concerned.is_empty() && concerned.iter().all(is_given_up) {
                 "replace the disk; its volumes have a quorum without it".clone_into(&mut reason.action);
             }
@@ -123,7 +124,11 @@ pub(super) fn advise_on_disks(catalogue: &Catalogue, nodes: &mut [v1::ClusterNod
 
 /// The groups that have no quorum without the disk, in words; `None` if there are none.
 fn needed_by(catalogue: &Catalogue, disk: DiskId, absent: &BTreeSet<NodeId>) -> Option<String> {
-    let groups = groups_that_need(catalogue, disk, absent);
+    name_groups(catalogue, &groups_that_need(catalogue, disk, absent))
+}
+
+/// The first of the groups in words; `None` if there are none.
+pub(super) fn name_groups(catalogue: &Catalogue, groups: &[VolumeId]) -> Option<String> {
     let mut names: Vec<String> = groups.iter().take(NAMED_MAX).map(|group| catalogue.volume_label(*group)).collect();
     if groups.len() > NAMED_MAX {
         names.push(format!("and {} more", groups.len() - NAMED_MAX));

@@ -273,7 +273,7 @@ pub(super) fn few_left(volume: &v1::Volume) -> Option<v1::Reason> {
     let count = volume.snapshots.len();
     (count + LEFT_FEW > SNAPSHOTS_MAX).then(|| {
         let message = format!("volume {} has {count} snapshots of the {SNAPSHOTS_MAX} it can have", volume.name);
-        let action = "delete those that are not needed: holdfast snapshot delete";
-        convert::reason(Reason::ManySnapshots, message, action, format!("volume/{}", volume.name))
+        let action = format!("delete those that are not needed: holdfast snapshot delete {} SNAPSHOT", volume.name);
+        convert::reason(Reason::ManySnapshots, message, &action, format!("volume/{}", volume.name))
     })
 }

@@ -290,10 +290,13 @@ impl Plan {
                 Ok(()) => true,
                 Err(why) => {
                     let remedy = match observed.former_disk(&cluster.layout.claim_of(member)) {
-                        Some((disk, _)) => format!("restore its disk {disk}, or declare that disk lost"),
-                        None => "restore its former disk, or declare that disk lost".to_owned(),
+                        Some((disk, _)) => format!("restore its disk {disk}"),
+                        None => "restore its former disk".to_owned(),
                     };
-                    let message = format!("{member} has an empty disk and cannot join with it: {why}; {remedy}");
+                    let message = format!(
+                        "{member} has an empty disk and cannot join with it: {why}; {remedy}; if it is lost, salvage \
+                         what needs it before you declare it lost"
+                    );
                     self.notes.push(Note::new(Effect::Degraded, Reason::EmptyDisk, message));
                     false
                 }

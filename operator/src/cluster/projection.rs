@@ -223,7 +223,7 @@ fn storage_disk(layout: &Layout, node: &v1::ClusterNode, disk: &v1::ClusterDisk)
             conditions.ready(Reason::Removing, "the disk works; its replicas are being moved to other disks");
         }
         Reason::Failed => {
-            let message = "the disk has failed, and a quorum may need it: `holdfast explain node` says whether to \
+            let message = "the disk has failed, and a quorum may need it: `holdfast explain cluster` says whether to \
                            revive or to replace it";
             conditions.set(condition::READY, false, Reason::Failed, message);
         }

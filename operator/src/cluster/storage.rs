@@ -68,7 +68,7 @@ fn reported(answer: &v1::ProbeResponse) -> Reported {
         },
         v1::DiskState::Failed => Reported::Unusable {
             why: format!(
-                "its disk has failed: {}; keep it until `holdfast explain node` advises to replace it",
+                "its disk has failed: {}; keep it until `holdfast explain cluster` advises to replace it",
                 reason()
             ),
         },

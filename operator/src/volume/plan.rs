@@ -394,7 +394,7 @@ pub fn is_anothers(step: &Step) -> bool {
 fn kept(desired: &DesiredVolume, volume: &v1::Volume) -> Option<(Reason, String)> {
     if desired.was_attached && volume.unserved.is_some() {
         let message = "it was attached when a server last had it: start its servers, or delete it without this check \
-                       with `holdfast volume delete --force`";
+                       with `holdfast volume delete NAME --force`";
         return Some((Reason::Attached, message.to_owned()));
     }
     if !volume.attached_to.is_empty() {
@@ -418,7 +418,8 @@ fn kept(desired: &DesiredVolume, volume: &v1::Volume) -> Option<(Reason, String)
     let was_made = volume.state() == v1::VolumeState::Ready;
     if was_made && volume.leader_node_id.is_empty() && volume.replicas.iter().any(is_there) {
         let message = "too few of its replicas are reachable to check whether it is attached or has snapshots: \
-                       restart the storage nodes, or delete it without this check with `holdfast volume delete`";
+                       restart the storage nodes, or delete it without this check with `holdfast volume delete NAME \
+                       --force`";
         return Some((Reason::NoLeader, message.to_owned()));
     }
     None

@@ -68,7 +68,7 @@ async fn replace(cluster: &Cluster, name: &str, format: Format) -> Result<()> {
     ensure!(
         !node.connected,
         "node {name} is connected and serves its disk: stop it first, or move its replicas to other nodes with: \
-         holdfast node remove"
+         holdfast node remove {name}"
     );
     for disk in node.disks.iter().filter(|disk| matches!(disk.life(), DiskLife::Active | DiskLife::Removing)) {
         disk::set_life(cluster, &disk.disk_id, DiskLife::Lost).await?;

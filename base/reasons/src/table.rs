@@ -192,7 +192,7 @@ reasons! {
     EmptyDisk "EmptyDisk" {
         [Cluster("Degraded")]
             "a storage node came back with an empty disk, and a volume needs the replica on its former one"
-            => "give the former disk back, or declare it lost";
+            => "give the former disk back; if it is lost, salvage the volume before you declare it lost";
     }
     DiskGivenUp "DiskGivenUp" {
         [Cluster("Degraded")]
@@ -309,7 +309,7 @@ reasons! {
             => "delete its VolumeSnapshots";
         [Refusal]
             "the volume has snapshots, which would be deleted with it"
-            => "delete them with `holdfast snapshot delete`";
+            => "delete them with `holdfast snapshot delete VOLUME SNAPSHOT`";
     }
 
     // Conditions of StorageNodes and StorageDisks.
@@ -331,12 +331,12 @@ reasons! {
         [Disk("Ready"), Disk("Schedulable")]
             "the disk failed an operation and is out of use; volumes that have a quorum without it get new \
              replicas"
-            => "replace the disk, unless a volume needs it: then remove the cause, and run `holdfast disk revive`";
+            => "replace the disk, unless a volume needs it: then remove the cause, and run `holdfast disk revive DISK`";
     }
     Lost "Lost" {
         [Disk("Ready"), Disk("Schedulable")]
             "the disk failed or was declared lost; its replicas are created again elsewhere"
-            => "replace the disk, unless that was done already";
+            => "give the storage node a new disk; keep this one until all volumes are healthy";
     }
     Removed "Removed" {
         [Node("Schedulable"), Disk("Schedulable")]
@@ -379,12 +379,14 @@ reasons! {
     NodeUnreachable "NodeUnreachable" {
         [Explain, Node("Schedulable")]
             "the storage node does not answer the leader of the metadata plane"
-            => "start it, or repair its network; if it is lost permanently, run `holdfast node replace NAME`";
+            => "start it, or repair its network; if it is lost permanently and no quorum needs it, run \
+                `holdfast node replace NAME`";
     }
     Away "Away" {
         [Explain, Node("Schedulable"), Disk("Schedulable")]
             "the storage node has been away for so long that its replicas are created again elsewhere"
-            => "start it, or repair its network; if it is lost permanently, run `holdfast node replace NAME`";
+            => "start it, or repair its network; if it is lost permanently and no quorum needs it, run \
+                `holdfast node replace NAME`";
     }
     Draining "Draining" {
         [Explain, Node("Schedulable"), Disk("Schedulable")]
@@ -409,7 +411,7 @@ reasons! {
     DiskWorn "DiskWorn" {
         [Explain, Disk("Ready")]
             "SMART predicts a failure of the disk, or 90 % of its endurance are used"
-            => "add another disk, and move the replicas away with `holdfast disk remove`";
+            => "add another disk, and move the replicas away with `holdfast disk remove DISK`";
     }
     DiskMissing "DiskMissing" {
         [Explain, Disk("Ready")]
@@ -442,21 +444,21 @@ reasons! {
             => "add storage nodes, delete volumes, or allow overcommit";
         [Explain]
             "a disk has no space for another volume, or writes to a volume fail because most of its disks are full"
-            => "add storage nodes, or delete volumes and snapshots";
+            => "delete volumes and snapshots, or grow the disks; more storage nodes only help new volumes";
         [Refusal, Health]
             "too many disks with a replica of the volume are full"
-            => "delete volumes or snapshots, or add storage nodes";
+            => "delete volumes or snapshots, run `fstrim` on mounted file systems, or grow the disks";
     }
     DiskFailed "DiskFailed" {
         [Explain, Node("Schedulable")]
             "the disk failed an operation and is out of use; volumes that have a quorum without it get new \
              replicas"
-            => "replace the disk, unless a volume needs it: then remove the cause, and run `holdfast disk revive`";
+            => "replace the disk, unless a volume needs it: then remove the cause, and run `holdfast disk revive DISK`";
     }
     DiskLost "DiskLost" {
         [Explain]
             "the disk failed or was declared lost; its replicas are created again elsewhere"
-            => "wait; replace the disk, unless that was done already";
+            => "give the storage node a new disk; keep this one until all volumes are healthy";
     }
     DiskRemoving "DiskRemoving" {
         [Explain] "the disk is being removed, and its replicas are moved elsewhere" => "wait";
@@ -470,13 +472,15 @@ reasons! {
         [Explain]
             "for ten seconds or more, a disk has not answered, or the storage below it has been full; after ten minutes \
              its replicas move to other disks"
-            => "check the device, its controller and its free space; if it does not recover, replace the disk";
+            => "check the device, its controller and its free space, then restart the storage node; replace the \
+                disk only if `holdfast explain cluster` advises that";
     }
     NodeSlow "NodeSlow" {
         [Explain]
             "for ten seconds or more, a storage node has taken over 50 ms and three times as long as others to make \
              writes durable; it hands over its leaderships"
-            => "check its disk and its network; replace the disk if it stays slow";
+            => "check its disk and its network; if it stays slow, add a storage node, and move the replicas with \
+                `holdfast node remove NAME`";
     }
     DuplicateIdentity "DuplicateIdentity" {
         [Explain, Refusal]
@@ -487,20 +491,20 @@ reasons! {
     DiskFilling "DiskFilling" {
         [Explain, Cluster("DiskPressure"), Node("DiskPressure")]
             "a disk is more than 85 % full, or at least half full and will be full within a day at the present rate"
-            => "delete snapshots or volumes that are not needed, run `fstrim` on mounted file systems, or add a \
-                storage node";
+            => "delete snapshots or volumes that are not needed, run `fstrim` on mounted file systems, or grow the \
+                disk; replicas do not move to a new storage node by themselves";
     }
     DiskFull "DiskFull" {
         [Explain, Cluster("DiskPressure"), Node("DiskPressure")]
             "a disk is full: writes that need space wait or fail with \"No space left on device\" if most replicas of the \
              volume are on such disks"
-            => "delete snapshots or volumes that are not needed, run `fstrim` on mounted file systems, or add a \
-                storage node";
+            => "delete snapshots or volumes that are not needed, run `fstrim` on mounted file systems, or grow the \
+                disk; replicas do not move to a new storage node by themselves";
     }
     DiskCorrupt "DiskCorrupt" {
         [Explain]
             "the disk returned wrong data, which is repaired from other replicas or from memory"
-            => "nothing now; replace the disk if this continues";
+            => "nothing now; if this continues, add a disk, and move the replicas with `holdfast disk remove DISK`";
     }
     DiskSetBack "DiskSetBack" {
         [Explain]
@@ -518,13 +522,13 @@ reasons! {
     LogRepaired "LogRepaired" {
         [Explain]
             "the log of the disk was damaged at the start, and all replicas on it have caught up since"
-            => "nothing now; replace the disk if this continues";
+            => "nothing now; if this continues, add a disk, and move the replicas with `holdfast disk remove DISK`";
     }
     LogCorrupt "LogCorrupt" {
         [Explain]
             "a part of the log was found damaged while the storage node runs, and is written again from memory; \
              replicas and votes are not affected"
-            => "nothing now; replace the disk if this continues";
+            => "nothing now; if this continues, add a disk, and move the replicas with `holdfast disk remove DISK`";
     }
     LargePacketsLost "LargePacketsLost" {
         [Explain]
@@ -539,7 +543,7 @@ reasons! {
         [Explain]
             "a replica of the catalogue is missing or not current: the loss of another storage node may stop the \
              metadata plane, and no Kubernetes node with a storage node can be drained"
-            => "wait, and start the storage nodes that do not run";
+            => "start the storage nodes that do not run, then wait";
     }
     CatalogueDiffers "CatalogueDiffers" {
         [Explain]
@@ -609,7 +613,7 @@ reasons! {
             "too few replicas of the volume work for a quorum, so it answers no request; the message names those \
              that are left"
             => "start their storage nodes, or revive their disks; if they are lost, copy a survivor with `holdfast \
-                volume salvage`; erase no disk before";
+                volume salvage NAME --to NEW`; erase no disk before";
     }
     CopyLost "CopyLost" {
         [Explain]
@@ -653,18 +657,18 @@ reasons! {
             => "upgrade that storage node";
     }
     Repairing "Repairing" {
-        [Explain] "a replica has damaged blocks and is getting them from the others" => "wait";
+        [Explain] "a replica has damaged blocks and is getting them from the others"
+            => "start the storage nodes of the other replicas if they do not run, then wait";
     }
     Repaired "Repaired" {
         [Explain]
             "a replica had damaged blocks, which were repaired from the others"
-            => "nothing now; replace the disk if this continues";
+            => "nothing now; if this continues, add a disk, and move the replicas with `holdfast disk remove DISK`";
     }
     BlocksLost "BlocksLost" {
         [Explain]
             "no replica has the data of some blocks: reads of exactly these blocks fail"
-            => "restore them from a backup, or write them again; if a storage node with another replica is away, start \
-                it";
+            => "restore them from a backup, or write them again";
     }
     SnapshotBlocksLost "SnapshotBlocksLost" {
         [Explain]
@@ -679,7 +683,7 @@ reasons! {
     ManySnapshots "ManySnapshots" {
         [Explain]
             "the volume has almost as many snapshots as it can have, which is 64"
-            => "delete those that are not needed with `holdfast snapshot delete`";
+            => "delete those that are not needed with `holdfast snapshot delete VOLUME SNAPSHOT`";
     }
 
     // Requests that are refused.
@@ -912,7 +916,7 @@ reasons! {
         [Refusal]
             "the volume has no leader, and only a leader knows its attachment and its snapshots"
             => "start the storage nodes that do not run; if they are lost, save the data with `holdfast volume \
-                salvage`, or give it up with `holdfast volume delete NAME --force`";
+                salvage NAME --to NEW`, or give it up with `holdfast volume delete NAME --force`";
     }
 
     // Health of volumes, as the CSI driver reports it.
@@ -963,7 +967,7 @@ reasons! {
     NoNode "NoNode" {
         [Health]
             "the Kubernetes node has no connection to any storage node of its volumes"
-            => "repair its network";
+            => "start the storage nodes, or repair its network";
     }
     NodesUnreachable "NodesUnreachable" {
         [Health]
@@ -1049,15 +1053,15 @@ reasons! {
     StoreChanged "StoreChanged" {
         [Store("Degraded")]
             "the object of a key was lost, locks keep a former mode, or locked backups were deleted outside their schedule"
-            => "find out who changes the store; `holdfast backup store rewind` brings locked backups back";
+            => "find out who changes the store; `holdfast backup store rewind --to TIME` brings locked backups back";
     }
     SourceNotReady "SourceNotReady" {
         [Backup("Reconciling")]
             "the claim is not bound, the VolumeSnapshot is not ready, or the volume has no quorum"
-            => "wait; `kubectl holdfast explain pvc` says what is missing";
+            => "wait; `kubectl holdfast explain pvc NAMESPACE/CLAIM` says what is missing";
         [Mirror("Reconciling")]
             "the volume of a member has no quorum, or its storage cluster does not answer or refuses a step"
-            => "run `kubectl holdfast explain pvc` for the claim";
+            => "run `kubectl holdfast explain pvc NAMESPACE/CLAIM` for the claim";
     }
     InvalidSource "InvalidSource" {
         [Backup("Stalled")]
@@ -1150,10 +1154,11 @@ reasons! {
             => "wait; if it stays, run `kubectl holdfast explain pvc NAMESPACE/NAME-etcd`";
         [S3("Reconciling")]
             "a volume of the store is being created, restored or grown"
-            => "wait; if it stays, run `kubectl holdfast explain pvc` for the claim that the message names";
+            => "wait; if it stays, run `kubectl holdfast explain pvc NAMESPACE/CLAIM` for the claim that the \
+                message names";
         [Mirror("Reconciling")]
             "the claim of a member is being created or grown, or its Keyspace or S3Store does not exist at this site"
-            => "create that object; if it stays, run `kubectl holdfast explain pvc` for the claim";
+            => "create that object; if it stays, run `kubectl holdfast explain pvc NAMESPACE/CLAIM` for the claim";
     }
     Importing "Importing" {
         [Keyspace("Reconciling")]
@@ -1196,7 +1201,8 @@ reasons! {
     BucketsExist "BucketsExist" {
         [S3("DeletionBlocked")]
             "the store has buckets, or no server can say that it has none"
-            => "delete them with `kubectl holdfast s3 bucket delete`, or set `spec.deletionPolicy` to `Retain`";
+            => "delete them with `kubectl holdfast s3 bucket delete STORE BUCKET`, or \
+                set `spec.deletionPolicy` to `Retain`";
         [Bucket("DeletionBlocked")]
             "the bucket has Object Lock and is not empty"
             => "delete its versions when their locks have ended, or set `spec.deletionPolicy` to `Retain`";

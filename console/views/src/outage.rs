@@ -84,7 +84,9 @@ impl Survey {
             text.push_str("; start the missing nodes or repair their network");
         }
         if members.len() < needed {
-            text.push_str("; `holdfast disk revive` helps if disks have failed, `holdfast recover` if they are lost");
+            text.push_str(
+                "; `holdfast disk revive NODE` helps if disks have failed, `holdfast recover` if they are lost",
+            );
         }
         text.push_str(
             ". Volumes work as long as most of their replicas answer, but nothing can be created or changed until then",

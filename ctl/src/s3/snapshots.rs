@@ -43,7 +43,11 @@ pub async fn volumes_with_snapshots(store: &Store<'_>) -> Result<Vec<v1::Volume>
     let mut volumes = Vec::new();
     for volume in store.volumes().await? {
         let volume = volume::get(store.cluster, &volume.volume_id).await?;
-        ensure!(!volume.leader_node_id.is_empty(), "volume {} has no quorum; run `holdfast explain`", volume.name);
+        ensure!(
+            !volume.leader_node_id.is_empty(),
+            "volume {0} has no quorum; run `holdfast explain volume {0}`",
+            volume.name
+        );
         volumes.push(volume);
     }
     Ok(volumes)

@@ -70,7 +70,7 @@ impl Store<'_> {
             let has_all = self.cluster.client().s3_store(index).await?.size_bytes >= size_of_store(&sizes);
             service::wait_unless(
                 has_all,
-                "the store does not use all its volumes yet; run `holdfast explain`, and see the logs of its servers",
+                "the store does not use all its volumes yet; run `holdfast explain cluster`, and see the logs of its servers",
             )
         })
         .await

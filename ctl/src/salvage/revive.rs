@@ -45,7 +45,8 @@ pub async fn run(cluster: &Cluster, named: &str, format: Format) -> Result<()> {
     if !after.disks.iter().any(|found| found.disk_id == *disk && found.state() == v1::DiskState::Formatted) {
         let reason = after.reasons.into_iter().find(|reason| reason.code == Reason::DiskFailed.code());
         bail!(
-            "the disk stays out of use: {}; remove the cause and try again, or stop {node} and use: holdfast disk export",
+            "the disk stays out of use: {}; remove the cause and try again, or stop {node} and use: holdfast disk export \
+         DEVICE VOLUME --to FILE",
             reason.map_or_else(|| "the node does not find it".to_owned(), |reason| reason.message)
         );
     }

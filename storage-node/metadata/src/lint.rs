@@ -55,12 +55,12 @@ pub enum Finding {
     ChangeUnderWay { name: String, what: &'static str },
     #[error("disk {disk} of node {node} is being removed")]
     DiskRemoving { disk: DiskId, node: String },
-    #[error("{what} has {left} usable replicas, and needs {needed} for a quorum: start the nodes of the others")]
+    #[error("{what} has {left} usable replicas, and needs {needed} for a quorum; see: holdfast explain cluster")]
     BelowQuorum { what: String, left: usize, needed: usize },
     #[error(
         "without it {what} would have {left} usable replicas, and needs {needed} for a quorum: its data would be lost; \
          add replicas elsewhere first; if the disk is lost already, salvage or delete the volume first, see: holdfast \
-         explain volume"
+         explain cluster"
     )]
     LosesQuorum { what: String, left: usize, needed: usize },
     #[error("no other node can take the replica of {what}{}; add a node or free space first", List(.nodes))]

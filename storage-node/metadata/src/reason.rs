@@ -24,7 +24,7 @@ impl Obstacle {
     fn explanation(self) -> (&'static str, &'static str) {
         match self {
             Obstacle::NoSpace => ("its disk is full", "add disks, or delete volumes"),
-            Obstacle::DiskFailed => ("its disk has failed", "see what helps with: holdfast explain node"),
+            Obstacle::DiskFailed => ("its disk has failed", "see what helps with: holdfast explain cluster"),
             Obstacle::DiskUnknown => ("it does not have the disk", "put the disk back, or create the volume again"),
             Obstacle::OriginGone => (
                 "the snapshot that the volume is created from does not exist any more",
@@ -137,7 +137,7 @@ fn explain_moves(catalogue: &Catalogue, id: VolumeId, subject: &str) -> Vec<Expl
             Err(Blocked::BelowQuorum { left, needed }) => reason(
                 Reason::BelowQuorum,
                 format!("{old}, but only {left} replicas are available and {needed} must agree to the change"),
-                "start the nodes of the others; if they are lost, see: holdfast explain volume",
+                "start the nodes of the others; if they are lost, see: holdfast explain cluster",
             ),
             Err(Blocked::Nowhere(nodes)) => reason(
                 Reason::NowhereToGo,
@@ -163,9 +163,7 @@ pub fn explain_nodes(catalogue: &Catalogue) -> Vec<Explanation> {
             let (code, action) = match node.why {
                 Shortfall::Draining => (Reason::Draining, "set the node active to use it again"),
                 Shortfall::Removing => (Reason::Removing, "wait: its replicas are being moved"),
-                Shortfall::Away => {
-                    (Reason::Away, "start it, or repair its network; if it is permanently lost: holdfast node replace")
-                }
+                Shortfall::Away => (Reason::Away, "start it, or repair its network"),
                 Shortfall::DiskRemoving => (Reason::DiskRemoving, "wait: its replicas are being moved"),
                 Shortfall::NoZone | Shortfall::ZoneHasReplica | Shortfall::HasReplica | Shortfall::HasFormerReplica => {
                     (Reason::NoSpace, "add nodes")

@@ -84,5 +84,5 @@ pub(crate) async fn serve_here(route: &Route, message: Message) -> Result<Messag
 }
 
 fn missing() -> Unanswered {
-    Unanswered("its volume has no quorum, or was deleted; run `holdfast explain`".into())
+    Unanswered("its volume has no quorum, or was deleted; run `holdfast explain cluster`".into())
 }

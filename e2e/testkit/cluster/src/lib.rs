@@ -2,11 +2,13 @@
 //!
 //! It is used only through the command line and the files of its directory, so it runs released programs too.
 
+mod advice;
 mod cluster;
 mod counter;
 mod process;
 mod wait;
 
+pub use advice::Advice;
 pub use cluster::Cluster;
 pub use counter::{Counter, Counts};
 pub use process::{Process, processes_naming, signal};

@@ -2,6 +2,8 @@
 
 #![deny(clippy::print_stdout, reason = "it panics if the output is closed; `output::print_line` does not")]
 
+#[cfg(test)]
+mod advised_commands;
 mod allocator;
 mod args;
 mod backup;

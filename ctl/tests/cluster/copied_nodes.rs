@@ -4,10 +4,11 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
+use holdfast_reasons::Reason;
 use serde_json::Value;
 
 use crate::harness::{Cluster, wait_for};
-use crate::workload::{End, Workload};
+use crate::workload::{End, Workload, verify};
 
 const REFUSED: &str = "another process with our identity is connected";
 
@@ -80,12 +81,17 @@ fn a_copy_of_a_node_is_refused_and_named_and_the_original_can_still_move() {
     assert_eq!(explanation.matches("DuplicateIdentity").count(), 1);
     assert!(is_connected_at(address));
     workload.wait_completed(100);
+    let advice = cluster.advice_for(Reason::DuplicateIdentity, "explain cluster", "stop the copy and erase its disks");
     drop((copy, original));
+    std::fs::remove_dir_all(cluster.dir().join("copy")).expect("the copy is erased");
 
     let moved_address = move_to_free_ports(&mut arguments);
     let _moved = cluster.spawn_node(name, arguments, &[]);
     wait_for("the original is connected at its new address", || is_connected_at(&moved_address).then_some(()));
     cluster.wait_healthy("v", name);
     assert!(!cluster.log(name).contains("the cluster refused to register"));
-    assert_eq!(workload.stop().end, End::Stopped);
+    let mut outcome = workload.stop();
+    assert_eq!(outcome.end, End::Stopped);
+    cluster.wait_remedied([advice]);
+    verify(&cluster.nbd_socket("local"), &mut outcome.model);
 }

@@ -7,7 +7,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_testkit_cluster::{self as testkit, WAIT_TIMEOUT};
+use holdfast_reasons::Reason;
+use holdfast_testkit_cluster::{self as testkit, Advice, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -193,6 +194,18 @@ impl Cluster {
             ensure!(words.iter().all(|word| explanation.contains(word)), "{explanation}");
             Ok(explanation)
         }))
+    }
+
+    /// See [`testkit::Cluster::advice_for`].
+    #[track_caller]
+    pub fn advice_for(&self, reason: Reason, command: &str, step: &str) -> Advice {
+        must(self.0.advice_for(reason, command, step))
+    }
+
+    /// See [`testkit::Cluster::wait_remedied`].
+    #[track_caller]
+    pub fn wait_remedied(&self, followed_advice: impl IntoIterator<Item = Advice>) {
+        must(self.0.wait_remedied(followed_advice));
     }
 
     /// Waits until the keyspace has three endpoints. Returns them, its holder's first, and the process of that holder.

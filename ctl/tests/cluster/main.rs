@@ -30,6 +30,7 @@ mod rebuild;
 mod recover;
 mod refusals;
 mod released_json;
+mod remedies;
 mod requests;
 mod rights;
 mod rot;

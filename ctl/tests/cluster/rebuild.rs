@@ -1,5 +1,7 @@
 //! A node that was down for longer than its peers keep the log is rebuilt from the parts that differ.
 
+use holdfast_reasons::Reason;
+
 use crate::harness::{Cluster, wait_for};
 use crate::model::Model;
 use crate::rot::dev;
@@ -20,12 +22,16 @@ fn a_node_that_missed_more_than_the_log_is_rebuilt_and_can_lead() {
     let workload = Workload::start_at(BYTES_PER_SECOND, &socket, Model::new(BLOCKS), 7);
     workload.wait_written(8 << 20);
     let away = cluster.follower("v");
-    dev(&cluster, "stop", &away);
+    let arguments = cluster.take_over_node(&away);
     for _ in 0..5 {
         workload.wait_written(PART_BYTES);
     }
     let Outcome { model, end, .. } = workload.stop();
     assert_eq!(end, End::Stopped);
+    // On a slow disk, the rebuild lasts long enough to be seen.
+    let slow_node = cluster.spawn_node(&away, arguments, &["--device-fault", "slow ms=2000 on=write after=30"]);
+    let advice = cluster.advice_for(Reason::ReplicaRebuilding, "explain volume v", "wait");
+    drop(slow_node);
     // The replica is rebuilt while the volume is written.
     let workload = Workload::start(&socket, model, 8);
     dev(&cluster, "start", &away);
@@ -40,6 +46,7 @@ fn a_node_that_missed_more_than_the_log_is_rebuilt_and_can_lead() {
     assert!(copied > 0, "the log alone cannot have been sufficient: {rebuild}");
     let Outcome { model, end, .. } = workload.stop();
     assert_eq!(end, End::Stopped);
+    cluster.wait_remedied([advice]);
 
     // The rebuilt replica is complete: while the third one is behind and the second is down, only it can lead.
     let mut others = cluster.nodes().into_iter().filter(|name| *name != away);

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Output;
 
+use holdfast_reasons::Reason;
 use serde_json::Value;
 
 use crate::harness::{Cluster, holdfast, wait_for};
@@ -71,10 +72,11 @@ fn invalid_volumes_are_refused() {
 fn volumes_exceed_the_capacity_only_with_overcommit() {
     let cluster = Cluster::start(&[]);
     let create = |name| ["volume", "create", name, "--size", "1Gi"];
-    refused(&cluster.run(&create("first")), "NoPlacement");
+    let advice = cluster.advice_for(Reason::NoPlacement, &create("first").join(" "), "more overcommit");
     refused(&cluster.run(&["cluster", "set", "--overcommit", "99"]), "from 100 to 1000");
     cluster.must(&["cluster", "set", "--overcommit", "200"]);
     cluster.must(&create("first"));
+    cluster.wait_remedied([advice]);
     assert_eq!(cluster.json(&["status", "--json"])["overcommitPercent"], 200);
     cluster.must(&["cluster", "set", "--overcommit", "100"]);
     refused(&cluster.run(&create("second")), "NoPlacement");

@@ -5,6 +5,7 @@ use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use holdfast_reasons::Reason;
 use holdfast_testkit_random::Prng;
 use serde_json::Value;
 
@@ -161,16 +162,14 @@ fn garbage_in_the_data_and_in_the_log_is_repaired_from_other_replicas() {
     let others: Vec<String> = cluster.nodes().into_iter().filter(|other| *other != node).collect();
     others.iter().for_each(|other| dev(&cluster, "stop", other));
     dev(&cluster, "start", &node);
-    let explained = wait_for("the node reports the damage", || {
-        let output = cluster.run(&["explain", "node", &node]);
-        Some(String::from_utf8_lossy(&output.stdout).into_owned()).filter(|printed| printed.contains("LogDamaged"))
-    });
-    assert!(explained.contains("incomplete until they have caught up with an elected leader"), "{explained}");
+    let advice =
+        cluster.advice_for(Reason::LogDamaged, &format!("explain node {node}"), "start the nodes of the other");
     others.iter().for_each(|other| dev(&cluster, "start", other));
     cluster.wait_healthy("v", &node);
     let healed = |health: &Value| health["logFollowingGroups"] == 0 && health["logDamagedGroups"].as_u64() >= Some(1);
     wait_for("the log is repaired", || Some(health(&cluster, &node)).filter(healed));
     cluster.wait_explained(["node", &node], &["LogRepaired", "became complete"]);
+    cluster.wait_remedied([advice]);
     check_all(&socket);
 }
 

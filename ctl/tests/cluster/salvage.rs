@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use holdfast_reasons::Reason;
 use holdfast_testkit_etcd::Target;
 use holdfast_testkit_random::Prng;
 
@@ -27,7 +28,7 @@ fn words(command: &str) -> Vec<&str> {
 }
 
 #[track_caller]
-fn run(cluster: &Cluster, command: &str) -> String {
+pub fn run(cluster: &Cluster, command: &str) -> String {
     let output = cluster.run(&words(command));
     let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
     println!("$ holdfast {command}\n{printed}");
@@ -83,7 +84,7 @@ fn key_option(cluster: &Cluster) -> String {
     format!("--wrapping-key {}", path.display())
 }
 
-fn lose_disk(cluster: &Cluster, node: &str) {
+pub fn lose_disk(cluster: &Cluster, node: &str) {
     dev(cluster, "stop", node);
     fs::remove_file(disk(cluster, node)).expect("the disk is removed");
 }
@@ -200,6 +201,7 @@ async fn a_volume_and_a_keyspace_come_back_from_the_last_of_three_disks() -> any
     wait_for("the lost nodes have joined with empty disks", || (active_disks() == 3).then_some(()));
     // The keyspace takes more than half of a disk.
     run(&cluster, "cluster set --overcommit 200");
+    let refusal = cluster.advice_for(Reason::BelowQuorum, "volume set v --replicas 2", "holdfast explain volume");
     for volume in ["v", "default"] {
         let advice = explained(&cluster, volume, &["node-0 has a survivor"]);
         let printed = run(&cluster, &advised(&advice, "volume salvage").replace("NEW", "saved"));
@@ -207,6 +209,7 @@ async fn a_volume_and_a_keyspace_come_back_from_the_last_of_three_disks() -> any
         run(&cluster, &format!("volume salvage {volume} --to saved --replace"));
         cluster.delete_volume("saved");
     }
+    cluster.wait_remedied([refusal]);
     assert_content(&cluster, "v", "", &content);
     let after = client("after")?;
     until("the key is read", async || {
@@ -241,8 +244,9 @@ fn the_failed_disk_of_a_single_replica_is_kept_and_revived() {
         refused(&reviving.join().expect("the command runs"), "still fails to write");
     });
     dev(&cluster, "start", &victim);
-    cluster.wait_explained(["node", &victim], &["do not erase the disk"]);
-    run(&cluster, advised(&advice, "disk revive"));
+    let advice = cluster.advice_for(Reason::DiskFailed, "explain cluster", "do not erase the disk");
+    run(&cluster, advice.command("disk revive"));
+    cluster.wait_remedied([advice]);
     assert_content(&cluster, "v", "--take-over", &content);
     wait_for("no problem is left", || run(&cluster, "explain cluster").contains("no problems").then_some(()));
 }

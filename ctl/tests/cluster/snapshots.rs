@@ -3,6 +3,7 @@
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use holdfast_reasons::Reason;
 use serde_json::Value;
 
 use crate::harness::{Cluster, wait_for};
@@ -171,8 +172,9 @@ fn a_warning_precedes_the_limit_of_snapshots() {
     }
     assert_eq!(reported, (SNAPSHOTS_MAX - 8..SNAPSHOTS_MAX).collect::<Vec<_>>(), "the last eight print a warning");
     cluster.wait_explained(["volume", "v"], &["ManySnapshots"]);
-    refused(&cluster.run(&["snapshot", "create", "v", "more"]), "TooManySnapshots");
+    let advice = cluster.advice_for(Reason::TooManySnapshots, "snapshot create v more", "delete some");
     assert_eq!(names(&cluster.snapshots(Some("v"))).len(), SNAPSHOTS_MAX);
     cluster.must(&["snapshot", "delete", "v", "0"]);
     cluster.must(&["snapshot", "create", "v", "more"]);
+    cluster.wait_remedied([advice]);
 }

@@ -5,6 +5,7 @@ use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
+use holdfast_reasons::Reason;
 use holdfast_testkit_random::Prng;
 use serde_json::{Value, json};
 
@@ -85,6 +86,13 @@ impl<'a> Site<'a> {
     }
 }
 
+/// The command must be refused for the reason, with advice that contains `step`. The test then takes that step.
+#[track_caller]
+fn advice_for(reason: Reason, output: &Output, step: &str) {
+    refused(output, &format!("({reason})"));
+    refused(output, step);
+}
+
 fn slots(bytes: &Value) -> u64 {
     bytes.as_u64().expect("a number") / SLOT as u64
 }
@@ -109,7 +117,7 @@ fn an_encrypted_volume_moves_to_another_cluster_and_back_by_the_slots_that_diffe
     volume.write(512, 2 * MIB);
     a.json("create", &[&["v"], &keys_a[..]].concat());
     let without_key = b.run("create", &["--standby"]);
-    ["needs a wrapping key", "(KeyUnavailable)"].iter().for_each(|words| refused(&without_key, words));
+    advice_for(Reason::KeyUnavailable, &without_key, "needs a wrapping key");
     assert_eq!(slots(&b.json("sync", &keys_b)["fetchedBytes"]), 32);
     refused(&b.cluster.run(&["attach", "v", "--nbd-socket", "socket", "--take-over"]), "a mirror holds it");
     refused(&b.run("promote", &keys_b), "--take-over-after 1");
@@ -177,7 +185,7 @@ fn a_standby_that_is_forced_without_the_store_serves_its_point_and_the_primary_k
     at_b.write(7 * MIB, SLOT);
     at_a.write(0, SLOT);
     assert_eq!(b.json("sync", &[])["term"], 2);
-    refused(&a.run("sync", &[]), "holdfast mirror resync db --after 2");
+    advice_for(Reason::Diverged, &a.run("sync", &[]), "holdfast mirror resync db --after 2");
     let (mut sender, mut receiver) =
         nbd::connect(&at_a.socket).map_or((None, None), |(to, from)| (Some(to), Some(from)));
     let is_written = sender.as_mut().is_some_and(|sender| sender.send(nbd::WRITE, 0, 0, 0, 512, &[1; 512]).is_ok())
@@ -271,7 +279,7 @@ fn what_a_site_cannot_do_is_refused_by_name_and_changes_no_data() {
     assert_eq!(b.cluster.json(&["mirror", "list", "--json"]), json!([]));
     store.json(None, &["store", "create", "--store", "other"]);
     refused(&a.run("sync", &["--store", "other"]), "correct --store");
-    refused(&b.run("create", &["v"]), "(OtherPrimary)");
+    advice_for(Reason::OtherPrimary, &b.run("create", &["v"]), "create it with --standby");
     refused(&b.run("create", &["--standby"]), "v exists at this site");
     refused(&b.run("promote", &["--take-over-after", "1"]), "(NameTaken)");
     assert!(read_all(&at_b.socket, BYTES / 4096) == at_b.content);
@@ -288,7 +296,7 @@ fn what_a_site_cannot_do_is_refused_by_name_and_changes_no_data() {
     at_a.write(3 * MIB, SLOT);
     a.json("sync", &[]);
     fs::write(&store.packs()[former_packs], "damaged").expect("the pack exists");
-    refused(&b.run("sync", &[]), "(BackupDamaged)");
+    advice_for(Reason::BackupDamaged, &b.run("sync", &[]), "the next point of the primary repairs that");
     assert_eq!(b.json("status", &[])["point"], point);
     a.json("sync", &[]);
     assert_eq!(slots(&b.json("sync", &[])["fetchedBytes"]), 1);

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::thread;
 
 use anyhow::{bail, ensure};
+use holdfast_reasons::Reason;
 use holdfast_testkit_cluster::{Process, signal, wait_for};
 
 use super::{Share, directory_of, start_cluster};
@@ -85,6 +86,9 @@ fn a_share_is_cloned_to_a_volume_but_not_from_xfs_needs_root_needs_fuse_needs_mk
 
     host("mkfs.xfs", &["-q", "-f", &run("attach check --device --agent a")]);
     run("detach check --agent a");
+    run(&format!("attach check --mount {} --agent a", copy.display()));
+    fs::write(copy.join("file"), "on xfs").unwrap();
+    run("detach check --agent a");
     run("snapshot create check xfs");
     run("share create copy --from-snapshot check@xfs --replicas 1");
     let refusal = share.cluster.run(&["attach", "copy", "--share", copy.to_str().unwrap(), "--agent", "a"]);
@@ -95,7 +99,14 @@ fn a_share_is_cloned_to_a_volume_but_not_from_xfs_needs_root_needs_fuse_needs_mk
         Ok(())
     })
     .unwrap();
+    let advice = share.cluster.advice_for(Reason::UnsuitableFileSystem, "explain cluster", "copy the files").unwrap();
     run("share delete copy");
+    let [here, there] = share.paths("copied");
+    run(&format!("attach check --mount {} --agent a", copy.display()));
+    fs::copy(copy.join("file"), here).unwrap();
+    run("detach check --agent a");
+    share.cluster.wait_remedied([advice]).unwrap();
+    assert_eq!(fs::read_to_string(there).unwrap(), "on xfs");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::Context as _;
+use holdfast_reasons::Reason;
 use holdfast_testkit_cluster::wait_for;
 
 use super::{Share, directory_of};
@@ -75,12 +76,9 @@ fn a_damaged_share_is_repaired_in_place_as_its_advice_says_needs_root_needs_fuse
     run(cluster, "snapshot create copy damaged");
     run(cluster, "share create s --from-snapshot copy@damaged --replicas 1");
 
-    let advice = wait_for("the damage is explained", || {
-        let explained = String::from_utf8(cluster.output(&["explain", "volume", "s"])?.stdout)?;
-        let (_, rest) = explained.split_once("what to do: run `holdfast").context(explained.clone())?;
-        Ok(rest.split('`').next().unwrap().to_owned())
-    });
-    let printed = run(cluster, &advice.unwrap());
+    let advice = cluster.advice_for(Reason::ServerFailed, "explain volume s", "share repair").unwrap();
+    let printed = run(cluster, advice.command("share repair"));
+    cluster.wait_remedied([advice]).unwrap();
     assert!(printed.contains("Resize inode not valid") && printed.ends_with("repaired"), "{printed}");
     assert!(run(cluster, "snapshot list s").contains("before-repair-"));
     share.mount();

@@ -4,6 +4,7 @@
 
 mod backups;
 mod controllers;
+mod remedies;
 
 use std::fmt::Write as _;
 

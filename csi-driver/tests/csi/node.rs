@@ -3,6 +3,7 @@
 //! The test acts as the controller, which requests the epochs, and as kubelet, which calls the driver. `holdfast` is
 //! expected in the parent directory of this test's executable: `cargo build -p holdfast-ctl` creates it.
 
+mod remedies;
 mod space;
 
 use std::collections::BTreeMap;

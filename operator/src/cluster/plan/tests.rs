@@ -9,6 +9,7 @@ use holdfast_testkit_kubernetes::script;
 use super::*;
 use crate::bugs;
 
+mod remedies;
 mod world;
 use world::World;
 

@@ -8,6 +8,7 @@ mod manifests;
 mod metrics;
 mod modules;
 mod queries;
+mod remedies;
 mod sizes;
 mod words;
 
@@ -20,13 +21,14 @@ pub struct Rule {
     pub check: fn(&Workspace) -> Result<Vec<String>>,
 }
 
-pub const RULES: [Rule; 9] = [
+pub const RULES: [Rule; 10] = [
     Rule { name: "layers", check: layers::check },
     Rule { name: "manifests", check: manifests::check },
     Rule { name: "links", check: links::check },
     Rule { name: "metrics", check: metrics::check },
     Rule { name: "queries", check: queries::check },
     Rule { name: "alerts", check: alerts::check },
+    Rule { name: "remedies", check: remedies::check },
     Rule { name: "words", check: words::check },
     Rule { name: "sizes", check: sizes::check },
     Rule { name: "modules", check: modules::check },

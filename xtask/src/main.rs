@@ -61,6 +61,12 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
+    /// Run verifying users on a local cluster, under conditions that last, such as full or slow disks; needs root
+    #[command(disable_help_flag = true)]
+    Soak {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
     /// Measure the performance of a volume beside the local disk and peers, with a release build
     ///
     /// Options: `--seconds N`, `--only "write 4k"`, `--json`; `--baseline PROGRAM` to compare with another build of
@@ -138,6 +144,7 @@ fn run(arguments: Arguments) -> Result<ExitCode> {
         Task::Fix => tasks::fix::run(&workspace),
         Task::Test(arguments) => tasks::test::run(&workspace, &arguments),
         Task::Sim { arguments } => return tasks::sim::run(&workspace, &arguments),
+        Task::Soak { arguments } => tasks::soak::run(&workspace, &arguments),
         Task::Bench { arguments } => tasks::bench::run(&workspace, &arguments),
         Task::Console(arguments) => tasks::console::run(&workspace, &arguments),
         Task::Image { shipped } => tasks::image::run(&workspace, shipped).map(|image| println!("{image}")),

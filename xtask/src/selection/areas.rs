@@ -36,7 +36,7 @@ const AREAS: &[Area] = &[
     area("charts/ Dockerfile", "", "apiserver smoke console upgrade monitoring"),
     area("ctl/", ALL, "long-processes s3-server file-systems browser smoke demo"),
     area("base/api/ base/reasons/ base/service-names/", ALL, "apiserver long-others client-crates smoke upgrade"),
-    area("e2e/bench/ xtask/src/checks/ xtask/testdata/", "", ""),
+    area("e2e/bench/ e2e/soak/ xtask/src/checks/ xtask/testdata/", "", ""),
     area("e2e/testkit/released/ e2e/testkit/stored/", "released_json", ""),
     area("e2e/src/ e2e/offline/ xtask/", "", ALL),
 ];

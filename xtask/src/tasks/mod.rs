@@ -20,6 +20,7 @@ pub mod python;
 pub mod released;
 pub mod s3_clients;
 pub mod sim;
+pub mod soak;
 pub mod suites;
 pub mod test;
 pub mod tiers;

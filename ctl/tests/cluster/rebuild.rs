@@ -59,6 +59,7 @@ fn a_node_that_missed_more_than_the_log_is_rebuilt_and_can_lead() {
     assert_eq!(end, End::Stopped);
     dev(&cluster, "stop", &second);
     dev(&cluster, "start", &third);
+    wait_for("the metadata plane works", || cluster.run(&["volume", "list"]).status.success().then_some(()));
     wait_for("the rebuilt replica leads", || Some(cluster.leader("v")).filter(|next| *next == away));
     verify(&socket, &mut model);
     dev(&cluster, "start", &second);

@@ -82,6 +82,11 @@ impl Configuration {
         voters(&self.members).chain(voters(&self.outgoing)).all(|voter| voter == excepted || replicas(voter))
     }
 
+    /// Whether each majority of either side has one of these replicas.
+    pub(crate) fn meets_every_majority(&self, replicas: impl Fn(ReplicaId) -> bool) -> bool {
+        [&self.members, &self.outgoing].into_iter().all(|side| majority(side, |voter| !replicas(voter)) != Some(true))
+    }
+
     /// The greatest value that a majority of the voters (of each side) have reached.
     pub fn agreed<T: Ord + Copy>(&self, value: impl Fn(ReplicaId) -> T) -> T {
         let incoming = majority(&self.members, &value).expect("a configuration in use has a voter");

@@ -28,4 +28,4 @@ pub use message::{Addressed, AppendResult, Message, MessageBody, Shortage};
 pub use progress::ProgressState;
 pub use raft::{Options, Raft, Restored};
 pub use refusal::Refusal;
-pub use status::{PeerStatus, Standing, Status};
+pub use status::{DroppedTail, PeerStatus, Standing, Status, TailWait};

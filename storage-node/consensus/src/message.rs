@@ -32,6 +32,10 @@ pub enum MessageBody<C> {
     Abstention {
         pre: bool,
     },
+    /// As a `VoteReply` that grants the vote, but the sender may have acknowledged entries that the candidate lacks.
+    DoubtfulVote {
+        pre: bool,
+    },
     /// A candidate that has got its votes late asks whether the receiver still knows its vote.
     ConfirmVote,
     /// Answers `ConfirmVote`: the sender is trusted, and has voted for the receiver in this term.

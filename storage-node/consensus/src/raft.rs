@@ -16,6 +16,7 @@
 //!    have none.
 
 mod distrust;
+mod doubts;
 mod election;
 mod following;
 mod installing;
@@ -35,7 +36,8 @@ use crate::liveness::Liveness;
 use crate::log::Log;
 use crate::message::{AppendResult, Message, MessageBody, Shortage};
 use crate::raft::distrust::Distrust;
-use crate::raft::election::Ballot;
+use crate::raft::doubts::Doubts;
+use crate::raft::election::{Ballot, Verdict};
 use crate::raft::following::Offer;
 use crate::raft::leading::{Leading, Reply};
 use crate::raft::recalling::Recollection;
@@ -61,6 +63,8 @@ pub struct Options {
     pub append_bytes_max: usize,
     /// The largest number of bytes sent to one peer and not yet submitted there; exceeded by less than one append.
     pub inflight_bytes_max: usize,
+    /// How long a candidate waits for voters that may have doubtful entries, see `doubts`.
+    pub tail_wait_max: Duration,
     /// Seeds the election jitter and the identifiers of inquiries.
     pub seed: u64,
 }
@@ -82,6 +86,8 @@ pub struct Restored<C> {
     pub distrusted: bool,
     /// See [`Raft::forgotten`].
     pub forgotten: Position,
+    /// The log may have reached this position, and no higher one, in a write that is torn or spoiled; zero: none.
+    pub doubtful: Position,
     /// Entries found beyond a lost part of the log. Of two with consecutive indices, the second directly followed the
     /// first in the log.
     pub stranded: Vec<Entry<C>>,
@@ -175,6 +181,8 @@ pub struct Raft<C> {
     /// Where a log ended that was discarded or damaged; zero where nothing is missing. Raised by `forget_log`, reset
     /// once the flushed log reaches this position again.
     pub(crate) forgotten: Position,
+    /// Entries that this replica or its voters may have acknowledged; see `doubts`.
+    pub(crate) doubts: Doubts,
     /// Entries found at the start beyond a lost part of the log, by index. They help to restore logs, here and on other
     /// replicas; dropped once this log is complete.
     pub(crate) stranded: BTreeMap<LogIndex, Entry<C>>,
@@ -234,6 +242,7 @@ impl<C: Command> Raft<C> {
             heard_of: LogIndex(0),
             distrust: None,
             forgotten: restored.forgotten,
+            doubts: Doubts::new(restored.doubtful),
             stranded: restored.stranded.into_iter().map(|entry| (entry.position.index, entry)).collect(),
             recollection: None,
             failed: false,
@@ -404,7 +413,11 @@ impl<C: Command> Raft<C> {
         let Message { term, body } = message;
         match body {
             MessageBody::Vote { pre, last, transfer } => self.on_vote(liveness, from, term, pre, last, transfer),
-            MessageBody::VoteReply { pre, granted } => self.on_vote_reply(liveness, from, term, pre, granted),
+            MessageBody::VoteReply { pre, granted } => {
+                let verdict = if granted { Verdict::Granted } else { Verdict::Rejected };
+                self.on_vote_reply(liveness, from, term, pre, verdict);
+            }
+            MessageBody::DoubtfulVote { pre } => self.on_vote_reply(liveness, from, term, pre, Verdict::Doubtful),
             MessageBody::Abstention { pre } => self.on_abstention(liveness, from, term, pre),
             MessageBody::ConfirmVote => self.on_confirm_vote(from, term),
             MessageBody::VoteConfirmed => self.on_vote_confirmed(liveness, from, term),
@@ -599,6 +612,7 @@ impl<C: Command> Raft<C> {
             self.leader_heard_at = self.now;
             self.election_at = None;
             self.election_tries = 0;
+            self.doubts.wait = None;
             self.arm_inquiry();
         } else {
             self.arm_election_again();

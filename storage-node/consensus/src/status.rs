@@ -38,6 +38,24 @@ pub struct Status {
     pub peers: Vec<PeerStatus>,
 }
 
+/// A candidate has a majority only with doubtful votes, and waits for the voters that may have the entries in doubt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TailWait {
+    pub voters: Vec<ReplicaId>,
+    pub until: Timestamp,
+}
+
+/// A leader was elected without entries that a majority may have acknowledged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DroppedTail {
+    /// The term of that leader.
+    pub term: Term,
+    /// The end of its log.
+    pub after: LogIndex,
+    /// The voters that may have the entries; empty if all have answered.
+    pub unheard: Vec<ReplicaId>,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     pub replica: ReplicaId,

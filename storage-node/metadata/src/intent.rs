@@ -165,6 +165,17 @@ pub enum IntentError {
 pub enum Control {
     Intent(Intent),
     Reply(IntentReply),
+    /// An election waits for this voter. A node whose catalogue has it on a lost disk answers with `Lost`.
+    Awaited(Voter),
+    Lost(Voter),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Voter {
+    #[serde(with = "group")]
+    pub group: GroupId,
+    pub replica: ReplicaId,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -198,6 +209,7 @@ impl Control {
         let (node, action) = match &control {
             Control::Intent(intent) => (Some(intent.node), &intent.action),
             Control::Reply(reply) => (None, &reply.action),
+            Control::Awaited(_) | Control::Lost(_) => return Ok(control),
         };
         if action.is_sound(node) { Ok(control) } else { Err(IntentError::Members) }
     }

@@ -6,6 +6,7 @@ mod convert;
 mod create;
 mod credentials;
 mod disk_life;
+mod doubts;
 mod duplicates;
 mod explain;
 mod group;

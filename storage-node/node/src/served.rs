@@ -83,6 +83,14 @@ impl Served {
         events.extend(self.disk.poll_gone(now).map(|reason| Event::DeviceGone { reason }));
         shard.step_into(events.drain(..), now, effects);
         recycle(events);
+        for (group, dropped) in effects.dropped_tails.drain(..) {
+            tracing::warn!(
+                %group,
+                after = dropped.after.0,
+                unheard_replicas = ?dropped.unheard,
+                "the log was truncated: its last write before a crash was torn or spoiled, and no replica that voted has it"
+            );
+        }
         if let Some(SetBack { noticed_by, .. }) = effects.set_back {
             tracing::error!(
                 disk = %shard.superblock().disk,

@@ -31,7 +31,7 @@ mod unapplied;
 use std::collections::BTreeMap;
 
 use holdfast_storage_node_consensus::{
-    Body, Configuration, Effect, Message, MessageBody, Options, Raft, Restored, Status,
+    Body, Configuration, DroppedTail, Effect, Message, MessageBody, Options, Raft, Restored, Status, TailWait,
 };
 use holdfast_storage_node_store::group::RecoveredGroup;
 use holdfast_storage_node_store::store::Store;
@@ -143,9 +143,10 @@ impl<S: StateMachine> Replica<S> {
         }
         let stored = StoredLog::decode(recovered)?;
         let (checkpoint, is_damaged) = (stored.checkpoint, stored.is_damaged);
+        let stored_hard_state = stored.durable.hard_state;
         let log = RecoveredLog::new(stored);
         let mut queue = PersistQueue::new(group, log.hard_state, log.starts_anew);
-        if is_damaged {
+        if is_damaged || log.hard_state != stored_hard_state {
             // The damage and the former end of the log are stored before any new entry: from then on the store does not
             // report them again.
             queue.store_hard_state_next();
@@ -158,6 +159,7 @@ impl<S: StateMachine> Replica<S> {
             committed: log.committed,
             distrusted: log.is_distrusted,
             forgotten: log.forgotten,
+            doubtful: log.doubtful,
             stranded: log.stranded,
         };
         let mut raft = Raft::new(Options { id, ..options }, restored, now);
@@ -254,6 +256,19 @@ impl<S: StateMachine> Replica<S> {
         self.raft.status()
     }
 
+    /// See [`Raft::has_doubtful_tail`].
+    pub fn has_doubtful_tail(&self) -> bool {
+        self.raft.has_doubtful_tail()
+    }
+
+    pub fn tail_wait(&self) -> Option<&TailWait> {
+        self.raft.tail_wait().filter(|_| self.stopped.is_none())
+    }
+
+    pub fn dropped_tail(&self) -> Option<&DroppedTail> {
+        self.raft.dropped_tail()
+    }
+
     pub fn deadline(&self) -> Option<Timestamp> {
         match self.stopped {
             None => [
@@ -315,6 +330,11 @@ impl<S: StateMachine> Replica<S> {
             self.call(context, |raft, now, view| raft.on_peer_connected(now, view, peer));
         }
         self.assert_invariants();
+    }
+
+    /// See [`Raft::on_voter_lost`].
+    pub fn on_voter_lost(&mut self, voter: ReplicaId) {
+        self.raft.on_voter_lost(voter);
     }
 
     /// The disk failed: stops leading and acknowledging.

@@ -25,6 +25,7 @@ const ABSTENTION: u8 = 8;
 const TRANSFER_REQUEST: u8 = 9;
 const CONFIRM_VOTE: u8 = 10;
 const VOTE_CONFIRMED: u8 = 11;
+const DOUBTFUL_VOTE: u8 = 12;
 
 const SUBMITTED: u8 = 0;
 const MISMATCH: u8 = 1;
@@ -115,6 +116,7 @@ fn encode_to(
         MessageBody::Vote { .. } => VOTE,
         MessageBody::VoteReply { .. } => VOTE_REPLY,
         MessageBody::Abstention { .. } => ABSTENTION,
+        MessageBody::DoubtfulVote { .. } => DOUBTFUL_VOTE,
         MessageBody::Append { .. } => APPEND,
         MessageBody::AppendReply { .. } => APPEND_REPLY,
         MessageBody::TransferNow => TRANSFER_NOW,
@@ -149,7 +151,7 @@ fn encode_to(
             out.put_u64_le(support.boot);
             out.put_u64_le(support.count);
         }
-        MessageBody::Abstention { pre } => out.put_u8(u8::from(*pre)),
+        MessageBody::Abstention { pre } | MessageBody::DoubtfulVote { pre } => out.put_u8(u8::from(*pre)),
         MessageBody::TransferNow
         | MessageBody::TransferRequest
         | MessageBody::ConfirmVote
@@ -283,6 +285,7 @@ pub fn decode(meta: &Bytes, payload: &Bytes) -> Result<Message<LogCommand>, Deco
             MessageBody::AppendReply { result, flushed, round, support }
         }
         ABSTENTION => MessageBody::Abstention { pre: reader.flag("pre")? },
+        DOUBTFUL_VOTE => MessageBody::DoubtfulVote { pre: reader.flag("pre")? },
         TRANSFER_NOW => MessageBody::TransferNow,
         TRANSFER_REQUEST => MessageBody::TransferRequest,
         CONFIRM_VOTE => MessageBody::ConfirmVote,
@@ -322,6 +325,7 @@ mod tests {
             MessageBody::Vote { pre: true, last: position, transfer: false },
             MessageBody::VoteReply { pre: false, granted: true },
             MessageBody::Abstention { pre: true },
+            MessageBody::DoubtfulVote { pre: false },
             append(vec![]),
             append(vec![write(9, b"one")]),
             append(vec![write(9, b"one"), write(10, b""), write(11, b"three")]),

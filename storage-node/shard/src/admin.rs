@@ -292,6 +292,16 @@ pub struct ReplicaReport {
     pub stopped: Option<String>,
     /// The node to upgrade before it can take part, if this replica leads.
     pub outdated: Option<NodeId>,
+    pub doubt: Option<DoubtReport>,
+}
+
+/// A bad last batch may have had acknowledged entries, and voters that may have them have not taken part.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DoubtReport {
+    /// The election of this replica waits for the voters on these shards, at most for the time that is `left`.
+    Waiting { shards: Vec<NodeId>, left: Duration },
+    /// Since its start, this replica was elected without them, with a log that ended at `after`.
+    Dropped { after: LogIndex },
 }
 
 #[derive(Clone, Debug)]

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_storage_node_consensus::Message;
 use holdfast_storage_node_consensus::liveness::disk_times::DiskWait;
 use holdfast_storage_node_consensus::liveness::pairs::Pairs;
+use holdfast_storage_node_consensus::{DroppedTail, Message};
 use holdfast_storage_node_metadata::intent::Intent;
 use holdfast_storage_node_replica::rebuild::Permits;
 use holdfast_storage_node_replica::rebuild::message::{RebuildMessage, encode};
 use holdfast_storage_node_replica::replica::Fetch;
-use holdfast_storage_node_replica::{Buffers, Context, LogCommand, Output, wire};
+use holdfast_storage_node_replica::{Buffers, Context, LogCommand, Output, Replica, StateMachine, wire};
 use holdfast_storage_node_store::chunk::Kept;
 use holdfast_storage_node_store::group::StoreEvent;
 use holdfast_storage_node_store::ops::{DeviceError, DeviceOp, OpId};
@@ -131,6 +131,8 @@ pub struct Effects {
     pub changed: Changed,
     /// All groups with a replica on this disk, if any was added or removed.
     pub groups: Option<Vec<GroupId>>,
+    /// Replicas here were elected without doubtful entries.
+    pub dropped_tails: Vec<(GroupId, DroppedTail)>,
     /// The disk was set back to an older state. Reported once.
     pub set_back: Option<SetBack>,
     /// The disk failed and this shard serves nothing any more. Reported once.
@@ -140,18 +142,43 @@ pub struct Effects {
 impl Effects {
     /// Whether there is nothing to carry out.
     pub fn is_empty(&self) -> bool {
-        let Effects { device, peers, clients, replicas, admin, addresses, changed, groups, set_back, failed } = self;
-        let is_quiet = changed.volumes.is_empty() && !changed.cluster && groups.is_none();
+        let Effects {
+            device,
+            peers,
+            clients,
+            replicas,
+            admin,
+            addresses,
+            changed,
+            groups,
+            dropped_tails,
+            set_back,
+            failed,
+        } = self;
+        let is_quiet = changed.volumes.is_empty() && !changed.cluster && groups.is_none() && dropped_tails.is_empty();
         let sends = !(peers.is_empty() && clients.is_empty() && replicas.is_empty() && admin.is_empty());
         is_quiet && !sends && device.is_empty() && addresses.is_empty() && set_back.is_none() && failed.is_none()
     }
 
     /// Removes everything. The lists that most steps fill keep their memory.
     pub fn clear(&mut self) {
-        let Effects { device, peers, clients, replicas, admin, addresses, changed, groups, set_back, failed } = self;
+        let Effects {
+            device,
+            peers,
+            clients,
+            replicas,
+            admin,
+            addresses,
+            changed,
+            groups,
+            dropped_tails,
+            set_back,
+            failed,
+        } = self;
         recycle(device);
         recycle(peers);
         recycle(clients);
+        dropped_tails.clear();
         (*replicas, *admin, *addresses, *changed, *groups, *set_back, *failed) = Default::default();
     }
 }
@@ -300,6 +327,13 @@ impl Core {
         self.connected.insert(node);
         self.versions.insert(node, version);
         self.closed_at.remove(&node);
+    }
+
+    pub(crate) fn on_elected<S: StateMachine>(&mut self, replica: &Replica<S>, term: Term) {
+        self.elected_in_joint_change += u64::from(replica.configuration().is_joint());
+        if let Some(dropped) = replica.dropped_tail().filter(|dropped| dropped.term == term) {
+            self.effects.dropped_tails.push((replica.group(), dropped.clone()));
+        }
     }
 
     pub(crate) fn on_peer_closed(&mut self, node: NodeId) {

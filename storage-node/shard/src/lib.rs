@@ -23,7 +23,7 @@ mod waiting;
 
 pub use access::ClientRole;
 pub use admin::{
-    AdminError, AdminReply, AdminRequest, AttachVolume, LastRepair, LogDamageReport, NewOrigin, NewVolume,
+    AdminError, AdminReply, AdminRequest, AttachVolume, DoubtReport, LastRepair, LogDamageReport, NewOrigin, NewVolume,
     RepairReport, ReplicaReport, ScrubReport, ShardReport, SnapshotReport, Stall, StoredSnapshot, VolumeReport,
 };
 pub use core::{Changed, ClientId, Effects, NodeAddress, ReplicaNodes, WAITING_BYTES_MAX};

@@ -343,9 +343,7 @@ impl MetadataGroup {
             }
             Output::Applied { position, outcome } => self.on_applied(core, position, outcome),
             Output::Decided { .. } => unreachable!("the state machine of the catalogue is never copied"),
-            Output::BecameLeader(_) => {
-                core.elected_in_joint_change += u64::from(self.replica.configuration().is_joint());
-            }
+            Output::BecameLeader(term) => core.on_elected(&self.replica, term),
             Output::DirectoryChanged => core.members_changed = true,
             Output::SendRebuild { to, message } => {
                 if let Some(node) = self.replica.node_of(to) {

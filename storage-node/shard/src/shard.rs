@@ -4,6 +4,7 @@
 //! requests, pending work, the groups on the disk, intents of the metadata plane, and the care for damaged or outdated
 //! disks.
 
+mod awaited;
 mod deadlines;
 mod groups;
 pub(crate) mod intents;

@@ -148,7 +148,10 @@ impl Survivor {
             last: status.last,
             index,
             is_complete: snapshot.is_some()
-                || status.whole && is_in_every_quorum && !replica.configuration().is_joint(),
+                || status.whole
+                    && !replica.has_doubtful_tail()
+                    && is_in_every_quorum
+                    && !replica.configuration().is_joint(),
             applied,
             kept,
             changes: BTreeMap::new(),

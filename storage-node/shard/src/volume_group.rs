@@ -275,9 +275,7 @@ impl VolumeGroup {
             }
             Output::Applied { position, outcome } => self.on_applied(core, position, &outcome),
             Output::Decided { position, outcome } => self.on_decided(core, position, &outcome),
-            Output::BecameLeader(_) => {
-                core.elected_in_joint_change += u64::from(self.replica.configuration().is_joint());
-            }
+            Output::BecameLeader(term) => core.on_elected(&self.replica, term),
             Output::DirectoryChanged => {
                 core.members_changed = true;
                 if self.serving.is_some() {

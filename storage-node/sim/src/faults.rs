@@ -87,6 +87,9 @@ pub enum FaultKind {
     RottenLog,
     /// The same while the node uses that log.
     RottenLogInUse,
+    /// One host falls behind. Then all lose power, and the last batch of one log is corrupt. These two return first. On the
+    /// same host, for the same reason; and only if all run this version.
+    RottenLastBatch,
     /// Blocks of data become corrupt or unreadable, or writes of data are lost, corrupted or misdirected. On the same
     /// host, for the same reason.
     RottenData,
@@ -146,7 +149,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    pub const ALL: [FaultKind; 42] = [
+    pub const ALL: [FaultKind; 43] = [
         FaultKind::Kill,
         FaultKind::PowerLoss,
         FaultKind::PowerLossOfAll,
@@ -167,6 +170,7 @@ impl FaultKind {
         FaultKind::ClockJump,
         FaultKind::RottenLog,
         FaultKind::RottenLogInUse,
+        FaultKind::RottenLastBatch,
         FaultKind::RottenData,
         FaultKind::RottenAtOneStart,
         FaultKind::RottenForATime,
@@ -268,6 +272,7 @@ impl FaultKind {
             self,
             FaultKind::RottenLog
                 | FaultKind::RottenLogInUse
+                | FaultKind::RottenLastBatch
                 | FaultKind::RottenData
                 | FaultKind::RottenAtOneStart
                 | FaultKind::RottenForATime

@@ -132,8 +132,8 @@ pub struct Host {
     data_writes: VecDeque<u64>,
     /// The fault of the next write of data.
     spoiling: Option<Spoiling>,
-    /// After this many more writes, the log shows that the write which was spoiled last had been flushed.
-    log_writes_until_evident: usize,
+    /// A last batch was spoiled. Peers may remember that it was flushed, and then prove that the disk has lost it.
+    pub has_spoiled_batch: bool,
     /// Blocks that are damaged for a time.
     passing: Vec<u64>,
     /// How many blocks its disks damaged, by kind.
@@ -195,7 +195,7 @@ impl Host {
             log_writes: VecDeque::new(),
             data_writes: VecDeque::new(),
             spoiling: None,
-            log_writes_until_evident: 0,
+            has_spoiled_batch: false,
             passing: Vec::new(),
             damaged_blocks: BTreeMap::new(),
             backlog: Backlog::default(),
@@ -403,7 +403,6 @@ impl Host {
             && self.log_region.contains(offset)
         {
             self.log_writes.push_back((*offset, data.len() as u64));
-            self.log_writes_until_evident = self.log_writes_until_evident.saturating_sub(1);
             if self.log_writes.len() > LOG_WRITES_KEPT {
                 self.log_writes.pop_front();
             }

@@ -29,7 +29,7 @@ pub const OPERATIONS_MIN: u64 = 2_000;
 pub const FAULTS_MIN: u64 = 3;
 
 /// Events that must occur in some of many seeds; otherwise the success of these seeds proves little.
-pub const MARKS: [&str; 35] = [
+pub const MARKS: [&str; 36] = [
     "a second leader",
     "a restart",
     "a checkpoint",
@@ -65,6 +65,7 @@ pub const MARKS: [&str; 35] = [
     "volumes serving beside a lost disk",
     "a disk replaced after its clock was ahead",
     "progress while disks stay slow",
+    "an election waiting for doubtful entries",
 ];
 
 /// How long faults occur, at least and at most.
@@ -73,6 +74,8 @@ const CHAOS_MAX: Duration = Duration::from_secs(40);
 /// After the healing every request must be answered within this time: elections take some hundred milliseconds, clients
 /// wait at most a second between two rounds, and at most 16 s before they send again.
 const HEAL_MAX: Duration = Duration::from_secs(30);
+/// How long elections wait for doubtful entries. No fault keeps an intact disk away for so long, so no run may lose a write.
+const TAIL_WAIT_MAX: Duration = Duration::from_secs(15);
 /// Reads in flight while everything is verified.
 const VERIFY_DEPTH: usize = 16;
 

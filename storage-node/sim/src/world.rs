@@ -82,6 +82,8 @@ pub enum Timer {
     Keep(usize),
     /// A disk is rolled back to an earlier state; if that is not fair now, it is tried this many times more.
     SetBack(u32),
+    /// Power fails, and the last batch of a log is corrupt.
+    RotLastBatch,
     /// Damage that lasts for a time ends.
     Restored(usize),
     /// An attachment that a former leader does not know of advances.
@@ -354,8 +356,10 @@ impl World {
                 self.give_up_lost();
                 self.report_failed_disks();
                 self.note_placements();
+                self.note_doubts();
                 self.after(REPORT_EVERY, Timer::Report);
             }
+            Timer::RotLastBatch => self.rot_last_batch(),
             Timer::Restored(number) => self.hosts[number].restore(),
             Timer::LateAttachment => self.advance_late_attachment(),
             Timer::Sharing => self.advance_sharing_request(),

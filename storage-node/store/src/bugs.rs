@@ -63,4 +63,8 @@ holdfast_testkit_planted::bugs! {
     FLUSHED_PAYLOAD_IS_TORN,
     /// A disk does not open if the device cannot read one of the two superblock copies.
     UNREADABLE_SUPERBLOCK_COPY,
+    /// A bad last batch counts as one that was never reported as flushed.
+    BAD_TAIL_IS_TORN,
+    /// What a bad last batch claims is forgotten when the batch is overwritten.
+    DOUBT_NOT_STORED,
 }

@@ -1,6 +1,6 @@
 //! The types that a store and its caller exchange: records, appends, checkpoints, mutations, events and errors.
 //!
-//! A *group* is one replicated log with one state machine. The store knows neither terms nor votes: hard states,
+//! A *group* is one replicated log with one state machine. The store interprets no terms or votes: hard states,
 //! positions and states are the caller's bytes.
 
 use std::io;
@@ -71,6 +71,8 @@ pub struct Append {
     pub group: GroupId,
     /// Chosen by the caller; rises per group since open. [`StoreEvent::Flushed`] names it.
     pub sequence: u64,
+    /// The caller's term, which never falls. It is stored apart from the rest, for [`DoubtfulTail`]; 0: none.
+    pub term: u64,
     /// At most [`HARD_STATE_BYTES_MAX`].
     pub hard_state: Option<Bytes>,
     /// Deletes the records at this index and above. At or below the checkpoint's index it deletes all records, because
@@ -133,6 +135,7 @@ pub struct RecoveredGroup {
     /// it is certain, and if no hard state is lost. Like the damage, it is reported at every open until a later hard
     /// state of the caller is durable.
     pub ended_at: Option<(u64, Bytes)>,
+    pub doubtful: DoubtfulTail,
 }
 
 impl RecoveredGroup {
@@ -155,8 +158,20 @@ impl RecoveredGroup {
             stranded: Vec::new(),
             damage: None,
             ended_at: None,
+            doubtful: DoubtfulTail::default(),
         }
     }
+}
+
+/// The most that bad last batches of the log had of a replica, at this start or an earlier one. A crash may have torn
+/// them, or the disk may have spoiled them after they were reported as flushed. Zero stands for nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DoubtfulTail {
+    /// The term of a hard state.
+    pub hard_state_term: u32,
+    /// The last record has this term or an earlier one.
+    pub last_term: u32,
+    pub last_index: u64,
 }
 
 /// What the disk has lost of a group. A damaged group must not count towards any quorum until the other replicas have

@@ -91,7 +91,10 @@ pub fn check(device: &dyn Device) -> Result<Vec<Finding>, OpenError> {
         match stretch {
             Stretch::Whole { .. } => {}
             Stretch::Torn { sequence, offset } => {
-                find(Severity::Note, format!("batch {sequence} at byte {offset} is torn; it was never acknowledged"));
+                find(
+                    Severity::Note,
+                    format!("batch {sequence} at byte {offset} is torn, or was spoiled just before a crash"),
+                );
             }
             Stretch::Damaged { sequence, offset, groups } => {
                 find(Severity::Error, format!("batch {sequence} at byte {offset} of {groups} groups is damaged"));
@@ -110,7 +113,11 @@ pub fn check(device: &dyn Device) -> Result<Vec<Finding>, OpenError> {
     for group in &described.groups {
         if group.torn_payload {
             let last = group.records.map_or(group.checkpoint_index, |(_, last)| last);
-            let text = format!("{}: the payload of record {} is torn; it was never acknowledged", group.name, last + 1);
+            let text = format!(
+                "{}: the payload of record {} is torn, or was spoiled just before a crash",
+                group.name,
+                last + 1
+            );
             find(Severity::Note, text);
         }
         match &group.damage {

@@ -3,6 +3,8 @@
 //! Writes alternate between two places, so that one of them is whole after a torn write. The whole one with the higher
 //! number is used. A disk on which neither is whole has no notes, like one that never had any: the owner can work
 //! without them. The layout is drawn in `docs/internals/formats/superblock.md`.
+//!
+//! The recovery of the log has notes of its own, in another area.
 
 use std::io;
 
@@ -10,7 +12,7 @@ use bytes::Bytes;
 use holdfast_types::id::{DiskId, ID_BYTES};
 
 use crate::bytes_at::{COUNT_MAX, put, take, u32_at, u64_at};
-use crate::device::{BLOCK_BYTES, Device};
+use crate::device::{BLOCK_BYTES, Device, is_gone};
 use crate::ops::{AlignedBuffer, DeviceOp, OpId};
 use crate::superblock::{HEAD_BYTES, MARKS};
 
@@ -36,7 +38,42 @@ const _: () = assert!(PLACES[1] + PLACE_BYTES as u64 <= HEAD_BYTES && PLACE_BYTE
 /// First operation identifier of the notes: above all those of the WAL and the chunks.
 const OP_FIRST: u64 = 1 << 63;
 
+/// Where notes are stored.
+#[derive(Clone, Copy)]
+pub(crate) struct Area {
+    places: [u64; 2],
+    place_bytes: usize,
+    /// A place that the device cannot read counts as not whole. Otherwise the disk is not opened.
+    may_be_unreadable: bool,
+}
+
+impl Area {
+    const OWNER: Area = Area { places: PLACES, place_bytes: PLACE_BYTES, may_be_unreadable: false };
+    pub(crate) const RECOVERY: Area =
+        Area { places: [512 << 10, 768 << 10], place_bytes: 256 << 10, may_be_unreadable: true };
+
+    pub(crate) const fn content_bytes_max(self) -> usize {
+        self.place_bytes - HEADER_BYTES
+    }
+
+    /// Reads as much of a place as its header claims.
+    fn read(self, device: &dyn Device, at: u64) -> io::Result<AlignedBuffer> {
+        let mut bytes = AlignedBuffer::zeroed(BLOCK_BYTES);
+        device.read_at(at, &mut bytes)?;
+        let end = HEADER_BYTES + u32_at(&bytes, LENGTH_AT) as usize;
+        if BLOCK_BYTES < end && end <= self.place_bytes {
+            bytes = AlignedBuffer::zeroed(end.next_multiple_of(BLOCK_BYTES));
+            device.read_at(at, &mut bytes)?;
+        }
+        Ok(bytes)
+    }
+}
+
+const _: () = assert!(PLACES[1] + PLACE_BYTES as u64 <= Area::RECOVERY.places[0]);
+const _: () = assert!(Area::RECOVERY.places[1] + Area::RECOVERY.place_bytes as u64 <= HEAD_BYTES);
+
 pub(crate) struct Notes {
+    area: Area,
     disk: DiskId,
     content: Bytes,
     /// Number of the newest content, whether written or not.
@@ -46,13 +83,18 @@ pub(crate) struct Notes {
     /// The write in progress, and the number of the content that it writes.
     in_flight: Option<(OpId, u64)>,
     next_op: u64,
-    /// Index of the place in [`PLACES`] that does not contain the durable content.
+    /// Index of the place that does not contain the durable content.
     next_place: usize,
 }
 
 impl Notes {
     pub(crate) fn open(device: &dyn Device, disk: DiskId) -> io::Result<Notes> {
+        Notes::open_area(device, disk, Area::OWNER)
+    }
+
+    pub(crate) fn open_area(device: &dyn Device, disk: DiskId, area: Area) -> io::Result<Notes> {
         let mut notes = Notes {
+            area,
             disk,
             content: Bytes::new(),
             number: 0,
@@ -61,9 +103,11 @@ impl Notes {
             next_op: OP_FIRST,
             next_place: 0,
         };
-        for (place, at) in PLACES.into_iter().enumerate() {
-            let mut bytes = AlignedBuffer::zeroed(PLACE_BYTES);
-            device.read_at(at, &mut bytes)?;
+        for (place, at) in area.places.into_iter().enumerate() {
+            let bytes = match area.read(device, at) {
+                Err(error) if area.may_be_unreadable && !is_gone(&error) => continue,
+                result => result?,
+            };
             if let Some((number, content)) = decode(&bytes, disk).filter(|(number, _)| *number > notes.number) {
                 notes = Notes { content, number, durable: number, next_place: 1 - place, ..notes };
             }
@@ -81,7 +125,7 @@ impl Notes {
 
     /// Replaces the content. Returns the number that `durable` reaches when this content is durable.
     pub(crate) fn set(&mut self, content: Bytes) -> u64 {
-        assert!(content.len() <= NOTES_BYTES_MAX, "{} bytes of notes", content.len());
+        assert!(content.len() <= self.area.content_bytes_max(), "{} bytes of notes", content.len());
         self.number += 1;
         self.content = content;
         self.number
@@ -89,7 +133,7 @@ impl Notes {
 
     /// Writes the content and waits for it. Must not be called while an operation is in flight.
     pub(crate) fn write(&mut self, device: &dyn Device) -> io::Result<()> {
-        device.write_at(PLACES[self.next_place], &AlignedBuffer::padded(&self.encode()))?;
+        device.write_at(self.area.places[self.next_place], &AlignedBuffer::padded(&self.encode()))?;
         device.flush()?;
         self.on_durable(self.number);
         Ok(())
@@ -103,7 +147,7 @@ impl Notes {
         self.next_op += 1;
         self.in_flight = Some((id, self.number));
         let data = AlignedBuffer::padded(&self.encode()).into();
-        Some(DeviceOp::Write { id, offset: PLACES[self.next_place], data, durable: true })
+        Some(DeviceOp::Write { id, offset: self.area.places[self.next_place], data, durable: true })
     }
 
     /// Whether the operation was a write of notes.
@@ -136,7 +180,7 @@ impl Notes {
 
 fn decode(bytes: &[u8], disk: DiskId) -> Option<(u64, Bytes)> {
     let length = u32_at(bytes, LENGTH_AT) as usize;
-    if take(bytes, 0) != MAGIC || length > NOTES_BYTES_MAX {
+    if take(bytes, 0) != MAGIC || length > bytes.len() - HEADER_BYTES {
         return None;
     }
     let end = HEADER_BYTES + length;

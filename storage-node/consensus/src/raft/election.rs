@@ -24,6 +24,7 @@ use crate::liveness::Liveness;
 use crate::message::MessageBody;
 use crate::raft::leading::Leading;
 use crate::raft::{Options, Raft, State};
+use crate::status::DroppedTail;
 use holdfast_types::log::{LogIndex, Position, Term};
 use holdfast_types::time::Timestamp;
 
@@ -39,10 +40,21 @@ const VOTE_FLUSHES: u32 = 3;
 /// The longest wait for them. The time of a disk that hangs grows without end.
 const VOTE_WAIT_MAX: Duration = Duration::from_secs(60);
 
+/// What a voter has answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Granted,
+    /// Granted, see `doubts`.
+    Doubtful,
+    Rejected,
+}
+
 /// The votes of one candidacy or pre-vote.
 #[derive(Debug)]
 pub(crate) struct Ballot {
     granted: BTreeSet<ReplicaId>,
+    /// The other voters whose votes are doubtful.
+    doubtful: BTreeSet<ReplicaId>,
     rejected: BTreeSet<ReplicaId>,
     /// A distrusted voter: the candidate wins without it if all other voters grant their votes.
     abstaining: Option<ReplicaId>,
@@ -59,6 +71,7 @@ impl Ballot {
     fn new(until: Timestamp, transfer: bool) -> Ballot {
         Ballot {
             granted: BTreeSet::new(),
+            doubtful: BTreeSet::new(),
             rejected: BTreeSet::new(),
             abstaining: None,
             until,
@@ -118,7 +131,7 @@ impl<C: Command> Raft<C> {
         }
         if pre {
             let answered = if up_to_date { term } else { self.term() };
-            self.send_in_term(from, answered, MessageBody::VoteReply { pre, granted: up_to_date });
+            self.send_in_term(from, answered, self.vote_reply(liveness, from, last, pre, up_to_date));
             return;
         }
         if term > self.term() {
@@ -136,7 +149,7 @@ impl<C: Command> Raft<C> {
             self.leave_candidacy();
             self.arm_election_again();
         }
-        self.send(from, MessageBody::VoteReply { pre, granted });
+        self.send(from, self.vote_reply(liveness, from, last, pre, granted));
     }
 
     pub(crate) fn on_vote_reply(
@@ -145,8 +158,9 @@ impl<C: Command> Raft<C> {
         from: ReplicaId,
         term: Term,
         pre: bool,
-        granted: bool,
+        verdict: Verdict,
     ) {
+        let granted = verdict != Verdict::Rejected;
         let asked = Term(self.term().0 + u64::from(pre));
         let answered = if pre && granted { asked } else { self.term() };
         if term > answered {
@@ -159,10 +173,14 @@ impl<C: Command> Raft<C> {
         if term < answered {
             return;
         }
-        match &mut self.state {
-            State::PreCandidate(ballot) if pre => ballot.count(from, granted),
-            State::Candidate(ballot) if !pre && ballot.confirming.is_none() => ballot.count(from, granted),
+        let ballot = match &mut self.state {
+            State::PreCandidate(ballot) if pre => ballot,
+            State::Candidate(ballot) if !pre && ballot.confirming.is_none() => ballot,
             _ => return,
+        };
+        ballot.count(from, granted);
+        if verdict == Verdict::Doubtful {
+            ballot.doubtful.insert(from);
         }
         self.count_votes(liveness);
     }
@@ -393,13 +411,20 @@ impl<C: Command> Raft<C> {
             .is_some_and(|abstaining| has_granted(self.options.id) && configuration.all_but(abstaining, has_granted));
         let has_majority = configuration.agreed(has_granted);
         if has_majority || is_unanimous {
+            let needed = ballot.abstaining.filter(|_| !has_majority);
+            let unheard = self.unheard_in_doubt(ballot);
+            if unheard.as_ref().is_some_and(|voters| self.maybe_await_voters(voters)) {
+                return;
+            }
             if pre {
                 let transfer = self.leader_renounced;
                 self.stand(liveness, transfer);
             } else if is_late {
                 self.ask_for_confirmations(liveness);
             } else {
-                let needed = ballot.abstaining.filter(|_| !has_majority);
+                if let Some(unheard) = unheard {
+                    self.doubts.dropped = Some(DroppedTail { term: self.term(), after: self.last_index(), unheard });
+                }
                 self.become_leader(liveness, needed);
             }
         } else if !configuration.agreed(|voter| !ballot.rejected.contains(&voter)) {
@@ -408,12 +433,29 @@ impl<C: Command> Raft<C> {
         }
     }
 
+    /// The voters that may have committed entries which this candidate lacks; `None` if the votes prove that there are no
+    /// such entries.
+    fn unheard_in_doubt(&self, ballot: &Ballot) -> Option<Vec<ReplicaId>> {
+        let is_doubtful =
+            |voter: ReplicaId| ballot.doubtful.contains(&voter) || voter == self.options.id && self.has_doubtful_tail();
+        let is_certain = |voter: ReplicaId| ballot.granted.contains(&voter) && !is_doubtful(voter);
+        if !ballot.granted.iter().copied().any(is_doubtful)
+            || self.configuration().meets_every_majority(is_certain)
+            || bugs::DOUBTFUL_VOTE_COUNTS.is_planted()
+        {
+            return None;
+        }
+        let is_heard = |voter: ReplicaId| ballot.granted.contains(&voter) || ballot.abstaining == Some(voter);
+        Some(self.others(|configuration, replica| configuration.is_voter(replica) && !is_heard(replica)))
+    }
+
     /// `abstaining`: the distrusted voter without which this replica has no quorum.
     fn become_leader(&mut self, liveness: &mut dyn Liveness, abstaining: Option<ReplicaId>) {
         let term = self.term();
         let next = self.log.last().index.next();
         assert!(self.leader.is_none() && self.hard_state.vote == Some(self.options.id));
         self.leader = Some(self.options.id);
+        self.doubts.wait = None;
         self.guard = None;
         self.election_at = None;
         self.election_tries = 0;

@@ -21,6 +21,8 @@ use holdfast_types::time::Timestamp;
 pub const LEASE: Duration = Duration::from_millis(300);
 pub const HEARTBEAT: Duration = Duration::from_millis(100);
 pub const JITTER: Duration = Duration::from_millis(50);
+/// Longer than any random run.
+pub const TAIL_WAIT: Duration = Duration::from_secs(60);
 pub const DRIFT_PPM: u32 = 1000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,6 +96,7 @@ pub struct Disk {
     pub boot: u64,
     pub damaged: bool,
     pub forgotten: Position,
+    pub doubtful: Position,
     pub stranded: Vec<Entry<Number>>,
 }
 
@@ -108,6 +111,7 @@ impl Disk {
             boot: 0,
             damaged: false,
             forgotten: Position::default(),
+            doubtful: Position::default(),
             stranded: vec![],
         }
     }
@@ -143,6 +147,12 @@ impl Disk {
         self.forgotten = self.entries.last().expect("it has entries").position;
         self.stranded = self.entries.split_off((first.0 - self.base.index.0 - 1) as usize);
         self.stranded.retain(|entry| entry.position.index > last);
+    }
+
+    /// The last `count` entries were in a write that turns out to be bad.
+    pub fn spoil(&mut self, count: usize) {
+        let spoiled = self.entries.split_off(self.entries.len().saturating_sub(count));
+        self.doubtful = spoiled.iter().map(|entry| entry.position).fold(self.doubtful, Ord::max);
     }
 
     pub fn compact(&mut self, base: Position, configuration: Configuration) {
@@ -187,6 +197,7 @@ impl Node {
             election_jitter: JITTER,
             append_bytes_max: 3 * (64 + 8),
             inflight_bytes_max: 10 * (64 + 8),
+            tail_wait_max: TAIL_WAIT,
             seed: seed.wrapping_mul(31).wrapping_add(u64::from(n)).wrapping_add(disk.boot << 32),
         };
         let restored = Restored {
@@ -197,6 +208,7 @@ impl Node {
             committed: disk.base.index,
             distrusted: disk.damaged,
             forgotten: disk.forgotten,
+            doubtful: disk.doubtful,
             stranded: disk.stranded.clone(),
         };
         let mut pairs = Pairs::new(PairOptions {

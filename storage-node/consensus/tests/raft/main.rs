@@ -2,6 +2,7 @@
 //! clusters.
 
 mod cluster;
+mod doubts;
 mod figure2;
 mod forgetting;
 mod lateness;

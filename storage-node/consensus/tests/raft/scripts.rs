@@ -458,6 +458,7 @@ fn describe(message: &Message<Number>) -> String {
         MessageBody::VoteReply { pre, granted } => {
             format!("VoteReply({}) {}", ask(*pre, false), if *granted { "granted" } else { "rejected" })
         }
+        MessageBody::DoubtfulVote { pre } => format!("DoubtfulVote({})", ask(*pre, false)),
         MessageBody::Abstention { pre } => format!("Abstention({})", ask(*pre, false)),
         MessageBody::Append { .. } if message.term == Term(0) => "Inquiry".to_string(),
         MessageBody::Append { previous, commit, entries, round } => {

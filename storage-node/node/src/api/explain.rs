@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::services::Services;
 use super::volume_health::{judge_volume, places};
-use super::{advice, convert, health, lookup, nodes, quorum, replicas, snapshots};
+use super::{advice, convert, doubts, health, lookup, nodes, quorum, replicas, snapshots};
 
 /// Volumes without a quorum that one answer explains. The list of volumes has the reason of each.
 const WITHOUT_QUORUM_MAX: usize = 1000;
@@ -101,9 +101,13 @@ async fn volume(services: &Services, catalogue: &Catalogue, name: &str) -> Resul
         health::lacks_space(&view.name, members, &nodes).into_iter().chain(reported).collect();
     let has_replica = |node: &v1::ClusterNode| view.replicas.iter().any(|replica| replica.node_id == node.node_id);
     let of_nodes = nodes.iter().filter(|node| has_replica(node)).flat_map(|node| node.reasons.clone());
-    let slow: Vec<v1::Reason> = of_nodes.filter(|reason| reason.code == Reason::NodeSlow.code()).collect();
+    let subject = format!("volume/{}", view.name);
+    let concerns_volume = |reason: &v1::Reason| {
+        reason.code == Reason::NodeSlow.code() || doubts::is_doubt(reason) && reason.subject == subject
+    };
+    let of_nodes: Vec<v1::Reason> = of_nodes.filter(concerns_volume).collect();
     let judged = view.replicas.into_iter().filter_map(|replica| replica.reason);
-    let reasons = planned.into_iter().chain(view.unserved).chain(judged).chain(reported).chain(slow);
+    let reasons = planned.into_iter().chain(view.unserved).chain(judged).chain(reported).chain(of_nodes);
     Ok(advice::correct(catalogue, &nodes, reasons))
 }
 

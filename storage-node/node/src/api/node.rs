@@ -22,7 +22,7 @@ use tonic::{Code, Request, Response, Status};
 use super::inventory::{ERASE, Inventory};
 use super::reports::NodeReport;
 use super::services::{Services, WATCHERS_MAX, random_id};
-use super::{convert, duplicates, health, lookup, quorum, registration, salvage, snapshots};
+use super::{convert, doubts, duplicates, health, lookup, quorum, registration, salvage, snapshots};
 use crate::change_feed::ChangeFeed;
 use crate::control::{Call, DiskState};
 use crate::disks;
@@ -417,6 +417,7 @@ fn disk_problems(services: &Services, disk: &v1::DiskStatus, report: &ShardRepor
         reasons.retain(|reason| !of_log.contains(&reason.code.as_str()));
         reasons.push(health::set_back(name, report));
     }
+    reasons.extend(doubts::reasons(report));
     reasons.extend(health::space(name, report, services.until_full(report.disk)));
     reasons.extend(report.damaged.iter().map(|(group, _, reason)| {
         let message = format!("this disk's replica of {group} is damaged: {reason}");

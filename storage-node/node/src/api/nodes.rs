@@ -15,7 +15,7 @@ use holdfast_wire_transport::TlsConfigs;
 use tonic::Status;
 
 use super::services::{PEER_WITHIN, Services};
-use super::{advice, convert, health, quorum};
+use super::{advice, convert, doubts, health, quorum};
 
 pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, Status> {
     let catalogue = services.catalogue().await?;
@@ -51,6 +51,7 @@ pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, S
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
     let with_catalogue = ask_for_status(services, &mut nodes).await;
     services.duplicates.attribute(&mut nodes);
+    doubts::complete(&catalogue, &mut nodes);
     quorum::advise_on_disks(&catalogue, &mut nodes);
     advice::correct_for_nodes(&catalogue, &mut nodes);
     let voters = report.metadata().map(|(leader, _)| catalogue_voters(&catalogue, leader, &with_catalogue));

@@ -223,7 +223,14 @@ impl PersistQueue {
 
     fn next_append(&mut self) -> Append {
         self.newest += 1;
-        Append { group: self.group, sequence: self.newest, hard_state: None, truncate_from: None, records: Vec::new() }
+        Append {
+            group: self.group,
+            sequence: self.newest,
+            term: self.hard_state.term.0,
+            hard_state: None,
+            truncate_from: None,
+            records: Vec::new(),
+        }
     }
 
     /// Passes the waiting appends to the store, up to the first that it refuses.

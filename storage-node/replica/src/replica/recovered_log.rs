@@ -6,7 +6,8 @@
 use bytes::Bytes;
 use holdfast_storage_node_consensus::{Entry, HardState};
 use holdfast_storage_node_store::group::{Record, RecoveredGroup};
-use holdfast_types::log::{LogIndex, Position};
+use holdfast_types::id::ReplicaId;
+use holdfast_types::log::{LogIndex, Position, Term};
 
 use crate::codec::{self, DurableState, LogCommand};
 use crate::replica::RestoreError;
@@ -14,6 +15,7 @@ use crate::replica::RestoreError;
 /// The log of a group as the store has read it, decoded.
 #[derive(Debug)]
 pub(super) struct StoredLog {
+    pub replica: ReplicaId,
     /// Position of the last durable checkpoint, whose state has everything up to there.
     pub checkpoint: Position,
     /// The newest durable term and vote, with what was stored beside them.
@@ -29,6 +31,10 @@ pub(super) struct StoredLog {
     pub ended_at: Option<Position>,
     /// Entries up to this index were committed, because their data was written to its place in the volume.
     pub written_to: LogIndex,
+    /// How far the log may have reached in a bad last batch; zero: no such batch had entries.
+    pub doubtful: Position,
+    /// The term of a hard state in such a batch; zero: none had one.
+    pub doubtful_term: Term,
 }
 
 impl StoredLog {
@@ -45,7 +51,11 @@ impl StoredLog {
         let hard_state = recovered.hard_state.as_ref().unwrap_or(&recovered.checkpoint.hard_state);
         let durable = codec::hard_state(hard_state).map_err(failed("hard state"))?;
         let ended_at = recovered.ended_at.map(|(index, header)| codec::entry(LogIndex(index), &header, Bytes::new()));
+        let tail = recovered.doubtful;
         Ok(StoredLog {
+            replica: recovered.replica,
+            doubtful: Position { term: Term(tail.last_term.into()), index: LogIndex(tail.last_index) },
+            doubtful_term: Term(tail.hard_state_term.into()),
             checkpoint,
             durable,
             ended_at: ended_at.transpose().map_err(failed("log entry"))?.map(|entry| entry.position),
@@ -54,6 +64,17 @@ impl StoredLog {
             is_damaged: recovered.damage.is_some(),
             written_to: LogIndex(recovered.committed_to),
         })
+    }
+
+    /// A bad last batch may have had a vote for any candidate. A vote for this replica takes its place: it bars all others
+    /// in that term, and elects nobody.
+    fn hard_state(&self) -> HardState {
+        let HardState { term, vote } = self.durable.hard_state;
+        let may_have_voted = self.doubtful_term > term || self.doubtful_term == term && vote.is_none();
+        if may_have_voted && self.doubtful_term > Term(0) {
+            return HardState { term: self.doubtful_term, vote: Some(self.replica) };
+        }
+        self.durable.hard_state
     }
 
     /// Whether the entry can belong to a log that contains the checkpoint: terms never fall, and each index has one
@@ -74,10 +95,10 @@ impl StoredLog {
 
     /// The highest index that the disk shows to be committed, whether or not its entry is here. `is_incomplete`: the log
     /// here may be another one than that of which data was written to the volume.
-    fn known_committed(&self, is_incomplete: bool) -> LogIndex {
+    fn known_committed(&self, last: Position, is_incomplete: bool) -> LogIndex {
         // A damaged log may contain entries that were truncated later, in whose place others were committed. The stored
-        // commit index is about those.
-        if self.is_damaged {
+        // commit index is about those. A bad last batch of a later term may have had such a truncation too.
+        if self.is_damaged || last.term < self.doubtful.term {
             return self.checkpoint.index;
         }
         // Blocks that were written to their place are readable only once their entries are applied again.
@@ -100,6 +121,8 @@ pub(super) struct RecoveredLog {
     pub is_distrusted: bool,
     /// Where the log ended before a part of it was lost; zero if nothing is missing. The replica votes by this position.
     pub forgotten: Position,
+    /// See [`StoredLog::doubtful`].
+    pub doubtful: Position,
     /// Entries behind a lost part of the log, from which the replicas can restore it.
     pub stranded: Vec<Entry<LogCommand>>,
     /// No record in the write-ahead log belongs to this log, so the next one starts a new log there.
@@ -126,9 +149,10 @@ impl RecoveredLog {
         // were complete.
         let forgotten = stored.durable.forgotten.max(stored.ended_at.unwrap_or_default());
         let is_distrusted = stored.durable.damaged || stored.is_damaged && !stored.has_reached(last);
-        let known = stored.known_committed(is_distrusted || last < forgotten);
+        let known = stored.known_committed(last, is_distrusted || last < forgotten);
         RecoveredLog {
-            hard_state: stored.durable.hard_state,
+            hard_state: stored.hard_state(),
+            doubtful: stored.doubtful,
             base,
             entries: stored.entries,
             // Committed entries that the log has lost arrive from the leader again.
@@ -147,7 +171,6 @@ mod tests {
 
     use datadriven::walk;
     use holdfast_storage_node_consensus::Body;
-    use holdfast_types::log::Term;
 
     use super::*;
 
@@ -163,11 +186,42 @@ mod tests {
         });
     }
 
+    #[test]
+    fn a_vote_that_a_bad_last_batch_may_have_had_is_not_given_again() {
+        let state = |term, vote: Option<u8>| HardState { term: Term(term), vote: vote.map(replica) };
+        for (durable, doubtful_term, expected) in [
+            (state(0, None), 0, state(0, None)),
+            (state(3, None), 2, state(3, None)),
+            (state(3, None), 3, state(3, Some(1))),
+            (state(3, Some(2)), 3, state(3, Some(2))),
+            (state(3, Some(2)), 5, state(5, Some(1))),
+        ] {
+            let mut stored = StoredLog { doubtful_term: Term(doubtful_term), ..stored("") };
+            stored.durable.hard_state = durable;
+            assert_eq!(RecoveredLog::new(stored).hard_state, expected);
+        }
+    }
+
+    #[test]
+    fn entries_that_a_bad_last_batch_may_have_replaced_are_not_committed() {
+        for (doubtful, committed) in [("1/3", 2), ("2/2", 0)] {
+            let stored = stored(&format!("log 1/1 1/2\nwritten-to 2\ndoubtful {doubtful}"));
+            assert_eq!(RecoveredLog::new(stored).committed, LogIndex(committed));
+        }
+    }
+
+    fn replica(number: u8) -> ReplicaId {
+        ReplicaId::from_bytes([number; 16]).expect("not zero")
+    }
+
     fn stored(text: &str) -> StoredLog {
         let hard_state = HardState { term: Term(0), vote: None };
         let durable =
             DurableState { hard_state, damaged: false, forgotten: Position::default(), committed: LogIndex(0) };
         let mut stored = StoredLog {
+            replica: replica(1),
+            doubtful: Position::default(),
+            doubtful_term: Term(0),
             checkpoint: Position::default(),
             durable,
             entries: Vec::new(),
@@ -185,6 +239,7 @@ mod tests {
                 "written-to" => stored.written_to = index(value),
                 "forgotten" => stored.durable.forgotten = position(value),
                 "distrusted" => stored.durable.damaged = true,
+                "doubtful" => stored.doubtful = position(value),
                 "damaged" => stored.is_damaged = true,
                 "ended-at" => stored.ended_at = Some(position(value)),
                 _ => panic!("no field is named {name}"),

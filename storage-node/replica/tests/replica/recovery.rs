@@ -128,6 +128,7 @@ impl Follower {
             election_jitter: Duration::from_millis(150),
             append_bytes_max: 1 << 20,
             inflight_bytes_max: 8 << 20,
+            tail_wait_max: Duration::from_secs(300),
             seed: 1,
         };
         let pairs =
@@ -360,7 +361,7 @@ fn end_after_an_install(term: u64) -> Position {
         at: None,
         footprint: Footprint::default(),
     }];
-    let other = Append { group: group(8), sequence: 1, hard_state: None, truncate_from: None, records };
+    let other = Append { group: group(8), sequence: 1, term: 1, hard_state: None, truncate_from: None, records };
     follower.store.append(other).unwrap();
     write(&follower.device, &mut follower.store);
     follower.lose_power().replica.status().last

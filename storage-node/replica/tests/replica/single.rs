@@ -101,6 +101,7 @@ impl Single {
             election_jitter: Duration::from_millis(150),
             append_bytes_max: 1 << 20,
             inflight_bytes_max: 8 << 20,
+            tail_wait_max: Duration::from_secs(300),
             seed: 1,
         }
     }

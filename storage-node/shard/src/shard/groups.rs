@@ -113,6 +113,7 @@ impl Shard {
                 volume.on_deadline(&mut self.core);
             }
             with_replica!(self, group, |replica, context| replica.on_deadline(context));
+            self.ask_about_awaited(group);
         }
     }
 

@@ -69,6 +69,8 @@ impl Shard {
                     metadata.on_reply(&mut self.core, from, &reply);
                 }
             }
+            Ok(Control::Awaited(voter)) => self.on_voter_awaited(from, voter),
+            Ok(Control::Lost(voter)) => self.on_voter_lost(voter),
             // The message is of another build. Its sender repeats it, and logs that it is not understood.
             Err(_) => {}
         }

@@ -26,6 +26,9 @@ pub struct ShardOptions {
     /// The most groups whose deadlines one step handles, and the most that it notifies of events of other nodes. The next
     /// step is then due at once.
     pub groups_per_step: usize,
+    /// How long an election waits for a voter that may have the only copy of an acknowledged write. The product allows
+    /// for the boot of a server.
+    pub tail_wait_max: Duration,
     pub scrub: ScrubOptions,
     /// Wall clock at the start, in seconds; 0: unknown. Boot epochs start there, so that they rise even if the disk was
     /// set back.
@@ -45,6 +48,7 @@ impl ShardOptions {
             drift_ppm: 500,
             seed,
             groups_per_step: 16,
+            tail_wait_max: Duration::from_secs(300),
             scrub: ScrubOptions::PRODUCT,
             started: 0,
             trusts_disk: false,
@@ -60,6 +64,7 @@ impl ShardOptions {
             election_jitter: ELECTION_JITTER,
             append_bytes_max: APPEND_BYTES_MAX,
             inflight_bytes_max: INFLIGHT_BYTES_MAX,
+            tail_wait_max: self.tail_wait_max,
             // Replicas of one group must not start elections at the same time: their random identifiers spread them.
             seed: fold(self.seed) ^ fold(replica.as_u128()),
         }

@@ -11,9 +11,10 @@ use holdfast_storage_node_store::device::Device;
 use holdfast_storage_node_volume::{Snapshot, Volume};
 use holdfast_types::id::{GroupId, NodeId, ReplicaId, VolumeId};
 use holdfast_types::log::{LogIndex, Term};
+use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::peer::DiskLife;
 
-use crate::admin::{ReplicaReport, ShardReport, SnapshotReport, StoredSnapshot, VolumeReport};
+use crate::admin::{DoubtReport, ReplicaReport, ShardReport, SnapshotReport, StoredSnapshot, VolumeReport};
 use crate::shard::Shard;
 use crate::volume_group::VolumeGroup;
 
@@ -125,7 +126,10 @@ impl Shard {
     /// What this node itself knows, without asking other nodes.
     pub fn report(&self) -> ShardReport {
         let superblock = self.core.store.superblock();
-        let metadata = self.metadata.as_ref().map(|group| replica(&group.replica, group.serving(), group.stopped()));
+        let metadata = self
+            .metadata
+            .as_ref()
+            .map(|group| replica(&group.replica, group.serving(), group.stopped(), self.core.now));
         let peers = self.core.watched.iter();
         ShardReport {
             disk: superblock.disk,
@@ -157,7 +161,7 @@ impl Shard {
                 volume: volume.id(),
                 slow: group.replica.slow_nodes(self.core.now, &self.core.pairs),
                 name: volume.name().to_string(),
-                replica: replica(&group.replica, group.serving(), group.stopped()),
+                replica: replica(&group.replica, group.serving(), group.stopped(), self.core.now),
                 size_bytes: volume.geometry().size_bytes,
                 epoch: volume.epoch(),
                 attachments: volume.attachments().to_vec(),
@@ -197,7 +201,12 @@ fn lagging<S: StateMachine>(replica: &Replica<S>) -> Vec<ReplicaId> {
     peers.filter(|peer| peer.state == ProgressState::NeedsDelta).map(|peer| peer.replica).collect()
 }
 
-fn replica<S: StateMachine>(replica: &Replica<S>, serving: bool, stopped: Option<&str>) -> ReplicaReport {
+fn replica<S: StateMachine>(
+    replica: &Replica<S>,
+    serving: bool,
+    stopped: Option<&str>,
+    now: Timestamp,
+) -> ReplicaReport {
     let status = replica.status();
     ReplicaReport {
         group: replica.group(),
@@ -220,7 +229,18 @@ fn replica<S: StateMachine>(replica: &Replica<S>, serving: bool, stopped: Option
         peers: status.peers.iter().map(|peer| (peer.replica, peer.flushed, peer.reachable)).collect(),
         stopped: stopped.map(str::to_owned),
         outdated: replica.outdated(),
+        doubt: doubt(replica, now),
     }
+}
+
+fn doubt<S: StateMachine>(replica: &Replica<S>, now: Timestamp) -> Option<DoubtReport> {
+    // After its limit, only the lack of a majority keeps a group waiting.
+    if let Some(wait) = replica.tail_wait().filter(|wait| now < wait.until) {
+        let shards = wait.voters.iter().filter_map(|voter| replica.node_of(*voter)).collect();
+        return Some(DoubtReport::Waiting { shards, left: wait.until.since(now) });
+    }
+    let dropped = replica.dropped_tail().filter(|dropped| !dropped.unheard.is_empty())?;
+    Some(DoubtReport::Dropped { after: dropped.after })
 }
 
 fn voters<S: StateMachine>(replica: &Replica<S>) -> usize {

@@ -3,6 +3,7 @@
 //! `faults` decides which host and how often. The places of structures, and what protects them, are described in
 //! `docs/internals/formats`; nothing here asks the store.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use holdfast_storage_node_store::device::{BLOCK_BYTES, Device};
@@ -16,6 +17,10 @@ use crate::host::{Host, SECTOR_BYTES};
 /// Corruption hits one of this many newest writes to the log, except the last of them.
 pub(super) const LOG_WRITES_KEPT: usize = 200;
 const LOG_WRITES_SPARED: usize = 3;
+/// The header of a batch, and two of its fields.
+const BATCH_HEADER_BYTES: u64 = 128;
+const SEQUENCE_AT: Range<usize> = 40..48;
+const TABLE_OFFSET_AT: Range<usize> = 60..64;
 /// Corruption hits one of this many newest writes of data.
 const DATA_WRITES_KEPT: usize = 2000;
 /// Most blocks that become damaged for a time at once.
@@ -37,8 +42,31 @@ pub(super) enum Spoiling {
 }
 
 impl Host {
-    /// Corrupts a sector of the log, unless it may belong to the last batches: these would resemble torn ones, and the
-    /// contents of a torn batch were never reported as durable.
+    /// Changes a bit in the records of the last batch. Only while the host has no power. Header and table stay: without
+    /// them the batch leaves no trace, which is the limit in `docs/guarantees.md`.
+    pub fn rot_last_batch(&mut self, prng: &mut Prng) -> bool {
+        let read = |&(offset, bytes): &(u64, u64)| {
+            let mut batch = AlignedBuffer::zeroed(bytes as usize);
+            self.disk.read_at(offset, &mut batch).ok()?;
+            batch.starts_with(b"HFBATCH1").then_some((offset, batch))
+        };
+        let field = |batch: &[u8], at: Range<usize>| batch[at].iter().rfold(0, |sum, byte| sum << 8 | u64::from(*byte));
+        // The newest write may not have reached the disk.
+        let batches = self.log_writes.iter().rev().take(2).filter_map(read);
+        let Some((offset, mut batch)) = batches.max_by_key(|(_, batch)| field(batch, SEQUENCE_AT)) else {
+            return false;
+        };
+        let records_end = field(&batch, TABLE_OFFSET_AT).min(batch.len() as u64);
+        if records_end <= BATCH_HEADER_BYTES {
+            return false;
+        }
+        batch[prng.between(BATCH_HEADER_BYTES, records_end - 1) as usize] ^= 0x10;
+        self.has_spoiled_batch = true;
+        self.note_damage(SectorFault::Corrupt, 1);
+        self.disk.write_at(offset, &batch).and_then(|()| self.disk.flush()).is_ok()
+    }
+
+    /// Corrupts a sector of the log before the last batches, which [`Host::rot_last_batch`] is for.
     pub fn rot_log(&mut self, prng: &mut Prng) -> bool {
         let tenth = prng.below(10) as usize;
         self.rot_log_at(tenth, prng)
@@ -121,11 +149,6 @@ impl Host {
         self.passing.len() > struck
     }
 
-    /// Whether the payload of the last batch may be spoiled. After a crash, that would resemble a torn one.
-    pub fn has_spoiled_last_batch(&self) -> bool {
-        self.log_writes_until_evident > 0
-    }
-
     pub fn has_passing_errors(&self) -> bool {
         !self.passing.is_empty()
     }
@@ -140,7 +163,6 @@ impl Host {
     /// From now on the disk works correctly, and no power cut is pending.
     pub fn spare(&mut self) {
         self.spoiling = None;
-        self.log_writes_until_evident = 0;
         self.headers_left = None;
         self.start_writes_left = None;
         self.restore();
@@ -179,9 +201,6 @@ impl Host {
     pub(super) fn spoil(&mut self, mut offset: u64, data: WriteBytes) -> (u64, WriteBytes) {
         if !data.chunks(BLOCK_BYTES).all(|block| self.is_spoiled(block)) {
             return (offset, data);
-        }
-        if self.spoiling.is_some_and(|how| !matches!(how, Spoiling::Misdirected) || data.len() == BLOCK_BYTES) {
-            self.log_writes_until_evident = LOG_WRITES_SPARED;
         }
         let data = match self.spoiling.take() {
             None => data,

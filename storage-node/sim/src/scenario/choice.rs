@@ -21,7 +21,7 @@ use crate::host::Host;
 use crate::latency::Latency;
 use crate::network::Link;
 use crate::scenario::variety::Variety;
-use crate::scenario::{Options, Scenario, VolumeChoice};
+use crate::scenario::{Options, Scenario, TAIL_WAIT_MAX, VolumeChoice};
 use crate::workload::Mix;
 use crate::world::{Failure, Pace, World};
 use holdfast_testkit_random::{MILLION, Prng};
@@ -135,7 +135,7 @@ fn choose_host(
     Store::format(&disk, &format).map_err(|error| wrong(&error))?;
     let shown = Timestamp(prng.below(1_000_000_000_000));
     let clock = Clock::new(Timestamp(0), shown, 0);
-    let mut shard = ShardOptions { drift_ppm, scrub: SCRUB, ..ShardOptions::new(0) };
+    let mut shard = ShardOptions { drift_ppm, scrub: SCRUB, tail_wait_max: TAIL_WAIT_MAX, ..ShardOptions::new(0) };
     // A simulated host has far fewer groups than one step of the product handles.
     if root.split("groups per step", 0).percent(20) {
         shard.groups_per_step = 1;
@@ -208,6 +208,10 @@ fn choose_faults(root: &Prng, prng: &mut Prng, hosts: &mut [Host], also: Option<
     // With this generator, the seeds that tests name for other reasons have no shared volume.
     if root.split("sharing", 5).percent(20) {
         kinds.extend([FaultKind::Sharing; 6]);
+    }
+    // Nor do they have this fault.
+    if root.split("last batch", 44).percent(20) {
+        kinds.extend([FaultKind::RottenLastBatch; 4]);
     }
     kinds.extend(also.into_iter().flat_map(|kind| [kind; ALSO_SHARE]));
     if others.chance(MILLION / 4) {

@@ -1,3 +1,5 @@
+mod last_batch;
+
 use holdfast_storage_node_consensus::Standing;
 use holdfast_storage_node_shard::{AdminRequest, Event};
 use holdfast_types::id::SnapshotId;

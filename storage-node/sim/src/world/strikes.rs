@@ -5,6 +5,7 @@
 pub(super) mod agents;
 mod disks;
 mod hosts;
+mod last_batches;
 mod links;
 mod set_backs;
 pub(super) mod sharing;
@@ -73,6 +74,7 @@ impl World {
             FaultKind::SlowVolume => self.slow_volume(strike),
             FaultKind::DiskFull | FaultKind::FullBelow => self.fill_disks(strike),
             FaultKind::RottenLog | FaultKind::RottenLogInUse => self.rot_log(kind, lasts),
+            FaultKind::RottenLastBatch => self.leave_behind(number),
             FaultKind::RottenData => self.hosts[self.plan.fragile].rot_data(&mut self.prng),
             FaultKind::RottenAtOneStart => self.rot_for_one_start(lasts),
             FaultKind::RottenForATime => self.rot_for_a_time(lasts),
@@ -103,7 +105,12 @@ impl World {
         self.cancel(|timer| {
             matches!(
                 timer,
-                Timer::Fault | Timer::CheckSuccessors | Timer::LateAttachment | Timer::Sharing | Timer::SetBack(_)
+                Timer::Fault
+                    | Timer::CheckSuccessors
+                    | Timer::LateAttachment
+                    | Timer::Sharing
+                    | Timer::SetBack(_)
+                    | Timer::RotLastBatch
             )
         });
         self.kill_next_leader = false;

@@ -45,6 +45,7 @@ macro_rules! planted {
 
 planted! {
     planted_committed_alone: consensus::COMMITTED_ALONE, Some(FaultKind::Kill), 30;
+    planted_doubtful_vote_counts: consensus::DOUBTFUL_VOTE_COUNTS, Some(FaultKind::RottenLastBatch), 1;
     planted_state_left_out_of_delta: replica::STATE_LEFT_OUT_OF_DELTA, None, 1;
     planted_fence_only_at_admission: volume::FENCE_ONLY_AT_ADMISSION, None, 1;
     planted_earlier_holder_fenced: volume::EARLIER_HOLDER_FENCED, Some(FaultKind::Sharing), 1;

@@ -151,5 +151,6 @@ fn recovered(checkpointed: CheckpointedGroup, log: RecoveredLog) -> RecoveredGro
         // Without its checkpoint the log is useless, whether it is whole or not.
         damage: checkpointed.damage.or(log.damage),
         ended_at: log.ended_at,
+        doubtful: log.doubtful,
     }
 }

@@ -66,7 +66,7 @@ fn append(number: u8, sequence: u64, index: u64, payload: Vec<u8>) -> Append {
         footprint: Default::default(),
     };
     let hard_state = Some(Bytes::from(format!("hard {sequence}")));
-    Append { group: group(number), sequence, hard_state, truncate_from: None, records: vec![record] }
+    Append { group: group(number), sequence, term: 1, hard_state, truncate_from: None, records: vec![record] }
 }
 
 fn write(first_block: u64, data: Vec<u8>) -> Vec<Mutation> {

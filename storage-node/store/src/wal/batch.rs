@@ -83,6 +83,8 @@ impl Batch {
     pub fn append(&mut self, append: &Append, placed: &[Vec<Extent>], replica: ReplicaId) {
         let slot = self.slot(append.group, replica);
         self.appended[usize::from(slot)] = Some(append.sequence);
+        // With one election each second, terms fit for more than a century.
+        self.table[usize::from(slot)].term = u32::try_from(append.term).unwrap_or(0);
         if let Some(bytes) = &append.hard_state {
             self.table[usize::from(slot)].hard_state = true;
             self.buffer.extend_from_slice(&hard_state_header(slot, bytes.len()));

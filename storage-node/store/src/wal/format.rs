@@ -128,6 +128,8 @@ pub(super) struct TableEntry {
     /// Written by recovery: the log of this group ends before `truncate_from`, whatever the unreadable batches
     /// contained.
     pub anchor: bool,
+    /// The term of the last append; 0: not known.
+    pub term: u32,
     /// Lowest truncation in the batch; 0: none.
     pub truncate_from: u64,
     /// First record in the batch that no later truncation in it deleted; 0: none.
@@ -138,7 +140,16 @@ pub(super) struct TableEntry {
 
 impl TableEntry {
     pub fn new(group: GroupId, replica: ReplicaId) -> TableEntry {
-        TableEntry { group, replica, hard_state: false, anchor: false, truncate_from: 0, first_index: 0, last_index: 0 }
+        TableEntry {
+            group,
+            replica,
+            hard_state: false,
+            anchor: false,
+            term: 0,
+            truncate_from: 0,
+            first_index: 0,
+            last_index: 0,
+        }
     }
 
     pub fn note_truncation(&mut self, from: u64) {
@@ -163,6 +174,7 @@ impl TableEntry {
         let anchor = if self.anchor { FLAG_ANCHOR } else { 0 };
         put(&mut bytes, 0, self.group.to_bytes());
         put(&mut bytes, 18, (hard_state | anchor).to_le_bytes());
+        put(&mut bytes, 20, self.term.to_le_bytes());
         put(&mut bytes, 24, self.replica.to_bytes());
         put(&mut bytes, 40, self.truncate_from.to_le_bytes());
         put(&mut bytes, 48, self.first_index.to_le_bytes());
@@ -177,6 +189,7 @@ impl TableEntry {
             replica: ReplicaId::from_bytes(take(bytes, 24))?,
             hard_state: flags & FLAG_HARD_STATE != 0,
             anchor: flags & FLAG_ANCHOR != 0,
+            term: u32_at(bytes, 20),
             truncate_from: u64_at(bytes, 40),
             first_index: u64_at(bytes, 48),
             last_index: u64_at(bytes, 56),

@@ -7,10 +7,14 @@
 //! torn payload is truncated there. Damage that is found for the first time is anchored: one record per damaged group
 //! notes where its log ends now, so that later appends are distinguished from the records behind the damage.
 //!
+//! Whether a bad last batch was torn or spoiled is not decided here: `doubts` stores what it claims, before any batch is
+//! written.
+//!
 //! An anchor does not describe what was lost. So a damaged group pins everything that this recovery has read until its
 //! next checkpoint: a start before that finds the same.
 
 mod chain;
+mod doubts;
 mod payloads;
 mod replay;
 mod scan;
@@ -21,15 +25,17 @@ use bytes::Bytes;
 use holdfast_types::id::{GroupId, ReplicaId};
 
 use self::chain::{Chain, Node};
+use self::doubts::Doubts;
 pub(crate) use self::payloads::Slots;
 use self::payloads::{Cut, Resolved, Source};
 use self::replay::Replayed;
 use self::scan::{Found, Scan};
+use super::format::TableEntry;
 use super::groups::Groups;
 use super::{BATCH_CAPACITY_MIN, Extent, PayloadWrites, Placed, RingPosition, Scrub, SegmentUse, Wal};
 use crate::bugs;
 use crate::device::Device;
-use crate::group::{Damage, OpenError, Record};
+use crate::group::{Damage, DoubtfulTail, OpenError, Record};
 use crate::ops::{AlignedBuffer, OpIds};
 use crate::superblock::Superblock;
 
@@ -55,8 +61,10 @@ pub(crate) struct RecoveredLog {
     pub damage: Option<Damage>,
     /// See [`crate::group::RecoveredGroup`].
     pub ended_at: Option<(u64, Bytes)>,
-    /// The payload of the record after the last one was torn: it was never acknowledged.
+    /// The payload of the record after the last one is bad, and may have been torn.
     pub torn_payload: bool,
+    /// Only from `open`.
+    pub doubtful: DoubtfulTail,
 }
 
 /// Returns the WAL and the logs, in the order of `bases`.
@@ -86,6 +94,20 @@ pub(super) fn open(
         }
         logs.push(log);
     }
+    let mut doubts = Doubts::read(device, superblock.disk, bases.iter().map(|base| base.replica))?;
+    for table in scan.found.range(chain.flushed_sequence + 1..).filter_map(|(_, found)| found.table.as_ref()) {
+        table.iter().for_each(|entry| doubts.add(entry));
+    }
+    let last_table = scan.found.get(&chain.whole_sequence).and_then(|found| found.table.as_deref()).unwrap_or_default();
+    for (base, Recovered { log, .. }) in bases.iter().zip(&mut logs) {
+        if log.torn_payload
+            && let Some(entry) = last_table.iter().find(|entry| entry.replica == base.replica)
+        {
+            doubts.add(&TableEntry { hard_state: false, ..*entry });
+        }
+        log.doubtful = doubts.of(base.replica);
+    }
+    doubts.write(device)?;
     rewrite_tail(device, &chain, &scan)?;
     for (base, log) in bases.iter().zip(&logs) {
         if log.needs_anchor {
@@ -126,6 +148,7 @@ fn recovered(base: &GroupBase, replayed: Replayed, resolved: Resolved) -> Recove
         damage: (replayed.damaged || payload_lost).then_some(Damage::Log { intact_to: last }),
         ended_at: replayed.ended_at.filter(|_| replayed.damaged || payload_lost),
         torn_payload: resolved.cut == Some(Cut::Torn),
+        doubtful: DoubtfulTail::default(),
     };
     Recovered { log, needs_anchor: replayed.needs_anchor || payload_lost }
 }

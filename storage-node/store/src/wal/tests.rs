@@ -80,7 +80,8 @@ impl Disk {
         let hard_state = Some(Bytes::from(format!("hard {}", self.sequence)));
         let records: Vec<Record> = records.iter().map(record).collect();
         let placed = vec![Vec::new(); records.len()];
-        let append = Append { group: group(number), sequence: self.sequence, hard_state, truncate_from, records };
+        let append =
+            Append { group: group(number), sequence: self.sequence, term: 0, hard_state, truncate_from, records };
         self.wal.append(&append, &placed).map(|_| ())
     }
 
@@ -405,7 +406,8 @@ fn the_first_format_of_extents_is_always_written_and_read() {
         at: None,
         footprint: Default::default(),
     };
-    let append = Append { group: group(1), sequence: 1, hard_state: None, truncate_from: None, records: vec![record] };
+    let append =
+        Append { group: group(1), sequence: 1, term: 0, hard_state: None, truncate_from: None, records: vec![record] };
     disk.wal.append(&append, std::slice::from_ref(&extents)).unwrap();
     assert_eq!(disk.wal.take_payload_ops().len(), 1);
     let Some(DeviceOp::Write { data, durable: false, .. }) = disk.wal.take_ops() else { panic!() };

@@ -71,6 +71,8 @@ pub struct World {
     loss_percent: u32,
     /// Whether disks may lose flushed entries and votes; a group of two voters cannot go on without either.
     pub damage: bool,
+    /// The node whose crashes spoil entries that it has flushed. If there is one, the crashes of all nodes tear writes.
+    pub spoiling: Option<u8>,
     /// Pairs whose messages in this direction are lost.
     cut: BTreeSet<(u8, u8)>,
     /// A leader is isolated until the others elect another, at most until this time.
@@ -107,6 +109,7 @@ impl World {
             faulty: true,
             loss_percent: *random.pick(&[0, 1, 5, 20]),
             damage: true,
+            spoiling: None,
             cut: BTreeSet::new(),
             deposing: None,
             proposed: 0,
@@ -324,7 +327,8 @@ impl World {
     fn start(&mut self, n: u8) {
         let disk = self.down.remove(&n).expect("down");
         self.applied.insert(n, disk.base.index);
-        let node = Node::start(n, disk, &NODES, self.seed, self.local(n));
+        let mut node = Node::start(n, disk, &NODES, self.seed, self.local(n));
+        node.reads = NODES.map(|other| (other, u16::MAX)).into();
         self.nodes.insert(n, node);
         self.process_pending(n);
     }

@@ -87,6 +87,7 @@ fn leader(group: GroupId, peer: ReplicaId) -> ReplicaReport {
         peers: vec![(peer, LogIndex(1), true)],
         stopped: None,
         outdated: None,
+        doubt: None,
     }
 }
 

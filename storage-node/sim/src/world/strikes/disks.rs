@@ -17,7 +17,7 @@ use crate::world::strikes::Strike;
 use crate::world::{Timer, World};
 
 /// With more of it, the fragile host would never be whole again in between.
-const ROTS_MAX: u64 = 2;
+pub(super) const ROTS_MAX: u64 = 2;
 /// Replicas that are lost beyond repair on the fragile host: each is recreated, which takes its time.
 const LOST_REPLICAS_MAX: u64 = 2;
 /// While replicas are being rebuilt, another wipe could hit the last whole one.

@@ -18,7 +18,7 @@ const START_WRITES_MAX: u64 = 6;
 impl World {
     pub(super) fn lose(&mut self, number: usize, power: Power, lasts: Duration) -> bool {
         let host = &self.hosts[number];
-        if host.shard.is_none() || host.failed.is_some() || host.has_spoiled_last_batch() || self.has_unnoticed() {
+        if host.shard.is_none() || host.failed.is_some() || self.has_unnoticed() {
             return false;
         }
         let mode = *self.prng.pick(&[CrashMode::Any, CrashMode::Any, CrashMode::LoseAll, CrashMode::KeepAll]);

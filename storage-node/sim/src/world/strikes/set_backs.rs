@@ -115,7 +115,7 @@ impl World {
     /// The disk was not rolled back, or a replica that may have forgotten a write still counts towards a quorum.
     pub(crate) fn on_set_back_noticed(&mut self, number: usize) -> Result<(), Failure> {
         let host = &mut self.hosts[number];
-        if host.was_set_back == SetBack::Never {
+        if host.was_set_back == SetBack::Never && !host.has_spoiled_batch {
             return Err(Failure::Incorrect(format!("{:?} distrusts a disk that lost nothing", host.end)));
         }
         let is_trusted = |replica: &ReplicaReport| replica.may_vote && !is_sole_voter(host, replica);

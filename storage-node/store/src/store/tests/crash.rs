@@ -66,7 +66,8 @@ fn check_crashes(run: &Run) -> Result<(), String> {
             };
             appends.push((*number, record.clone()));
             let records = vec![record];
-            let append = Append { group: group(*number), sequence: 1, hard_state: None, truncate_from: None, records };
+            let append =
+                Append { group: group(*number), sequence: 1, term: 1, hard_state: None, truncate_from: None, records };
             if store.append(append).is_err() {
                 appends.pop();
             }

@@ -66,6 +66,7 @@ fn voted(entries_of_the_term: bool) -> Disk {
     let vote = Append {
         group: group(1),
         sequence: 2,
+        term: 1,
         hard_state: Some(Bytes::from_static(VOTE)),
         truncate_from: None,
         records: vec![],

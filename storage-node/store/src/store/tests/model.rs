@@ -182,7 +182,8 @@ impl Run {
             log.hard_state = self.counter;
         }
         let sequence = model.states.len() as u64;
-        match self.store.append(Append { group: group(number), sequence, hard_state, truncate_from, records }) {
+        match self.store.append(Append { group: group(number), sequence, term: 1, hard_state, truncate_from, records })
+        {
             Ok(()) => {
                 model.states.push(log);
                 true
@@ -387,7 +388,8 @@ impl Run {
             let index = store.last_appended(group(*number)).unwrap() + 1;
             let (header, payload) = (Bytes::from_static(b"after"), Bytes::from(vec![7; BLOCK_BYTES]));
             let records = vec![Record { index, header, payload, at: None, footprint: Default::default() }];
-            let append = Append { group: group(*number), sequence: 1, hard_state: None, truncate_from: None, records };
+            let append =
+                Append { group: group(*number), sequence: 1, term: 1, hard_state: None, truncate_from: None, records };
             if store.append(append.clone()).is_ok() {
                 last.insert(*number, append.records);
             }

@@ -3,6 +3,7 @@
 use super::misread::{Fault, Misread};
 use super::payload::long;
 use super::*;
+use crate::group::DoubtfulTail;
 
 /// The state of a group's log that a start reports.
 #[derive(Debug, PartialEq)]
@@ -250,6 +251,40 @@ fn a_later_torn_batch_proves_a_payload_was_flushed() {
     a_flushed_payload_that_rots_is_damage();
 }
 
+/// The disk spoils the body of its last batch, or a payload in slots, after the flush.
+fn a_bad_last_batch_stays_doubtful() {
+    for is_in_slots in [false, true] {
+        let mut disk = Disk::new();
+        disk.create(1);
+        disk.create(2);
+        disk.flushed(append(1, 1, 1, vec![]));
+        let last = if is_in_slots { long(1, 2, 2, 0, vec![5; 64 << 10]) } else { append(1, 2, 2, vec![5; BLOCK]) };
+        disk.store.append(Append { term: 7, ..last }).unwrap();
+        let ops = disk.store.take_ops();
+        let Some(&DeviceOp::Write { offset, .. }) = ops.first() else { panic!("{ops:?}") };
+        for op in ops {
+            let id = op.id();
+            let result = disk.perform(op);
+            disk.store.on_completion(id, Ok(result));
+        }
+        disk.run();
+        disk.device.corrupt(offset + 1024, 1);
+        let expected = DoubtfulTail { hard_state_term: if is_in_slots { 0 } else { 7 }, last_term: 7, last_index: 2 };
+        for start in 1..=3 {
+            disk = disk.reopen();
+            assert_eq!((disk.loss_report().damage, disk.loss_report().records), (None, vec![1]));
+            assert_eq!(disk.groups[0].doubtful, expected, "start {start}");
+            assert_eq!(disk.groups[1].doubtful, DoubtfulTail::default());
+            disk.flushed(append(2, 1, start, vec![1; BLOCK]));
+        }
+    }
+}
+
+#[test]
+fn what_a_bad_last_batch_claims_outlasts_the_batch() {
+    a_bad_last_batch_stays_doubtful();
+}
+
 /// One unreadable copy of a structure that has two is no loss; an unreadable batch costs only part of the log.
 fn each_sector_may_be_unreadable() {
     let mut disk = Disk::new();
@@ -264,6 +299,7 @@ fn each_sector_may_be_unreadable() {
         ("copy 1 of the superblock", 32 << 10, 3),
         ("mark 0 of the log", 128 << 10, 3),
         ("mark 1 of the log", 192 << 10, 3),
+        ("the doubtful tails", 512 << 10, 3),
         ("the first batch of the log", first, 0),
         ("the second batch of the log", second, 1),
     ];
@@ -295,6 +331,12 @@ mod planted {
     use holdfast_testkit_planted::must_find;
 
     use crate::bugs;
+
+    #[test]
+    fn a_forgotten_bad_last_batch_must_find() {
+        must_find(bugs::BAD_TAIL_IS_TORN, super::a_bad_last_batch_stays_doubtful);
+        must_find(bugs::DOUBT_NOT_STORED, super::a_bad_last_batch_stays_doubtful);
+    }
 
     #[test]
     fn a_forgotten_lost_batch_must_find() {

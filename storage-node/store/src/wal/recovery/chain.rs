@@ -1,7 +1,7 @@
 //! Links batches backwards from the last whole one, and distinguishes a torn tail from damage.
 //!
 //! Every batch names the one before it, which was durable when it was written. So every batch that the last whole batch
-//! or the mark links to must be whole; if it is not, it is damaged. A bad batch that no other links to is a torn tail,
+//! or the mark links to must be whole; if it is not, it is damaged. A bad batch that no other links to may be torn,
 //! unless the device cannot read it: a crash that tears a write leaves readable sectors.
 
 use crate::bugs;

@@ -88,7 +88,15 @@ impl World {
         let node = self.nodes.remove(&n)?;
         let kept = self.random.index(node.writing.len() + 1);
         self.leaders_logs.remove(&n);
-        Some(node.crash(kept))
+        let torn = node.writing.get(kept).and_then(|step| step.persist.entries.last()).map(|entry| entry.position);
+        let mut disk = node.crash(kept);
+        if self.spoiling.is_some() {
+            disk.doubtful = disk.doubtful.max(torn.unwrap_or_default());
+        }
+        if self.spoiling == Some(n) {
+            disk.spoil(self.random.index(20));
+        }
+        Some(disk)
     }
 
     /// A voter for this leader loses that vote, and the leader is isolated: the previous leader may still run.

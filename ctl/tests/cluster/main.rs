@@ -19,6 +19,7 @@ mod harness;
 mod hostile;
 mod hosts;
 mod keyspaces;
+mod last_batch;
 mod limits;
 mod membership;
 mod memory;

@@ -12,6 +12,11 @@ pub const STALLED_AFTER: Duration = Duration::from_millis(500);
 /// operation may wait for the one before it.
 pub const SLOWER_FACTOR: u32 = 3;
 
+/// The flushes for which an election waits: the one in flight, that of the vote, and one to spare.
+const VOTE_FLUSHES: u32 = 3;
+/// The longest wait for them. The time of a disk that hangs grows without end.
+const VOTE_WAIT_MAX: Duration = Duration::from_secs(60);
+
 /// The default stands for a fast disk, and for that of a node whose version reports no times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskTimes {
@@ -50,4 +55,9 @@ impl DiskTimes {
 impl DiskWait {
     /// A write that waits for a person: any disk is faster.
     pub const ENDLESS: DiskWait = DiskWait { duration: Duration::MAX, is_read: false };
+}
+
+/// How long to wait for a vote that a disk with this time for a write has to make durable.
+pub(crate) fn vote_wait(write_time: Duration) -> Duration {
+    (write_time * VOTE_FLUSHES).min(VOTE_WAIT_MAX)
 }

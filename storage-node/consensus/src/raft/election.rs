@@ -21,6 +21,7 @@ use crate::bugs;
 use crate::effect::Effect;
 use crate::entry::{Body, Command, Entry};
 use crate::liveness::Liveness;
+use crate::liveness::disk_times::vote_wait;
 use crate::message::MessageBody;
 use crate::raft::leading::Leading;
 use crate::raft::{Options, Raft, State};
@@ -34,11 +35,6 @@ const ELECTION_BACKOFF_MAX: u32 = 8;
 /// A follower that is asked for its vote doubts its leader after this many leases without a message from it. An idle
 /// leader sends nothing, so neither the request nor the silence alone is a reason.
 const SILENCE_LEASES: u32 = 4;
-
-/// The flushes for which an election waits: the one in flight, that of the vote, and one to spare.
-const VOTE_FLUSHES: u32 = 3;
-/// The longest wait for them. The time of a disk that hangs grows without end.
-const VOTE_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// What a voter has answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,11 +75,6 @@ impl Ballot {
             transfer,
         }
     }
-}
-
-/// How long to wait for a vote that a disk with this time for a write has to make durable.
-pub(crate) fn vote_wait(write_time: Duration) -> Duration {
-    (write_time * VOTE_FLUSHES).min(VOTE_WAIT_MAX)
 }
 
 /// The longest time in which votes elect a candidate without a confirmation. It is the same in all versions, because

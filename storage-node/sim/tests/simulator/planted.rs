@@ -45,13 +45,13 @@ macro_rules! planted {
 
 planted! {
     planted_committed_alone: consensus::COMMITTED_ALONE, Some(FaultKind::Kill), 30;
-    planted_doubtful_vote_counts: consensus::DOUBTFUL_VOTE_COUNTS, Some(FaultKind::RottenLastBatch), 1;
-    planted_state_left_out_of_delta: replica::STATE_LEFT_OUT_OF_DELTA, None, 1;
-    planted_fence_only_at_admission: volume::FENCE_ONLY_AT_ADMISSION, None, 1;
+    planted_doubtful_vote_counts: consensus::DOUBTFUL_VOTE_COUNTS, Some(FaultKind::RottenLastBatch), 2;
+    planted_state_left_out_of_delta: replica::STATE_LEFT_OUT_OF_DELTA, None, 2;
+    planted_fence_only_at_admission: volume::FENCE_ONLY_AT_ADMISSION, None, 12;
     planted_earlier_holder_fenced: volume::EARLIER_HOLDER_FENCED, Some(FaultKind::Sharing), 1;
     planted_discard_on_leader_alone: replica::DISCARD_ON_LEADER_ALONE, None, 1;
     planted_read_before_applied: volume::READ_BEFORE_APPLIED, None, 2;
-    planted_overtakes_read_modify_write: volume::OVERTAKES_READ_MODIFY_WRITE, None, 4;
+    planted_overtakes_read_modify_write: volume::OVERTAKES_READ_MODIFY_WRITE, None, 5;
     planted_set_back_disk_trusted: shard::SET_BACK_DISK_TRUSTED, Some(FaultKind::SetBack), 3;
     planted_note_keeps_first_nodes: handover::NOTE_KEEPS_FIRST_NODES, Some(FaultKind::MembershipChange), 1;
     planted_replies_unlimited: router::REPLIES_UNLIMITED, Some(FaultKind::SlowLink), 2;
@@ -59,8 +59,8 @@ planted! {
     planted_restored_memory_trusted: shard::RESTORED_MEMORY_TRUSTED, Some(FaultKind::MemoryRestored), 2;
     planted_successor_asked_once: replica::SUCCESSOR_ASKED_ONCE, Some(FaultKind::DiskPulled), 13;
     planted_outdated_quorum_trusted: shard::OUTDATED_QUORUM_TRUSTED, Some(FaultKind::SetBack), 37;
-    planted_boot_epoch_falls: shard::BOOT_EPOCH_FALLS, Some(FaultKind::DiskWiped), 2;
+    planted_boot_epoch_falls: shard::BOOT_EPOCH_FALLS, Some(FaultKind::DiskWiped), 28;
     planted_no_room_below_fails: store::NO_ROOM_BELOW_FAILS, Some(FaultKind::FullBelow), 1;
-    planted_unreadable_superblock_copy: store::UNREADABLE_SUPERBLOCK_COPY, Some(FaultKind::RottenCopy), 1;
+    planted_unreadable_superblock_copy: store::UNREADABLE_SUPERBLOCK_COPY, Some(FaultKind::RottenCopy), 5;
     planted_damaged_replica_frees: store::DAMAGED_REPLICA_FREES, Some(FaultKind::LostCopy), 38;
 }

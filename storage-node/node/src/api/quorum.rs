@@ -116,7 +116,10 @@ pub(super) fn advise_on_disks(catalogue: &Catalogue, nodes: &mut [v1::ClusterNod
                 let which = if has_failed { "the disk" } else { "the node's own disk" };
                 reason.action = format!("do not erase {which}: there is no quorum without it for {groups}; {remedy}");
             } else if has_failed && !concerned.is_empty() && concerned.iter().all(is_given_up) {
-                "replace the disk; its volumes have a quorum without it".clone_into(&mut reason.action);
+                // Another failed disk in the same answer may be needed.
+                let disks = concerned.iter().map(DiskId::to_string).collect::<Vec<_>>().join(", ");
+                reason.action =
+                    format!("replace the disk {disks} of {}; its volumes have a quorum without it", node.name);
             }
         }
     }

@@ -516,12 +516,14 @@ reasons! {
     LogDamaged "LogDamaged" {
         [Explain]
             "the log of the disk was damaged at the start, or the disk was set back: replicas on it may lack entries \
-             or votes, and do not count fully until they have caught up"
+             or votes, and do not count fully until they have caught up; or a volume waits for a replica that may have \
+             its last write"
             => "wait, and start the storage nodes with the other replicas";
     }
     LogRepaired "LogRepaired" {
         [Explain]
-            "the log of the disk was damaged at the start, and all replicas on it have caught up since"
+            "the log of the disk was damaged at the start, and all replicas on it have caught up since; or a volume \
+             went on without a doubtful last write"
             => "nothing now; if this continues, add a disk, and move the replicas with `holdfast disk remove DISK`";
     }
     LogCorrupt "LogCorrupt" {

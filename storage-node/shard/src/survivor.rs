@@ -149,7 +149,7 @@ impl Survivor {
             index,
             is_complete: snapshot.is_some()
                 || status.whole
-                    && !replica.has_doubtful_tail()
+                    && (!replica.has_doubtful_tail() || replica.configuration().is_sole_voter(replica.id()))
                     && is_in_every_quorum
                     && !replica.configuration().is_joint(),
             applied,

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 
 use holdfast_types::id::ReplicaId;
 use holdfast_types::log::Position;
+use holdfast_types::time::Timestamp;
 
 use crate::bugs;
 use crate::entry::Command;
@@ -25,6 +26,8 @@ use crate::status::{DroppedTail, TailWait};
 
 /// Nodes of earlier versions ignore doubtful votes, and would never be elected.
 const DOUBTFUL_VOTE_VERSION: u16 = 9;
+/// The wait begins again if there was no majority for this part of its limit, which is far longer than a candidacy.
+const OUTAGE_PART: u32 = 2;
 
 #[derive(Debug)]
 pub(crate) struct Doubts {
@@ -32,6 +35,8 @@ pub(crate) struct Doubts {
     position: Position,
     /// Lasts over all candidacies, until a leader is known.
     pub(crate) wait: Option<TailWait>,
+    /// When a candidacy last had a majority during this wait.
+    majority_at: Timestamp,
     /// Voters that were awaited and are declared lost.
     lost: BTreeSet<ReplicaId>,
     /// Of the last such election that this replica has won since its start.
@@ -40,7 +45,7 @@ pub(crate) struct Doubts {
 
 impl Doubts {
     pub(crate) fn new(position: Position) -> Doubts {
-        Doubts { position, wait: None, lost: BTreeSet::new(), dropped: None }
+        Doubts { position, wait: None, majority_at: Timestamp::ZERO, lost: BTreeSet::new(), dropped: None }
     }
 }
 
@@ -90,7 +95,13 @@ impl<C: Command> Raft<C> {
         if voters.is_empty() && !bugs::TORN_TAILS_WAIT.is_planted() {
             return false;
         }
-        let until = self.tail_wait().map_or(self.now + self.options.tail_wait_max, |wait| wait.until);
+        let limit = self.options.tail_wait_max;
+        let gap = self.now.since(std::mem::replace(&mut self.doubts.majority_at, self.now));
+        let until = match self.tail_wait() {
+            Some(wait) if gap <= limit / OUTAGE_PART => wait.until,
+            // After an outage, the awaited voter may be starting together with those of this majority.
+            _ => self.now + limit,
+        };
         self.doubts.wait = Some(TailWait { voters, until });
         self.now < until
     }

@@ -95,11 +95,12 @@ fn entries_that_no_voter_has_are_dropped_at_once() {
 fn a_voter_is_awaited_until_the_limit() {
     let mut bench = Bench::new(&[1, 2, 3], &[1, 1], 1);
     // The time without a majority does not count.
+    assert!(!is_elected(&mut bench, &[], &[2]));
     bench.wait(TAIL_WAIT);
-    for _ in 0..2 {
+    for _ in 0..3 {
         assert!(!is_elected(&mut bench, &[], &[2]));
         assert_eq!(bench.node.raft.tail_wait().unwrap().voters, [replica(3)]);
-        bench.wait(TAIL_WAIT / 2);
+        bench.wait(TAIL_WAIT / 3);
     }
     assert!(is_elected(&mut bench, &[], &[2]));
     assert_eq!(unheard(&bench), Some(vec![3]));

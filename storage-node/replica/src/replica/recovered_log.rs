@@ -148,7 +148,10 @@ impl RecoveredLog {
         // If the end of a damaged log is known, the replica compares candidates with that, so it votes as if its log
         // were complete.
         let forgotten = stored.durable.forgotten.max(stored.ended_at.unwrap_or_default());
-        let is_distrusted = stored.durable.damaged || stored.is_damaged && !stored.has_reached(last);
+        // Entries of a later term than the hard state prove a lost vote, which the term of a doubt must not hide.
+        let hides_lost_vote =
+            last.term > stored.durable.hard_state.term.max(base.term) && stored.doubtful_term >= last.term;
+        let is_distrusted = hides_lost_vote || stored.durable.damaged || stored.is_damaged && !stored.has_reached(last);
         let known = stored.known_committed(last, is_distrusted || last < forgotten);
         RecoveredLog {
             hard_state: stored.hard_state(),

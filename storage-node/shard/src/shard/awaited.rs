@@ -48,6 +48,12 @@ impl Shard {
         let Some(metadata) = &self.metadata else { return false };
         let catalogue = metadata.catalogue();
         let Some(placement) = catalogue.placement(voter.group.volume) else { return false };
-        placement.members.iter().any(|place| place.replica == voter.replica && !catalogue.counts(place))
+        // The new member of a replacement votes before the catalogue lists it.
+        let incoming = placement.incoming().map(|new| new.member.into());
+        placement
+            .members
+            .iter()
+            .chain(&incoming)
+            .any(|place| place.replica == voter.replica && !catalogue.counts(place))
     }
 }

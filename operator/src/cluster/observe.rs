@@ -61,6 +61,9 @@ pub async fn observe(
     if observed.known().is_some() {
         running.subscription = subscribed(context, layout, &running, &members);
         context.shared().running.insert(layout.cluster_ref(), running.clone());
+    } else if let Some(known) = context.shared().running.get_mut(&layout.cluster_ref()) {
+        // Otherwise its Volumes would keep their status from before a pause until the metadata plane answers.
+        known.paused = false;
     }
     Ok((observed, running))
 }

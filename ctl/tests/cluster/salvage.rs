@@ -189,7 +189,9 @@ async fn a_volume_and_a_keyspace_come_back_from_the_last_of_three_disks() -> any
     until("a key is written", async || before.put("key", "value").await.is_ok()).await?;
     let content = write(&socket, 1);
     lose_disk(&cluster, "node-1");
-    refused(&cluster.run(&["volume", "list"]), "holdfast recover");
+    // If the survivor leads the metadata plane, it answers until its lease ends.
+    let error = || String::from_utf8_lossy(&cluster.run(&["volume", "list"]).stderr).into_owned();
+    wait_for("commands advise a recovery", || error().contains("holdfast recover").then_some(()));
 
     dev(&cluster, "stop", "node-0");
     let id = |number: usize| cluster.file()["nodes"][number]["id"].as_str().expect("an identifier").to_owned();

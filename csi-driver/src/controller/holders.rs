@@ -42,6 +42,11 @@ pub fn note(volume: &Volume, cluster_volume: &v1::Volume, applicant: &Applicant<
     hosts.iter().map(|(epoch, host)| format!("{epoch} {host}")).collect::<Vec<_>>().join(",")
 }
 
+/// Whether another host has this epoch. The storage cluster returns the same one for the same name of a node.
+pub fn belongs_to_another_host(volume: &Volume, applicant: &Applicant<'_>, epoch: u64) -> bool {
+    host_of_epoch(volume.annotations(), epoch).is_some_and(|host| host != applicant.host)
+}
+
 /// The host that was granted this epoch.
 fn host_of_epoch(annotations: &BTreeMap<String, String>, epoch: u64) -> Option<&str> {
     let mut entries = annotations.get(ATTACHED_HOST)?.split(',').filter_map(|entry| entry.split_once(' '));
@@ -170,6 +175,13 @@ mod tests {
         assert_eq!(published(&volume("3 4c4c-44"), &cluster_volume, &KnownEpochs::new()), ["worker-1"]);
         assert!(published(&volume("3 4c4c-44"), &cluster_volume, &known(1)).is_empty());
         assert!(published(&volume("2 4c4c-44"), &cluster_volume, &known(3)).is_empty());
+    }
+
+    #[test]
+    fn a_host_does_not_get_the_epoch_of_another_one_with_the_same_name() {
+        let applicant = Applicant { node: "a", host: "B", access: v1::Access::Writer };
+        let is_taken = [2, 3, 4].map(|epoch| belongs_to_another_host(&volume("2 A,3 B"), &applicant, epoch));
+        assert_eq!(is_taken, [true, false, false]);
     }
 
     #[test]

@@ -62,6 +62,10 @@ impl Inner {
         } else {
             self.attach(&cluster_volume, &applicant).await?
         };
+        // Without a leader, the list of holders may be outdated or empty. The next attempt fences the other host.
+        if holders::belongs_to_another_host(&volume, &applicant, epoch) {
+            return Err(ControllerError::NotLed(request.volume_id));
+        }
         let note = holders::note(&volume, &cluster_volume, &applicant, epoch);
         if volume.annotations().get(holders::ATTACHED_HOST) != Some(&note) {
             self.objects.annotate(&request.volume_id, holders::ATTACHED_HOST, &note).await?;

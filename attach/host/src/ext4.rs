@@ -67,7 +67,7 @@ pub(crate) fn check_and_grow(device: &Path) -> Result<(), FileSystemError> {
 impl Work {
     fn run(self, device: &Path) -> Result<String, FileSystemError> {
         let superblock = Superblock::of(device)?;
-        let size_bytes = file_system::size(device)?;
+        let size_bytes = superblock.device_bytes;
         let used_bytes = if self == Work::CheckAndGrow { superblock.size_bytes() } else { size_bytes };
         let file = open_exclusively(device)?;
         let overlay = Overlay::new(&file, size_bytes, used_bytes);

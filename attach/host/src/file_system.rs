@@ -1,4 +1,4 @@
-//! Creates, checks and grows file systems.
+//! Creates, checks and measures file systems.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,7 +14,6 @@ use crate::command::{self, CommandError};
 const MKFS_WITHIN: Duration = Duration::from_secs(600);
 /// A check that only replays a journal takes seconds. A full check of a large file system takes much longer.
 pub(crate) const FSCK_WITHIN: Duration = Duration::from_secs(1800);
-const GROW_WITHIN: Duration = Duration::from_secs(600);
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(120);
 /// mke2fs and resize2fs do not use the end of a device if a last block group would have no space for data after its own
 /// tables. These tables are smaller than this.
@@ -41,8 +40,6 @@ pub enum FileSystemError {
     TooSmall { kind: &'static str, device: PathBuf, bytes: u64, least_bytes: u64 },
     #[error("cannot read {path}")]
     Io { path: PathBuf, source: io::Error },
-    #[error("the output of dumpe2fs contains no size of the file system on {0}")]
-    Size(PathBuf),
     #[error(
         "this kernel requires CAP_SYS_RESOURCE to grow a mounted ext4 file system: it grows when {0} is \
          mounted next"
@@ -182,31 +179,6 @@ pub fn find_errors(device: &Path, kind: FileSystem) -> Result<Option<String>, Fi
     Ok((code == has_errors).then(|| format!("{program} finds errors: {report:.600}")))
 }
 
-/// Grows a mounted file system to the size of its device.
-pub fn grow_mounted(device: &Path, target: &Path, kind: FileSystem) -> Result<(), FileSystemError> {
-    match kind {
-        FileSystem::Ext4 => {
-            let (now, device_bytes) = (ext4_bytes(device)?, size(device)?);
-            if now >= device_bytes {
-                return Ok(());
-            }
-            match command::run(Command::new("resize2fs").arg(device), GROW_WITHIN, &[0]) {
-                Ok(_) => {}
-                Err(CommandError::Failed { .. }) if !ext4_lacks(now, device_bytes) => {}
-                Err(CommandError::Failed { message, .. }) if message.contains("Permission denied") => {
-                    return Err(FileSystemError::NotWhileMounted(device.to_owned()));
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        // xfs_growfs does nothing if the file system already has the size of the device.
-        FileSystem::Xfs => {
-            command::run(Command::new("xfs_growfs").arg("-d").arg(target), GROW_WITHIN, &[0]).map(drop)?
-        }
-    }
-    Ok(())
-}
-
 /// Returns the size of a block device in bytes.
 pub fn size(device: &Path) -> Result<u64, FileSystemError> {
     let io = |source| FileSystemError::Io { path: device.to_owned(), source };
@@ -258,30 +230,9 @@ pub(crate) fn ext4_lacks(now: u64, device_bytes: u64) -> bool {
     device_bytes.saturating_sub(now) > EXT4_REST_BYTES_MAX
 }
 
-fn ext4_bytes(device: &Path) -> Result<u64, FileSystemError> {
-    let words = command::run(Command::new("dumpe2fs").arg("-h").arg(device), INSPECT_TIMEOUT, &[0])?;
-    ext4_size(&words).ok_or_else(|| FileSystemError::Size(device.to_owned()))
-}
-
-fn ext4_size(description: &str) -> Option<u64> {
-    let field = |name: &str| {
-        let line = description.lines().find_map(|line| line.strip_prefix(name))?;
-        line.trim().parse::<u64>().ok()
-    };
-    field("Block count:")?.checked_mul(field("Block size:")?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_size_of_an_ext4_file_system_is_read() {
-        let words = "dumpe2fs 1.47\nInode count:      65536\nBlock count:      262144\nBlock size:       4096\n";
-        assert_eq!(ext4_size(words), Some(1 << 30));
-        assert_eq!(ext4_size("Block count: 1\n"), None);
-        assert_eq!(ext4_size("Block count: many\nBlock size: 4096\n"), None);
-    }
 
     #[test]
     fn ext4_does_not_grow_for_a_rest_that_it_cannot_use() {
@@ -302,7 +253,7 @@ mod tests {
             make(device, kind, Before::Zeroes, &[]).unwrap();
             make(device, kind, Before::Anything, &["-L".into(), "data".into()]).unwrap();
             if kind == FileSystem::Ext4 {
-                assert_eq!(ext4_bytes(device).unwrap(), 400 << 20);
+                assert_eq!(crate::ext4::Superblock::of(device).unwrap().size_bytes(), 400 << 20);
                 assert_eq!(find_errors(device, kind).unwrap(), None);
             }
         }

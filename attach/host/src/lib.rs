@@ -15,6 +15,7 @@ pub mod content;
 pub mod ext4;
 pub mod file_system;
 pub mod freeze;
+pub mod growth;
 pub mod mounting;
 pub mod mounts;
 pub mod trim;

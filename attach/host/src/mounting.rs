@@ -8,6 +8,7 @@ use crate::command::CommandError;
 use crate::content::{Content, Note, Plan};
 use crate::ext4::{self, Superblock};
 use crate::file_system::{self, Before, FileSystem, FileSystemError};
+use crate::growth::grow_mounted;
 use crate::mounts::{self, MountsError};
 
 pub struct Mounting<'a> {
@@ -64,7 +65,7 @@ impl Mounting<'_> {
         // Mounting XFS replays its log. No other repair is safe to do automatically, and it grows only while mounted.
         self.mount(kind, self.read_only)?;
         if kind == FileSystem::Xfs && !is_new && !self.read_only {
-            file_system::grow_mounted(self.device, self.target, kind)?;
+            grow_mounted(self.device, self.target, kind)?;
         }
         Ok(())
     }
@@ -98,7 +99,7 @@ impl Mounting<'_> {
         if !superblock.needs_growth() {
             return Ok(true);
         }
-        match file_system::grow_mounted(self.device, self.target, FileSystem::Ext4) {
+        match grow_mounted(self.device, self.target, FileSystem::Ext4) {
             Ok(()) => Ok(true),
             Err(FileSystemError::NotWhileMounted(_) | FileSystemError::Command(CommandError::Failed { .. })) => {
                 Ok(false)

@@ -127,9 +127,7 @@ impl NodeError {
                 | FileSystemError::NotWhileMounted(_)
                 | FileSystemError::TooSmall { .. } => Code::FailedPrecondition,
                 FileSystemError::Command(error) => command_code(error),
-                FileSystemError::Io { .. } | FileSystemError::Size(_) | FileSystemError::Change { .. } => {
-                    Code::Internal
-                }
+                FileSystemError::Io { .. } | FileSystemError::Change { .. } => Code::Internal,
             },
         }
     }

@@ -16,6 +16,7 @@ use holdfast_attach_kernel::share_mount;
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_host::content::{Content, Note};
 use holdfast_host::file_system::{self, FileSystem, FileSystemError, Usage};
+use holdfast_host::growth::grow_mounted;
 use holdfast_host::mounting::{Mounting, forget_share};
 use holdfast_host::mounts::{self, Mount};
 use holdfast_host::trim::{Mounted, Trims};
@@ -120,7 +121,7 @@ impl Volumes {
             }
             Kind::Mount { file_system, options } => {
                 self.trims.set(stage.grant.volume, stage.trim_every).map_err(NodeError::Trims)?;
-                self.mount(stage, &served, *file_system, options)?;
+                self.mount(stage, &served, *file_system, options, !record.targets.is_empty())?;
             }
         }
         Ok(self.agent.set_when_full(stage.grant.volume, stage.when_full)?)
@@ -245,7 +246,7 @@ impl Volumes {
             let mount = mounts::at(&record.staging)?.filter(|mount| mount.source == device);
             let mount = mount.ok_or_else(|| NodeError::NotStaged(name.to_owned()))?;
             self.check_not_waiting(record.volume)?;
-            file_system::grow_mounted(&device, &record.staging, mount.file_system.parse()?)?;
+            grow_mounted(&device, &record.staging, mount.file_system.parse()?)?;
         }
         Ok(size)
     }
@@ -336,6 +337,7 @@ impl Volumes {
         served: &Served,
         desired: Option<FileSystem>,
         options: &[String],
+        is_published: bool,
     ) -> Result<(), NodeError> {
         let Served { device, formatted } = served;
         if let Some(mount) = mounts::at(&stage.staging)? {
@@ -346,13 +348,13 @@ impl Volumes {
             }
             if mount.source == *device && (stage.access.read_only || !mount.file_system_read_only) {
                 // The former call may have ended just after the mount.
-                if !stage.has_source {
+                if !stage.has_source || is_published {
                     return Ok(());
                 }
                 if !mount.read_only
                     && self.check_not_waiting(stage.grant.volume).is_ok()
                     && let Ok(kind) = mount.file_system.parse()
-                    && let Err(error) = file_system::grow_mounted(device, &stage.staging, kind)
+                    && let Err(error) = grow_mounted(device, &stage.staging, kind)
                 {
                     tracing::warn!(%error, "cannot grow the file system; it grows at its next mount");
                 }

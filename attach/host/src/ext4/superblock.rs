@@ -25,7 +25,7 @@ const INCOMPAT_64BIT: u64 = 0x80;
 
 pub(crate) struct Superblock {
     bytes: [u8; 1024],
-    device_bytes: u64,
+    pub device_bytes: u64,
 }
 
 impl Superblock {

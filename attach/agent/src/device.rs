@@ -31,7 +31,7 @@ use mio::{Interest, Registry, Token, Waker};
 
 use self::fuse::FuseChannel;
 use self::nbd::NbdChannel;
-use self::notes::NbdNotes;
+use self::notes::Notes;
 use self::when_full_notes::WhenFullNotes;
 use crate::config::KeeperConfig;
 use crate::keeper_link::{KeeperLink, KeeperLinkError};
@@ -74,7 +74,7 @@ pub(crate) struct Devices {
     /// Keep the unanswered requests of new devices in memory, whatever the kernel offers.
     keeps_requests: bool,
     prefers_nbd: bool,
-    pub notes: NbdNotes,
+    pub notes: Notes,
     pub when_full_notes: WhenFullNotes,
     /// The answer of [`check_host`] once it was favourable; it holds as long as the kernel runs.
     recovery: Option<Recovery>,
@@ -100,8 +100,8 @@ impl Devices {
             keeps_requests: config.keeps_requests,
             prefers_nbd: config.prefers_nbd,
             keeper: KeeperLink::new(config),
-            notes: NbdNotes(state_directory.clone()),
-            when_full_notes: WhenFullNotes(state_directory),
+            notes: Notes::of_nbd(state_directory.clone()),
+            when_full_notes: WhenFullNotes::new(state_directory),
             recovery: None,
             unprotected: reclaim::protect().err(),
             buffer,

@@ -1,22 +1,29 @@
-//! [`NbdNotes`]: what the next agent needs to continue to serve nbd devices, which have no keeper.
-//!
-//! Each device has a file `<its name>.nbd` in the state directory, written before the device is created and again
-//! when replicas move. It is not flushed: no device outlives the kernel.
+//! [`Notes`]: small files for the next agent, one for each device. They are not flushed: no device outlives the kernel.
 
 use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-const SUFFIX: &str = ".nbd";
+use serde::Serialize;
 
 #[derive(Clone)]
-pub(crate) struct NbdNotes(pub PathBuf);
+pub(crate) struct Notes {
+    pub directory: PathBuf,
+    /// Of the names of the files, with its dot.
+    pub suffix: &'static str,
+}
 
-impl NbdNotes {
-    pub fn write(&self, name: &str, note: &serde_json::Value) -> io::Result<()> {
+impl Notes {
+    /// What is needed to continue to serve nbd devices, which have no keeper. A note is written before its device is
+    /// created, and again when replicas move.
+    pub fn of_nbd(directory: PathBuf) -> Notes {
+        Notes { directory, suffix: ".nbd" }
+    }
+
+    pub fn write(&self, name: &str, note: &impl Serialize) -> io::Result<()> {
         // The agent may be killed while it replaces a note.
-        let beside = self.path(name).with_extension("new");
-        fs::write(&beside, note.to_string())?;
+        let beside = self.path(name).with_added_extension("new");
+        fs::write(&beside, serde_json::to_vec(note)?)?;
         fs::rename(beside, self.path(name))
     }
 
@@ -24,17 +31,17 @@ impl NbdNotes {
         fs::read(self.path(name))
     }
 
-    /// If this fails, the next agent removes the file.
+    /// If this fails, the file is removed or replaced later.
     pub fn remove(&self, name: &str) {
         let _ = fs::remove_file(self.path(name));
     }
 
     pub fn names(&self) -> io::Result<Vec<String>> {
-        let name = |entry: fs::DirEntry| Some(entry.file_name().to_str()?.strip_suffix(SUFFIX)?.to_owned());
-        Ok(fs::read_dir(&self.0)?.flatten().filter_map(name).collect())
+        let name = |entry: fs::DirEntry| Some(entry.file_name().to_str()?.strip_suffix(self.suffix)?.to_owned());
+        Ok(fs::read_dir(&self.directory)?.flatten().filter_map(name).collect())
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.join(format!("{name}{SUFFIX}"))
+        self.directory.join(format!("{name}{}", self.suffix))
     }
 }

@@ -73,7 +73,7 @@ impl Image {
     fn next_piece(&mut self) -> Result<Option<Piece>> {
         let offset = self.read_bytes;
         let length = u64::from(REQUEST_BYTES_MAX);
-        let mut data = Vec::new();
+        let mut data = Vec::with_capacity(REQUEST_BYTES_MAX as usize);
         (&self.file).take(length).read_to_end(&mut data).context("failed to read the image")?;
         ensure!(
             data.len() as u64 == length.min(self.size_bytes - offset),

@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use holdfast_storage_node_shard::survivor::Piece;
 use holdfast_storage_node_store::chunk::SLOT_BYTES;
 use holdfast_storage_node_store::device::BLOCK_BYTES;
+use holdfast_types::block::is_zero;
 use holdfast_types::units::format_size;
 use serde_json::{Value, json};
 
@@ -56,7 +57,7 @@ impl Copied {
         }
         let mut ranges = Vec::new();
         for (start, slot) in (0..).step_by(SLOT_BYTES).zip(piece.data.chunks(SLOT_BYTES)) {
-            if slot.iter().any(|byte| *byte != 0) {
+            if !is_zero(slot) {
                 self.written_bytes += slot.len() as u64;
                 extend(&mut ranges, start..start + slot.len());
             }

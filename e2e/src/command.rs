@@ -9,6 +9,8 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::process::Command;
 use tokio::time::timeout;
 
+/// The script behind `kubectl holdfast`.
+pub const KUBECTL_PLUGIN: &str = include_str!("../../ctl/src/kubectl-holdfast");
 /// Time limit of programs that only make a request.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than the timeout that `kubectl drain` gets.

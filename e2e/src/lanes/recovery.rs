@@ -66,9 +66,7 @@ async fn nodes_reinstalled(environment: &Environment<'_>) -> Result<()> {
         let member = format!("{CLUSTER}-main-{number}");
         let pods: Api<Pod> = environment.system();
         let node = pods.get(&member).await?.spec.and_then(|spec| spec.node_name).context("its pod is on no node")?;
-        let directory = disk_directory(environment, &member).await?;
-        let emptied = async || on_node(&node, &format!("find '{directory}' -mindepth 1 -delete")).await.map(drop);
-        drained(&node, emptied).await?;
+        drained(&node, async || erase_disk(environment, &member, &node).await).await?;
         println!("{node}: content of the disk deleted after {:.1} s", started.elapsed().as_secs_f64());
     }
     environment.cluster_ready().await?;
@@ -78,7 +76,7 @@ async fn nodes_reinstalled(environment: &Environment<'_>) -> Result<()> {
 }
 
 /// Returns the directory on the Kubernetes node in which a storage node has its disk.
-pub async fn disk_directory(environment: &Environment<'_>, member: &str) -> Result<String> {
+async fn disk_directory(environment: &Environment<'_>, member: &str) -> Result<String> {
     let claims: Api<PersistentVolumeClaim> = environment.system();
     let claim = claims.get(&format!("disk-{member}")).await?;
     let name = claim.spec.and_then(|spec| spec.volume_name).context("the claim is not bound")?;
@@ -86,6 +84,12 @@ pub async fn disk_directory(environment: &Environment<'_>, member: &str) -> Resu
     let spec = volumes.get(&name).await?.spec.context("a PersistentVolume has a spec")?;
     let path = spec.host_path.map(|host| host.path).or(spec.local.map(|local| local.path));
     path.context("the disk is not a directory of the node")
+}
+
+/// Deletes the content of a storage node's disk, which is on this Kubernetes node.
+pub async fn erase_disk(environment: &Environment<'_>, member: &str, node: &str) -> Result<()> {
+    let directory = disk_directory(environment, member).await?;
+    on_node(node, &format!("find '{directory}' -mindepth 1 -delete")).await.map(drop)
 }
 
 /// Runs `helm uninstall`, moves the writer, deletes the namespace, and installs Holdfast again under the same name.

@@ -5,7 +5,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Context, Result, bail, ensure};
-use holdfast_e2e::command::{on_node, run_into};
+use holdfast_e2e::command::{KUBECTL_PLUGIN, run_into};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::postgres::{self, CLAIM, in_pod};
@@ -15,7 +15,6 @@ use crate::objects::{Mode, WORK};
 use crate::wait::{Seen, until};
 
 const GUIDE: &str = include_str!("../../../docs/operations/lost-majority.md");
-const PLUGIN: &str = include_str!("../../../ctl/src/kubectl-holdfast");
 const SURVIVOR: &str = "main-main-0";
 const LOST: [&str; 2] = ["main-main-1", "main-main-2"];
 /// Transactions before each loss.
@@ -59,8 +58,7 @@ async fn lose_majority(environment: &Environment<'_>) -> Result<u64> {
         .await?;
         let pod = environment.system::<Pod>().get(member).await?;
         let node = pod.spec.and_then(|spec| spec.node_name).context("its pod is on no node")?;
-        let directory = recovery::disk_directory(environment, member).await?;
-        on_node(&node, &format!("find '{directory}' -mindepth 1 -delete")).await?;
+        recovery::erase_disk(environment, member, &node).await?;
         faults::kill_storage_node_named(environment, member).await?;
     }
     environment.patch_cluster(serde_json::json!({ "paused": false })).await?;
@@ -80,7 +78,7 @@ async fn transactions() -> Result<u64> {
 async fn follow_guide(environment: &Environment<'_>) -> Result<()> {
     let programs = tempfile::tempdir()?;
     let plugin = programs.path().join("kubectl-holdfast");
-    fs::write(&plugin, PLUGIN)?;
+    fs::write(&plugin, KUBECTL_PLUGIN)?;
     fs::set_permissions(&plugin, Permissions::from_mode(0o755))?;
     let mut script = format!(
         "PATH='{}':$PATH survivor={SURVIVOR} lost='{}' namespace={WORK} workload=statefulset/{CLAIM} claim={CLAIM}\n",

@@ -1,7 +1,7 @@
 //! What a case of the lane works with: a namespace and a BackupStore, and ways to create their objects and wait for them.
 
 use anyhow::Result;
-use holdfast_e2e::command::{kubectl, on_node, run};
+use holdfast_e2e::command::{KUBECTL_PLUGIN, kubectl, on_node, run};
 use serde_json::{Value, json};
 
 use super::objects::{apply, namespace, secret, store};
@@ -11,8 +11,6 @@ use crate::lanes::faults;
 use crate::objects::{self, Mode, SYSTEM};
 use crate::servers::{DIRECTORY, PASSWORD, USER};
 use crate::wait::{Seen, until};
-
-const PLUGIN: &str = include_str!("../../../../ctl/src/kubectl-holdfast");
 
 pub struct World<'a> {
     /// Has the namespace of the claims.
@@ -155,5 +153,5 @@ impl<'a> World<'a> {
 
 /// Runs `kubectl holdfast`.
 pub async fn run_plugin(words: &[&str]) -> Result<String> {
-    run("sh", &[&["-c", PLUGIN, "kubectl-holdfast"], words].concat(), STEP_TIMEOUT).await
+    run("sh", &[&["-c", KUBECTL_PLUGIN, "kubectl-holdfast"], words].concat(), STEP_TIMEOUT).await
 }

@@ -29,15 +29,16 @@ pub(crate) fn write(path: &Path, value: &impl Serialize) -> Result<()> {
     file.write_all(&serde_json::to_vec_pretty(value)?)?;
     file.sync_all()?;
     fs::rename(&temporary, path).with_context(|| format!("replace {}", path.display()))?;
-    if let Some(directory) = path.parent() {
-        fs::File::open(directory)?.sync_all()?;
-    }
-    Ok(())
+    sync_directory_of(path)
 }
 
 /// Removes an existing file durably.
 pub(crate) fn remove(path: &Path) -> Result<()> {
     fs::remove_file(path).with_context(|| format!("remove {}", path.display()))?;
+    sync_directory_of(path)
+}
+
+fn sync_directory_of(path: &Path) -> Result<()> {
     if let Some(directory) = path.parent() {
         fs::File::open(directory)?.sync_all()?;
     }

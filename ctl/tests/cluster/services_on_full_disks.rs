@@ -63,3 +63,35 @@ async fn buckets_and_keyspaces_read_and_delete_on_full_disks_which_ends_the_shor
     cluster.must(&["s3", "check", "default"]);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn small_objects_free_their_space_on_full_disks_although_their_segments_stay_in_use() -> Result<()> {
+    let mut cluster = Cluster::start_with_disks("256MiB", &[], &[]);
+    cluster.must(&["cluster", "set", "--overcommit", "1000"]);
+    cluster.restart(&["--serve", "s3"], None);
+    cluster.must(&["s3", "key", "create", "default", "owner", "--create-buckets"]);
+    let (store, _) = cluster.s3_store("default", "owner");
+    until("the bucket exists", async || store.put("data", "").await.is_ok()).await?;
+    let body = |key: usize| Bytes::from(vec![key as u8 | 1; 250_000]);
+    let put = async |key| store.send(&format!("PUT /data/{key}"), &[], body(key)).await.map(|reply| reply.code());
+    let mut objects = 0;
+    loop {
+        match &*put(objects).await? {
+            FULL => break,
+            code => assert_eq!(code, "OK"),
+        }
+        objects += 1;
+    }
+    // The segments stay more than half full, so they are not compacted, and none becomes free.
+    let is_deleted = |key: &usize| key % 5 < 2;
+    for key in (0..objects).filter(is_deleted) {
+        store.send(&format!("DELETE /data/{key}"), &[], "").await?.success()?;
+    }
+    for key in objects..objects + objects / 5 {
+        until("an object fits again", async || put(key).await.is_ok_and(|code| code == "OK")).await?;
+    }
+    for key in (0..objects).filter(|key| !is_deleted(key)) {
+        assert!(store.get(&format!("data/{key}")).await? == body(key), "object {key} has changed");
+    }
+    Ok(())
+}

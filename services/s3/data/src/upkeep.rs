@@ -8,8 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use holdfast_s3_engine::access::Caller;
+use holdfast_s3_engine::gaps::NextGaps;
 use holdfast_s3_engine::lifecycle::ApplyLifecycle;
-use holdfast_s3_engine::segments::{FreeSegments, Grant, ListDead, SetDataVolume};
+use holdfast_s3_engine::segments::{FreeSegments, Grant, ListDead, SegmentId, SetDataVolume};
 use holdfast_s3_engine::sessions::{EndSession, ListSessions};
 use holdfast_s3_engine::state::{GetStatus, SaveDate};
 use holdfast_s3_engine::trash::EmptyTrash;
@@ -21,7 +22,7 @@ use crate::client::Client;
 use crate::compaction::compact;
 use crate::link::{Holders, Link};
 use crate::lock;
-use crate::volume::Operation;
+use crate::volume::{DataError, Operation};
 
 const TICK: Duration = Duration::from_millis(500);
 /// The pause after a failure doubles up to this.
@@ -51,7 +52,9 @@ impl Presence {
 /// Runs for as long as this server holds the index. `holders` reaches only this opening of it.
 pub async fn keep_up(holders: Arc<dyn Holders>, store_id: u128, presence: &Presence) -> Infallible {
     let client = &Client::for_compaction(holders, store_id);
-    let (link, skipped) = (&client.reader.link, &Mutex::new(BTreeSet::new()));
+    let link = &client.reader.link;
+    let skipped = &Mutex::new(BTreeSet::new());
+    let discarded = &Mutex::default();
     tokio::select! {
         biased;
         never = repeat("add data volumes", || adopt_volumes(link)) => never,
@@ -60,6 +63,7 @@ pub async fn keep_up(holders: Arc<dyn Holders>, store_id: u128, presence: &Prese
         never = repeat("reset segments", || reset_segments(link)) => never,
         never = repeat("apply lifecycle rules", || link.ask(&Caller::Server, ApplyLifecycle)) => never,
         never = repeat("compact", || compact(client, skipped)) => never,
+        never = repeat("discard gaps", || discard_gaps(link, discarded)) => never,
         never = repeat("save the date", || save_date(link)) => never,
     }
 }
@@ -142,6 +146,41 @@ async fn reset(link: &Link, grants: Vec<Grant>) -> Result<()> {
     link.call_data::<()>(grants[0].segment.part, (Operation::Reset(grants.clone()), Bytes::new()), ANSWER_WITHIN)
         .await?;
     link.ask(&Caller::Server, FreeSegments(grants)).await
+}
+
+/// One pass over the sparse segments, if the disks are full. `discarded`: the generation and the weight that each had in
+/// the last pass, so that disks which stay full get no further discards.
+async fn discard_gaps(link: &Link, discarded: &Mutex<BTreeMap<SegmentId, (u32, u32)>>) -> Result<bool> {
+    let mut done = BTreeMap::new();
+    let mut failures = BTreeMap::new();
+    let mut after = None;
+    while let Some(mut gaps) = link.ask(&Caller::Server, NextGaps { after }).await? {
+        let Grant { segment, generation } = gaps.grant;
+        let state = (generation, gaps.weight);
+        let ranges = std::mem::take(&mut gaps.ranges);
+        let is_due = !ranges.is_empty() && lock(discarded).get(&segment) != Some(&state);
+        let request = (Operation::Discard(gaps.grant, ranges), Bytes::new());
+        after = Some(gaps);
+        // A data volume that does not answer delays the others only once.
+        if failures.contains_key(&segment.part) {
+            continue;
+        }
+        if is_due
+            && let Err(DataError::Failed(error)) = link.call_data::<()>(segment.part, request, ANSWER_WITHIN).await
+        {
+            failures.insert(segment.part, error);
+            continue;
+        }
+        done.insert(segment, state);
+    }
+    if !done.is_empty() {
+        *lock(discarded) = done;
+        sleep(PAUSE_MAX).await;
+    }
+    match failures.into_values().next() {
+        Some(error) => Err(error),
+        None => Ok(false),
+    }
 }
 
 async fn save_date(link: &Link) -> Result<bool> {

@@ -10,6 +10,7 @@
 //! | 8 MiB | 4 MiB each | the segments |
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -66,6 +67,8 @@ pub(crate) enum Operation {
     Reset(Vec<Grant>),
     /// Returns this block of the table.
     Generations(u32),
+    /// Discards these ranges of a sealed segment, unless it has another generation by now.
+    Discard(Grant, Vec<Range<u32>>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -154,6 +157,10 @@ impl DataVolume {
                     .collect::<Result<(), _>>()?;
                 Ok(answer((), Bytes::new()))
             }
+            Operation::Discard(grant, ranges) => {
+                self.discard(grant, ranges).await?;
+                Ok(answer((), Bytes::new()))
+            }
             Operation::Generations(block) => {
                 self.device.confirm().await?;
                 Ok(answer(&*self.table_block(block).await?, Bytes::new()))
@@ -178,6 +185,17 @@ impl DataVolume {
         let blocks =
             self.device.read(address(grant, offset - skipped as u32, blocks_bytes)?, blocks_bytes as u32).await?;
         Ok(blocks.slice(skipped..skipped + length))
+    }
+
+    async fn discard(&self, grant: Grant, ranges: Vec<Range<u32>>) -> Result<(), Failure> {
+        let _in_use = self.segment_lock(grant).read().await;
+        self.check_generation(grant).await?;
+        let discard = async |range: Range<u32>| {
+            let start = address(grant, range.start, 0)?;
+            self.device.discard(start, address(grant, range.end, 0)?.saturating_sub(start)).await
+        };
+        // All of them end before the lock does.
+        Ok(join_all(ranges.into_iter().map(discard)).await.into_iter().collect::<Result<(), VolumeError>>()?)
     }
 
     /// After a crash between its two steps the index asks again, since the segment is still dead.

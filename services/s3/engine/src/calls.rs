@@ -11,6 +11,7 @@ use crate::buckets::{
 };
 use crate::compaction::{ListPieces, MovePieces, PlanCompaction};
 use crate::error::{Code, Error, Result};
+use crate::gaps::NextGaps;
 use crate::lifecycle::ApplyLifecycle;
 use crate::listing::{ListObjects, ListUploads, ListVersions};
 use crate::locks::SetObjectLock;
@@ -129,6 +130,7 @@ calls! {
     CompleteUpload: Change by Anybody,
     AbortUpload: Change by Anybody,
     ListParts: Read by Anybody,
+    NextGaps: Read by Server,
 }
 
 impl AnyCall {

@@ -20,6 +20,7 @@ pub mod checksum;
 pub mod compaction;
 pub mod conditions;
 mod error;
+pub mod gaps;
 pub mod lifecycle;
 pub mod listing;
 pub mod locks;

@@ -111,7 +111,7 @@ impl Store<'_> {
         self.state.free_segments().saturating_sub(if may_use_reserve { 0 } else { RESERVED_SEGMENTS })
     }
 
-    fn segment(&self, id: SegmentId) -> Result<Segment> {
+    pub(crate) fn segment(&self, id: SegmentId) -> Result<Segment> {
         self.get(SEGMENTS, &id)?.ok_or_else(|| damaged(format_args!("{id} is missing")))
     }
 

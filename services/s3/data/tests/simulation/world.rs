@@ -116,6 +116,8 @@ impl World {
             date: now,
             random: state.random.next_u64(),
             index_quota_bytes: 1 << 30,
+            // In one of ten seconds, gaps are discarded beside all else.
+            is_any_part_on_full_disks: now / 1000 % 10 == 9,
             ..Context::default()
         };
         let (answer, changes) = execute(&state.rows, context, &request).unwrap();

@@ -185,8 +185,8 @@ pub async fn create(cluster: &Cluster, request: v1::CreateVolumeRequest) -> Resu
 fn warn_of_two_replicas(volume: &v1::Volume) {
     if volume.replicas_wanted == 2 {
         print_error(&format!(
-            "warning: volume {} has two replicas and needs both: it stops while either is away, and must be salvaged if \
-             one is lost; three replicas tolerate the loss of one",
+            "warning: volume {} has two replicas and needs both: it stops while either is away, until that one returns \
+             or is declared lost; three replicas tolerate the loss of one",
             volume.name
         ));
     }

@@ -50,7 +50,7 @@ pub enum PeerMessage {
     DiskRemembered { life: Option<DiskLife> },
 }
 
-/// How long the operations of a disk have lately taken, including those in flight.
+/// How long the operations of a disk have lately taken, including those in flight, and how much space it has left.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskReport {
     /// A write or a flush.
@@ -58,6 +58,12 @@ pub struct DiskReport {
     pub read_ms: u32,
     /// The disk has needed long for its reads, for seconds in a row.
     pub reads_slowly: bool,
+    /// The blocks that new data may take.
+    pub free_blocks: u32,
+    /// The blocks that are promised to no volume; the highest number if the disk keeps no promises.
+    pub spare_blocks: u32,
+    /// These are too few for the longest write, and nothing is under way that may free more.
+    pub lacks_spare: bool,
 }
 
 /// How far a disk was in one life, which lasts from one start of its node to the next.

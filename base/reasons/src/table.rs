@@ -443,10 +443,11 @@ reasons! {
             "no disk has space for another volume; the message and `kubectl get storagenodes` show the numbers"
             => "add storage nodes, delete volumes, or allow overcommit";
         [Explain]
-            "a disk has no space for another volume, or writes to a volume fail because most of its disks are full"
+            "a disk has no space for another volume, or writes to a volume fail because most of its disks are full, or \
+             because its snapshots would take space that is promised to other volumes"
             => "delete volumes and snapshots, or grow the disks; more storage nodes only help new volumes";
         [Refusal, Health]
-            "too many disks with a replica of the volume are full"
+            "too many disks with a replica of the volume are full, or its snapshots would take promised space"
             => "delete volumes or snapshots, run `fstrim` on mounted file systems, or grow the disks";
     }
     DiskFailed "DiskFailed" {
@@ -478,7 +479,7 @@ reasons! {
     NodeSlow "NodeSlow" {
         [Explain]
             "for ten seconds or more, a storage node has taken over 50 ms and three times as long as others to make \
-             writes durable; it hands over its leaderships"
+             writes durable, and hands over its leaderships; or each flush of its disk has taken a second or more"
             => "check its disk and its network; if it stays slow, add a storage node, and move the replicas with \
                 `holdfast node remove NAME`";
     }

@@ -57,6 +57,8 @@ pub fn all(state: &State, inventory: &Inventory, viewer: &Viewer) -> Vec<Problem
     let mut problems = Vec::new();
     if viewer.sees_cluster {
         problems.extend(of_cluster(state, |_| true));
+        // The volumes report these themselves.
+        problems.retain(|problem| problem.code != Code::BlocksLost.code());
         problems.extend(inventory.issues.iter().map(|issue| Problem::of_issue(issue, None)));
     }
     let is_visible = |entry: &&Entry| viewer.volumes.includes(inventory.namespace_of(&entry.volume));

@@ -48,6 +48,8 @@ pub struct State {
     pub jobs: VecDeque<Job>,
     /// The names of the nodes that report a full disk.
     full_nodes: BTreeSet<String>,
+    /// By the name of a volume, the nodes on which it would take promised space.
+    nodes_without_spare: BTreeMap<String, BTreeSet<String>>,
 }
 
 #[derive(Debug)]
@@ -166,6 +168,10 @@ impl State {
     pub fn status(&self, volume: &Volume) -> Status {
         let full = volume.replicas.iter().filter(|replica| self.full_nodes.contains(&replica.node)).count();
         let mut repairs = volume.replicas.iter().filter_map(|replica| replica.repair.as_ref());
+        let lacks_spare = self.nodes_without_spare.get(&volume.name).is_some_and(|nodes| {
+            // Otherwise it is a move that waits.
+            volume.replicas.iter().any(|replica| replica.healthy && nodes.contains(&replica.node))
+        });
         let is_unserved = |reason: &Reason| Severity::of_code(&reason.code) == Severity::Critical;
         match (volume.state, volume.health) {
             (VolumeState::Creating, _) => Status::CREATING,
@@ -173,7 +179,7 @@ impl State {
             (_, VolumeHealth::Unavailable | VolumeHealth::Unspecified) => Status::UNAVAILABLE,
             _ if repairs.any(|repair| repair.lost_slots > 0) => Status::DAMAGED,
             // As `explain volume` judges it.
-            _ if full > 0 && 2 * full >= volume.replicas.len() => Status::NO_SPACE,
+            _ if lacks_spare || full > 0 && 2 * full >= volume.replicas.len() => Status::NO_SPACE,
             _ if volume.reason.as_ref().is_some_and(is_unserved) => Status::NO_SERVER,
             (_, VolumeHealth::Degraded) => Status::DEGRADED,
             (_, VolumeHealth::Healthy) => Status::HEALTHY,
@@ -215,6 +221,13 @@ impl State {
         }
         let is_full = |node: &&Node| node.reasons.iter().any(|reason| reason.code == Code::DiskFull.code());
         self.full_nodes = nodes.iter().filter(is_full).map(|node| node.name.clone()).collect();
+        self.nodes_without_spare.clear();
+        for node in &nodes {
+            let shortages = node.reasons.iter().filter(|reason| reason.code == Code::NoSpace.code());
+            for volume in shortages.filter_map(|reason| reason.subject.strip_prefix("volume/")) {
+                self.nodes_without_spare.entry(volume.to_owned()).or_default().insert(node.name.clone());
+            }
+        }
         let has_changed = !self.nodes.iter().map(|node| node.connected).eq(nodes.iter().map(|node| node.connected));
         self.nodes = nodes;
         self.nodes_read.on_answer(now);

@@ -57,6 +57,9 @@ pub enum Disk {
         format: Format,
     },
     /// Declare a disk permanently lost, and create its replicas again on other disks
+    ///
+    /// A volume with two replicas goes on from the other one, which has every acknowledged write. It has no redundancy
+    /// until the new replica is complete. If any other volume has no quorum without the disk, nothing is changed.
     Replace {
         /// Identifier, or the name of its node
         disk: String,

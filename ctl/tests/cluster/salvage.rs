@@ -172,6 +172,29 @@ fn an_encrypted_volume_with_two_replicas_is_salvaged_from_one_and_replaced() {
     wait_for("no problem is left", || run(&cluster, "explain cluster").contains("no problems").then_some(()));
 }
 
+#[test]
+fn a_volume_with_two_replicas_goes_on_from_one_with_its_device_and_its_snapshots() {
+    let cluster = start(&[]);
+    run(&cluster, "volume create v --size 4Mi --replicas 2");
+    let socket = cluster.attach("v", "local", &[]);
+    let first = write(&socket, 1);
+    run(&cluster, "snapshot create v first");
+    let latest = write(&socket, 2);
+    let victim = cluster.leader("v");
+    refused(&cluster.run(&["disk", "replace", &victim]), "(DiskServes)");
+    lose_disk(&cluster, &victim);
+
+    let advice = cluster.advice_for(Reason::QuorumLost, "explain volume v", "go on from the survivor");
+    run(&cluster, advice.command("disk replace"));
+    assert!(read_all(&socket, VOLUME_BYTES / 4096) == latest);
+    cluster.wait_remedied([advice]);
+    write(&socket, 3);
+    dev(&cluster, "start", &victim);
+    run(&cluster, "volume create older --from-snapshot v@first --replicas 2");
+    assert_content(&cluster, "older", "", &first);
+    wait_for("no problem is left", || run(&cluster, "explain cluster").contains("no problems").then_some(()));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_volume_and_a_keyspace_come_back_from_the_last_of_three_disks() -> anyhow::Result<()> {
     let cluster = Cluster::start_with_disks("2GiB", &["--serve", "etcd"], &[]);

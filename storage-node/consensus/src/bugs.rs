@@ -35,4 +35,6 @@ holdfast_testkit_planted::bugs! {
     DOUBTFUL_VOTE_COUNTS,
     /// A candidate waits for doubtful entries although all voters have answered that they lack them.
     TORN_TAILS_WAIT,
+    /// One of two voters goes on alone although it may lack committed entries.
+    UNFIT_SURVIVOR_GOES_ON,
 }

@@ -53,6 +53,12 @@ impl Configuration {
         voters(&self.members).chain(voters(&self.outgoing)).any(|voter| voter == replica)
     }
 
+    /// Whether `replica` votes both before and after a change, if there is one.
+    pub(crate) fn votes_on_each_side(&self, replica: ReplicaId) -> bool {
+        let votes = |side: &[Member]| voters(side).any(|voter| voter == replica);
+        votes(&self.members) && (!self.is_joint() || votes(&self.outgoing))
+    }
+
     pub fn is_member(&self, replica: ReplicaId) -> bool {
         self.replicas().any(|member| member == replica)
     }

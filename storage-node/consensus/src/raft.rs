@@ -22,6 +22,7 @@ mod following;
 mod installing;
 mod leading;
 mod recalling;
+mod surviving;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

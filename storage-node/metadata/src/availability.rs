@@ -52,3 +52,18 @@ pub fn groups_that_need(catalogue: &Catalogue, disk: DiskId, absent: &BTreeSet<N
     let groups = [catalogue.metadata_id()].into_iter().chain(catalogue.volumes().keys().copied());
     groups.filter(|group| catalogue.placement(*group).as_ref().is_some_and(needs)).collect()
 }
+
+/// Whether fewer members of the group can take part than it is to have.
+pub fn lacks_replica(catalogue: &Catalogue, placement: &Placement<'_>) -> bool {
+    let present = placement.members.iter().filter(|member| takes_part(catalogue, member, &BTreeSet::new()));
+    !placement.members.is_empty() && present.count() < placement.desired
+}
+
+/// The volumes that get a replica on the node because they have too few that take part. Any other new replica only moves.
+pub fn repaired_on(catalogue: &Catalogue, node: NodeId) -> Vec<VolumeId> {
+    let is_repaired = |placement: &Placement<'_>| {
+        placement.incoming().is_some_and(|new| new.member.node == node) && lacks_replica(catalogue, placement)
+    };
+    let volumes = catalogue.changing_volumes().map(|(id, _)| *id);
+    volumes.filter(|volume| catalogue.placement(*volume).as_ref().is_some_and(is_repaired)).collect()
+}

@@ -15,8 +15,9 @@ use crate::command::{
 };
 use crate::intent::{
     Action, ChangeMembers, CreateMetadataReplica, CreateReplica, DeleteReplica, DescribeGroup, Intent, IntentReply,
-    IntentResult, ResizeGroup,
+    IntentResult, ResizeGroup, Voter,
 };
+use crate::pairs::Pair;
 use crate::spec::Description;
 
 /// All due intents: volumes in the order of their identifiers, then tombstones in the order of replicas.
@@ -134,6 +135,12 @@ fn replace_replica(catalogue: &Catalogue, id: VolumeId, intents: &mut Vec<Intent
     let Some(placement) = catalogue.placement(id) else { return };
     let Some(replacement) = placement.replacement else { return };
     let group = catalogue.group(id);
+    let revision = catalogue.revision();
+    let generation = placement.generation;
+    if let Some(Pair { survivor, lost, .. }) = Pair::given_up(catalogue, &placement) {
+        let action = Action::GoOnWithout(Voter { group, replica: lost.replica });
+        intents.push(Intent { node: catalogue.shard(survivor.node, survivor.disk), revision, generation, action });
+    }
     let Some(VolumeMember { member, .. }) = replacement.new.as_ref().filter(|new| !new.created) else {
         let voters = placement.voters(catalogue).into_iter().collect();
         let action = Action::ChangeMembers(ChangeMembers { group, voters });
@@ -141,7 +148,7 @@ fn replace_replica(catalogue: &Catalogue, id: VolumeId, intents: &mut Vec<Intent
     };
     let members = placement.members.iter();
     let members = members.map(|location| (location.replica, catalogue.shard(location.node, location.disk))).collect();
-    let (replica, disk) = (member.replica, member.disk);
+    let Member { replica, disk, .. } = *member;
     let create = match catalogue.volumes().get(&id) {
         Some(volume) => Action::CreateReplica(CreateReplica {
             group,
@@ -158,7 +165,6 @@ fn replace_replica(catalogue: &Catalogue, id: VolumeId, intents: &mut Vec<Intent
             Action::CreateMetadataReplica(CreateMetadataReplica { group, replica, disk, members, initial_members })
         }
     };
-    let (revision, generation) = (catalogue.revision(), placement.generation);
     intents.push(Intent { node: shard(catalogue, *member), revision, generation, action: create });
 }
 
@@ -167,7 +173,8 @@ fn replace_replica(catalogue: &Catalogue, id: VolumeId, intents: &mut Vec<Intent
 /// available.
 pub fn on_reply(catalogue: &Catalogue, from: NodeId, reply: &IntentReply) -> Option<Command> {
     match (&reply.action, &reply.result) {
-        (_, IntentResult::Stale | IntentResult::NotLeader | IntentResult::UnderWay { .. }) => None,
+        (_, IntentResult::Stale | IntentResult::NotLeader | IntentResult::UnderWay { .. })
+        | (Action::GoOnWithout(_), _) => None,
         (Action::CreateReplica(CreateReplica { group, replica, .. }), result)
         | (Action::CreateMetadataReplica(CreateMetadataReplica { group, replica, .. }), result) => {
             on_creation_reply(catalogue, from, *group, *replica, result)

@@ -44,6 +44,8 @@ pub enum Action {
     CreateMetadataReplica(CreateMetadataReplica),
     ChangeMembers(ChangeMembers),
     DescribeGroup(DescribeGroup),
+    /// For the other one of two voters, which is to go on alone. It is not answered: `ChangeMembers` shows its success.
+    GoOnWithout(Voter),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -224,6 +226,7 @@ impl Action {
             Action::CreateMetadataReplica(create) => create.group,
             Action::ChangeMembers(change) => change.group,
             Action::DescribeGroup(describe) => describe.group,
+            Action::GoOnWithout(lost) => lost.group,
         }
     }
 
@@ -243,7 +246,9 @@ impl Action {
                 sorted(&create.members) && new && create.initial_members.len() <= INITIAL_MEMBERS_MAX
             }
             Action::ChangeMembers(change) => sorted(&change.voters),
-            Action::DeleteReplica(_) | Action::ResizeGroup(_) | Action::DescribeGroup(_) => true,
+            Action::DeleteReplica(_) | Action::ResizeGroup(_) | Action::DescribeGroup(_) | Action::GoOnWithout(_) => {
+                true
+            }
         }
     }
 }

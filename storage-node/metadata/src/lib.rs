@@ -27,6 +27,7 @@ mod error;
 pub mod executor;
 pub mod intent;
 pub mod lint;
+pub mod pairs;
 pub mod planner;
 pub mod reason;
 pub mod recover;

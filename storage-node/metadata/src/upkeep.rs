@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
 
-use crate::availability::{is_out_of_service, is_unused, takes_part};
+use crate::availability::{is_out_of_service, is_unused, lacks_replica, takes_part};
 use crate::bugs;
 use crate::catalogue::{
     Catalogue, DiskState, LEFT_BEHIND_MAX, Member, NodeState, Obstacle, Placement, ReplicaLocation, Tombstone,
@@ -29,7 +29,8 @@ use crate::planner::{
     NodeShortfall, Shortfall, plan_elsewhere, plan_removal, plan_replacement, plan_replacement_avoiding,
 };
 
-/// Volumes that may have a replacement at the same time; each may copy the whole volume.
+/// Volumes that may have a replacement at the same time; each may copy the whole volume. A repair waits only for
+/// this many other repairs, because a move may be waiting for space.
 pub const REPLACEMENTS_MAX: usize = 8;
 /// From this many volumes on their limit is raised. Not earlier, because older nodes cannot read the catalogue then.
 const MORE_VOLUMES_FROM: usize = VOLUMES_MAX_AT_FIRST - 500;
@@ -132,6 +133,14 @@ impl ReplacementInProgress {
     }
 }
 
+/// How many volumes have a replacement that is making progress.
+#[derive(Clone, Copy)]
+struct ActiveReplacements {
+    all: usize,
+    /// Those of volumes that lack a replica.
+    repairs: usize,
+}
+
 /// Why a change is not being carried out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Blocked {
@@ -184,7 +193,7 @@ fn plan_change(
     observations: &Observations,
     placement: &Placement<'_>,
     member_change: MemberChange,
-    active_replacements: usize,
+    active_replacements: ActiveReplacements,
     fresh_replica: ReplicaId,
 ) -> Option<Command> {
     let new = choose_target(catalogue, observations, placement, member_change, active_replacements).ok()?;
@@ -194,15 +203,18 @@ fn plan_change(
     Some(Command::ReplaceReplica(replace)).filter(|command| lint::check(catalogue, command).is_ok())
 }
 
-/// Number of volumes whose replacement is making progress. One that is blocked does not count.
-fn count_active_replacements(catalogue: &Catalogue, observations: &Observations) -> usize {
+/// A replacement that is blocked does not count.
+fn count_active_replacements(catalogue: &Catalogue, observations: &Observations) -> ActiveReplacements {
     let sees = |entry: &VolumeMember| observations.sees(catalogue, &ReplicaLocation::from(entry.member));
-    let makes_progress = |volume: &&Volume| {
+    let makes_progress = |volume: &Volume| {
         let Some(replacement) = &volume.replacement else { return false };
         let present_count = volume.members.iter().filter(|entry| sees(entry)).count();
         replacement.new.as_ref().is_none_or(sees) && present_count > volume.members.len() / 2
     };
-    catalogue.changing_volumes().map(|(_, volume)| volume).filter(makes_progress).count()
+    let active = catalogue.changing_volumes().filter(|(_, volume)| makes_progress(volume));
+    let placements: Vec<_> = active.filter_map(|(id, _)| catalogue.placement(*id)).collect();
+    let repairs = placements.iter().filter(|placement| lacks_replica(catalogue, placement)).count();
+    ActiveReplacements { all: placements.len(), repairs }
 }
 
 /// If the disk of a new replica refuses it or is gone, the replica is created on another disk, if there is
@@ -501,7 +513,7 @@ fn choose_target(
     observations: &Observations,
     placement: &Placement<'_>,
     member_change: MemberChange,
-    active_replacements: usize,
+    active_replacements: ActiveReplacements,
 ) -> Result<Option<(NodeId, DiskId)>, Blocked> {
     let old = member_change.old();
     if let Some(busy) = lint::replacing_waits_for(catalogue, placement, old) {
@@ -523,5 +535,6 @@ fn choose_target(
     }
     // The metadata group is small, and everything else depends on it: it does not wait for the replacements of volumes.
     let must_queue = placement.volume != catalogue.metadata_id() && placement.replacement.is_none();
-    if must_queue && active_replacements >= REPLACEMENTS_MAX { Err(Blocked::Queue) } else { Ok(Some(target)) }
+    let ahead = if lacks_replica(catalogue, placement) { active_replacements.repairs } else { active_replacements.all };
+    if must_queue && ahead >= REPLACEMENTS_MAX { Err(Blocked::Queue) } else { Ok(Some(target)) }
 }

@@ -20,6 +20,7 @@ mod nodes;
 mod origin;
 mod pool_table;
 mod pools;
+mod promises;
 mod quorum;
 mod registration;
 mod registry;

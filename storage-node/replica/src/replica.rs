@@ -337,6 +337,18 @@ impl<S: StateMachine> Replica<S> {
         self.raft.on_voter_lost(voter);
     }
 
+    /// See [`Raft::dispensable_voter`].
+    pub fn dispensable_voter(&self) -> Option<ReplicaId> {
+        self.raft.dispensable_voter().filter(|_| self.stopped.is_none())
+    }
+
+    /// See [`Raft::go_on_without`].
+    pub fn go_on_without(&mut self, context: &mut Context<'_>, lost: ReplicaId) {
+        if self.stopped.is_none() {
+            self.call(context, |raft, now, view| raft.go_on_without(now, view, lost));
+        }
+    }
+
     /// The disk failed: stops leading and acknowledging.
     pub fn on_disk_failed(&mut self, context: &mut Context<'_>, reason: &str) {
         self.call(context, |raft, now, view| raft.step_down(now, view));

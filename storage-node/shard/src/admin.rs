@@ -1,5 +1,6 @@
 //! Requests of the control API to a shard, and the replies.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,6 +64,9 @@ pub enum AdminRequest {
     Volumes { volumes: Vec<VolumeId> },
     /// Reports how full this node's disk is.
     Usage,
+    /// Sets whether snapshots and moves must leave the space that is promised to other volumes, until the shard ends. New
+    /// replicas of `repaired_volumes` may take it.
+    KeepPromises { is_enabled: bool, repaired_volumes: BTreeSet<VolumeId> },
 }
 
 impl AdminRequest {
@@ -84,6 +88,7 @@ impl AdminRequest {
             | AdminRequest::Catalogue
             | AdminRequest::Report
             | AdminRequest::Volumes { .. }
+            | AdminRequest::KeepPromises { .. }
             | AdminRequest::Usage => None,
         }
     }
@@ -172,6 +177,7 @@ pub enum AdminReply {
         lost: Vec<(GroupId, ReplicaId)>,
         stall: Option<Stall>,
     },
+    PromisesSet,
     Failed(AdminError),
 }
 
@@ -251,6 +257,8 @@ pub struct ShardReport {
     pub set_back: Option<SetBack>,
     pub scrub: ScrubReport,
     pub stall: Option<Stall>,
+    /// How long the last flush took, if all have been slow for a while.
+    pub slow_flush: Option<Duration>,
     /// Nodes that share a group with this one: identifier, connected, suspected.
     pub peers: Vec<(NodeId, bool, bool)>,
 }
@@ -317,8 +325,12 @@ pub struct VolumeReport {
     pub attachments: Vec<Attachment>,
     /// The encoded [`holdfast_storage_node_metadata::spec::Description`]; empty until one is recorded.
     pub description: Bytes,
-    /// No majority of the voters has space for data, other than that of an index.
+    /// The voters have no space for more data of this volume, unless it is an index.
     pub are_disks_full: bool,
+    /// With its snapshots it takes more than its size, and the rest of this disk is promised to other volumes.
+    pub lacks_spare: bool,
+    /// The only other voter, if this replica could go on without it.
+    pub dispensable_voter: Option<ReplicaId>,
     /// Replicas that need entries which the leader's log does not have any more, as the leader knows them.
     pub lagging: Vec<ReplicaId>,
     /// Rebuilds that this replica serves, and the last rebuild of each peer since this replica began to lead.

@@ -36,4 +36,6 @@ holdfast_testkit_planted::bugs! {
     READS_NOT_TIMED,
     /// A leader sends its client nothing while a flush of that client waits for the disk.
     SLOW_LEADER_SILENT,
+    /// A leader proposes writes for which its followers have no space, so that no deletion passes them.
+    FULL_FOLLOWERS_BLOCK_LOG,
 }

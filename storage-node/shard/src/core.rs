@@ -29,6 +29,7 @@ use crate::admin::{AdminError, AdminReply, Stall};
 use crate::bugs;
 use crate::disk_timer::DiskTimer;
 use crate::lives::SetBack;
+use crate::peer_space::PeerSpace;
 
 /// A shorter stall only moves the leaderships, and needs no person.
 const STALL_REPORTED_AFTER: Duration = Duration::from_secs(10);
@@ -230,6 +231,10 @@ pub(crate) struct Core {
     pub(crate) versions: BTreeMap<NodeId, u16>,
     /// Other nodes whose disks had no space for more data, as of their last heartbeat.
     pub(crate) full: BTreeSet<NodeId>,
+    /// From the same heartbeats, if their version has the figures.
+    pub(crate) peer_spaces: BTreeMap<NodeId, PeerSpace>,
+    /// See [`AdminRequest::KeepPromises`](crate::AdminRequest::KeepPromises).
+    pub(crate) repaired_volumes: BTreeSet<VolumeId>,
     /// Nodes that share a group with this one. Heartbeats go to them only.
     pub(crate) watched: BTreeSet<NodeId>,
     /// Memory of writes that are not in a log yet, the sum of all groups' parts; at most [`WAITING_BYTES_MAX`].
@@ -280,6 +285,8 @@ impl Core {
             started_at: now,
             versions: [(node, version)].into(),
             full: BTreeSet::new(),
+            peer_spaces: BTreeMap::new(),
+            repaired_volumes: BTreeSet::new(),
             watched: BTreeSet::new(),
             waiting_bytes: 0,
             turned_away: BTreeSet::new(),

@@ -25,6 +25,10 @@ const SLOW_READ: Duration = Duration::from_millis(50);
 const SLOW_PERIODS: u32 = 10;
 /// Without reads for this long, nothing is known of them any more.
 const READS_KNOWN_FOR: Duration = Duration::from_secs(300);
+/// With flushes this long, a file system needs about ten seconds to replace a file.
+const SLOW_FLUSH: Duration = Duration::from_secs(1);
+/// Such flushes are reported if no other has completed for this long since the first, and for twice as long after the last.
+const SLOW_FLUSHES_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct DiskTimer {
@@ -34,7 +38,16 @@ pub(crate) struct DiskTimer {
     /// Each flush ends a period.
     writes: Longest,
     has_flushed: bool,
+    slow_flushes: Option<SlowFlushes>,
     reads: Reads,
+}
+
+/// The completions of the latest flushes, which were all slow.
+#[derive(Clone, Copy)]
+struct SlowFlushes {
+    first_at: Timestamp,
+    last_at: Timestamp,
+    last_duration: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -89,6 +102,12 @@ impl DiskTimer {
         stalls.then_some(DiskWait { duration, is_read: oldest.kind == Kind::Read })
     }
 
+    /// How long the last flush took, if all have been slow for a while. Only people act on this.
+    pub(crate) fn slow_flush(&self, now: Timestamp) -> Option<Duration> {
+        let slow = self.recent_slow_flushes(now)?;
+        (slow.last_at.since(slow.first_at) >= SLOW_FLUSHES_FOR).then_some(slow.last_duration)
+    }
+
     /// The times of the operations that have completed.
     pub(crate) fn completed(&self, now: Timestamp) -> DiskTimes {
         let write = self.writes.get();
@@ -138,8 +157,15 @@ impl DiskTimer {
                 self.writes.add(duration);
                 self.writes.end_period();
                 self.has_flushed = true;
+                let first_at = self.recent_slow_flushes(now).map_or(now, |slow| slow.first_at);
+                let slow = SlowFlushes { first_at, last_at: now, last_duration: duration };
+                self.slow_flushes = (duration >= SLOW_FLUSH).then_some(slow);
             }
         }
+    }
+
+    fn recent_slow_flushes(&self, now: Timestamp) -> Option<SlowFlushes> {
+        self.slow_flushes.filter(|slow| now.since(slow.last_at) < 2 * SLOW_FLUSHES_FOR)
     }
 
     fn oldest(&self) -> Option<&Operation> {

@@ -14,6 +14,7 @@ mod core;
 mod disk_timer;
 mod lives;
 mod metadata_group;
+mod peer_space;
 mod recover;
 mod shard;
 mod state_machines;

@@ -159,6 +159,7 @@ impl MetadataGroup {
             AdminRequest::Bootstrap { .. }
             | AdminRequest::Report
             | AdminRequest::Volumes { .. }
+            | AdminRequest::KeepPromises { .. }
             | AdminRequest::Usage => {
                 unreachable!("answered by the shard itself")
             }
@@ -535,6 +536,7 @@ fn key(node: NodeId, action: &Action) -> (NodeId, Vec<u8>) {
         Action::CreateMetadataReplica(create) => (3, create.group, Some(create.replica)),
         Action::ChangeMembers(change) => (4, change.group, None),
         Action::DescribeGroup(describe) => (5, describe.group, None),
+        Action::GoOnWithout(lost) => (6, lost.group, Some(lost.replica)),
     };
     let mut bytes = vec![tag];
     bytes.extend(group.to_bytes());

@@ -143,7 +143,8 @@ impl VolumeGroup {
     }
 
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
-        self.replica.deadline().into_iter().chain(self.write_pause.as_ref().map(WritePause::until)).min()
+        let pause_end = self.write_pause.as_ref().map(WritePause::until);
+        [self.replica.deadline(), pause_end, self.space.retry_at].into_iter().flatten().min()
     }
 
     /// The limits that the metadata plane has recorded in the volume's log.

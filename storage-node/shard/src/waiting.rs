@@ -109,6 +109,11 @@ impl<P> Backlog<P> {
         self.proposals.push_back((command, proposal));
     }
 
+    pub(crate) fn push_front(&mut self, command: LogCommand, proposal: P) {
+        self.bytes += command_bytes(&command);
+        self.proposals.push_front((command, proposal));
+    }
+
     pub(crate) fn front(&self) -> Option<&LogCommand> {
         self.proposals.front().map(|(command, _)| command)
     }

@@ -67,4 +67,6 @@ holdfast_testkit_planted::bugs! {
     BAD_TAIL_IS_TORN,
     /// What a bad last batch claims is forgotten when the batch is overwritten.
     DOUBT_NOT_STORED,
+    /// The snapshots of one group take the space that is promised to the others.
+    SNAPSHOTS_TAKE_PROMISED_SPACE,
 }

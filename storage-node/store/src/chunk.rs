@@ -86,6 +86,7 @@ mod overlay;
 mod owners;
 mod page;
 mod payload;
+mod promises;
 mod read;
 mod repair;
 mod scrub;
@@ -127,6 +128,7 @@ pub use crate::chunk::layout::{GROUPS_MAX, SLOT_BYTES};
 use crate::chunk::layout::{Layout, Named};
 use crate::chunk::page::BLOCKS_MAX;
 pub use crate::chunk::page::INDEX_MAX;
+use crate::chunk::promises::Promises;
 use crate::chunk::read::ReadState;
 use crate::chunk::repair::{Rewrite, SlotRepair};
 use crate::chunk::scrub::{Scrub, ScrubIo};
@@ -232,6 +234,8 @@ pub struct Chunks {
     full: bool,
     /// See [`Chunks::allow_headroom`].
     headroom_users: BTreeSet<GroupId>,
+    /// Only `promises` changes it.
+    promises: Promises,
     /// Number of slots of the longest state stored since open. The next state is about as long, and both exist until
     /// its checkpoint is done.
     longest_state: u64,
@@ -326,6 +330,7 @@ impl Chunks {
             payload_slots: 0,
             full: false,
             headroom_users: BTreeSet::new(),
+            promises: Promises::default(),
             longest_state: 0,
             shortage: Shortage::default(),
             unrequested_bytes: 0,

@@ -346,4 +346,64 @@ pub struct Usage {
     pub data_reserved: u64,
     pub wal_total: u64,
     pub wal_used: u64,
+    /// `None` unless the disk keeps promised space free.
+    pub promises: Option<PromiseUsage>,
+}
+
+/// The space of a disk that is promised to no group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PromiseUsage {
+    /// What groups take beyond their promises.
+    pub excess_bytes: u64,
+    /// What is left.
+    pub spare_bytes: u64,
+}
+
+/// The space that the snapshots of other groups must leave to a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Promise {
+    pub bytes: u64,
+    /// A delta for this group waits, and does not take what is promised to others.
+    pub limits_install: bool,
+}
+
+/// Whether a disk has space for a new entry. The best answer is the greatest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SpaceAvailable {
+    /// There is no space until data is discarded or a group is deleted.
+    Never,
+    /// An operation in progress may free some space.
+    Later,
+    /// There is enough space.
+    Now,
+}
+
+/// What is left of some part of a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SpaceLeft {
+    pub blocks: u64,
+    /// An operation in progress may free more.
+    pub may_grow: bool,
+}
+
+impl SpaceLeft {
+    pub const UNLIMITED: SpaceLeft = SpaceLeft { blocks: u64::MAX, may_grow: true };
+
+    /// What is left after a reservation, which is an upper bound.
+    pub fn after(self, reserved_blocks: u64) -> SpaceLeft {
+        SpaceLeft {
+            blocks: self.blocks.saturating_sub(reserved_blocks),
+            may_grow: self.may_grow || reserved_blocks > 0,
+        }
+    }
+
+    pub fn space_for(self, blocks: u64) -> SpaceAvailable {
+        if blocks <= self.blocks {
+            SpaceAvailable::Now
+        } else if self.may_grow {
+            SpaceAvailable::Later
+        } else {
+            SpaceAvailable::Never
+        }
+    }
 }

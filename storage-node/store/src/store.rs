@@ -10,6 +10,7 @@
 mod below;
 pub(crate) mod open;
 mod replicas;
+mod space;
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,25 +21,14 @@ use holdfast_types::id::{GroupId, ReplicaId};
 use holdfast_types::memory::recycle;
 
 use crate::bugs;
-use crate::chunk::{BlockNumber, Chunks, Conflict, Counters, Measured, Need, RepairEvent, SnapshotInfo};
+use crate::chunk::{BlockNumber, Chunks, Conflict, Counters, Measured, RepairEvent, SnapshotInfo};
 use crate::device::Device;
-use crate::group::{Append, AppendError, Footprint, GroupState, Mutation, StoreError, StoreEvent, Usage};
+use crate::group::{Append, AppendError, GroupState, Mutation, StoreError, StoreEvent, Usage};
 use crate::notes::Notes;
 use crate::ops::{DeviceError, DeviceOp, OpId};
 use crate::store::below::RefusedWrites;
 use crate::superblock::Superblock;
 use crate::wal::{Extent, Wal};
-
-/// Whether a disk has space for a new entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SpaceAvailable {
-    /// There is enough space.
-    Now,
-    /// An operation in progress may free some space.
-    Later,
-    /// There is no space until data is discarded or a group is deleted.
-    Never,
-}
 
 /// The store of one open disk; see the module.
 pub struct Store {
@@ -250,42 +240,6 @@ impl Store {
         self.chunks.delete_group(group, replica)?;
         self.process_events();
         Ok(())
-    }
-
-    /// Whether there would be space for an entry that is not in the log yet, after other proposed entries that need
-    /// `proposed` blocks.
-    pub fn space_for(&mut self, group: GroupId, proposed: u64, need: Need) -> SpaceAvailable {
-        let space = if self.lacks_space_below() && !need.frees_space {
-            SpaceAvailable::Never
-        } else if self.chunks.has_space_for_new(group, proposed, need) {
-            SpaceAvailable::Now
-        } else if self.chunks.may_get_space_for(group, need) {
-            SpaceAvailable::Later
-        } else {
-            SpaceAvailable::Never
-        };
-        self.process_events();
-        space
-    }
-
-    /// Reserves the space that a recovered record needs beside its payload, which open cannot determine.
-    pub fn reserve_recovered_footprint(&mut self, group: GroupId, index: u64, footprint: Footprint) {
-        self.chunks.reserve_recovered_footprint(group, index, footprint);
-    }
-
-    /// See [`Chunks::is_full`].
-    pub fn is_full(&self) -> bool {
-        self.lacks_space_below() || self.chunks.is_full()
-    }
-
-    /// See [`Chunks::allow_headroom`].
-    pub fn allow_headroom(&mut self, group: GroupId, is_allowed: bool) {
-        self.chunks.allow_headroom(group, is_allowed);
-    }
-
-    /// See [`Chunks::set_full`].
-    pub fn set_full(&mut self, full: bool) {
-        self.chunks.set_full(full);
     }
 
     /// Appends to a group's log; `Flushed` follows when the whole append is durable.

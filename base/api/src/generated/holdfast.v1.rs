@@ -573,6 +573,9 @@ pub struct DiskStatus {
     /// Corruption and errors found on the disk; absent until it is formatted.
     #[prost(message, optional, tag = "20")]
     pub health: ::core::option::Option<DiskHealth>,
+    /// Bytes that volumes take beyond their sizes because of their snapshots; zero unless the disk keeps promised space free.
+    #[prost(uint64, tag = "21")]
+    pub excess_bytes: u64,
 }
 /// The node's replica of the metadata group.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -763,6 +766,9 @@ pub struct LocalReplica {
     /// If it is the leader: as in Volume.
     #[prost(message, optional, tag = "28")]
     pub unserved: ::core::option::Option<Reason>,
+    /// The only other voter, if this replica could go on alone after that one is declared lost; otherwise empty.
+    #[prost(string, tag = "29")]
+    pub dispensable_replica_id: ::prost::alloc::string::String,
 }
 /// The volume to attach, and its holder.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3112,6 +3118,9 @@ pub struct RegisterRequest {
     /// move to other disks. It stays in use, in case it recovers.
     #[prost(bool, tag = "13")]
     pub disk_stalled: bool,
+    /// The part of `free_bytes` that is promised to volumes; zero unless snapshots exceed the sizes of their volumes.
+    #[prost(uint64, tag = "14")]
+    pub promised_bytes: u64,
 }
 /// A replica that cannot be used any more.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3135,6 +3144,12 @@ pub struct RegisterResponse {
     /// The disks of the caller that are removed or lost, and have no replica that any group still knows.
     #[prost(string, repeated, tag = "3")]
     pub released_disk_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The cluster has no overcommit, so snapshots must not take the space that is promised to other volumes.
+    #[prost(bool, tag = "4")]
+    pub keeps_promises: bool,
+    /// Volumes that lack a replica and get one on the caller. That may take promised space.
+    #[prost(string, repeated, tag = "5")]
+    pub repaired_volume_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The state of a node in the catalogue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

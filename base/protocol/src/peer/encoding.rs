@@ -179,6 +179,9 @@ fn put_disk_report(meta: &mut BytesMut, disk: DiskReport) {
     meta.put_u32_le(disk.write_ms);
     meta.put_u32_le(disk.read_ms);
     meta.put_u8(u8::from(disk.reads_slowly));
+    meta.put_u32_le(disk.free_blocks);
+    meta.put_u32_le(disk.spare_blocks);
+    meta.put_u8(u8::from(disk.lacks_spare));
 }
 
 /// The last fields of a heartbeat; absent in earlier versions.
@@ -190,6 +193,9 @@ fn read_disk_report(reader: &mut Reader<'_>) -> Result<Option<DiskReport>, Decod
         write_ms: reader.u32("write_ms")?,
         read_ms: reader.u32("read_ms")?,
         reads_slowly: reader.flag("reads_slowly")?,
+        free_blocks: reader.u32("free_blocks")?,
+        spare_blocks: reader.u32("spare_blocks")?,
+        lacks_spare: reader.flag("lacks_spare")?,
     }))
 }
 

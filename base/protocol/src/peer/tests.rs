@@ -31,8 +31,20 @@ fn peer_messages_have_these_bytes() {
     let heartbeat =
         |disk| PeerMessage::Heartbeat { sequence: 0x0102, boot: 3, disk_stalled: true, disk_full: false, disk };
     golden(heartbeat(None), 0x0301, "020100000000000003000000000000000100", b"");
-    let report = DiskReport { write_ms: 0x0405, read_ms: 6, reads_slowly: true };
-    golden(heartbeat(Some(report)), 0x0301, "020100000000000003000000000000000100050400000600000001", b"");
+    let report = DiskReport {
+        write_ms: 0x0405,
+        read_ms: 6,
+        reads_slowly: true,
+        free_blocks: 7,
+        spare_blocks: 8,
+        lacks_spare: true,
+    };
+    golden(
+        heartbeat(Some(report)),
+        0x0301,
+        "020100000000000003000000000000000100050400000600000001070000000800000001",
+        b"",
+    );
     let reply =
         PeerMessage::HeartbeatReply { sequence: 0x0102, boot: 3, support: SupportEpoch { boot: 4, count: 0x0506 } };
     golden(reply, 0x0302, "0201000000000000030000000000000004000000000000000605000000000000", b"");
@@ -142,10 +154,9 @@ fn any_life() -> impl Strategy<Value = DiskLife> {
 }
 
 fn any_disk_report() -> impl Strategy<Value = DiskReport> {
-    any::<(u32, u32, bool)>().prop_map(|(write_ms, read_ms, reads_slowly)| DiskReport {
-        write_ms,
-        read_ms,
-        reads_slowly,
+    any::<([u32; 4], [bool; 2])>().prop_map(|(numbers, [reads_slowly, lacks_spare])| {
+        let [write_ms, read_ms, free_blocks, spare_blocks] = numbers;
+        DiskReport { write_ms, read_ms, reads_slowly, free_blocks, spare_blocks, lacks_spare }
     })
 }
 

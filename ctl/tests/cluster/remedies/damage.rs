@@ -44,6 +44,7 @@ fn lost_blocks_are_written_again_and_their_snapshot_is_taken_anew() {
     wait_for("the disk is scrubbed twice", || (scrubs() >= scrubs_before + 2).then_some(()));
     assert!(cluster.volume_with_leader("v")["replicas"][0]["repair"]["lostSlots"] == 1);
     let advice = cluster.advice_for(Reason::BlocksLost, "explain volume v", "write them again");
+    assert!(cluster.must(&["explain", "cluster"]).contains("BlocksLost: volume v: "));
     volume.write(7);
     cluster.wait_remedied([advice]);
     volume.assert_content();

@@ -9,6 +9,7 @@ use holdfast_testkit_cluster::Advice;
 use super::{Volume, request, start};
 use crate::harness::{Cluster, wait_for};
 use crate::nbd::{TRIM, WRITE};
+use crate::refusals::refused;
 use crate::rot::{dev, disk};
 use crate::salvage::run;
 
@@ -67,4 +68,39 @@ fn each_step_that_is_advised_for_a_full_disk_lets_writes_continue() {
     assert_remedied(advice, 9);
     cluster.wait_remedied([warning]);
     assert_eq!(request(&filler, WRITE, offset, MIB, &vec![7; MIB]), 0);
+}
+
+#[test]
+fn snapshots_stop_their_own_volume_at_the_space_that_is_promised_to_another() {
+    let cluster = start(&["--nodes", "1"]);
+    let placeable = || cluster.json(&["node", "list", "--json"])[0]["disks"][0]["placeableBytes"].as_u64();
+    let promised_mib = placeable().expect("a number") as usize / MIB - 24;
+    run(&cluster, &format!("volume create promised --size {promised_mib}Mi --replicas 1"));
+    run(&cluster, "volume create v --size 4Mi --replicas 1");
+    let [promised, greedy] = ["promised", "v"].map(|name| cluster.attach(name, name, &[]));
+    let write = |socket: &Path, count| (0..count).all(|at| request(socket, WRITE, at * MIB, MIB, &vec![7; MIB]) == 0);
+    let mut snapshots = 0;
+    let mut pile_up = |step| {
+        while write(&greedy, 4) {
+            snapshots += 1;
+            assert!(snapshots < 20, "the writes must be refused");
+            cluster.run(&["snapshot", "create", "v", &format!("s{snapshots}")]);
+        }
+        cluster.advice_for(Reason::NoSpace, "explain volume v", step)
+    };
+
+    let advice = pile_up("delete snapshots of v");
+    let warning = cluster.advice_for(Reason::DiskFilling, "explain cluster", "delete snapshots");
+    wait_for("the space of the snapshots is not offered", || placeable().filter(|bytes| *bytes < 8 * MIB as u64));
+    refused(&cluster.run(&["volume", "create", "late", "--size", "8Mi", "--replicas", "1"]), "(NoPlacement)");
+    run(&cluster, "snapshot delete v s1");
+    run(&cluster, "snapshot delete v s2");
+    cluster.wait_remedied([advice, warning]);
+
+    let advice = pile_up("give up the promises");
+    assert!(write(&promised, promised_mib));
+    assert_eq!(request(&promised, TRIM, 0, 32 * MIB, &[]), 0);
+    run(&cluster, advice.command("cluster set"));
+    cluster.wait_remedied([advice]);
+    assert!(write(&greedy, 4));
 }

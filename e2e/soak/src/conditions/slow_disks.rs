@@ -8,8 +8,8 @@ use crate::home::note;
 use crate::problem::Problem;
 use crate::world::World;
 
-/// Replacing a file takes about ten flushes in a row, which must not add up to a stall.
-const DELAYS_MS: [u32; 3] = [200, 550, 1000];
+/// Replacing a file takes about ten flushes in a row, so the longest delays add up to a stall.
+const DELAYS_MS: [u32; 4] = [200, 550, 2000, 5000];
 
 struct SlowDisks {
     nodes: Vec<String>,

@@ -265,6 +265,10 @@ impl Storage {
                 self.groups.insert(volume, voters);
                 IntentResult::Done
             }
+            Action::GoOnWithout(lost) => {
+                self.groups.get_mut(&lost.group.volume).unwrap().remove(&lost.replica);
+                IntentResult::UnderWay { behind: 0 }
+            }
             Action::ResizeGroup(_) | Action::DescribeGroup(_) => {
                 let volume = match &intent.action {
                     Action::ResizeGroup(resize) => resize.group.volume,

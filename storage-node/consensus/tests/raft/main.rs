@@ -9,4 +9,5 @@ mod lateness;
 mod model;
 mod safety;
 mod scripts;
+mod surviving;
 mod thesis;

@@ -248,6 +248,21 @@ fn only_a_further_disk_needs_the_newer_version() {
 }
 
 #[test]
+fn a_repair_does_not_wait_for_moves() {
+    let mut plane = Plane::new();
+    plane.stall(LARGE);
+    (0..8).for_each(|number| drop(plane.create(number)));
+    plane.stall(SMALL);
+    plane.register(20, 0, 400, 2);
+    plane.create(8);
+    plane.register(30, 0, 900, 3);
+    assert_eq!(plane.leave(SMALL), 1 + upkeep::REPLACEMENTS_MAX);
+    plane.apply(&Command::SetDiskState(SetDiskState { disk: disk(20), state: DiskState::Failed }));
+    let next = upkeep::next(&plane.catalogue, &Observations::default(), replica(3_000_000));
+    assert!(matches!(&next, Some(Command::ReplaceReplica(repair)) if repair.volume == volume(8)), "{next:?}");
+}
+
+#[test]
 fn replicas_leave_a_stalled_disk_a_few_at_a_time_and_the_disk_stays() {
     let mut plane = Plane::new();
     plane.stall(LARGE);

@@ -67,6 +67,9 @@ impl<'a> Adviser<'a> {
         let (_, subject) = reason.subject.split_once('/')?;
         match reason.code.parse().ok()? {
             Reason::NodeUnreachable => Some(self.for_absent_node(node)),
+            code @ (Reason::DiskFailed | Reason::DiskMissing | Reason::ForeignDisk | Reason::NotJoined) => {
+                self.for_unusable_disk(node, code, &reason.subject)
+            }
             Reason::DiskStalled if reason.action == health::CHECK_DEVICE => {
                 let disk: DiskId = subject.parse().ok()?;
                 // The disks of one device are declared lost together.
@@ -119,6 +122,30 @@ impl<'a> Adviser<'a> {
             }
             _ => None,
         }
+    }
+
+    /// `subject`: the disk, or its whole node. `None` if the advice stays as it is.
+    fn for_unusable_disk(&self, node: NodeId, code: Reason, subject: &str) -> Option<String> {
+        let catalogue = self.catalogue;
+        let name = catalogue.node_label(node);
+        let of_node = catalogue.disks().iter().filter(|(_, disk)| disk.node == node).map(|(id, _)| *id);
+        let is_concerned = |disk: &DiskId| subject == format!("node/{name}") || subject == format!("disk/{disk}");
+        let disks: Vec<DiskId> = of_node.filter(is_concerned).collect();
+        let has_failed = code == Reason::DiskFailed;
+        for disk in &disks {
+            let groups = groups_that_need(catalogue, *disk, &self.unreliable_nodes);
+            let Some(groups) = quorum::name_groups(catalogue, &groups) else { continue };
+            let remedy = if has_failed { quorum::revive(*disk) } else { "give it back to its node".to_owned() };
+            let which = if has_failed { "the disk" } else { "the node's own disk" };
+            return Some(format!("do not erase {which}: there is no quorum without it for {groups}; {remedy}"));
+        }
+        // A disk that is kept without being needed shares its device with one that is.
+        if !has_failed || disks.is_empty() || disks.iter().any(|disk| !catalogue.disks()[disk].state.is_gone()) {
+            return None;
+        }
+        // Another failed disk in the same answer may be needed.
+        let disks = disks.iter().map(DiskId::to_string).collect::<Vec<_>>().join(", ");
+        Some(format!("replace the disk {disks} of {name}; its volumes have a quorum without it"))
     }
 
     fn for_absent_node(&self, node: NodeId) -> String {

@@ -2,6 +2,7 @@
 
 use holdfast_reasons::Reason;
 use holdfast_storage_node_consensus::Standing;
+use holdfast_storage_node_metadata::availability::is_out_of_service;
 use holdfast_storage_node_metadata::catalogue::{
     Catalogue, Disk, DiskState, Node, NodeState, Placed, Volume, VolumeState,
 };
@@ -261,6 +262,7 @@ pub(crate) fn snapshot_id(volume: VolumeId, snapshot: SnapshotId) -> String {
 
 pub(crate) fn disk(catalogue: &Catalogue, id: DiskId, disk: &Disk, placed: Placed) -> v1::ClusterDisk {
     let state = match disk.state {
+        DiskState::Active if is_out_of_service(disk) => v1::DiskState::Failed,
         DiskState::Active | DiskState::Removing | DiskState::Removed => v1::DiskState::Formatted,
         DiskState::Failed => v1::DiskState::Failed,
     };

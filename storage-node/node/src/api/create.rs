@@ -12,12 +12,11 @@ use holdfast_storage_node_shard::{AdminReply, AdminRequest, NewOrigin, NewVolume
 use holdfast_types::id::ReplicaId;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
-use holdfast_wire_api::v1::node_client::NodeClient;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::services::{PEER_WITHIN, POLL_INTERVAL, Services, new_replica_id, new_volume_id};
-use super::{convert, lookup, nodes, origin};
+use super::services::{POLL_INTERVAL, Services, new_replica_id, new_volume_id};
+use super::{convert, lookup, origin, replicas};
 
 /// How long a request waits at most until the volume is ready.
 const READY_WITHIN: Duration = Duration::from_secs(30);
@@ -185,7 +184,7 @@ async fn prefer_running(
         drop(catalogue);
         let silent_before = silent.len();
         for (id, node) in &planned {
-            if *id != services.node && !silent.contains(id) && !answers(services, &node.api_address).await {
+            if *id != services.node && !silent.contains(id) && !answers(services, &node.api_address).await? {
                 silent.insert(*id);
             }
         }
@@ -198,12 +197,8 @@ async fn prefer_running(
     }
 }
 
-async fn answers(services: &Services, address: &str) -> bool {
-    let ask = async {
-        // No volume has this identifier, so the answer costs the node next to nothing.
-        let request = v1::ListReplicasRequest { volume_ids: vec![new_volume_id()?.to_string()], ..Default::default() };
-        NodeClient::new(services.peer(address).await?).list_replicas(request).await
-    };
-    let ask = async { tokio::time::timeout(PEER_WITHIN, ask).await.ok()?.ok() };
-    services.silent_peers.ask(address, ask, nodes::probe(services.tls(), address.to_owned())).await.is_some()
+async fn answers(services: &Services, address: &str) -> Result<bool, Status> {
+    // No volume has this identifier, so the answer costs the node next to nothing.
+    let request = v1::ListReplicasRequest { volume_ids: vec![new_volume_id()?.to_string()], ..Default::default() };
+    Ok(replicas::ask_node(services, address, request).await.is_some())
 }

@@ -3,13 +3,14 @@
 use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::catalogue::{Catalogue, DiskState};
 use holdfast_storage_node_metadata::command::{Command, SetDiskState};
-use holdfast_types::id::{DiskId, NodeId};
+use holdfast_storage_node_metadata::pairs::{self, Pair};
+use holdfast_types::id::{DiskId, NodeId, VolumeId};
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use tonic::{Code, Status};
 
 use super::services::Services;
-use super::{convert, guards, lookup, nodes};
+use super::{convert, guards, lookup, nodes, quorum, replicas};
 
 pub(super) async fn set(
     services: &Services,
@@ -27,15 +28,14 @@ pub(super) async fn set(
     let catalogue = services.catalogue().await?;
     let disks = find(services, &catalogue, &request.disk).await?;
     if state == DiskState::Failed {
-        for disk in &disks {
-            guards::must_not_serve(services, &catalogue, *disk).await?;
+        declare_lost(services, &catalogue, &disks).await?;
+    } else {
+        if disks.len() > 1 {
+            rehearse(&catalogue, &disks, state)?;
         }
-    }
-    if disks.len() > 1 {
-        rehearse(&catalogue, &disks, state)?;
-    }
-    for disk in &disks {
-        services.change(Command::SetDiskState(SetDiskState { disk: *disk, state })).await?;
+        for disk in &disks {
+            services.change(Command::SetDiskState(SetDiskState { disk: *disk, state })).await?;
+        }
     }
     let catalogue = services.catalogue().await?;
     let placed = catalogue.placed();
@@ -44,6 +44,40 @@ pub(super) async fn set(
         Some(convert::disk(&catalogue, *disk, catalogue.disks().get(disk)?, placed))
     });
     Ok(v1::SetDiskLifeResponse { disk: views.next(), same_device: views.collect() })
+}
+
+async fn declare_lost(services: &Services, catalogue: &Catalogue, disks: &[DiskId]) -> Result<(), Status> {
+    for disk in disks {
+        guards::must_not_serve(services, catalogue, *disk).await?;
+    }
+    let pairs = pairs_that_can_go_on(services, catalogue, disks).await;
+    let plan = |catalogue: &Catalogue, disk: &DiskId| {
+        pairs::declare_lost(catalogue, *disk, &pairs).map_err(|refusal| convert::refused(&refusal))
+    };
+    let mut plans = disks.iter().map(|disk| plan(catalogue, disk)).collect::<Result<Vec<_>, Status>>()?;
+    catalogue.preview_all(plans.concat()).map_err(|refusal| convert::refused(&refusal))?;
+    for (disk, removals) in disks.iter().zip(&mut plans) {
+        removals.pop();
+        for removal in removals.drain(..) {
+            services.change(removal).await?;
+        }
+        // The last command is permanent and not checked when it is applied, so it is planned again just before.
+        let rest = plan(&*services.catalogue().await?, disk)?;
+        for command in rest {
+            services.change(command).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The volumes with two replicas, one of them on these disks, whose other replica answers that it can go on alone.
+async fn pairs_that_can_go_on(services: &Services, catalogue: &Catalogue, disks: &[DiskId]) -> Vec<Pair> {
+    let pair_of = |volume: &VolumeId| disks.iter().find_map(|disk| Pair::without_disk(catalogue, *volume, *disk));
+    let mut pairs: Vec<Pair> = catalogue.volumes().keys().filter_map(pair_of).collect();
+    let volumes: Vec<_> = pairs.iter().map(|pair| (pair.volume, &catalogue.volumes()[&pair.volume])).collect();
+    let answers = replicas::ask(services, catalogue, &volumes, false).await;
+    pairs.retain(|pair| answers.get(&pair.survivor.replica.to_string()).is_some_and(|it| quorum::can_go_on(pair, it)));
+    pairs
 }
 
 /// The disk that is named, then the others of its device. Only a node that answers says which these are.

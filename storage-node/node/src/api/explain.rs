@@ -103,7 +103,8 @@ async fn volume(services: &Services, catalogue: &Catalogue, name: &str) -> Resul
     let of_nodes = nodes.iter().filter(|node| has_replica(node)).flat_map(|node| node.reasons.clone());
     let subject = format!("volume/{}", view.name);
     let concerns_volume = |reason: &v1::Reason| {
-        reason.code == Reason::NodeSlow.code() || doubts::is_doubt(reason) && reason.subject == subject
+        let is_of_replica = doubts::is_doubt(reason) || reason.code == Reason::NoSpace.code();
+        reason.code == Reason::NodeSlow.code() || is_of_replica && reason.subject == subject
     };
     let of_nodes: Vec<v1::Reason> = of_nodes.filter(concerns_volume).collect();
     let judged = view.replicas.into_iter().filter_map(|replica| replica.reason);

@@ -119,10 +119,33 @@ pub(super) fn slow(node: &str) -> v1::Reason {
     convert::reason(Reason::NodeSlow, message, &action, format!("node/{node}"))
 }
 
+/// Why writes take seconds, whether or not other disks are faster.
+pub(super) fn slow_flushes(node: &str, report: &ShardReport) -> Option<v1::Reason> {
+    let seconds = report.slow_flush?.as_secs_f64();
+    let message = format!("the disk of {node} needs {seconds:.1} s for a flush, and each write waits for one");
+    Some(v1::Reason { message, ..slow(node) })
+}
+
+/// The volumes of which the replicas on this disk have found blocks lost.
+pub(super) fn lost_blocks(node: &str, report: &ShardReport) -> Vec<v1::Reason> {
+    let mut reasons = Vec::new();
+    for volume in &report.volumes {
+        let all = repair_reasons(&volume.name, node, &repair(&volume.repair), &BTreeMap::new());
+        for reason in all.into_iter().filter(is_loss) {
+            reasons.push(v1::Reason { message: format!("volume {}: {}", volume.name, reason.message), ..reason });
+        }
+    }
+    reasons
+}
+
+fn is_loss(reason: &v1::Reason) -> bool {
+    [Reason::BlocksLost, Reason::SnapshotBlocksLost].map(Reason::code).contains(&reason.code.as_str())
+}
+
 /// Least and largest reserve of a disk.
 const RESERVE_BYTES: (u64, u64) = (5 << 18, 256 << 20);
 /// A disk that is fuller than this needs attention, in percent.
-const FILLING_PERCENT: u64 = 85;
+pub(super) const FILLING_PERCENT: u64 = 85;
 /// So does a disk that is at least half full and would be full within this time.
 const FILLS_WITHIN: Duration = Duration::from_secs(24 * 3600);
 /// Another disk or node does not help by itself, because replicas stay where they are.

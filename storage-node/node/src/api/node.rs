@@ -22,7 +22,7 @@ use tonic::{Code, Request, Response, Status};
 use super::inventory::{ERASE, Inventory};
 use super::reports::NodeReport;
 use super::services::{Services, WATCHERS_MAX, random_id};
-use super::{convert, doubts, duplicates, health, lookup, quorum, registration, salvage, snapshots};
+use super::{convert, doubts, duplicates, health, lookup, promises, quorum, registration, salvage, snapshots};
 use crate::change_feed::ChangeFeed;
 use crate::control::{Call, DiskState};
 use crate::disks;
@@ -207,6 +207,7 @@ impl Node for Services {
                 lagging_replica_ids: volume.lagging.iter().map(ToString::to_string).collect(),
                 repair: Some(health::repair(&volume.repair)),
                 may_vote: replica.may_vote,
+                dispensable_replica_id: volume.dispensable_voter.map(|voter| voter.to_string()).unwrap_or_default(),
                 unserved: self.pools.unserved(volume),
                 rebuilding: replica.rebuilding,
                 rebuilds: volume
@@ -396,6 +397,7 @@ fn disk_status(report: &ShardReport) -> v1::DiskStatus {
         capacity_bytes: report.usage.data_total,
         used_bytes: report.usage.data_used,
         reserved_bytes: report.usage.data_reserved,
+        excess_bytes: report.usage.promises.map_or(0, |promises| promises.excess_bytes),
         wal_bytes: report.usage.wal_total,
         wal_used_bytes: report.usage.wal_used,
         boot_epoch: report.boot_epoch,
@@ -419,6 +421,9 @@ fn disk_problems(services: &Services, disk: &v1::DiskStatus, report: &ShardRepor
     }
     reasons.extend(doubts::reasons(report));
     reasons.extend(health::space(name, report, services.until_full(report.disk)));
+    reasons.extend(promises::reasons(name, report));
+    reasons.extend(health::slow_flushes(name, report));
+    reasons.extend(health::lost_blocks(name, report));
     reasons.extend(report.damaged.iter().map(|(group, _, reason)| {
         let message = format!("this disk's replica of {group} is damaged: {reason}");
         let action = "wait: it is recreated from the other replicas if those are a quorum";

@@ -15,7 +15,7 @@ use holdfast_wire_transport::TlsConfigs;
 use tonic::Status;
 
 use super::services::{PEER_WITHIN, Services};
-use super::{advice, convert, doubts, health, quorum};
+use super::{advice, convert, doubts, health};
 
 pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, Status> {
     let catalogue = services.catalogue().await?;
@@ -52,7 +52,6 @@ pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, S
     let with_catalogue = ask_for_status(services, &mut nodes).await;
     services.duplicates.attribute(&mut nodes);
     doubts::complete(&catalogue, &mut nodes);
-    quorum::advise_on_disks(&catalogue, &mut nodes);
     advice::correct_for_nodes(&catalogue, &mut nodes);
     let voters = report.metadata().map(|(leader, _)| catalogue_voters(&catalogue, leader, &with_catalogue));
     let is_at_risk =
@@ -140,6 +139,10 @@ async fn ask_for_status(services: &Services, nodes: &mut [v1::ClusterNode]) -> B
         for disk in &mut node.disks {
             let found = status.disks.iter().find(|found| found.disk_id == disk.disk_id);
             disk.health = found.and_then(|found| found.health);
+            // The catalogue has only the part that is promised to no volume then.
+            if let Some(found) = found.filter(|found| found.excess_bytes > 0) {
+                disk.free_bytes = found.capacity_bytes.saturating_sub(found.used_bytes + found.reserved_bytes);
+            }
         }
     }
     report_slow_nodes(nodes, &slow_node_ids);
@@ -149,7 +152,9 @@ async fn ask_for_status(services: &Services, nodes: &mut [v1::ClusterNode]) -> B
 /// The replicas of a node that is down are late too, and the advice for a slow disk would mislead.
 fn report_slow_nodes(nodes: &mut [v1::ClusterNode], slow_node_ids: &BTreeSet<String>) {
     for node in nodes.iter_mut().filter(|node| node.connected && slow_node_ids.contains(&node.node_id)) {
-        node.reasons.push(health::slow(&node.name));
+        if node.reasons.iter().all(|reason| reason.code != Reason::NodeSlow.code()) {
+            node.reasons.push(health::slow(&node.name));
+        }
     }
 }
 

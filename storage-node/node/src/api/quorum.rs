@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use holdfast_reasons::Reason;
-use holdfast_storage_node_metadata::availability::{groups_that_need, is_former_disk, is_out_of_service};
+use holdfast_storage_node_metadata::availability::{is_former_disk, is_out_of_service};
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Member, Volume, VolumeState};
+use holdfast_storage_node_metadata::pairs::Pair;
 use holdfast_types::id::{DiskId, NodeId, VolumeId};
 use holdfast_wire_api::v1;
 
@@ -49,8 +50,13 @@ pub(super) fn lost(
         }
         remedies.extend(answer.stopped.as_ref().map(|_| format!("remove what has stopped the replica on {node}")));
     }
-    let last_resort = if has_survivor {
-        format!("copy a survivor with: holdfast volume salvage {name} --to NEW")
+    let salvage = format!("copy a survivor with: holdfast volume salvage {name} --to NEW");
+    let last_resort = if let Some(disk) = dispensable_disk(catalogue, volume, answers) {
+        format!(
+            "go on from the survivor, which has every acknowledged write, with: holdfast disk replace {disk}; or {salvage}"
+        )
+    } else if has_survivor {
+        salvage
     } else {
         format!("restore a backup, or read one of its disks with: holdfast disk export DEVICE {name} --to FILE")
     };
@@ -60,6 +66,19 @@ pub(super) fn lost(
         format!("erase no disk; {}; if that is not possible, {last_resort}", remedies.join("; "))
     };
     Some(convert::reason(Reason::QuorumLost, facts.join("; "), &action, format!("volume/{name}")))
+}
+
+/// Whether this answer is that of the pair's survivor, and it is able to go on alone.
+pub(super) fn can_go_on(pair: &Pair, answer: &v1::LocalReplica) -> bool {
+    answer.stopped.is_none() && answer.dispensable_replica_id == pair.lost.replica.to_string()
+}
+
+/// The disk of a silent replica, if the volume would go on alone after it is declared lost.
+fn dispensable_disk(catalogue: &Catalogue, volume: &Volume, answers: &[Option<&v1::LocalReplica>]) -> Option<DiskId> {
+    let survivor = answers.iter().flatten().next()?;
+    let disk = volume.members[answers.iter().position(Option::is_none)?].member.disk;
+    let pair = Pair::without_disk(catalogue, survivor.volume_id.parse().ok()?, disk)?;
+    can_go_on(&pair, survivor).then_some(disk)
 }
 
 /// What is known of a replica that does not answer, and what brings it back.
@@ -83,7 +102,7 @@ fn missing(catalogue: &Catalogue, member: Member) -> Missing {
     Missing { fact, remedy }
 }
 
-fn revive(disk: DiskId) -> String {
+pub(super) fn revive(disk: DiskId) -> String {
     format!("remove the cause of the disk's error, then run: holdfast disk revive {disk}")
 }
 
@@ -95,39 +114,6 @@ pub(super) fn keep_failed_disk(disk: DiskId) -> String {
 /// The nodes that are not connected.
 pub(super) fn absent(nodes: &[v1::ClusterNode]) -> BTreeSet<NodeId> {
     nodes.iter().filter(|node| !node.connected).filter_map(|node| node.node_id.parse().ok()).collect()
-}
-
-/// Adds what the catalogue knows to the advice that nodes give for disks that they cannot use.
-pub(super) fn advise_on_disks(catalogue: &Catalogue, nodes: &mut [v1::ClusterNode]) {
-    let absent = absent(nodes);
-    let codes = [Reason::DiskFailed, Reason::DiskMissing, Reason::ForeignDisk, Reason::NotJoined].map(Reason::code);
-    for node in nodes {
-        let disks: Vec<DiskId> = node.disks.iter().filter_map(|disk| disk.disk_id.parse().ok()).collect();
-        let whole_node = format!("node/{}", node.name);
-        for reason in node.reasons.iter_mut().filter(|reason| codes.contains(&reason.code.as_str())) {
-            let mut concerned = disks.clone();
-            concerned.retain(|disk| reason.subject == whole_node || reason.subject == format!("disk/{disk}"));
-            let needed = concerned.iter().find_map(|disk| Some((*disk, needed_by(catalogue, *disk, &absent)?)));
-            let has_failed = reason.code == Reason::DiskFailed.code();
-            // A disk that is kept without being needed shares its device with one that is.
-            let is_given_up = |disk: &DiskId| catalogue.disks()[disk].state.is_gone();
-            if let Some((disk, groups)) = needed {
-                let remedy = if has_failed { revive(disk) } else { "give it back to its node".to_owned() };
-                let which = if has_failed { "the disk" } else { "the node's own disk" };
-                reason.action = format!("do not erase {which}: there is no quorum without it for {groups}; {remedy}");
-            } else if has_failed && !concerned.is_empty() && concerned.iter().all(is_given_up) {
-                // Another failed disk in the same answer may be needed.
-                let disks = concerned.iter().map(DiskId::to_string).collect::<Vec<_>>().join(", ");
-                reason.action =
-                    format!("replace the disk {disks} of {}; its volumes have a quorum without it", node.name);
-            }
-        }
-    }
-}
-
-/// The groups that have no quorum without the disk, in words; `None` if there are none.
-fn needed_by(catalogue: &Catalogue, disk: DiskId, absent: &BTreeSet<NodeId>) -> Option<String> {
-    name_groups(catalogue, &groups_that_need(catalogue, disk, absent))
 }
 
 /// The first of the groups in words; `None` if there are none.

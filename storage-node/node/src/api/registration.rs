@@ -135,11 +135,26 @@ fn is_refusal(status: &Status) -> bool {
     refusal::reason(status).is_some_and(|code| !undecided.contains(&code))
 }
 
-/// Compares the node's disks with those in the catalogue. Returns the addresses of all nodes.
+/// Compares the node's disks with those in the catalogue, and passes its settings to them. Returns the addresses of all
+/// nodes.
 async fn on_registered(services: &Services, response: v1::RegisterResponse) -> Result<Vec<NodeAddress>, Status> {
-    let v1::RegisterResponse { nodes, expected_disk_ids: mut missing, released_disk_ids } = response;
-    for present in services.disks().await?.iter().filter_map(disks::identify) {
-        missing.retain(|disk| *disk != present.to_string());
+    let v1::RegisterResponse {
+        nodes,
+        expected_disk_ids: mut missing,
+        released_disk_ids,
+        keeps_promises,
+        repaired_volume_ids,
+    } = response;
+    for (index, view) in services.disks().await?.iter().enumerate() {
+        if let Some(present) = disks::identify(view) {
+            missing.retain(|disk| *disk != present.to_string());
+        }
+        if let DiskState::Formatted(_) = view.state {
+            let repaired_volumes = repaired_volume_ids.iter().filter_map(|volume| volume.parse().ok()).collect();
+            let request = AdminRequest::KeepPromises { is_enabled: keeps_promises, repaired_volumes };
+            // If this fails, the disk has failed, or the next registration repeats it.
+            let _ = services.ask_disk(index, request).await;
+        }
     }
     services.missing.send_replace(missing);
     if services.config.has_rules() {
@@ -213,10 +228,13 @@ async fn request(services: &Services, index: usize, view: &DiskView) -> Option<v
             let Ok(AdminReply::Usage { usage, lost, stall }) = usage else { return None };
             let taken = usage.data_used + usage.data_reserved;
             services.note_filling(disk, taken, usage.data_total);
+            let free_bytes = usage.data_total.saturating_sub(taken);
+            let promises = usage.promises.filter(|promises| promises.excess_bytes > 0);
             Some(v1::RegisterRequest {
                 capacity_bytes: usage.data_total,
                 // No replica is placed on a disk that cannot write it.
-                free_bytes: if stall.is_some() { 0 } else { usage.data_total.saturating_sub(taken) },
+                free_bytes: if stall.is_some() { 0 } else { free_bytes },
+                promised_bytes: promises.map_or(0, |promises| free_bytes.saturating_sub(promises.spare_bytes)),
                 disk_stalled: stall.is_some_and(|stall| stall.duration >= services.config.stalled_after),
                 lost_replicas: lost.into_iter().take(LOST_REPLICAS_MAX).map(lost_replica).collect(),
                 ..request

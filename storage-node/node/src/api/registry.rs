@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use holdfast_reasons::Reason;
-use holdfast_storage_node_metadata::availability::{groups_that_need, is_out_of_service};
-use holdfast_storage_node_metadata::catalogue::{Catalogue, Disk, DiskState, NodeState};
+use holdfast_storage_node_metadata::availability::{groups_that_need, is_out_of_service, lacks_replica, repaired_on};
+use holdfast_storage_node_metadata::catalogue::{Catalogue, Disk, DiskState, NodeState, Placement};
 use holdfast_storage_node_metadata::command::{
     Command, RegisterDisk, RegisterNode, SetDiskState, SetNodeState, UpdateDisk,
 };
@@ -48,7 +48,8 @@ pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -
     if catalogue.nodes().get(&node).is_some_and(|known| known.state == NodeState::Away) {
         services.change(Command::SetNodeState(SetNodeState { node, state: NodeState::Active })).await?;
     }
-    let (capacity_bytes, free_bytes) = (request.capacity_bytes, request.free_bytes);
+    let capacity_bytes = request.capacity_bytes;
+    let free_bytes = free_for_placement(&catalogue, node, request);
     let number = u8::try_from(request.disk_number).unwrap_or(u8::MAX);
     match catalogue.disks().get(&disk) {
         known if request.disk_missing => {
@@ -93,6 +94,20 @@ pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -
         leave_stalled_disk(services, disk).await?;
     }
     Ok(response(&catalogue, node))
+}
+
+/// The catalogue knows what is promised, but not what snapshots take beyond that. So it gets only the space that neither
+/// takes, unless a repair may need this node.
+fn free_for_placement(catalogue: &Catalogue, node: NodeId, request: &v1::RegisterRequest) -> u64 {
+    let may_need_node = |placement: Placement<'_>| {
+        let is_here = placement.members.iter().any(|member| member.node == node && !catalogue.is_leaving(member));
+        !is_here && placement.incoming().is_none() && lacks_replica(catalogue, &placement)
+    };
+    let mut placements = catalogue.volumes().keys().filter_map(|volume| catalogue.placement(*volume));
+    if request.promised_bytes == 0 || placements.any(may_need_node) {
+        return request.free_bytes;
+    }
+    request.free_bytes.saturating_sub(request.promised_bytes)
 }
 
 /// Declares a failed disk lost, which is permanent, unless a group has no quorum without it. It is then only out of
@@ -185,6 +200,8 @@ fn response(catalogue: &Catalogue, node: NodeId) -> v1::RegisterResponse {
         nodes: nodes.collect(),
         expected_disk_ids: expected.map(|(id, _)| id.to_string()).collect(),
         released_disk_ids: released.map(|(id, _)| id.to_string()).collect(),
+        keeps_promises: catalogue.overcommit_percent() == spec::OVERCOMMIT_PERCENT_MIN,
+        repaired_volume_ids: repaired_on(catalogue, node).iter().map(VolumeId::to_string).collect(),
     }
 }
 

@@ -51,15 +51,21 @@ pub(super) async fn ask(
             asked.entry(&node.api_address).or_default().push(id.to_string());
         }
     }
-    let asked = asked.into_iter().map(async |(address, volume_ids)| {
-        let ask = async {
-            let channel = services.peer(address).await?;
-            let request = v1::ListReplicasRequest { volume_ids, with_snapshots, with_holders: false };
-            NodeClient::new(channel).list_replicas(request).await
-        };
-        let ask = async { tokio::time::timeout(PEER_WITHIN, ask).await.ok()?.ok() };
-        services.silent_peers.ask(address, ask, nodes::probe(services.tls(), address.to_owned())).await
+    let asked = asked.into_iter().map(|(address, volume_ids)| {
+        ask_node(services, address, v1::ListReplicasRequest { volume_ids, with_snapshots, with_holders: false })
     });
-    let answers = join_all(asked).await.into_iter().flatten().flat_map(|answer| answer.into_inner().replicas);
+    let answers = join_all(asked).await.into_iter().flatten().flatten();
     answers.map(|answer| (answer.replica_id.clone(), answer)).collect()
+}
+
+/// `None` if the node does not answer in time.
+pub(super) async fn ask_node(
+    services: &Services,
+    address: &str,
+    request: v1::ListReplicasRequest,
+) -> Option<Vec<v1::LocalReplica>> {
+    let ask = async { NodeClient::new(services.peer(address).await?).list_replicas(request).await };
+    let ask = async { tokio::time::timeout(PEER_WITHIN, ask).await.ok()?.ok() };
+    let answer = services.silent_peers.ask(address, ask, nodes::probe(services.tls(), address.to_owned())).await?;
+    Some(answer.into_inner().replicas)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_reasons::Reason;
-use holdfast_storage_node_metadata::availability::is_unused;
+use holdfast_storage_node_metadata::availability::{is_out_of_service, is_unused};
 use holdfast_storage_node_metadata::catalogue::{Catalogue, ReplicaLocation, Volume};
 use holdfast_storage_node_shard::BEHIND_MAX;
 use holdfast_wire_api::v1;
@@ -62,7 +62,10 @@ pub(super) fn judge_volume(catalogue: &Catalogue, volume: &Volume, view: &mut v1
     if let Some(leader) = leader {
         view.leader_node_id.clone_from(&leader.leader_node_id);
         view.unserved.clone_from(&leader.unserved);
-    } else {
+    }
+    // The node of a failed disk still supports the lease of a leader that cannot commit.
+    if leader.is_none() || volume.members.iter().any(|entry| is_out_of_service(&catalogue.disks()[&entry.member.disk]))
+    {
         judge_quorum(catalogue, volume, view, answers);
     }
     if let Some(latest) = latest {
@@ -78,6 +81,7 @@ fn judge_quorum(catalogue: &Catalogue, volume: &Volume, view: &mut v1::Volume, a
     let of_members: Vec<_> =
         volume.members.iter().map(|entry| answers.get(&entry.member.replica.to_string())).collect();
     let Some(lost) = quorum::lost(catalogue, volume, &of_members) else { return };
+    view.health = v1::VolumeHealth::Unavailable.into();
     view.reason = Some(lost);
     for replica in &mut view.replicas {
         let has_own_remedy = matches!(replica.condition(), Condition::Stopped | Condition::Unreachable);

@@ -212,6 +212,10 @@ impl Receiver {
         self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(weight(&slot));
         self.stalled.push(slot);
         self.again_at = now + RETRY_AFTER;
+        // The reservations of the slots before it are larger than what they will take.
+        if self.uncommitted_bytes > 0 {
+            self.commit();
+        }
     }
 
     /// The requested commit is durable.

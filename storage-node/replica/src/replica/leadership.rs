@@ -7,8 +7,7 @@ use holdfast_storage_node_consensus::liveness::disk_times::{DiskTimes, DiskWait}
 use holdfast_storage_node_consensus::liveness::pairs::Pairs;
 use holdfast_storage_node_consensus::{Configuration, PeerStatus, ProgressState, Raft, Refusal};
 use holdfast_storage_node_store::chunk::Need;
-use holdfast_storage_node_store::device::BLOCK_BYTES;
-use holdfast_storage_node_store::store::SpaceAvailable;
+use holdfast_storage_node_store::group::SpaceAvailable;
 use holdfast_types::id::{NodeId, ReplicaId};
 use holdfast_types::log::{LogIndex, Position, Term};
 use holdfast_types::time::Timestamp;
@@ -82,6 +81,11 @@ impl<S: StateMachine> Replica<S> {
         voters.into_iter().filter_map(|voter| self.node_of(voter)).collect()
     }
 
+    /// The space that proposed entries need, for which the store has no reservation yet.
+    pub fn proposed_blocks(&self) -> u64 {
+        self.queue.proposed_blocks()
+    }
+
     pub(super) fn disk_of(&self, pairs: &Pairs, replica: ReplicaId) -> DiskTimes {
         self.node_of(replica).and_then(|node| pairs.disk(node)).unwrap_or_default()
     }
@@ -139,8 +143,10 @@ impl<S: StateMachine> Replica<S> {
 
     fn maybe_transfer_for_reads(&mut self, context: &mut Context<'_>) {
         let own = context.pairs.own_disk();
-        if let Some(successor) =
-            self.choose_successor(context, |disk| own.reads_slower_than(disk) && !disk.writes_stall())
+        let is_faster = |disk: DiskTimes| own.reads_slower_than(disk) && !disk.writes_stall();
+        // The first check is cheap, and fails for as long as all disks are slow.
+        if self.raft.configuration().replicas().any(|replica| is_faster(self.disk_of(context.pairs, replica)))
+            && let Some(successor) = self.choose_successor(context, is_faster)
             && self.start_transfer(context, successor)
         {
             self.slowness.on_transfer_for_reads(context.now);
@@ -180,7 +186,7 @@ impl<S: StateMachine> Replica<S> {
         if version > self.applied.configuration.version && self.raft.is_leader() {
             return Err(self.raise_version(context, version));
         }
-        let need = Need::of(command.payload.len().div_ceil(BLOCK_BYTES) as u64, S::footprint(&command));
+        let need = S::need(&command);
         if need.blocks > 0 && self.raft.is_leader() {
             self.check_space(context, need)?;
         }

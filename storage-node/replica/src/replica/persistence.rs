@@ -9,8 +9,10 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use holdfast_storage_node_consensus::{Body, Entry, HardState, Message, Persist, PersistSequence, Raft, Shortage};
 use holdfast_storage_node_store::chunk::Need;
-use holdfast_storage_node_store::group::{APPEND_BYTES_MAX, Append, AppendError, Footprint, RECORDS_MAX, Record};
-use holdfast_storage_node_store::store::{SpaceAvailable, Store};
+use holdfast_storage_node_store::group::{
+    APPEND_BYTES_MAX, Append, AppendError, Footprint, RECORDS_MAX, Record, SpaceAvailable,
+};
+use holdfast_storage_node_store::store::Store;
 use holdfast_types::id::{GroupId, ReplicaId};
 use holdfast_types::log::{LogIndex, Position};
 use holdfast_types::memory::Arena;

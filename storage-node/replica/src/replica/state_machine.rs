@@ -1,6 +1,8 @@
 //! [`StateMachine`]: what a replica requires of the state that it replicates.
 
 use bytes::Bytes;
+use holdfast_storage_node_store::chunk::Need;
+use holdfast_storage_node_store::device::BLOCK_BYTES;
 use holdfast_storage_node_store::group::{Footprint, PayloadAt};
 use holdfast_types::change::Mutations;
 use holdfast_types::log::LogIndex;
@@ -22,6 +24,11 @@ pub trait StateMachine {
 
     /// The disk space that applying the command needs.
     fn footprint(command: &LogCommand) -> Footprint;
+
+    /// The reservation for that and for its payload.
+    fn need(command: &LogCommand) -> Need {
+        Need::of(command.payload.len().div_ceil(BLOCK_BYTES) as u64, Self::footprint(command))
+    }
 
     /// The first entry version that has the command, from 1.
     fn version(command: &LogCommand) -> u16;

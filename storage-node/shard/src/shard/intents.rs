@@ -19,6 +19,7 @@ use holdfast_types::id::{GroupId, NodeId, ReplicaId};
 
 use crate::admin::{AdminError, AdminReply};
 use crate::shard::Shard;
+use crate::shard::groups::with_replica;
 
 /// The requester that gets the answer once a change is durable on the disk.
 pub(crate) enum Requester {
@@ -108,6 +109,9 @@ impl Shard {
             Action::CreateMetadataReplica(create) => self.on_create_metadata(from, intent, &create),
             Action::ChangeMembers(change) => self.on_change_members(from, intent, &change),
             Action::DescribeGroup(describe) => self.on_describe(from, intent, &describe),
+            Action::GoOnWithout(lost) => {
+                with_replica!(self, lost.group, |replica, context| replica.go_on_without(context, lost.replica));
+            }
         }
     }
 

@@ -6,9 +6,11 @@ use std::time::Duration;
 use holdfast_storage_node_consensus::liveness::disk_times::DiskTimes;
 use holdfast_storage_node_consensus::liveness::pairs::PairEvent;
 use holdfast_storage_node_replica::{rebuild, wire};
+use holdfast_storage_node_store::store::Store;
 use holdfast_types::id::{GroupId, NodeId, ReplicaId};
 use holdfast_wire_protocol::peer::{DISK_REPORT_VERSION, DiskReport, PeerMessage};
 
+use crate::peer_space::PeerSpace;
 use crate::shard::Shard;
 use crate::shard::groups::{all_groups, with_replica};
 use crate::shard::notices::Notice;
@@ -27,6 +29,7 @@ impl Shard {
 
     pub(super) fn on_peer_closed(&mut self, node: NodeId) {
         self.core.on_peer_closed(node);
+        self.core.peer_spaces.remove(&node);
         self.core.pairs.on_closed(node);
         self.note_soon();
     }
@@ -40,6 +43,7 @@ impl Shard {
             PeerMessage::Raft { .. } | PeerMessage::Delta { .. } if !self.lives.exchanges_groups_with(from) => {}
             PeerMessage::Heartbeat { sequence, boot, disk_stalled, disk_full, disk } => {
                 let _ = if disk_full { self.core.full.insert(from) } else { self.core.full.remove(&from) };
+                self.core.peer_spaces.extend(disk.map(|report| (from, PeerSpace::new(report, disk_full))));
                 let support = self.core.pairs.on_heartbeat(self.core.now, from, boot, disk_stalled);
                 if let Some(support) = support {
                     self.core.pairs.on_disk_timed(from, times_of(disk.unwrap_or_default()));
@@ -122,6 +126,7 @@ impl Shard {
         }
         let times = core.disk_timer.expected(core.now);
         core.pairs.on_disk_timed(core.node, times);
+        let report = report_of(times, &mut core.store);
         let wait = core.disk_wait();
         let hangs = wait.is_some() && core.disk_hangs();
         let mut has_faster_peer = false;
@@ -134,7 +139,7 @@ impl Shard {
                 boot: core.boot(),
                 disk_stalled: hangs && is_faster,
                 disk_full: core.store.is_full(),
-                disk: (reads_report && core.connected.contains(&due.to)).then(|| report_of(times)),
+                disk: (reads_report && core.connected.contains(&due.to)).then_some(report),
             };
             core.effects.peers.push((due.to, heartbeat));
         }
@@ -191,6 +196,7 @@ impl Shard {
         }
         nodes.remove(&self.core.node);
         for gone in self.core.watched.difference(&nodes) {
+            self.core.peer_spaces.remove(gone);
             self.core.pairs.forget(*gone);
         }
         for new in nodes.difference(&self.core.watched) {
@@ -200,12 +206,16 @@ impl Shard {
     }
 }
 
-fn report_of(times: DiskTimes) -> DiskReport {
+fn report_of(times: DiskTimes, store: &mut Store) -> DiskReport {
+    let spare = store.spare_left();
     let milliseconds = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
     DiskReport {
         write_ms: milliseconds(times.write),
         read_ms: milliseconds(times.read),
         reads_slowly: times.reads_slowly,
+        free_blocks: u32::try_from(store.blocks_for_new()).unwrap_or(u32::MAX),
+        spare_blocks: u32::try_from(spare.blocks).unwrap_or(u32::MAX),
+        lacks_spare: !spare.may_grow,
     }
 }
 

@@ -144,6 +144,7 @@ impl Shard {
             set_back: self.set_back_now(),
             scrub: self.scrub.report(self.core.now),
             stall: self.core.stall(),
+            slow_flush: self.core.disk_timer.slow_flush(self.core.now),
             peers: peers
                 .map(|node| (*node, self.core.connected.contains(node), self.core.pairs.is_suspected(*node)))
                 .collect(),
@@ -167,6 +168,8 @@ impl Shard {
                 attachments: volume.attachments().to_vec(),
                 description: volume.description().clone(),
                 are_disks_full: group.are_disks_full(&self.core),
+                lacks_spare: group.lacks_spare(&self.core),
+                dispensable_voter: group.replica.dispensable_voter(),
                 lagging: lagging(&group.replica),
                 repair: self.repairs.report(group.replica.group(), self.core.now),
                 rebuilds: group.replica.rebuilds(),

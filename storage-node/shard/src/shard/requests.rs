@@ -60,6 +60,12 @@ impl Shard {
                 let stall = self.core.stall();
                 self.core.effects.admin.push((token, AdminReply::Usage { usage, lost, stall }));
             }
+            (AdminRequest::KeepPromises { is_enabled, repaired_volumes }, _) => {
+                self.core.store.keep_promises(is_enabled);
+                self.core.repaired_volumes = repaired_volumes;
+                self.volumes.values_mut().for_each(|volume| volume.follow_space(&mut self.core));
+                self.core.effects.admin.push((token, AdminReply::PromisesSet));
+            }
             (AdminRequest::Bootstrap { initial_members }, _) => self.bootstrap(token, &initial_members),
             (AdminRequest::Attach(attach), _) => {
                 self.on_volume_admin(token, attach.volume, |group, core| group.on_attach(core, token, attach));

@@ -42,9 +42,14 @@ impl VolumeGroup {
     }
 
     pub(super) fn propose_order(&mut self, core: &mut Core, token: u64, command: &Command, order: Order) {
+        let frees_awaited_space = matches!(command, Command::DeleteSnapshot { .. }) && self.space.retry_at.is_some();
         let command = LogCommand { header: command.encode(), payload: Bytes::new() };
         if !core.has_memory_for(command.header.len()) {
             return fail(core, token, self.led_elsewhere());
+        }
+        if frees_awaited_space {
+            self.backlog.push_front(command, Proposal::Order { token, order });
+            return self.work_off_backlog(core);
         }
         self.propose(core, command, Proposal::Order { token, order });
     }
@@ -58,8 +63,9 @@ impl VolumeGroup {
 
     /// Proposes the entries that wait, until consensus cannot accept the next one yet.
     pub(super) fn work_off_backlog(&mut self, core: &mut Core) {
-        while let Some(command) = self.backlog.front() {
-            match self.replica.propose(&mut core.context(), command.clone()) {
+        self.space.retry_at = None;
+        while let Some(command) = self.backlog.front().cloned() {
+            match self.propose_within_space(core, command) {
                 Ok(position) => {
                     let proposal = self.backlog.remove_front();
                     let former = self.proposals.insert(position.index, (position.term, proposal));

@@ -7,6 +7,7 @@ use holdfast_wire_protocol::PROTOCOL_VERSION;
 use holdfast_wire_protocol::peer::{DISK_REPORT_VERSION, PeerMessage};
 
 use crate::host::Host;
+use crate::snapshots::Writer;
 use crate::world::{CLUSTER, Cluster, node};
 
 const FLUSH_TIMES: [Duration; 3] = [Duration::from_millis(550), Duration::from_secs(2), Duration::from_secs(5)];
@@ -175,4 +176,16 @@ fn planted_limits_that_ignore_slow_disks_are_found() {
     must_find(consensus::SUSPECTED_PEER_REACHABLE, a_node_that_died_before_the_election_is_no_follower);
     must_find(shard::SLOW_LEADER_SILENT, a_client_keeps_a_leader_that_flushes_seconds_after_its_followers);
     must_find(replica::REBUILD_IGNORES_DISK, a_replica_is_rebuilt_on_slow_disks);
+}
+
+#[test]
+fn disks_that_are_equally_slow_report_it_until_a_flush_is_fast() {
+    let mut cluster = Cluster::new();
+    let mut writer = Writer::attach(&mut cluster, 1);
+    let slow = Duration::from_secs(2);
+    for (flush_time, writes, expected) in [(slow, 2, None), (slow, 6, Some(slow)), (Duration::ZERO, 2, None)] {
+        cluster.flush_times.fill(flush_time);
+        (0..writes).for_each(|block| writer.write_and_wait(&mut cluster, block, 1));
+        assert_eq!(cluster.shards[cluster.leader().unwrap()].report().slow_flush, expected);
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_storage_node_shard::{AdminError, AdminReply, AdminRequest, ClientId, ClientRole, Event, SnapshotReport};
-use holdfast_types::block::Operation;
+use holdfast_types::block::{Error, Operation};
 use holdfast_types::id::SnapshotId;
 use holdfast_types::log::Position;
 use holdfast_wire_protocol::session::{Epoch, Instance, Reply, Request, Session, Stamp};
@@ -90,6 +90,21 @@ impl Writer {
         let stamp = Stamp { epoch: self.epoch, session: self.session, sequence: self.sequence, oldest: 1 };
         let request = Request::Io { volume: cluster.volume, stamp, seen: Position::default(), operation };
         Event::Client { client: CLIENT, role: ClientRole::Agent, request }
+    }
+
+    /// Sends a request to the leader, and waits for its result.
+    pub fn perform(&mut self, cluster: &mut Cluster, operation: Operation) -> Result<(), Error> {
+        cluster.replies.clear();
+        let request = self.ask(cluster, operation);
+        cluster.step(cluster.leader().unwrap(), vec![request]);
+        let result = |cluster: &Cluster| {
+            cluster.replies.iter().find_map(|(_, reply)| match reply {
+                Reply::Io { result, .. } => Some(result.clone().map(drop)),
+                _ => None,
+            })
+        };
+        cluster.run_until("the answer", |cluster| result(cluster).is_some());
+        result(cluster).unwrap()
     }
 
     pub fn wait(&self, cluster: &mut Cluster) {

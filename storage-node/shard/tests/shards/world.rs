@@ -38,6 +38,8 @@ pub struct Cluster {
     answers: BTreeMap<u64, AdminReply>,
     token: u64,
     pub volume: VolumeId,
+    /// The names of the nodes on which new volumes are placed if possible.
+    pub preferred: Vec<String>,
     /// Changes a message between nodes on the network; `None` drops it.
     pub on_the_way: Box<dyn FnMut(PeerMessage) -> Option<PeerMessage>>,
     /// The version that each node runs from its next start on.
@@ -122,6 +124,7 @@ impl Cluster {
             answers: BTreeMap::new(),
             token: 0,
             volume,
+            preferred: Vec::new(),
             on_the_way: Box::new(Some),
             versions: versions.to_vec(),
             cut_off: None,
@@ -252,7 +255,7 @@ impl Cluster {
             replicas: (0..NODES).map(|number| ReplicaId::from_bytes([base + number; 16]).unwrap()).collect(),
             name: Name::new(name).unwrap(),
             spec: VolumeSpec { size_bytes, logical_block_bytes: 512, replicas, spread: Spread::Node },
-            preferred: Vec::new(),
+            preferred: self.preferred.clone(),
             labels: Labels::new(),
             origin,
         };

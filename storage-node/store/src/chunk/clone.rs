@@ -91,6 +91,7 @@ impl Chunks {
         // Until the header is durable, the group has no state that a second commit would have to free.
         created.header.state = StateHome::Inline(Bytes::new());
         self.groups.insert(group, created);
+        self.hold(group, header.counts.map_or(0, Counts::blocks));
         self.update_sharing(header.family);
         self.commits.push_back(Commit::new(Kind::Create, header, jobs, self.next_read));
         self.advance();

@@ -71,6 +71,8 @@ pub struct Commit {
     headers: u8,
     /// Places that only the previous checkpoint references.
     pub freed: Vec<Named>,
+    /// The size of those, and of the places that only other groups may reference from now on.
+    released_blocks: u64,
     /// Places that only the new checkpoint references.
     pub taken: Vec<Named>,
     /// Homes of payloads that the new map references.
@@ -165,6 +167,7 @@ impl Commit {
             submitted_bytes: 0,
             headers: if kind == Kind::Checkpoint && bugs::ONE_HEADER_WRITTEN.is_planted() { 1 } else { 2 },
             freed: Vec::new(),
+            released_blocks: 0,
             taken: Vec::new(),
             adopted: BTreeSet::new(),
             shared_to: None,
@@ -249,6 +252,7 @@ impl Commit {
         if shared && !bugs::FREE_SNAPSHOT_SLOT.is_planted() {
             return;
         }
+        self.released_blocks += named.blocks();
         if self.is_cloned(born) {
             self.drops_cloned = true;
         } else {
@@ -542,7 +546,9 @@ impl Chunks {
     #[allow(clippy::too_many_lines, reason = "the order in which a commit releases space is to be read in one place")]
     fn finish(&mut self, commit: Commit) {
         let header = commit.header;
-        let (id, replica, family) = (header.group, header.replica, header.family);
+        let Header { group: id, replica, family, .. } = header;
+        self.hold(id, commit.taken.iter().map(Named::blocks).sum());
+        self.stop_holding(id, commit.released_blocks);
         let group = self.groups.get_mut(&id).expect("a commit belongs to a group");
         if commit.kind != Kind::Part {
             group.committing = false;
@@ -589,6 +595,7 @@ impl Chunks {
                 }
                 if let Some(snapshots) = commit.snapshots {
                     self.put_snapshots(id, snapshots);
+                    self.update_claim(id);
                 }
                 self.start_next_cut(id);
                 self.events.push(StoreEvent::CheckpointDone { group: id, index });
@@ -615,6 +622,7 @@ impl Chunks {
                 self.repaired_bytes -= group.repaired.bytes();
                 self.unrequested_bytes -= if group.requested { 0 } else { group.active.bytes() };
                 self.entries.insert(header.entry, header.generation);
+                self.close_account(&group);
                 self.drop_maps(&group);
                 self.events.push(StoreEvent::GroupDeleted { group: id, replica });
             }

@@ -57,7 +57,15 @@ pub struct Born {
 #[derive(Debug)]
 enum Purpose {
     Free,
-    Measure { token: u64, allocated_bytes: Option<u64>, exclusive_slots: u64 },
+    /// The group does not hold them any more, whether or not its relatives do.
+    Release(GroupId),
+    /// Both, for a group without relatives.
+    ReleaseAndFree(GroupId),
+    Measure {
+        token: u64,
+        allocated_bytes: Option<u64>,
+        exclusive_slots: u64,
+    },
 }
 
 /// Disk space that a map uses, in slots. The pages of the map itself are not counted.
@@ -181,6 +189,15 @@ impl Chunks {
         self.walk_difference(Purpose::Free, group, family, map, younger, born);
     }
 
+    /// As [`Chunks::drop_map`], for a snapshot of a group that stays.
+    pub(super) fn drop_snapshot(&mut self, group: GroupId, family: Family, map: Root, younger: Root, born: Born) {
+        if self.maps_of_others(family, group).is_empty() {
+            return self.walk_difference(Purpose::ReleaseAndFree(group), group, family, map, Some(younger), born);
+        }
+        self.walk_difference(Purpose::Release(group), group, family, map, Some(younger), born);
+        self.drop_map(group, family, map, Some(younger), born);
+    }
+
     fn walk_difference(
         &mut self,
         purpose: Purpose,
@@ -190,12 +207,13 @@ impl Chunks {
         younger: Option<Root>,
         born: Born,
     ) {
-        let mut others = self.maps_of_others(family, group);
+        let mut others =
+            if let Purpose::Release(_) = purpose { Vec::new() } else { self.maps_of_others(family, group) };
         others.extend(younger);
         let maps = Beside::of(family, map, &others);
         let todo = if maps.mine.is_none() || maps.is_shared() { Vec::new() } else { vec![maps] };
         // If a dropped map has no others beside it, no other group can free its places meanwhile.
-        let owned = matches!(purpose, Purpose::Free) && others.is_empty();
+        let owned = purpose.frees() && others.is_empty();
         let serial = (!owned).then_some(self.next_read);
         self.next_read += 1;
         self.drops.push_back(Difference {
@@ -335,7 +353,13 @@ impl Chunks {
             return;
         }
         let family = drop.family;
-        self.free_of_family(family, None, named);
+        let frees = drop.frees();
+        if let Purpose::Release(group) | Purpose::ReleaseAndFree(group) = drop.purpose {
+            self.stop_holding(group, named.iter().map(Named::blocks).sum());
+        }
+        if frees {
+            self.free_of_family(family, None, named);
+        }
     }
 
     /// Frees places that no map of a family references any more. If a frozen map of one of its groups may still
@@ -353,9 +377,15 @@ impl Chunks {
     }
 }
 
+impl Purpose {
+    fn frees(&self) -> bool {
+        matches!(self, Purpose::Free | Purpose::ReleaseAndFree(_))
+    }
+}
+
 impl Difference {
     pub fn frees(&self) -> bool {
-        matches!(self.purpose, Purpose::Free)
+        self.purpose.frees()
     }
 
     pub fn into_failed(self) -> Option<Measured> {

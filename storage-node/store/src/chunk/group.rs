@@ -75,6 +75,19 @@ pub struct Group {
     pub installing: bool,
     /// No slot of the delta has a higher index. Zero while no delta is installed.
     pub installing_to: u64,
+    /// Only `promises` changes it.
+    pub account: Account,
+}
+
+/// What a group is promised, holds and claims; `promises` explains the words.
+#[derive(Debug, Default)]
+pub struct Account {
+    pub promised_blocks: u64,
+    pub held_blocks: u64,
+    /// Its part of the disk's sum.
+    pub claimed_blocks: u64,
+    /// See [`Promise`](crate::group::Promise).
+    pub limits_install: bool,
 }
 
 /// A snapshot whose checkpoint has not begun.
@@ -136,6 +149,7 @@ impl Group {
             damaged: false,
             installing: false,
             installing_to: 0,
+            account: Account::default(),
         }
     }
 

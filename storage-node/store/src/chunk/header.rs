@@ -48,7 +48,7 @@ use holdfast_types::block::is_zero;
 use holdfast_types::id::{GroupId, ID_BYTES, ReplicaId};
 
 use crate::bytes_at::{COUNT_MAX, put, u16_at, u32_at, u64_at};
-use crate::chunk::layout::{BlockNumber, HEADER_MAGIC, Layout, Named, SLOT_BYTES};
+use crate::chunk::layout::{BlockNumber, HEADER_MAGIC, Layout, Named, SLOT_BLOCKS, SLOT_BYTES};
 use crate::chunk::page::{LEVEL_MAX, PageId, PageRef, Root};
 use crate::device::BLOCK_BYTES;
 use crate::group::{HARD_STATE_BYTES_MAX, POSITION_BYTES_MAX, STATE_BYTES_MAX};
@@ -89,6 +89,10 @@ impl Counts {
     /// Stored with an empty map in the headers of a damaged group. No map has these totals, so a version that does not
     /// know this value also treats the group as damaged, and none of the disk's places as referenced by it.
     const OF_DAMAGED: Counts = Counts { slots: UNKNOWN - 1, pages: UNKNOWN - 1, hash: 0 };
+
+    pub fn blocks(self) -> u64 {
+        self.slots * SLOT_BLOCKS + self.pages
+    }
 }
 
 /// A group and those that began with a snapshot of it, or of each other: their maps share pages and slots. The family

@@ -74,6 +74,9 @@ impl Chunks {
             self.request_checkpoints();
             return Err(StoreError::Full);
         }
+        if present > 0 && self.install_breaks_promise(group, SLOT_BLOCKS + pages) {
+            return Err(StoreError::Full);
+        }
         self.end_reservations(group, towards);
         let found = self.groups.get_mut(&group).expect("it was found above");
         found.installing = true;

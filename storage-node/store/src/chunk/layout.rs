@@ -64,6 +64,15 @@ pub enum Named {
     Page(BlockNumber),
 }
 
+impl Named {
+    pub fn blocks(&self) -> u64 {
+        match self {
+            Named::Slot(_) => SLOT_BLOCKS,
+            Named::Page(_) => 1,
+        }
+    }
+}
+
 /// The sizes of a region. Only its end changes after it was formatted, when the device has grown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {

@@ -137,7 +137,7 @@ impl Chunks {
     ) -> Result<CheckpointedGroup, Reason> {
         let mut header = in_force.header.clone();
         let shares = in_force.is_sure() || !bugs::TORN_HEADER_SHARES_NOTHING.is_planted();
-        self.mark_group(device, &mut header, &mut snapshots, shares)?;
+        let held_blocks = self.mark_group(device, &mut header, &mut snapshots, shares)?;
         header.generation = self.repairs.align_copies(in_force, &in_force.header);
         let family = header.family;
         let mut group = Group::new(header);
@@ -158,6 +158,7 @@ impl Chunks {
             damage: None,
         };
         self.groups.insert(header.group, group);
+        self.hold(checkpointed.group, held_blocks);
         self.update_sharing(family);
         Ok(checkpointed)
     }
@@ -235,14 +236,15 @@ impl Chunks {
     }
 
     /// Marks everything that a header references. The error says that a map cannot be this group's, or that it has
-    /// changed. `shares`: whether the group may share places with other groups of its family.
+    /// changed. `shares`: whether the group may share places with other groups of its family. Returns the blocks that its
+    /// maps reference.
     fn mark_group(
         &mut self,
         device: &dyn Device,
         header: &mut Header,
         snapshots: &mut [Snapshot],
         shares: bool,
-    ) -> Result<(), Reason> {
+    ) -> Result<u64, Reason> {
         let slots = state_slots(&header.state).into_iter().chain(table_slot(header.table));
         for named in slots.chain(snapshots.iter().map(|snapshot| Named::Slot(snapshot.state_block))) {
             self.allocator.mark(named).map_err(|_| claimed(named))?;
@@ -250,7 +252,8 @@ impl Chunks {
         let (older, counts) = self.began_with(header);
         let relatives = self.groups.values().filter(|group| shares && group.header.family == header.family);
         let marked = relatives.flat_map(Group::maps).collect();
-        let mut maps = Maps { family: header.family, marked, older, era: 0, counts: Some(counts), whole: true };
+        let mut maps =
+            Maps { family: header.family, marked, older, era: 0, counts: Some(counts), whole: true, held_blocks: 0 };
         for snapshot in &mut *snapshots {
             let marked = self.mark_map(device, &mut maps, snapshot.root, snapshot.era, &mut snapshot.counts);
             marked.map_err(|reason| format!("snapshot {}: {reason}", snapshot.index))?;
@@ -258,7 +261,8 @@ impl Chunks {
         if snapshots.last().is_some_and(|last| last.era >= header.era || last.index > header.index) {
             return Err("a snapshot is newer than the group".to_owned());
         }
-        self.mark_map(device, &mut maps, header.root, header.era, &mut header.counts)
+        self.mark_map(device, &mut maps, header.root, header.era, &mut header.counts)?;
+        Ok(maps.held_blocks)
     }
 
     /// The snapshot's map that a clone began with, if it still exists: the clone's first map differs least from it, so
@@ -300,6 +304,7 @@ impl Chunks {
                         None => false,
                     };
                 counts.pages += u64::from(at.is_some());
+                maps.held_blocks += u64::from(at.is_some());
                 let page = at.and_then(|at| self.read_marked(device, &mut mine, &pair.id, at));
                 if at.is_some() && page.is_none() {
                     self.counters.corrupt_pages += 1;
@@ -319,7 +324,12 @@ impl Chunks {
             }
             level = next;
         }
-        (maps.older, maps.era) = (root, era);
+        if maps.era == 0 {
+            // The walk of a clone's first map has skipped what it shares with the origin.
+            maps.held_blocks = counts.blocks();
+        }
+        maps.older = root;
+        maps.era = era;
         maps.marked.push(root);
         maps.counts = maps.whole.then_some(counts);
         if maps.whole {
@@ -351,6 +361,7 @@ impl Chunks {
                     return Err(claimed(named));
                 }
             } else if is {
+                maps.held_blocks += named.blocks();
                 if !shared {
                     self.mark_or_share(device, maps, id, Some((n, slot)), named)?;
                 }
@@ -465,6 +476,8 @@ struct Maps {
     counts: Option<Counts>,
     /// No page or slot of the maps marked so far was lost.
     whole: bool,
+    /// What those maps reference together.
+    held_blocks: u64,
 }
 
 impl Maps {

@@ -278,7 +278,7 @@ impl Chunks {
             let removed = former.remove(at);
             let above = at.checked_sub(1).map_or(0, |older| former[older].era);
             let younger = former.get(at).map_or(root, |younger| younger.root);
-            self.drop_map(group, family, removed.root, Some(younger), Born { above, up_to: u32::MAX });
+            self.drop_snapshot(group, family, removed.root, younger, Born { above, up_to: u32::MAX });
             self.free_later(family, vec![Named::Slot(removed.state_block)]);
         }
     }

@@ -55,6 +55,8 @@ const HEADROOM_SLOTS_EACH: u64 = 1024;
 const HEADROOM_SHARE: u64 = 16;
 /// 1 GiB, because few of many indexes need theirs at once.
 const HEADROOM_SLOTS_MAX: u64 = 16 * HEADROOM_SLOTS_EACH;
+/// The reservation of the longest payload.
+pub const LONGEST_WRITE_BLOCKS: u64 = blocks_for_payload((PAYLOAD_BYTES_MAX / BLOCK_BYTES) as u64);
 
 /// Disk space that an entry needs until a checkpoint has passed it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,7 +98,7 @@ pub const fn leaf_blocks_for_payload(blocks: u64) -> u64 {
 }
 
 /// Most pages of a map that describe a run of consecutive blocks.
-const fn pages_for_run(blocks: u64) -> u64 {
+pub const fn pages_for_run(blocks: u64) -> u64 {
     if blocks == 0 {
         return 0;
     }
@@ -119,6 +121,7 @@ impl Chunks {
             data_total: total * SLOT_BYTES as u64,
             data_used: (total - self.allocator.free_slots()) * SLOT_BYTES as u64,
             data_reserved: (self.reserved_blocks + headroom_left) * BLOCK_BYTES as u64,
+            promises: self.promise_usage(),
             ..Usage::default()
         }
     }
@@ -165,6 +168,15 @@ impl Chunks {
         has_space
     }
 
+    /// The blocks that new data may take. If the longest write would not fit, a checkpoint is requested if it would help.
+    pub fn blocks_for_new(&mut self) -> u64 {
+        let blocks = self.available_blocks().saturating_sub(self.kept(4) + self.headroom_blocks());
+        if blocks < LONGEST_WRITE_BLOCKS {
+            self.request_checkpoints();
+        }
+        blocks
+    }
+
     /// Whether anything is under way that may free space.
     pub fn may_get_space(&self) -> bool {
         self.commit.is_some()
@@ -201,8 +213,7 @@ impl Chunks {
 
     /// With fewer available blocks, the longest write is refused.
     fn full_below(&self) -> u64 {
-        const LONGEST: u64 = blocks_for_payload((PAYLOAD_BYTES_MAX / BLOCK_BYTES) as u64);
-        LONGEST + self.kept(4) + self.headroom_blocks()
+        LONGEST_WRITE_BLOCKS + self.kept(4) + self.headroom_blocks()
     }
 
     /// Sets whether the group may use the headroom. This is not stored.
@@ -219,7 +230,7 @@ impl Chunks {
         if self.headroom_users.contains(&group) { 0 } else { self.headroom_blocks() }
     }
 
-    fn headroom_blocks(&self) -> u64 {
+    pub(super) fn headroom_blocks(&self) -> u64 {
         let slots_max = HEADROOM_SLOTS_MAX.min(self.layout.slots / HEADROOM_SHARE);
         slots_max.min(self.headroom_users.len() as u64 * HEADROOM_SLOTS_EACH) * SLOT_BLOCKS
     }
@@ -355,7 +366,7 @@ impl Group {
     }
 
     /// Whether anything here is still to be written back, or to be applied.
-    fn holds_reservations(&self) -> bool {
+    pub fn holds_reservations(&self) -> bool {
         let layers = !self.active.is_empty() || !self.repaired.is_empty() || self.frozen.is_some();
         layers || !self.cuts.is_empty() || !self.reservations.is_empty()
     }

@@ -95,6 +95,7 @@ fn describe(action: &Action) -> String {
         Action::CreateMetadataReplica(create) => {
             format!("create the metadata replica {} on {}", create.replica, create.disk)
         }
+        Action::GoOnWithout(lost) => format!("{} goes on without {}", lost.group, lost.replica),
         Action::ChangeMembers(change) => {
             let voters: Vec<String> = change.voters.iter().map(|(id, _)| id.to_string()).collect();
             format!("change the members of {} to {}", change.group, voters.join(" "))

@@ -26,8 +26,11 @@ fn report() -> ShardReport {
         usage: Usage::default(),
         metadata: Some(leader(group, peer)),
         catalogue: None,
+        slow_flush: None,
         volumes: vec![VolumeReport {
             are_disks_full: false,
+            lacks_spare: false,
+            dispensable_voter: None,
             volume,
             name: "data".into(),
             description: Default::default(),

@@ -473,6 +473,8 @@ impl Fixture {
             assert!(taken.remove(&named), "{named:?} is referenced by a frozen map but free");
         }
         assert_eq!(taken, fresh.allocator.named());
+        let held = |chunks: &Chunks| chunks.groups.values().map(|group| group.account.held_blocks).collect::<Vec<_>>();
+        assert_eq!(held(&self.chunks), held(&fresh), "the running count is that of a start");
         for found in found {
             let snapshots = fresh.snapshots(found.group);
             assert_eq!(snapshots, self.chunks.snapshots(found.group));

@@ -6,7 +6,7 @@ use super::*;
 use holdfast_types::change::Checksums;
 
 use crate::chunk::{Need, SLOT_BYTES};
-use crate::group::{Footprint, PayloadAt};
+use crate::group::{Footprint, PayloadAt, SpaceAvailable};
 
 const NEED: Need = Need::of(1, Footprint::Payload);
 

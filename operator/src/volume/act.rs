@@ -26,9 +26,6 @@ pub async fn act(context: &Context, object: &Volume, observed: Observed, running
     let volume = observed.volume.ok().flatten().filter(|volume| step.is_about(volume));
     let mut seen = Seen { volume, step: Some(step), ..Seen::default() };
     let (Some(desired), Some(running)) = (desired, running) else { return seen };
-    if let Some(former_id) = &desired.known_id {
-        replaced::drop_on(context, &object.spec.cluster_ref, former_id, &observed.former_hosts).await;
-    }
     match change(context, object, &desired, &running, &mut seen).await {
         Ok(()) => {}
         // The storage cluster finishes that change first; the volume's status shows its progress.
@@ -68,6 +65,10 @@ async fn change(
         Some(Step::Grow { volume_id, size_bytes }) => grow(client, &volume_id, size_bytes).await?,
         Some(Step::SetReplicas { volume_id, replicas }) => set_replicas(client, &volume_id, replicas).await?,
         Some(Step::SetLimits { volume_id, limits }) => set_limits(client, &volume_id, limits).await?,
+        Some(Step::DropReplaced { volume_id, hosts }) => {
+            replaced::drop_on(context, &object.spec.cluster_ref, &volume_id, &hosts).await;
+            return Ok(());
+        }
         Some(Step::Delete { volume }) => {
             if delete(client, &volume).await? {
                 seen.step = Some(Step::Release);

@@ -136,6 +136,11 @@ pub enum Step {
         volume_id: String,
         epoch: u64,
     },
+    /// Make the requests to a [replaced](replaced_id) volume fail on these Kubernetes nodes, so that its pods can stop.
+    DropReplaced {
+        volume_id: String,
+        hosts: Vec<String>,
+    },
     /// Delete the volume, by its identifier.
     Delete {
         volume: String,
@@ -180,6 +185,7 @@ impl fmt::Display for Step {
             Step::SetReplicas { volume_id, replicas } => write!(f, "set {volume_id} to {replicas} replicas"),
             Step::SetLimits { volume_id, limits } => write!(f, "limit {volume_id} to {limits:?}"),
             Step::Detach { volume_id, epoch } => write!(f, "end epoch {epoch} of {volume_id}"),
+            Step::DropReplaced { volume_id, hosts } => write!(f, "drop {volume_id} on {}", hosts.join(", ")),
             Step::Delete { volume } => write!(f, "delete {volume}"),
             Step::Release => write!(f, "remove the finalizer"),
             Step::Keep { volume_id, owner } => write!(f, "keep {volume_id} for {owner}"),
@@ -225,15 +231,10 @@ pub fn plan(object: &Volume, observed: &Observed) -> Step {
     };
     if let Ok(Some(copy)) = &observed.volume
         && !deleting
-        && replaced_id(&desired, copy).is_some()
+        && let Some(former_id) = replaced_id(&desired, copy)
     {
         if !observed.former_hosts.is_empty() {
-            let message = format!(
-                "a salvaged copy has replaced the volume, which is still attached to {}: stop its pods until this \
-                 object is ready",
-                observed.former_hosts.join(", ")
-            );
-            return Step::Stuck { reason: Reason::AnotherVolume, message };
+            return Step::DropReplaced { volume_id: former_id.to_owned(), hosts: observed.former_hosts.clone() };
         }
         desired.known_id = Some(copy.volume_id.clone());
     }
@@ -387,7 +388,10 @@ fn is_anothers_end(desired: &DesiredVolume, volume: &v1::Volume) -> bool {
 
 /// Whether the storage cluster has a volume with the object's name that does not belong to the object.
 pub fn is_anothers(step: &Step) -> bool {
-    matches!(step, Step::Stuck { reason: Reason::AnotherVolume | Reason::AlreadyExists, .. })
+    matches!(
+        step,
+        Step::DropReplaced { .. } | Step::Stuck { reason: Reason::AnotherVolume | Reason::AlreadyExists, .. }
+    )
 }
 
 /// Why the volume cannot be deleted yet: reason and message.

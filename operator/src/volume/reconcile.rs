@@ -140,7 +140,7 @@ fn requeue(context: &Context, object: &Volume, seen: &Seen, new_status: &VolumeS
         _ if seen.volume.as_ref().is_some_and(status::is_restoring) => REQUEUE_WHILE_CHANGING,
         // People may keep snapshots for a long time, and the deletion of the last one is reported.
         Some(Step::Blocked { reason: Reason::HasSnapshots, .. }) => idle_delay(),
-        Some(Step::Stuck { .. } | Step::Blocked { .. } | Step::Wait(_)) => RETRY_INTERVAL,
+        Some(Step::Stuck { .. } | Step::DropReplaced { .. } | Step::Blocked { .. } | Step::Wait(_)) => RETRY_INTERVAL,
         // An election or a new replica usually takes about a second, and a client is waiting for it.
         _ if is_changing => REQUEUE_WHILE_CHANGING,
         _ if seen.volume.as_ref().is_some_and(|volume| volume.unserved.is_some()) => RETRY_INTERVAL,

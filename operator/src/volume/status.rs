@@ -299,6 +299,9 @@ fn judge(seen: &Seen, (deleting, state): (bool, Option<&str>), conditions: &mut 
     }
     match &seen.step {
         Some(Step::Stuck { reason, message }) => return conditions.stalled(*reason, message.clone()),
+        Some(Step::DropReplaced { hosts, .. }) => {
+            return conditions.stalled(Reason::AnotherVolume, still_attached(hosts));
+        }
         Some(Step::Blocked { reason, message }) => {
             conditions.set(condition::DELETION_BLOCKED, true, *reason, message.clone());
             return conditions.reconciling(Reason::DeletionBlocked, message.clone());
@@ -318,15 +321,7 @@ fn judge(seen: &Seen, (deleting, state): (bool, Option<&str>), conditions: &mut 
     let Some(volume) = &seen.volume else {
         return conditions.reconciling(Reason::Creating, "its replicas are being created");
     };
-    let why = || {
-        let of = |replica: &v1::ReplicaStatus| {
-            let reason = replica.reason.as_ref()?;
-            Some(format!("{}: {}", replica.node_name, reason.message))
-        };
-        let reasons: Vec<String> = volume.replicas.iter().filter_map(of).collect();
-        let own = volume.reason.as_ref().map(|reason| reason.message.clone());
-        own.into_iter().chain(reasons).collect::<Vec<_>>().join("; ")
-    };
+    let why = || reported_problems(volume);
     if volume.replicas_wanted < 3 {
         let message = format!(
             "{} replicas do not tolerate the loss of any; three tolerate the loss of one",
@@ -360,6 +355,24 @@ fn judge(seen: &Seen, (deleting, state): (bool, Option<&str>), conditions: &mut 
             );
         }
     }
+}
+
+/// Those of the volume, then those of its replicas.
+fn reported_problems(volume: &v1::Volume) -> String {
+    let of = |replica: &v1::ReplicaStatus| {
+        let reason = replica.reason.as_ref()?;
+        Some(format!("{}: {}", replica.node_name, reason.message))
+    };
+    let reasons: Vec<String> = volume.replicas.iter().filter_map(of).collect();
+    let own = volume.reason.as_ref().map(|reason| reason.message.clone());
+    own.into_iter().chain(reasons).collect::<Vec<_>>().join("; ")
+}
+
+fn still_attached(hosts: &[String]) -> String {
+    format!(
+        "a salvaged copy has replaced the volume, which is still attached to {}: stop its pods until this object is ready",
+        hosts.join(", ")
+    )
 }
 
 fn or(text: String, otherwise: &str) -> String {

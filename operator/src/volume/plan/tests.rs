@@ -53,7 +53,9 @@ fn an_object_changes_to_the_complete_copy_of_its_volume_when_that_is_attached_no
         plan(&object(KNOWN), &observed)
     };
     assert_eq!(step(&[(REPLACES_LABEL, "a")], &[]), Step::Idle);
-    assert!(step(&[(REPLACES_LABEL, "a")], &["worker-1"]).to_string().contains("still attached to worker-1"));
+    let while_attached = step(&[(REPLACES_LABEL, "a")], &["worker-1"]);
+    assert_eq!(while_attached, Step::DropReplaced { volume_id: "a".into(), hosts: vec!["worker-1".into()] });
+    assert!(is_anothers(&while_attached));
     assert!(is_anothers(&step(&[(REPLACES_LABEL, "c")], &[])));
     assert!(is_anothers(&step(&[(REPLACES_LABEL, "a"), (RESTORE_LABEL, "any")], &[])));
 }

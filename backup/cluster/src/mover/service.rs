@@ -84,6 +84,7 @@ impl Mover for Service {
 
     async fn append_mirror(&self, request: Request<v1::AppendMirrorRequest>) -> Answer<v1::AppendMirrorResponse> {
         let store = self.worker.store(Some(&request.get_ref().store_id)).await?;
+        self.worker.check_atomic(&store).await.map_err(Failure::from)?;
         mirrors::append(&store, request.into_inner()).await?;
         Ok(Response::new(v1::AppendMirrorResponse {}))
     }

@@ -1,7 +1,7 @@
 //! [`Worker`]: opens the store, and makes one attempt of a job.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::Context as _;
 use holdfast_attach_peers::{IdentityPaths, PeersConfig};
@@ -34,6 +34,8 @@ pub struct Worker {
     pub metrics: Arc<Metrics>,
     config: Config,
     store: Mutex<Option<Arc<BackupStore>>>,
+    /// The server has shown that it creates objects atomically.
+    is_atomic: AtomicBool,
     backups: Semaphore,
     restores: Semaphore,
     /// Restore tests, for which no restore waits.
@@ -53,6 +55,7 @@ impl Worker {
             metrics: Arc::default(),
             config,
             store: Mutex::default(),
+            is_atomic: AtomicBool::new(false),
             backups: Semaphore::new(JOBS_MAX),
             restores: Semaphore::new(JOBS_MAX),
             tests: Semaphore::new(1),
@@ -76,8 +79,13 @@ impl Worker {
             Some(store) => store,
             None => {
                 let store = self.open(expected).await?;
+                self.is_atomic.store(false, Ordering::Relaxed);
                 if expected.is_none_or(|expected| expected == store.id().to_string()) {
-                    store.check_atomic().await?;
+                    match self.check_atomic(&store).await {
+                        // The check needs space, and a full store must still be restored from and emptied.
+                        Ok(()) | Err(Error::Full { .. }) => {}
+                        Err(error) => return Err(error.into()),
+                    }
                 }
                 Arc::clone(opened.insert(Arc::new(store)))
             }
@@ -92,6 +100,15 @@ impl Worker {
         let store = self.store(expected).await?;
         self.checks.note(store.check_own_key().await?);
         Ok(store)
+    }
+
+    /// Must succeed before a backup or a record of a mirror is written.
+    pub async fn check_atomic(&self, store: &BackupStore) -> Result<(), Error> {
+        if !self.is_atomic.load(Ordering::Relaxed) {
+            store.check_atomic().await?;
+            self.is_atomic.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     async fn open(&self, expected: Option<&str>) -> Result<BackupStore, Error> {
@@ -155,6 +172,7 @@ impl Worker {
         job: v1::BackupJob,
         done_bytes: &Arc<AtomicU64>,
     ) -> Result<v1::RunJobResponse, Failure> {
+        self.check_atomic(store).await?;
         let described = job.backup.clone().unwrap_or_default();
         let is_locked = job.mirror.is_none();
         let (manifest, copied) = self.transfer(done_bytes)?.back_up(store, job).await?;

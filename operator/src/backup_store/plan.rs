@@ -95,7 +95,10 @@ pub fn degradation(status: &BackupStoreStatus, found: Found, now: Timestamp) -> 
     let overdue = last.filter(|last| is_older(last, CHECK_OVERDUE_AFTER, now));
     let overdue = overdue.map(|last| format!("no daily check has ended since {}; read the log of the mover", last.0));
     let failure = found.check_error.or(status.check_failure.clone()).or(status.read_failure.clone()).or(overdue);
-    let warning = found.warning.map(|warning| Obstacle::new(Reason::StoreChanged, warning));
+    let warning = found.warning.map(|warning| {
+        let remedy = "remove the cause; this is reported for another day, or until you delete the pod of the mover";
+        Obstacle::new(Reason::StoreChanged, format!("{warning}; {remedy}"))
+    });
     failure.map(|message| Obstacle::new(Reason::CheckFailed, message)).or(warning)
 }
 

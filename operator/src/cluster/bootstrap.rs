@@ -17,6 +17,8 @@ use std::fmt;
 use holdfast_reasons::Reason;
 use serde::{Deserialize, Serialize};
 
+const OWN_DISK: &str = "give it its own disk back, or an empty one if that is lost";
+
 /// Number of initial members of the metadata plane. It is odd; three tolerate the loss of one, five the loss of two.
 fn initial_member_count(members: usize) -> usize {
     match members {
@@ -206,8 +208,8 @@ fn stuck(reported: &BTreeMap<String, Reported>, record: Option<&Record>) -> Opti
         };
         if let Some(other) = ids.insert(node_id, name) {
             let message = format!(
-                "{other} and {name} have the same identifier {node_id}: search for a storage node outside this \
-                 cluster that uses a copy of the certificate"
+                "{other} and {name} have the same identifier {node_id}: one runs with a copy of the disk or \
+                 of the certificate of the other. For the one with the copy: {OWN_DISK}"
             );
             return Some(Step::Stuck { reason: Reason::SameIdentity, message });
         }
@@ -219,9 +221,15 @@ fn stuck(reported: &BTreeMap<String, Reported>, record: Option<&Record>) -> Opti
         .map(|(cluster, names)| format!("{} of {cluster}", names.join(", ")))
         .collect();
     if !foreign.is_empty() {
+        // If all disks agree with each other, the record is more likely to be wrong than they are.
+        let remedy = if clusters.len() == 1 {
+            "If these are the right disks, restore the ConfigMap with their bootstrap record, or delete the present one. \
+             Otherwise, for each of these storage nodes"
+        } else {
+            "For each of these storage nodes"
+        };
         let message = format!(
-            "some disks belong to another storage cluster: {}; this one is {}. Give these storage nodes empty disks, \
-             or restore the ConfigMap with the bootstrap record",
+            "some disks belong to another storage cluster: {}; this one is {}. Erase none of them. {remedy}: {OWN_DISK}",
             foreign.join("; "),
             expected.unwrap_or_default()
         );
@@ -231,8 +239,8 @@ fn stuck(reported: &BTreeMap<String, Reported>, record: Option<&Record>) -> Opti
         let list: Vec<String> =
             clusters.iter().map(|(cluster, names)| format!("{} of {cluster}", names.join(", "))).collect();
         let message = format!(
-            "the disks belong to different storage clusters: {}. Give the storage nodes of the wrong cluster empty \
-             disks",
+            "the disks belong to different storage clusters: {}. Erase none of them. For each storage node of the wrong \
+             cluster: {OWN_DISK}",
             list.join("; ")
         );
         return Some(Step::Stuck { reason: Reason::DifferentClusters, message });

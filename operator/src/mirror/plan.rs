@@ -141,8 +141,14 @@ pub fn judge(
             format!("the last point is {ahead} in the future, so the lag is not known; set the clocks of both sites");
         conditions.set(condition::DEGRADED, true, Reason::ClockSkew, message);
     } else if lag(mirror, status, now).is_some_and(|lag| lag.is_positive() && lag.unsigned_abs() > limit) {
-        let message =
-            format!("this site has had no new point for {}; see the other site, and its clock", format_age(limit));
+        let advice = match status.role {
+            Some(MirrorStanding::Primary) if conditions.holds(condition::READY) => {
+                "the changes take that long to copy: raise spec.interval, or the bandwidth to the store"
+            }
+            Some(MirrorStanding::Primary) => "the condition Ready says why",
+            _ => "see the condition Ready here and at the other site, and compare their clocks",
+        };
+        let message = format!("this site has had no new point for {}; {advice}", format_age(limit));
         conditions.set(condition::DEGRADED, true, Reason::MirrorBehind, message);
     }
     conditions

@@ -19,6 +19,8 @@ use crate::bugs;
 const SIZE_UNIT: u64 = 4096;
 const SIZE_MIN: u64 = 1 << 20;
 const DEFAULT_BLOCK: u32 = 4096;
+const REMEDY_FOR_LOSS: &str =
+    "restore a backup to a new claim, and delete the former claim, or this object if it has none";
 
 /// What one reconcile observes besides the object.
 #[derive(Clone, Debug)]
@@ -330,8 +332,8 @@ fn next(
         (None, Some(other), Some(known)) => Step::Stuck {
             reason: Reason::AnotherVolume,
             message: format!(
-                "the storage cluster has volume {} under this name, not {known}: delete this object and create one \
-                 with another name",
+                "the storage cluster has volume {} under this name, not {known}. Unless a salvage is still filling it: \
+                 copy it if it is needed, because it is deleted with the claim; then {REMEDY_FOR_LOSS}",
                 other.volume_id
             ),
         },
@@ -339,8 +341,7 @@ fn next(
         (None, None, Some(known)) => Step::Stuck {
             reason: Reason::VolumeLost,
             message: format!(
-                "the storage cluster no longer has volume {known}: it was deleted there. Restore the data from a \
-                 backup into a volume with another name, and delete this object"
+                "the storage cluster no longer has volume {known}: it was deleted there; {REMEDY_FOR_LOSS}"
             ),
         },
         (None, None, None) => Step::Create,

@@ -4,7 +4,7 @@ use holdfast_reasons::Reason;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::run;
-use super::world::World;
+use super::world::{World, WrongDisk};
 use crate::cluster::projection;
 use crate::cluster::status::status;
 use crate::conditions::Conditions;
@@ -124,5 +124,56 @@ fn a_storage_node_with_a_disk_that_was_given_up_starts_with_an_empty_one() {
     advice_for(Reason::DiskGivenUp, world, "start the storage node with an empty disk");
     world.seen.pods.remove("main-main-0");
     world.wipe("main-main-0");
+    assert_remedied(world);
+}
+
+#[test]
+fn a_storage_node_with_the_disk_of_another_gets_its_own_or_an_empty_one() {
+    const STEP: &str = "its own disk back, or an empty one if that is lost";
+    for is_lost in [false, true] {
+        let world = &mut world_with_volume();
+        let exchange_disk = |world: &mut World| {
+            world.wrong_disks.clear();
+            if is_lost {
+                world.wipe(PODS[0]);
+            }
+            assert_remedied(world);
+        };
+        world.wrong_disks.insert(PODS[0].into(), WrongDisk::OfOtherCluster);
+        advice_for(Reason::ForeignCluster, world, STEP);
+        exchange_disk(world);
+
+        world.wrong_disks.insert(PODS[0].into(), WrongDisk::Copy(PODS[1]));
+        advice_for(Reason::SameIdentity, world, STEP);
+        exchange_disk(world);
+
+        world.wrong_disks.insert(PODS[0].into(), WrongDisk::OfOtherCluster);
+        world.seen.record = None;
+        advice_for(Reason::DifferentClusters, world, STEP);
+        exchange_disk(world);
+    }
+}
+
+#[test]
+fn the_bootstrap_record_of_another_cluster_is_replaced_or_deleted() {
+    let world = &mut world_with_volume();
+    for (step, record) in [("restore the ConfigMap", world.seen.record.clone()), ("delete the present one", None)] {
+        world.seen.record.as_mut().unwrap().cluster_id = "c2".into();
+        advice_for(Reason::ForeignCluster, world, "Erase none of them. If these are the right disks");
+        advice_for(Reason::ForeignCluster, world, step);
+        world.seen.record = record;
+        assert_remedied(world);
+    }
+}
+
+#[test]
+fn a_new_cluster_begins_when_a_disk_with_other_data_is_exchanged() {
+    let world = &mut World::new();
+    world.wrong_disks.insert(PODS[1].into(), WrongDisk::WithOtherData);
+    run_all(world, "reconcile; kubernetes; reconcile; kubernetes");
+    advice_for(Reason::DiskUnusable, world, "the storage node that the message names an empty disk");
+    advice_for(Reason::DiskUnusable, world, PODS[1]);
+    world.wrong_disks.clear();
+    run_all(world, "run-until-idle; volume data");
     assert_remedied(world);
 }

@@ -34,11 +34,20 @@ pub struct World {
     storage: Storage,
     /// Pods that cannot start, because their Kubernetes nodes are down.
     down: BTreeSet<String>,
+    /// What these pods find in place of the disks of their claims.
+    pub wrong_disks: BTreeMap<String, WrongDisk>,
     made: usize,
     /// The operator crashes during the next reconcile after this number of objects and actions, with the following one
     /// half done.
     pub dies_after: Option<usize>,
     saved: Option<Saved>,
+}
+
+pub enum WrongDisk {
+    OfOtherCluster,
+    WithOtherData,
+    /// Of the disk of this pod, which also has its certificate.
+    Copy(&'static str),
 }
 
 /// A backup of the API server's database.
@@ -62,6 +71,7 @@ impl World {
             templates: BTreeMap::new(),
             storage: Storage::default(),
             down: BTreeSet::new(),
+            wrong_disks: BTreeMap::new(),
             made: 0,
             dies_after: None,
             saved: None,
@@ -270,7 +280,7 @@ impl World {
 
     /// Storage nodes that run with a disk formatted for them.
     fn present(&self) -> Present {
-        let ready = self.seen.pods.iter().filter(|(_, pod)| pod.ready);
+        let ready = self.seen.pods.iter().filter(|(name, pod)| pod.ready && !self.wrong_disks.contains_key(*name));
         let process = |(name, _): (&String, &Pod)| match self.report(name) {
             Reported::Formatted { .. } => {
                 Some((self.secrets[name], Process { name: name.clone(), disk: self.disk_of(name)? }))
@@ -287,6 +297,15 @@ impl World {
     fn report(&self, pod: &str) -> Reported {
         let Some(id) = self.secrets.get(pod) else { return Reported::Nothing { why: "it has no certificate".into() } };
         let node_id = id.to_string();
+        if let Some(disk) = self.wrong_disks.get(pod) {
+            return match disk {
+                WrongDisk::OfOtherCluster => {
+                    Reported::Formatted { node_id, cluster_id: "c2".into(), disk_id: "other".into() }
+                }
+                WrongDisk::WithOtherData => Reported::Unusable { why: "its disk contains other data".into() },
+                WrongDisk::Copy(original) => self.report(original),
+            };
+        }
         match self.disk_of(pod).and_then(|disk| self.storage.disks.get(&disk)) {
             Some(None) => Reported::Empty { node_id },
             Some(Some(formatted)) if formatted.node == *id => {

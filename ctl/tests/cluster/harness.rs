@@ -196,6 +196,12 @@ impl Cluster {
         }))
     }
 
+    /// See [`testkit::Cluster::spoil`].
+    #[track_caller]
+    pub fn spoil(&self, node: &str, bytes: &[u8]) {
+        must(self.0.spoil(node, bytes));
+    }
+
     /// See [`testkit::Cluster::advice_for`].
     #[track_caller]
     pub fn advice_for(&self, reason: Reason, command: &str, step: &str) -> Advice {

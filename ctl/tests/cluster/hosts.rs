@@ -9,8 +9,11 @@ use std::time::{Duration, SystemTime};
 use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client, tls_from_files};
 use holdfast_wire_api::v1;
+use holdfast_wire_api::v1::node_client::NodeClient;
 use holdfast_wire_transport::pki::{Authority, Validity};
 use serde_json::{Value, json};
+use tonic::transport::Channel;
+use tonic::{Response, Status};
 
 use crate::harness::{Cluster, Process, holdfast, wait_for};
 use crate::model::Model;
@@ -73,17 +76,18 @@ impl<'a> Host<'a> {
 pub struct Api {
     runtime: tokio::runtime::Runtime,
     client: Client,
+    endpoints: Vec<String>,
 }
 
 impl Api {
     pub fn new(cluster: &Cluster) -> Api {
         let file = cluster.file();
         let nodes = file["nodes"].as_array().expect("nodes").iter();
-        let endpoints = nodes.map(|node| node["api"].as_str().expect("an address").to_owned()).collect();
+        let endpoints: Vec<String> = nodes.map(|node| node["api"].as_str().expect("an address").to_owned()).collect();
         let file = |name: &str| cluster.dir().join("pki").join(name);
         let tls = tls_from_files(&file("admin.pem"), &file("admin.key"), &file("ca.pem")).expect("certificates");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        Api { runtime, client: Client::new(endpoints, tls) }
+        Api { runtime, client: Client::new(endpoints.clone(), tls), endpoints }
     }
 
     pub fn volume(&self, name: &str) -> v1::Volume {
@@ -93,6 +97,18 @@ impl Api {
             async move { cluster.get_volume(request).await }
         });
         self.runtime.block_on(answer).expect("an answer").volume.expect("a volume")
+    }
+
+    /// Calls the node with this number, whichever leads.
+    pub fn call_node<T>(
+        &self,
+        number: usize,
+        call: impl AsyncFnOnce(NodeClient<Channel>) -> Result<Response<T>, Status>,
+    ) -> Result<T, Status> {
+        self.runtime.block_on(async {
+            let node = self.client.node(&self.endpoints[number]).await;
+            call(node.map_err(|error| Status::unavailable(error.to_string()))?).await.map(Response::into_inner)
+        })
     }
 
     fn attach(&self, volume: &v1::Volume, holder: &str, take_over: bool) -> Result<(u64, bool), CallError> {

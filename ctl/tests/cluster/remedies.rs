@@ -3,15 +3,19 @@
 
 mod damage;
 mod disks;
+mod network;
 mod nodes;
 mod space;
 
 use std::path::{Path, PathBuf};
 
+use holdfast_reasons::{Place, Reason};
 use holdfast_testkit_cluster::Advice;
 use holdfast_testkit_random::Prng;
+use holdfast_wire_api::refusal;
+use tonic::Status;
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, wait_for};
 use crate::nbd::{self, WRITE};
 use crate::salvage::run;
 use crate::workload::read_all;
@@ -58,6 +62,14 @@ fn request(socket: &Path, command: u16, offset: usize, length: usize, data: &[u8
     let (mut sender, mut receiver) = nbd::connect(socket).expect("the device accepts a connection");
     sender.send(command, 0, 0, offset as u64, length as u32, data).expect("the device accepts the request");
     receiver.reply().expect("the device answers").error
+}
+
+/// As [`Cluster::advice_for`], for a call of the API whose reason no command prints.
+#[track_caller]
+fn advice_for<T>(reason: Reason, call: impl Fn() -> Result<T, Status>, step: &str) {
+    let has_reason = |status: &Status| refusal::reason(status) == Some(reason.into());
+    let status = wait_for(&format!("the call is refused for {reason}"), || call().err().filter(has_reason));
+    assert!(status.message().contains(step) || reason.meaning_at(Place::Refusal).action.contains(step), "{status}");
 }
 
 /// For states that do not end by themselves, and in which a disk is needed.

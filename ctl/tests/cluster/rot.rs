@@ -68,10 +68,8 @@ fn describe(disk: &Path) -> String {
 /// Reads `chunks_start` and `chunks_end` from the superblock, because `disk describe` does not open a disk that a node
 /// has open.
 pub fn chunks(file: &File) -> (u64, u64) {
-    let mut fields = [0; 16];
-    file.read_exact_at(&mut fields, 136).expect("the superblock");
-    let number = |at: usize| u64::from_le_bytes(fields[at..at + 8].try_into().expect("eight bytes"));
-    (number(0), number(8))
+    let area = holdfast_testkit_cluster::chunk_area(file).expect("the superblock");
+    (area.start, area.end)
 }
 
 /// Returns the offset on the disk of the slot that begins with this block's content.

@@ -10,7 +10,7 @@ use holdfast_csi_driver::csi;
 use holdfast_reasons::{Place, Reason};
 use holdfast_testkit_cluster::WAIT_TIMEOUT;
 
-use super::{Mode, NODE_NAME, POLL_INTERVAL, Volume, World, file_system, run, text};
+use super::{Mode, NODE_NAME, POLL_INTERVAL, Volume, World, block, file_system, run, text};
 
 impl Volume<'_> {
     /// Waits until the driver reports the reason, whose advice must contain `step`. The test then takes that step.
@@ -86,6 +86,36 @@ async fn the_advice_for_the_health_of_a_volume_helps_needs_root_needs_fuse() {
     volume.attach(NODE_NAME, false).await;
     volume.start_pod().await;
     volume.assert_remedied().await;
+    volume.delete_pod().await;
+}
+
+#[tokio::test]
+async fn a_pod_gets_a_new_device_for_one_that_was_removed_or_attached_by_hand_needs_root_needs_fuse() {
+    let world = World::with_disks("3", "256MiB").await;
+    world.cli(&["volume", "create", "raw", "--size", "4Mi"]);
+    let mut volume = world.attached("raw").await;
+    let start_pod = async |volume: &Volume<'_>| {
+        volume.stage(&block()).await.unwrap();
+        volume.publish("pod", &block(), false).await.unwrap()
+    };
+    let assert_remedied = async |volume: &Volume<'_>| {
+        assert!(fs::read(start_pod(volume).await).unwrap().starts_with(b"content"));
+        volume.wait_until_healthy().await;
+    };
+    let device = start_pod(&volume).await;
+    write_synced(&device).unwrap();
+
+    run(Path::new("losetup"), &["--detach", &text(&device)]);
+    volume.advice_for(Reason::DeviceFailed, "delete the pod").await;
+    volume.delete_pod().await;
+    assert_remedied(&volume).await;
+
+    world.cli(&["detach", "raw", "--force", "--agent", NODE_NAME]);
+    world.cli(&["attach", "raw", "--nbd-socket", &text(&world.cluster.dir().join("raw.sock")), "--agent", NODE_NAME]);
+    volume.advice_for(Reason::OtherEpoch, "delete the pod").await;
+    volume.delete_pod().await;
+    volume.attach(NODE_NAME, false).await;
+    assert_remedied(&volume).await;
     volume.delete_pod().await;
 }
 

@@ -1,42 +1,23 @@
 //! Damage that the other replicas cannot repair at once.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
 use std::thread;
 
 use holdfast_reasons::Reason;
+use holdfast_wire_api::v1;
 
-use super::{BLOCK_BYTES, Volume, assert_neither_waits_nor_replaces, request, start};
+use super::{BLOCK_BYTES, Volume, advice_for, assert_neither_waits_nor_replaces, request, start};
 use crate::harness::{Cluster, wait_for};
+use crate::hosts::Api;
 use crate::nbd::{EIO, READ};
-use crate::rot::{chunks, dev, disk, health_of_disks};
+use crate::rot::{dev, health_of_disks};
 use crate::salvage::run;
-
-/// Overwrites the blocks outside the log that contain these bytes, once there are any.
-fn spoil(cluster: &Cluster, node: &str, bytes: &[u8]) {
-    let file = File::options().read(true).write(true).open(disk(cluster, node)).expect("the disk is a file");
-    let (start, end) = chunks(&file);
-    let has_bytes = |offset: &u64| {
-        let mut block = [0; BLOCK_BYTES];
-        file.read_exact_at(&mut block, *offset).expect("the disk is readable");
-        block != [0; BLOCK_BYTES] && block.windows(bytes.len()).any(|window| window == bytes)
-    };
-    let offsets = wait_for("a checkpoint has the bytes", || {
-        let offsets: Vec<u64> = (start..end).step_by(BLOCK_BYTES).filter(has_bytes).collect();
-        (!offsets.is_empty()).then_some(offsets)
-    });
-    for offset in offsets {
-        file.write_all_at(&[0x5a; BLOCK_BYTES], offset).expect("the disk is writable");
-    }
-    file.sync_all().expect("the file is synced");
-}
 
 #[test]
 fn lost_blocks_are_written_again_and_their_snapshot_is_taken_anew() {
     let cluster = Cluster::start_with_disks("256MiB", &["--nodes", "1"], &[("HOLDFAST_SCRUB_EVERY", "1")]);
     let mut volume = Volume::create(&cluster, "v", 1);
     run(&cluster, "snapshot create v old");
-    spoil(&cluster, "node-0", &volume.content[..32]);
+    cluster.spoil("node-0", &volume.content[..32]);
     assert_eq!(request(&volume.socket, READ, 0, BLOCK_BYTES, &[]), EIO);
     // A scrub must not forget a slot that is still lost.
     let scrubs = || health_of_disks(&cluster, "node-0")[0]["scrubPasses"].as_u64().expect("a number");
@@ -69,12 +50,21 @@ fn blocks_that_only_a_stopped_node_has_return_with_it() {
     dev(&cluster, "stop", "node-2");
     run(&cluster, "snapshot create v checkpoint");
     for node in ["node-0", "node-1"] {
-        spoil(&cluster, node, &volume.content[..32]);
+        cluster.spoil(node, &volume.content[..32]);
     }
     let socket = volume.socket.clone();
     let reader = thread::spawn(move || request(&socket, READ, 0, BLOCK_BYTES, &[]));
     let advice = [cluster.advice_for(Reason::Repairing, "explain volume v", "start the nodes")];
+    let api = Api::new(&cluster);
+    let snapshot_id = wait_for("the leader names the snapshot", || api.volume("v").snapshots.pop()).snapshot_id;
+    let read_snapshot = |node: usize| {
+        let request =
+            v1::ReadSnapshotRequest { snapshot_id: snapshot_id.clone(), offset: 0, length: BLOCK_BYTES as u32 };
+        api.call_node(node, async |mut node| node.read_snapshot(request).await)
+    };
+    advice_for(Reason::SnapshotDamaged, || read_snapshot(0), "ask a storage node with another replica");
     dev(&cluster, "start", "node-2");
+    assert!(wait_for("the other replica answers", || read_snapshot(2).ok()).data == volume.content[..BLOCK_BYTES]);
     assert_eq!(reader.join().expect("the read ends"), 0);
     cluster.wait_remedied(advice);
     volume.assert_content();
@@ -88,7 +78,7 @@ fn a_damaged_replica_is_waited_for_only_if_the_others_are_a_quorum() {
     run(&cluster, &format!("snapshot create v {SNAPSHOT}"));
     let node = cluster.leader("v");
     dev(&cluster, "stop", &node);
-    spoil(&cluster, &node, SNAPSHOT.as_bytes());
+    cluster.spoil(&node, SNAPSHOT.as_bytes());
     dev(&cluster, "start", &node);
     let damage = cluster.advice_for(Reason::ReplicaDamaged, "explain cluster", "are no quorum");
     assert_neither_waits_nor_replaces(&damage);

@@ -2,12 +2,14 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use holdfast_reasons::Reason;
+use holdfast_wire_api::v1;
 
-use super::{Volume, assert_neither_waits_nor_replaces, start};
-use crate::harness::wait_for;
+use super::{Volume, advice_for, assert_neither_waits_nor_replaces, start};
+use crate::harness::{Cluster, wait_for};
+use crate::hosts::Api;
 use crate::model::Model;
 use crate::rot::{dev, disk};
 use crate::salvage::run;
@@ -116,5 +118,58 @@ fn a_disk_that_was_set_back_catches_up_when_the_other_nodes_run() {
     dev(&cluster, "start", "node-2");
     cluster.wait_remedied(advice);
     dev(&cluster, "stop", "node-0");
+    volume.assert_content();
+}
+
+/// Each change of the catalogue flushes the disks of the metadata plane.
+fn change_catalogue_until(cluster: &Cluster, what: &str, is_reached: impl Fn(&Output) -> bool) {
+    let mut percent = 100;
+    wait_for(what, || {
+        percent += 1;
+        is_reached(&cluster.run(&["cluster", "set", "--overcommit", &percent.to_string()])).then_some(())
+    });
+}
+
+#[test]
+fn a_request_without_an_answer_leads_to_the_stalled_disk() {
+    let cluster = start(&["--nodes", "1"]);
+    let volume = Volume::create(&cluster, "v", 1);
+    let process = cluster.spawn_node("node-0", cluster.take_over_node("node-0"), &HANG);
+    change_catalogue_until(&cluster, "the disk hangs", |output| {
+        String::from_utf8_lossy(&output.stderr).contains("NoAnswer")
+    });
+    let advice = [
+        cluster.advice_for(Reason::NoAnswer, "cluster set --overcommit 1000", "check the disks"),
+        cluster.advice_for(Reason::DiskStalled, "explain cluster", "restart the storage node"),
+    ];
+    drop(process);
+    dev(&cluster, "start", "node-0");
+    cluster.wait_remedied(advice);
+    volume.assert_content();
+}
+
+#[test]
+fn a_disk_is_revived_once_its_node_can_record_the_request() {
+    let cluster = start(&["--nodes", "1"]);
+    let volume = Volume::create(&cluster, "v", 1);
+    let directory = cluster.dir().join("node-0");
+    let fault = ["--device-fault", "error on=flush after=30"];
+    let process = cluster.spawn_node("node-0", cluster.take_over_node("node-0"), &fault);
+    change_catalogue_until(&cluster, "the disk fails", |_| directory.join("failed-disk.json").exists());
+    drop(process);
+    dev(&cluster, "start", "node-0");
+    let failure = cluster.advice_for(Reason::DiskFailed, "explain cluster", "disk revive");
+    // Permissions would not stop root.
+    let obstacle = directory.join("revive-disk-0.new");
+    fs::create_dir(&obstacle).expect("a directory takes the place of the file");
+    let api = Api::new(&cluster);
+    let request = v1::ReviveDiskRequest { disk_id: failure.command("disk revive").replace("disk revive ", "") };
+    let revive = || api.call_node(0, async |mut node| node.revive_disk(request.clone()).await);
+    advice_for(Reason::Refused, revive, "the directory of the storage node must be writable");
+    // A node that stops waits for its clients, and this one answers only during a call.
+    drop(api);
+    fs::remove_dir(obstacle).expect("the directory is empty");
+    run(&cluster, failure.command("disk revive"));
+    cluster.wait_remedied([failure]);
     volume.assert_content();
 }

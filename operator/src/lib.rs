@@ -40,6 +40,8 @@ mod persistent_volumes;
 mod pods;
 mod reconciler;
 mod recorded;
+#[cfg(test)]
+mod remedies;
 mod s3;
 mod schedule;
 mod service;

@@ -79,7 +79,7 @@ impl Tests {
         let uid = schedule.uid().unwrap_or_default();
         let status = backup.status.clone().unwrap_or_default();
         self.lock().entry(uid.clone()).or_insert_with(|| {
-            let begun = Timestamp::now();
+            let begun = context.now();
             let volume = format!("restore-test-{:016x}", fingerprint(&format!("{uid} {begun}")));
             let line = status.line.unwrap_or_default();
             let id = status.backup_id.unwrap_or_default();
@@ -157,7 +157,7 @@ impl Test {
             _ if ready.status == "True" => self.check(&mover).await.map(Some),
             Reason::Restoring => Ok(None),
             Reason::NoPlacement | Reason::NoSpace | Reason::LimitReached => self.read(&mover).await,
-            Reason::Creating if Timestamp::now().duration_since(ready.last_transition_time.0).as_secs() < 60 => {
+            Reason::Creating if self.context.now().duration_since(ready.last_transition_time.0).as_secs() < 60 => {
                 Ok(None)
             }
             reason => Err(Obstacle::new(reason, &ready.message)),

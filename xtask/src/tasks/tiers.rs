@@ -52,9 +52,9 @@ const COMPILED: &[Tier] = &[
 
 /// Tests that take minutes: the searches for planted bugs, the longest random runs, and the longest tests of processes.
 const LONG_TESTS: &str = "(test(/planted|^chunk::tests::oracle::|the_largest_catalogue|events_in_any_order/) \
-                          | test(/^node::remedies::/) \
+                          | test(/^(node::)?remedies::/) \
                           | (package(holdfast-ctl) \
-                          & test(/^(stored|mixture|recover|killed_agents|addresses|salvage|remedies)::/)))";
+                          & test(/^(stored|mixture|recover|killed_agents|addresses|salvage)::/)))";
 
 /// One program of each package that creates or inspects file systems.
 const FILE_SYSTEM_TOOLS: [&str; 3] = ["mkfs.ext4", "mkfs.xfs", "blkid"];

@@ -138,6 +138,19 @@ impl ApiServer {
         self.publish();
     }
 
+    /// Creates the object with these fields, or merges them into it, as `kubectl apply` does.
+    pub fn apply(&self, resource: &str, name: &str, mut fields: Value) {
+        let mut state = self.lock();
+        if state.objects.contains_key(&key(resource, name)) {
+            state.patch(resource, name, false, &fields).unwrap();
+        } else {
+            fields["metadata"]["name"] = name.rsplit('/').next().into();
+            state.create(resource, name.split_once('/').map(|(namespace, _)| namespace), &fields).unwrap();
+        }
+        drop(state);
+        self.publish();
+    }
+
     /// Deletes as `kubectl delete` does, without waiting for finalizers.
     pub fn delete(&self, resource: &str, name: &str) {
         // An object that does not exist needs no deletion.
@@ -220,9 +233,11 @@ impl State {
                 let items: Vec<&Value> = selected.map(|(_, object)| object).collect();
                 Ok(json!({ "metadata": { "resourceVersion": self.version.to_string() }, "items": items }))
             }
-            ("POST", None) => self.create(target, body),
+            ("POST", None) => self.create(resource, target.namespace.as_deref(), body),
             ("PATCH", Some(name)) => match self.patch(resource, name, target.is_status, body) {
-                Err(NOT_FOUND) if target.is_apply && !target.is_status => self.create(target, body),
+                Err(NOT_FOUND) if target.is_apply && !target.is_status => {
+                    self.create(resource, target.namespace.as_deref(), body)
+                }
                 result => result,
             },
             ("DELETE", Some(name)) => self.delete(resource, name, body),
@@ -230,11 +245,10 @@ impl State {
         }
     }
 
-    fn create(&mut self, target: &Target, body: &Value) -> Result<Value, Refusal> {
-        let resource = target.resource.as_str();
+    fn create(&mut self, resource: &str, namespace: Option<&str>, body: &Value) -> Result<Value, Refusal> {
         let mut object = body.clone();
-        if let Some(namespace) = &target.namespace {
-            object["metadata"]["namespace"] = namespace.as_str().into();
+        if let Some(namespace) = namespace {
+            object["metadata"]["namespace"] = namespace.into();
         }
         if self.objects.contains_key(&key(resource, &name_of(&object))) {
             return Err(ALREADY_EXISTS);

@@ -1,0 +1,114 @@
+//! S3 stores that are missing, full or without a volume, and buckets that were deleted.
+
+use anyhow::ensure;
+use holdfast_reasons::{Place, Reason};
+use holdfast_testkit_cluster::wait_for;
+use holdfast_testkit_s3::Client;
+use serde_json::json;
+
+use super::claims::content;
+use super::kubelet::secret_entries;
+use super::world::World;
+
+const STORE: &str = "s3stores/shop";
+const CLAIM: &str = "bucketclaims/photos";
+
+/// Starts with a store whose bucket has one object.
+fn start() -> World {
+    let world = World::start(1, "--serve s3");
+    world.apply_spec(CLAIM, json!({ "store": "shop", "bucketName": "photos" }));
+    world.advice_for(Reason::WaitingForStore, Place::Bucket("Reconciling"), CLAIM, "no S3Store shop: create it");
+    world.apply_spec(STORE, json!({ "size": "64Mi", "plainHttp": true }));
+    put(&world, &connect(&world, "shop"), "photos/kept");
+    world
+}
+
+/// Waits until the store and the claim are healthy.
+fn connect(world: &World, store: &str) -> Client {
+    world.wait_healthy(&format!("s3stores/{store}"));
+    world.wait_healthy(CLAIM);
+    let secret = secret_entries(&world.api, "photos-s3");
+    let urls = vec![world.url_of(&format!("{store}-s3-0"))];
+    Client::new(urls, &secret["AWS_ACCESS_KEY_ID"], &secret["AWS_SECRET_ACCESS_KEY"], "").unwrap()
+}
+
+fn put(world: &World, client: &Client, path: &str) {
+    wait_for("an upload succeeds", || world.runtime.block_on(client.put(path, content(1)))).unwrap();
+}
+
+/// Uploads until that is refused, and returns the paths.
+fn fill(world: &World, client: &Client, prefix: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    let upload = || {
+        let path = format!("/photos/{prefix}-{}", paths.len());
+        let code = world.runtime.block_on(client.send(&format!("PUT {path}"), &[], vec![7; 2 << 20]))?.code();
+        paths.push(path);
+        ensure!(code == "InsufficientStorage", "{code}");
+        Ok(())
+    };
+    wait_for("an upload is refused", upload).unwrap();
+    paths
+}
+
+fn assert_remedied(world: &World, store: &str) {
+    let client = connect(world, store);
+    put(world, &client, "photos/new");
+    let object = wait_for("a download succeeds", || world.runtime.block_on(client.get("photos/kept"))).unwrap();
+    assert!(object == content(1), "the object has other data");
+}
+
+#[test]
+fn a_full_store_grows_or_loses_objects() {
+    let world = &start();
+    let client = connect(world, "shop");
+    let paths = fill(world, &client, "first");
+    world.advice_for(Reason::StoreFull, Place::S3("Stalled"), STORE, "raise `spec.size`");
+    world.apply_spec(STORE, json!({ "size": "96Mi" }));
+    assert_remedied(world, "shop");
+
+    fill(world, &client, "second");
+    world.advice_for(Reason::StoreFull, Place::S3("Stalled"), STORE, "delete objects");
+    for path in paths {
+        let delete = || world.runtime.block_on(client.send(&format!("DELETE {path}"), &[], ""))?.success();
+        wait_for("a deletion succeeds", delete).unwrap();
+    }
+    assert_remedied(world, "shop");
+}
+
+#[test]
+fn a_deleted_bucket_is_created_again_and_a_store_without_a_volume_is_restored() {
+    let world = &start();
+    world.create_store();
+    let claims = ["shop-s3-0", "shop-s3-1"];
+    for claim in claims {
+        let group = json!({ "name": "monday", "claims": claims });
+        let spec = json!({ "store": "store", "claim": claim, "consistency": "None", "group": group });
+        world.apply_spec(&format!("volumebackups/{claim}"), spec);
+    }
+    for claim in claims {
+        world.wait_healthy(&format!("volumebackups/{claim}"));
+    }
+
+    world.run("s3 bucket delete shop photos --force");
+    world.advice_for(Reason::BucketLost, Place::Bucket("Stalled"), CLAIM, "delete the claim and create it again");
+    world.delete(CLAIM);
+    world.apply_spec(CLAIM, json!({ "store": "shop", "bucketName": "photos" }));
+    put(world, &connect(world, "shop"), "photos/new");
+
+    world.lose_volume("shop-s3-0");
+    world.advice_for(Reason::ClaimLost, Place::S3("Stalled"), STORE, "create another S3Store");
+    world.apply_spec(
+        "s3stores/copy",
+        json!({ "size": "64Mi", "plainHttp": true, "source": { "volumeBackups": claims } }),
+    );
+    world.advice_for(
+        Reason::WaitingForStore,
+        Place::Bucket("Reconciling"),
+        CLAIM,
+        "delete one that has lost its index",
+    );
+    world.delete(STORE);
+    world.delete(CLAIM);
+    world.apply_spec(CLAIM, json!({ "store": "copy", "bucketName": "photos" }));
+    assert_remedied(world, "copy");
+}

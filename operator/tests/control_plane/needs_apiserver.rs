@@ -9,6 +9,7 @@ mod sharing;
 use std::time::{Duration, Instant, SystemTime};
 
 use holdfast_crds::StorageCluster;
+use holdfast_reasons::Reason;
 use holdfast_wire_transport::pki::{Authority, Validity};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret};
@@ -283,6 +284,9 @@ async fn a_cluster_of_storage_nodes_from_its_bootstrap_to_its_deletion() {
     let zone = json!({"metadata": {"name": HOST_OF_B, "labels": {"topology.kubernetes.io/zone": "b"}}});
     let nodes_api: Api<Node> = Api::all(servers.client.clone());
     nodes_api.create(&PostParams::default(), &serde_json::from_value(zone).unwrap()).await.unwrap();
+    let volumes = volumes(&servers.client);
+    volumes.create("early", volume("64Mi", json!({}))).await;
+    volumes.advice_for(Reason::ClusterNotReady, "early", "check the StorageCluster").await;
     clusters.create("main", two_zones()).await;
     let mut processes: Vec<Option<Process>> = Vec::new();
     for member in &members {
@@ -295,6 +299,9 @@ async fn a_cluster_of_storage_nodes_from_its_bootstrap_to_its_deletion() {
     // Pods cannot read the label on every version of Kubernetes.
     let in_zone = |node: &DynamicObject| (node.data["status"]["zone"] == "b").then_some(());
     nodes(&servers.client).until("main-b-0", "has the zone of its Kubernetes node", in_zone).await;
+    volumes.until_condition("early", "Ready", "True", "Healthy").await;
+    volumes.delete("early").await;
+    volumes.until_deleted("early").await;
 
     volumes_are_created_grown_and_refused(&servers).await;
     claims_get_volumes_or_report_why_not(&servers).await;
@@ -528,8 +535,7 @@ async fn a_wrong_authority(servers: &Servers, clusters: &Kind) {
     };
     put(json!({"stringData": {"ca.pem": wrong.certificate_pem(), "ca.key": wrong.key_pem()}})).await;
     clusters.until_condition("main", "Available", "False", "CertificateRefused").await;
-    let message = clusters.until_condition("main", "Reconciling", "True", "CertificateRefused").await;
-    assert!(message.contains("if the Secret main-ca was replaced"), "{message}");
+    clusters.advice_for(Reason::CertificateRefused, "main", "if the Secret main-ca was replaced, restore it").await;
     assert!(
         secrets.get("main-nodes-tls").await.unwrap().data == nodes_tls,
         "the certificates of the storage nodes are unchanged"

@@ -1,6 +1,7 @@
 //! Objects of the API as JSON: creates, changes and reads them, and waits for their state.
 
 use holdfast_crds::{StorageCluster, StorageDisk, StorageNode, Volume};
+use holdfast_reasons::Reason;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::ApiResource;
 use kube::{Client, Resource, ResourceExt as _};
@@ -100,6 +101,13 @@ impl Kind {
             matches.then(|| found["message"].as_str().unwrap_or_default().to_owned())
         })
         .await
+    }
+
+    /// Waits until the object is reconciling for the reason. The message or the reference must contain `step`. The test
+    /// then takes that step.
+    pub async fn advice_for(&self, reason: Reason, name: &str, step: &str) {
+        let message = self.until_condition(name, "Reconciling", "True", reason.code()).await;
+        assert!(message.contains(step) || reason.meanings()[0].action.contains(step), "{message}");
     }
 
     pub async fn until_deleted(&self, name: &str) {

@@ -13,16 +13,18 @@ use crate::workspace::Workspace;
 const TABLE: &str = "base/reasons/src/table.rs";
 const CLASSES: &str = "xtask/testdata/remedies.toml";
 /// The length of the list `missing`. It is never raised.
-const MISSING_COUNT: usize = 41;
+const MISSING_COUNT: usize = 4;
 /// Only the codes of this release may be in that list.
 const RELEASED_CODES: &str = "e2e/testkit/released/c57f2c60/reasons.txt";
 /// Calls count in these files and in the modules that they declare.
-const TEST_ROOTS: [&str; 5] = [
+const TEST_ROOTS: [&str; 7] = [
     "csi-driver/tests/csi/main.rs",
     "ctl/tests/cluster/main.rs",
     "ctl/tests/device/main.rs",
     "operator/src/cluster/plan/tests/remedies.rs",
+    "operator/src/remedies/mod.rs",
     "operator/src/simulation/remedies.rs",
+    "operator/tests/control_plane/main.rs",
 ];
 
 #[derive(Deserialize)]

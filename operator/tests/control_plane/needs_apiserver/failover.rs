@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use holdfast_csi_driver::csi::ProbeRequest;
 use holdfast_csi_driver::csi::identity_client::IdentityClient;
+use holdfast_reasons::Reason;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::VolumeAttachment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
@@ -18,7 +20,7 @@ use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
 
 use super::{disk, members};
-use crate::csi::{Controller, OTHER_WORKER, WORKER, add_node, attach, claim, event};
+use crate::csi::{Controller, OTHER_WORKER, WORKER, add_node, attach, claim, detach, event};
 use crate::nodes::{Member, run};
 use crate::objects::{clusters, condition, kind, volumes};
 use crate::servers::{NAMESPACE, Process, Servers};
@@ -98,6 +100,21 @@ async fn the_pods_of_a_dead_node_are_deleted_after_their_volumes_were_fenced() {
     let web = pods.get("web-0").await.expect("a pod without a volume stays");
     assert_eq!(condition(&web, "Ready").unwrap()["status"], "False", "it has left its Services");
     assert!(volumes(&servers.client).get(&data).await.is_some(), "the volume is there for the next pod");
+    the_taint_moves_the_pod_that_stayed(&servers, &kept).await;
+    assert_eq!(attachment(&kept), OTHER_WORKER);
+}
+
+async fn the_taint_moves_the_pod_that_stayed(servers: &Servers, volume: &str) {
+    const TAINT: &str = "node.kubernetes.io/out-of-service";
+    let advice_for = async |reason: Reason, step| event(servers, "mixed-0", reason.code(), step).await;
+    advice_for(Reason::PodNotMoved, TAINT).await;
+    servers.kubectl(&["taint", "node", WORKER, &format!("{TAINT}:NoExecute")], "");
+    // Kubernetes then deletes the pods and attachments of the node without its kubelet.
+    servers.kubectl(&["--namespace=default", "delete", "pod", "mixed-0", "--force", "--ignore-not-found"], "");
+    detach(servers, volume).await;
+    kind::<VolumeAttachment>(&servers.client, None).until_deleted(volume).await;
+    attach(servers, volume, OTHER_WORKER).await;
+    volumes(&servers.client).until_condition(volume, "Ready", "True", "Healthy").await;
 }
 
 /// The sidecars attach no volume before the driver is ready, so that must not depend on what a failure takes away.

@@ -94,24 +94,27 @@ reasons! {
     ForeignCluster "ForeignCluster" {
         [Cluster("Stalled")]
             "some disks belong to another storage cluster"
-            => "give these storage nodes their own disks, or empty ones; if all disks are the right ones, create the \
-                StorageCluster under its former name and in its former namespace, or restore the ConfigMap \
-                `NAME-founding`";
+            => "erase no disk; if all disks are the right ones, restore the ConfigMap `NAME-founding` or delete the \
+                wrong one, or create the StorageCluster under its former name and in its former namespace; otherwise \
+                give each of these storage nodes its own disk back, or an empty one if that is lost";
     }
     DifferentClusters "DifferentClusters" {
         [Cluster("Stalled")]
             "the disks belong to several storage clusters"
-            => "give empty disks to the storage nodes whose disks do not belong here";
+            => "erase no disk; give each storage node whose disk does not belong here its own disk back, or an empty \
+                one if that is lost";
     }
     SameIdentity "SameIdentity" {
         [Cluster("Stalled")]
-            "two storage nodes have the same identifier, because one uses a copy of the certificate of the other"
-            => "stop the one with the copy; it may run outside this cluster";
+            "two storage nodes have the same identifier, because one uses a copy of the disk or of the certificate of \
+             the other"
+            => "give the one with the copy its own disk back, or an empty one if that is lost";
     }
     DiskUnusable "DiskUnusable" {
         [Cluster("Stalled")]
             "a disk contains other data or has failed; Holdfast never overwrites data that it did not write"
-            => "give the storage node that the message names an empty disk";
+            => "give the storage node that the message names an empty disk in its place; do not erase a disk that may \
+                have volumes of a former installation";
     }
     FormerDisk "FormerDisk" {
         [Cluster("Stalled")]
@@ -250,8 +253,9 @@ reasons! {
     }
     Degraded "Degraded" {
         [Volume("Ready"), Volume("Degraded"), Keyspace("Degraded"), S3("Degraded")]
-            "the volume works, but a replica is missing or behind; it is repaired without help"
-            => "wait; if it stays, check the storage node that the message names";
+            "the volume works, but a replica is missing or behind"
+            => "check the storage node that the message names, and start it if it does not run; `kubectl holdfast \
+                explain volume NAME` says whether a repair makes progress";
     }
     Creating "Creating" {
         [Volume("Reconciling")] "the replicas of the volume are being created" => "wait";
@@ -285,13 +289,14 @@ reasons! {
     AnotherVolume "AnotherVolume" {
         [Volume("Stalled")]
             "the volume of this object no longer exists, and another volume has its name"
-            => "if that is a salvaged copy, stop the pods of the claim until the object is ready; otherwise delete the \
-                object, and restore the data from a backup into a volume with another name";
+            => "if that is a salvaged copy, stop the pods of the claim until the object is ready; otherwise copy it if \
+                it is needed, because it is deleted with the claim; then restore a backup to a new claim, and delete \
+                the former claim, or the object if it has none";
     }
     VolumeLost "VolumeLost" {
         [Volume("Stalled")]
             "the storage cluster no longer has the volume of this object; no empty volume takes its place"
-            => "restore the data from a backup into a volume with another name, then delete the object";
+            => "restore a backup to a new claim, and delete the former claim, or the object if it has none";
     }
     Deleted "Deleted" {
         [Volume("Stalled")]
@@ -761,7 +766,7 @@ reasons! {
     NoAnswer "NoAnswer" {
         [Refusal]
             "no answer within ten seconds: the metadata plane has no quorum, or the disk of the storage node hangs"
-            => "start the storage nodes that do not run; if all run, check the disks";
+            => "start the storage nodes that do not run; if all run, check the disks with `holdfast explain cluster`";
     }
     NodeRemoved "NodeRemoved" {
         [Refusal]
@@ -812,8 +817,8 @@ reasons! {
     }
     Refused "Refused" {
         [Refusal]
-            "the storage node cannot bootstrap the storage cluster: it did so before with other members, or its disk \
-             does not accept the replica"
+            "the storage node cannot bootstrap the storage cluster, revive a disk, read a replica for a salvage, or \
+             take its part of a group snapshot"
             => "correct the cause that the message gives";
         [Health]
             "the storage cluster refused to attach the volume to this Kubernetes node"
@@ -826,7 +831,7 @@ reasons! {
     }
     SnapshotDamaged "SnapshotDamaged" {
         [Refusal]
-            "this replica cannot read which blocks the snapshot has"
+            "this replica cannot read a block of the snapshot, or which blocks it has"
             => "ask a storage node with another replica";
     }
     SnapshotDeleted "SnapshotDeleted" {
@@ -955,7 +960,8 @@ reasons! {
     ReplicasMissing "ReplicasMissing" {
         [Health]
             "the volume works, but a replica is missing or behind"
-            => "wait; if it stays, check the storage node of the replica";
+            => "check the storage node that the message names, and start it if it does not run; `kubectl holdfast \
+                explain volume NAME` says whether a repair makes progress";
     }
     FileSystemReadOnly "FileSystemReadOnly" {
         [Health]
@@ -1056,7 +1062,8 @@ reasons! {
     StoreChanged "StoreChanged" {
         [Store("Degraded")]
             "the object of a key was lost, locks keep a former mode, or locked backups were deleted outside their schedule"
-            => "find out who changes the store; `holdfast backup store rewind --to TIME` brings locked backups back";
+            => "find out who changes the store; `holdfast backup store rewind --to TIME` brings locked backups back; \
+                the other causes are reported for a day, or until the pod of the mover is deleted";
     }
     SourceNotReady "SourceNotReady" {
         [Backup("Reconciling")]
@@ -1080,7 +1087,8 @@ reasons! {
     SnapshotUnreadable "SnapshotUnreadable" {
         [Backup("Reconciling")]
             "no replica delivers the snapshot"
-            => "start the storage nodes of the volume; the backup continues by itself";
+            => "start the storage nodes of the volume; if all run, check the network from the mover to them; the \
+                backup continues by itself";
     }
     SourceDamaged "SourceDamaged" {
         [Backup("Stalled")]
@@ -1139,7 +1147,8 @@ reasons! {
     RestoreTestFailed "RestoreTestFailed" {
         [Schedule("RestoreTested")]
             "a backup was not restored, or its file system has errors"
-            => "read the message; check the store with `kubectl holdfast backup verify`";
+            => "read the message; `kubectl holdfast backup verify` marks what the store has lost, so that the next \
+                backup replaces it; the condition stays until a later test passes";
     }
     KeyUnavailable "KeyUnavailable" {
         [Volume("Reconciling"), Volume("Degraded"), Backup("Reconciling")]
@@ -1166,7 +1175,8 @@ reasons! {
     Importing "Importing" {
         [Keyspace("Reconciling")]
             "an import has begun and has not finished, so the keyspace refuses its clients"
-            => "wait; if the import has failed, repeat it";
+            => "if the import still runs, wait; otherwise remove the cause that it has reported, such as a `spec.size` \
+                that is too small, and repeat it";
     }
     KeyspaceFull "KeyspaceFull" {
         [Keyspace("Stalled")]
@@ -1176,10 +1186,11 @@ reasons! {
     ClaimLost "ClaimLost" {
         [Keyspace("Stalled")]
             "the claim or the volume of the keyspace was deleted; it is not replaced by an empty one"
-            => "delete the Keyspace, and create it again with a backup as its `spec.source`";
+            => "delete the Keyspace and its claim `NAME-etcd`, and create it again with a backup as its `spec.source`";
         [S3("Stalled")]
             "a claim or a volume of the store was deleted; it is not replaced by an empty one"
-            => "create another S3Store, with backups of this one as its `spec.source`";
+            => "create another S3Store, with backups of this one as its `spec.source`; then delete this one, and \
+                create its BucketClaims again with the new `spec.store`";
     }
     StoreFull "StoreFull" {
         [S3("Stalled")]
@@ -1199,7 +1210,8 @@ reasons! {
     BucketLost "BucketLost" {
         [Bucket("Stalled")]
             "the bucket was deleted in the store; it is not replaced by an empty one"
-            => "to get an empty one, delete the claim and create it again";
+            => "to get an empty one, delete the claim and create it again; to get its objects, restore backups of the \
+                store to another S3Store";
     }
     BucketsExist "BucketsExist" {
         [S3("DeletionBlocked")]

@@ -96,7 +96,7 @@ fn a_deleted_bucket_is_created_again_and_a_store_without_a_volume_is_restored() 
     put(world, &connect(world, "shop"), "photos/new");
 
     world.lose_volume("shop-s3-0");
-    world.advice_for(Reason::ClaimLost, Place::S3("Stalled"), STORE, "create another S3Store");
+    world.advice_for(Reason::ClaimLost, Place::S3("Stalled"), STORE, "create its BucketClaims again");
     world.apply_spec(
         "s3stores/copy",
         json!({ "size": "64Mi", "plainHttp": true, "source": { "volumeBackups": claims } }),

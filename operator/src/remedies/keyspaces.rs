@@ -85,7 +85,7 @@ fn an_import_that_was_too_large_is_repeated_after_the_keyspace_has_grown() {
     let import = || world.cluster.run(&["keyspace", "import", &volume, file.to_str().unwrap()]);
     let refusal = import().unwrap_err().to_string();
     assert!(refusal.contains("raise its size"), "{refusal}");
-    world.advice_for(Reason::Importing, Place::Keyspace("Reconciling"), copy, "repeat it");
+    world.advice_for(Reason::Importing, Place::Keyspace("Reconciling"), copy, "too small, and repeat it");
     world.apply_spec(copy, json!({ "size": "4Mi" }));
     world.wait(copy, "has grown", |keyspace| keyspace["status"]["size"] == "4Mi");
     import().unwrap();
@@ -98,7 +98,7 @@ fn a_keyspace_without_its_volume_is_created_again_from_a_backup() {
     world.create_store();
     world.back_up("config-etcd", "first");
     world.lose_volume("config-etcd");
-    world.advice_for(Reason::ClaimLost, Place::Keyspace("Stalled"), KEYSPACE, "delete the Keyspace");
+    world.advice_for(Reason::ClaimLost, Place::Keyspace("Stalled"), KEYSPACE, "delete the Keyspace and its claim");
     world.delete(KEYSPACE);
     world.delete("persistentvolumeclaims/config-etcd");
     let source = json!({ "kind": "VolumeBackup", "name": "first" });

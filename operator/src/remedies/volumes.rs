@@ -82,7 +82,7 @@ fn the_storage_node_of_a_missing_replica_is_started() {
     world.run("dev node stop node-2");
     world.write("data", 2);
     world.wait(volume, "lacks the replica", |volume| volume.to_string().contains("node-2 does not answer"));
-    let step = "check the storage node";
+    let step = "start it if it does not run";
     assert!(world.advice_for(Reason::Degraded, Place::Volume("Degraded"), volume, step).contains("node-2"));
     assert!(advice_for(Reason::ReplicasMissing, || health_of(world.get(volume)), step).contains("node-2"));
     world.run("dev node start node-2");

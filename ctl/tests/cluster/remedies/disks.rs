@@ -139,7 +139,7 @@ fn a_request_without_an_answer_leads_to_the_stalled_disk() {
         String::from_utf8_lossy(&output.stderr).contains("NoAnswer")
     });
     let advice = [
-        cluster.advice_for(Reason::NoAnswer, "cluster set --overcommit 1000", "check the disks"),
+        cluster.advice_for(Reason::NoAnswer, "cluster set --overcommit 1000", "holdfast explain cluster"),
         cluster.advice_for(Reason::DiskStalled, "explain cluster", "restart the storage node"),
     ];
     drop(process);

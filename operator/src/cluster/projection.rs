@@ -16,7 +16,10 @@ use crate::conditions::Conditions;
 use holdfast_crds::quantity;
 
 /// Reason codes of problems that do not keep a storage node from accepting replicas.
-const HEALTH: [Reason; 14] = [
+const HEALTH: [Reason; 17] = [
+    Reason::BlocksLost,
+    Reason::SnapshotBlocksLost,
+    Reason::NoSpace,
     Reason::DuplicateIdentity,
     Reason::DiskStalled,
     Reason::NodeSlow,
@@ -194,8 +197,6 @@ fn storage_disk(layout: &Layout, node: &v1::ClusterNode, disk: &v1::ClusterDisk)
     let state = match (disk.state(), disk.life()) {
         (_, v1::DiskLife::Lost) => Reason::Lost,
         (v1::DiskState::Failed, _) => Reason::Failed,
-        // A failed disk that a quorum needs is kept, without capacity.
-        (v1::DiskState::Formatted, v1::DiskLife::Active) if disk.capacity_bytes == 0 => Reason::Failed,
         (_, v1::DiskLife::Removing) => Reason::Removing,
         (_, v1::DiskLife::Removed) => Reason::Removed,
         (v1::DiskState::Formatted, v1::DiskLife::Active) => Reason::Active,

@@ -54,7 +54,7 @@ const COMPILED: &[Tier] = &[
 const LONG_TESTS: &str = "(test(/planted|^chunk::tests::oracle::|the_largest_catalogue|events_in_any_order/) \
                           | test(/^(node::)?remedies::/) \
                           | (package(holdfast-ctl) \
-                          & test(/^(stored|mixture|recover|killed_agents|addresses|salvage)::/)))";
+                          & test(/^(stored|mixture|recover|killed_agents|addresses|salvage)::|::small_objects_free/)))";
 
 /// One program of each package that creates or inspects file systems.
 const FILE_SYSTEM_TOOLS: [&str; 3] = ["mkfs.ext4", "mkfs.xfs", "blkid"];

@@ -36,6 +36,7 @@ mod space;
 mod volume_health;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use holdfast_wire_api::channel;
@@ -44,13 +45,16 @@ use holdfast_wire_api::v1::node_server::NodeServer;
 use holdfast_wire_api::v1::pools_server::PoolsServer;
 use holdfast_wire_transport::TlsConfigs;
 use tokio::net::TcpListener;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tonic::transport::Server;
 
 use self::services::Services;
 use crate::config::Config;
 use crate::control::Call;
 use crate::event_loop::Control;
+
+/// How long a node that stops waits for its clients to end their calls and connections. One whose host has died never does.
+const CLIENTS_LEAVE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Serves until a signal arrives or the data thread has ended. Stops the data thread in any case, also on an error.
 pub(crate) fn serve(
@@ -88,11 +92,17 @@ async fn serve_calls(
     let (tls_changes, tls) = watch::channel(tls);
     let services = Arc::new(Services::new(Arc::clone(config), control.clone(), node, tls.clone()));
     let terminated = holdfast_daemon_process::signals::termination()?;
+    let stopped = &Notify::new();
     let stop = async move {
         tokio::select! { () = terminated => {}, _ = ended => {} }
         // Immediately, and not only when the last call has ended: other nodes should take over the groups this node
         // leads.
         control.call(Call::Stop).await;
+        stopped.notify_one();
+    };
+    let patience = async {
+        stopped.notified().await;
+        tokio::time::sleep(CLIENTS_LEAVE_WITHIN).await;
     };
     let mut tasks = vec![
         tokio::spawn(registration::keep(Arc::clone(&services))),
@@ -104,13 +114,16 @@ async fn serve_calls(
         let source = Arc::new(metrics::NodeSource(Arc::clone(&services)));
         tasks.push(tokio::spawn(async move { match holdfast_wire_api::http::serve(http, source).await {} }));
     }
-    let served = Server::builder()
+    let serving = Server::builder()
         .layer(tower::layer::layer_fn(rights::Guard::new))
         .add_service(NodeServer::from_arc(Arc::clone(&services)))
         .add_service(PoolsServer::new(pools::PoolsService(Arc::clone(&services))))
         .add_service(ClusterServer::from_arc(services))
-        .serve_with_incoming_shutdown(channel::incoming(listener, tls), stop)
-        .await;
+        .serve_with_incoming_shutdown(channel::incoming(listener, tls), stop);
+    let served = tokio::select! {
+        served = serving => served,
+        () = patience => Ok(()),
+    };
     tasks.iter().for_each(|task| task.abort());
     served.context("the control API failed")
 }

@@ -166,8 +166,7 @@ fn a_disk_is_revived_once_its_node_can_record_the_request() {
     let request = v1::ReviveDiskRequest { disk_id: failure.command("disk revive").replace("disk revive ", "") };
     let revive = || api.call_node(0, async |mut node| node.revive_disk(request.clone()).await);
     advice_for(Reason::Refused, revive, "the directory of the storage node must be writable");
-    // A node that stops waits for its clients, and this one answers only during a call.
-    drop(api);
+    // The node must restart although this client stays connected, and answers only during a call.
     fs::remove_dir(obstacle).expect("the directory is empty");
     run(&cluster, failure.command("disk revive"));
     cluster.wait_remedied([failure]);

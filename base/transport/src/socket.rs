@@ -33,6 +33,11 @@ const UNIX_SEND_BYTES: usize = 1 << 20;
 /// A peer whose kernel acknowledges nothing for this long is considered dead; TCP itself would try for a quarter of an
 /// hour.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(5);
+/// The shortest time after which TCP repeats a lost packet. Its own 200 ms and the interval of heartbeats add up to a
+/// lease, so that one loss on a full link could cause an election. Peers delay their acknowledgements by 40 ms.
+const RETRANSMISSION_TIMEOUT_MIN: Duration = Duration::from_millis(45);
+/// The option for that, from Linux 6.15 on.
+const TCP_RTO_MIN_US: libc::c_int = 45;
 /// Interval between keepalive probes to a peer that sends nothing.
 const ALIVE_EVERY: Duration = Duration::from_secs(2);
 /// Data per packet that passes where larger ones get lost: with its headers below 1280 bytes, which every network
@@ -159,6 +164,7 @@ impl Stream {
             Stream::Tcp(stream) => {
                 // If none of them is available, the system's default stays.
                 let _ = CONGESTION.iter().any(|name| set_tcp_congestion(stream, name).is_ok());
+                self.set_tcp_option(TCP_RTO_MIN_US, RETRANSMISSION_TIMEOUT_MIN.as_micros() as libc::c_int);
                 set_tcp_user_timeout(stream, ACKNOWLEDGED_WITHIN.as_millis() as u32)?;
                 set_tcp_keepidle(stream, ALIVE_EVERY)?;
                 set_tcp_keepintvl(stream, ALIVE_EVERY)?;
@@ -170,14 +176,17 @@ impl Stream {
     }
 
     /// From now on TCP takes no more bytes while it has so many that it has not sent. Bytes in flight do not count, so a long
-    /// path stays full. A kernel without the option keeps its own limit.
-    #[allow(unsafe_code, reason = "neither nix nor rustix has this option")]
+    /// path stays full.
     pub fn limit_unsent(&self, bytes: usize) {
-        let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
-        let length = size_of_val(&bytes) as libc::socklen_t;
-        let value = (&raw const bytes).cast();
-        // SAFETY: the kernel reads `length` bytes of `bytes` during the call, and the socket is open.
-        unsafe { libc::setsockopt(self.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, length) };
+        self.set_tcp_option(libc::TCP_NOTSENT_LOWAT, libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX));
+    }
+
+    /// A kernel without the option keeps its own value.
+    #[allow(unsafe_code, reason = "neither nix nor rustix has these options")]
+    fn set_tcp_option(&self, option: libc::c_int, value: libc::c_int) {
+        let length = size_of_val(&value) as libc::socklen_t;
+        // SAFETY: the kernel reads `length` bytes of `value` during the call, and the socket is open.
+        unsafe { libc::setsockopt(self.as_raw_fd(), libc::IPPROTO_TCP, option, (&raw const value).cast(), length) };
     }
 
     pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<Received> {

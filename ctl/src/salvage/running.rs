@@ -9,6 +9,7 @@ use futures::future::join_all;
 use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::spec::{Labels, Name, check_labels};
 use holdfast_storage_node_shard::survivor::Piece;
+use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::labels::{REPLACES_LABEL, RESTORE_LABEL, SALVAGED_LABEL};
 use holdfast_wire_api::v1;
 use serde_json::json;
@@ -181,7 +182,8 @@ pub(super) fn refusal(status: Status) -> anyhow::Error {
     if status.code() == Code::PermissionDenied {
         return anyhow!("{}; if the node runs a former version, upgrade it", status.message());
     }
-    anyhow!("{}", status.message())
+    let reason = holdfast_wire_api::refusal::reason(&status);
+    CallError::Refused { code: status.code(), reason, message: status.message().to_owned() }.into()
 }
 
 fn labels_of_copy(former: &v1::Volume, replica: &v1::SurvivingReplica) -> Labels {

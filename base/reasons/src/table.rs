@@ -290,8 +290,8 @@ reasons! {
         [Volume("Stalled")]
             "the volume of this object no longer exists, and another volume has its name"
             => "if that is a salvaged copy, stop the pods of the claim until the object is ready; otherwise copy it if \
-                it is needed, because it is deleted with the claim; then restore a backup to a new claim, and delete \
-                the former claim, or the object if it has none";
+                it is needed, and delete it; then restore a backup to a new claim, and delete the former claim, \
+                or the object if it has none";
     }
     VolumeLost "VolumeLost" {
         [Volume("Stalled")]
@@ -650,7 +650,7 @@ reasons! {
     ReplicaStopped "ReplicaStopped" {
         [Explain]
             "a replica has stopped, for example because its version does not know an entry of the log; the others serve"
-            => "see the log of its storage node for the cause, and upgrade it if it runs an older version";
+            => "upgrade its storage node if that runs an older version, and otherwise restart it";
     }
     ReplicaDamaged "ReplicaDamaged" {
         [Explain]

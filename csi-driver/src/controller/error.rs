@@ -82,6 +82,11 @@ pub enum ControllerError {
     NotCreated(String),
     #[error("volume {0} lost its Volume object; it is deleted once the operator has created that object again")]
     NoObject(String),
+    #[error(
+        "another volume has the name {name} now, and is not deleted with this claim: copy it if it is needed, then run: \
+         holdfast volume delete {other_id}"
+    )]
+    AnotherVolume { name: String, other_id: String },
     #[error("volume {0} is being deleted and cannot be attached any more")]
     Deleting(String),
     #[error("a volume cannot shrink: it has {now} bytes, and at most {limit} are requested")]
@@ -134,6 +139,7 @@ impl ControllerError {
             ControllerError::Refused { code, .. } => *code,
             ControllerError::Pending { .. } | ControllerError::Silent(_) => Code::DeadlineExceeded,
             ControllerError::Attached { .. }
+            | ControllerError::AnotherVolume { .. }
             | ControllerError::Backup { .. }
             | ControllerError::SnapshotUsed { .. }
             | ControllerError::Deleting(_) => Code::FailedPrecondition,

@@ -206,7 +206,11 @@ impl Inner {
     async fn delete_object(&self, name: &str, volume: &Volume) -> Result<bool, ControllerError> {
         // The deletion of an object cannot be undone, so the attachment is checked first.
         // The operator ends that of a mirror.
-        if let Some(cluster_volume) = self.of_cluster(volume).await?.filter(|volume| !volume.is_held_by_mirror()) {
+        let cluster_volume = self.of_cluster(volume).await?;
+        if cluster_volume.is_none() && volume_id(volume).is_some() {
+            self.check_name_is_free(name).await?;
+        }
+        if let Some(cluster_volume) = cluster_volume.filter(|volume| !volume.is_held_by_mirror()) {
             for attachment in cluster_volume.holders() {
                 let why = holders::why_unneeded(&self.objects, volume, &attachment).await?;
                 self.fence(&cluster_volume, &attachment, &why).await?;
@@ -214,6 +218,16 @@ impl Inner {
         }
         self.objects.delete(volume).await?;
         self.objects.wait_until_deleted(name).await
+    }
+
+    /// Another volume with the name of a lost one would get the next object of that name, which a repeated call deletes.
+    async fn check_name_is_free(&self, name: &str) -> Result<(), ControllerError> {
+        match self.cluster.volume(name).await? {
+            Some(other) if other.state() != v1::VolumeState::Deleting => {
+                Err(ControllerError::AnotherVolume { name: name.to_owned(), other_id: other.volume_id })
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn validate(

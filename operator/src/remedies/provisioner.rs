@@ -93,7 +93,12 @@ async fn reclaim(api: &ApiServer, csi: &Controller) {
         let name = disk["metadata"]["name"].as_str().unwrap();
         api.apply("persistentvolumes", name, json!({ "status": { "phase": "Released" } }));
         let request = Request::new(csi::DeleteVolumeRequest { volume_id: name.to_owned(), ..Default::default() });
-        if disk["spec"]["persistentVolumeReclaimPolicy"] == "Delete" && csi.delete_volume(request).await.is_ok() {
+        if disk["spec"]["persistentVolumeReclaimPolicy"] != "Delete" {
+            continue;
+        }
+        if let Err(refusal) = csi.delete_volume(request).await {
+            api.apply("persistentvolumes", name, json!({ "status": { "message": refusal.message() } }));
+        } else {
             api.delete("persistentvolumes", name);
         }
     }

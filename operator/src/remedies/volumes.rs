@@ -130,10 +130,15 @@ fn a_claim_whose_volume_is_lost_or_exchanged_is_restored_from_its_backup() {
         if is_exchanged {
             world.run(&format!("volume create {name} --size 4Mi --replicas 1"));
             world.advice_for(Reason::AnotherVolume, Place::Volume("Stalled"), volume, "copy it if it is needed");
-            world.run(&format!("volume create other --from-volume {name} --replicas 1"));
         }
         world.assert_restores(name, 1);
         world.delete("persistentvolumeclaims/data");
+        if is_exchanged {
+            let is_refused = |disk: &Value| disk.to_string().contains("is not deleted with this claim");
+            let disk = world.wait(&format!("persistentvolumes/{name}"), "has the refusal", is_refused);
+            world.run(&format!("volume create other --from-volume {name} --replicas 1"));
+            world.run(disk["status"]["message"].as_str().unwrap().split_once("run: holdfast ").unwrap().1);
+        }
         world.wait(volume, "is deleted", Value::is_null);
     }
 }

@@ -28,8 +28,8 @@ use crate::{Settings, backup, backup_store, keyspace, mirror, s3, schedule, volu
 
 /// Of all objects that have one.
 const NAMESPACE: &str = "storage";
-const WITHOUT_NAMESPACE: [&str; 6] =
-    ["backupstores", "nodes", "s3stores", "storageclasses", "volumeattachments", "volumes"];
+const WITHOUT_NAMESPACE: [&str; 7] =
+    ["backupstores", "nodes", "persistentvolumes", "s3stores", "storageclasses", "volumeattachments", "volumes"];
 
 /// Its functions name an object as kubectl does: `PLURAL/NAME`.
 pub struct World {

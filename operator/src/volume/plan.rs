@@ -333,7 +333,7 @@ fn next(
             reason: Reason::AnotherVolume,
             message: format!(
                 "the storage cluster has volume {} under this name, not {known}. Unless a salvage is still filling it: \
-                 copy it if it is needed, because it is deleted with the claim; then {REMEDY_FOR_LOSS}",
+                 copy it if it is needed, and delete it; then {REMEDY_FOR_LOSS}",
                 other.volume_id
             ),
         },

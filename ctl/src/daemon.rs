@@ -48,6 +48,7 @@ pub fn storage_node(options: StorageNode) -> Result<()> {
         scan_every: Duration::from_secs(options.scan_every),
         missing_after: Duration::from_secs(options.missing_after),
         stalled_after: Duration::from_secs(options.stalled_after),
+        protocol_max: options.protocol_max,
         trust_disk: options.trust_disk,
         device_faults: options.device_fault,
     })

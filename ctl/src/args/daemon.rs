@@ -90,6 +90,9 @@ pub struct StorageNode {
     /// Time for which a disk may hang, or lack space below it, before its replicas move to other disks
     #[arg(long, hide = true, value_name = "SECONDS", default_value_t = 600)]
     pub stalled_after: u64,
+    /// Highest version of the protocol and of log entries to use, for tests with nodes of mixed versions
+    #[arg(long, hide = true, value_name = "VERSION")]
+    pub protocol_max: Option<u16>,
     /// Accept a disk whose content is older than other nodes remember
     ///
     /// Use it only after all nodes were restored from backups.

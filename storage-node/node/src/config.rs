@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use holdfast_storage_node_store::superblock::PARTS_MAX;
 use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::id::{ClusterId, NODE_DISKS_MAX, NodeId};
+use holdfast_wire_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN};
 use holdfast_wire_transport::PeerRole;
 use holdfast_wire_transport::pki::{Identity, PkiError, Roots};
 
@@ -66,6 +67,8 @@ pub struct Config {
     pub missing_after: Duration,
     /// How long a disk may hang, or lack space below it, before its replicas move to other disks.
     pub stalled_after: Duration,
+    /// Makes the node behave like one of an older version of the protocol.
+    pub protocol_max: Option<u16>,
     /// Trusts the disk's contents even if other nodes remember a later state of them.
     pub trust_disk: bool,
     /// Faults to inject into the devices, in the store's fault language: one text for all of them, or one for each.
@@ -162,6 +165,11 @@ impl Config {
         !self.device_rules.is_empty()
     }
 
+    /// The highest version of the protocol that the node speaks.
+    pub(crate) fn protocol_version(&self) -> u16 {
+        self.protocol_max.map_or(PROTOCOL_VERSION, |max| max.clamp(PROTOCOL_VERSION_MIN, PROTOCOL_VERSION))
+    }
+
     /// The identifier in the node's certificate.
     pub(crate) fn node(&self) -> anyhow::Result<NodeId> {
         let (identity, _) = self.credentials()?;
@@ -246,6 +254,7 @@ pub(crate) mod tests {
             scan_every: Duration::from_secs(1),
             missing_after: Duration::from_secs(1),
             stalled_after: Duration::from_secs(600),
+            protocol_max: None,
             trust_disk: false,
             device_faults: Vec::new(),
         }

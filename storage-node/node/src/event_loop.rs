@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 use holdfast_storage_node_store::superblock::Part;
 use holdfast_types::id::{ClusterId, NodeId};
 use holdfast_types::time::Timestamp;
-use holdfast_wire_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, socket_name};
+use holdfast_wire_protocol::{PROTOCOL_VERSION_MIN, socket_name};
 use holdfast_wire_transport::{PROBES_FROM, SharedPayloads, Transport, Versions, Waiter};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -143,7 +143,7 @@ impl EventLoop {
         let (identity, roots) = self.config.credentials()?;
         // Not the boot epoch, which a copy of the disk has too.
         let boot = u64::from_le_bytes(crate::random_bytes()?);
-        let versions = Versions { min: PROTOCOL_VERSION_MIN, max: PROTOCOL_VERSION };
+        let versions = Versions { min: PROTOCOL_VERSION_MIN, max: self.config.protocol_version() };
         let mut options = holdfast_wire_transport::Options::new(identity, roots, boot, versions);
         options.cluster = Some(cluster);
         options.probes_from = Some(PROBES_FROM);

@@ -55,6 +55,7 @@ impl Served {
         self.maybe_format(cluster)?;
         let mut options = ShardOptions::new(u128::from_le_bytes(random_bytes()?));
         options.scrub = ScrubOptions::every(config.scrub_every);
+        options.version = config.protocol_version();
         options.trusts_disk = config.trust_disk;
         // A clock before 1970 is not set: 0 means that the time is unknown.
         options.started = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |now| now.as_secs());

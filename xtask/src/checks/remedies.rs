@@ -13,7 +13,7 @@ use crate::workspace::Workspace;
 const TABLE: &str = "base/reasons/src/table.rs";
 const CLASSES: &str = "xtask/testdata/remedies.toml";
 /// The length of the list `missing`. It is never raised.
-const MISSING_COUNT: usize = 4;
+const MISSING_COUNT: usize = 3;
 /// Only the codes of this release may be in that list.
 const RELEASED_CODES: &str = "e2e/testkit/released/c57f2c60/reasons.txt";
 /// Calls count in these files and in the modules that they declare.

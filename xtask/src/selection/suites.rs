@@ -52,7 +52,7 @@ pub const SUITES: &[Suite] = &[
     suite("apiserver", Tests(TestGroup::Compiled("needs_apiserver")), 240, 0),
     suite("long-cores", Tests(TestGroup::LongCores), 300, 0),
     suite("long-processes", Tests(TestGroup::LongProcesses), 480, 0),
-    suite("long-others", Tests(TestGroup::LongOthers), 130, 0),
+    suite("long-others", Tests(TestGroup::LongOthers), 400, 0),
     suite("kills", Lane, 90, 0),
     suite("shares", Lane, 140, 0),
     suite("keyspaces", Lane, 80, 0),

@@ -96,6 +96,28 @@ fn a_move_to_a_stopped_node_is_not_waited_for() {
 }
 
 #[test]
+fn a_replica_on_an_older_node_is_not_waited_for_and_votes_after_the_upgrade() {
+    let cluster = start(&[]);
+    run(&cluster, "volume create v --size 4Mi");
+    // Shared attachments are log entries of version 7.
+    let mut volume = Volume { socket: cluster.attach("v", "local", &["--shared"]), content: Vec::new() };
+    volume.write(1);
+    run(&cluster, "node add node-3");
+    let older_node = cluster.spawn_node("node-3", cluster.take_over_node("node-3"), &["--protocol-max", "6"]);
+    run(&cluster, "volume set v --replicas 4");
+    let commands = ["explain volume v", "explain cluster"];
+    let advice = commands.map(|command| cluster.advice_for(Reason::NodeOutdated, command, "upgrade the node"));
+    for command in commands {
+        let explanation = run(&cluster, command);
+        assert!(!explanation.contains("catching up"), "{explanation}");
+    }
+    drop(older_node);
+    dev(&cluster, "start", "node-3");
+    cluster.wait_remedied(advice);
+    volume.assert_content();
+}
+
+#[test]
 fn a_slow_replica_catches_up_and_is_moved_to_another_node() {
     let cluster = start(&[]);
     run(&cluster, "volume create v --size 4Mi");

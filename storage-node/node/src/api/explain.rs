@@ -16,8 +16,8 @@ use super::services::Services;
 use super::volume_health::{judge_volume, places};
 use super::{advice, convert, doubts, health, lookup, nodes, quorum, replicas, snapshots};
 
-/// Volumes without a quorum that one answer explains. The list of volumes has the reason of each.
-const WITHOUT_QUORUM_MAX: usize = 1000;
+/// Volumes whose replicas are asked for one answer. The list of volumes has the reason of each.
+const INSPECTED_VOLUMES_MAX: usize = 1000;
 
 pub(super) async fn explain(services: &Services, request: &v1::ExplainRequest) -> Result<Vec<v1::Reason>, Status> {
     let catalogue = services.catalogue().await?;
@@ -38,14 +38,14 @@ async fn cluster(services: &Services, catalogue: &Catalogue) -> Result<Vec<v1::R
     let volumes = catalogue.volumes().keys().flat_map(|id| explain_volume(catalogue, *id));
     let own = explain_metadata(catalogue).into_iter();
     let planned = own.chain(of_nodes(catalogue, &listed.nodes)).chain(volumes).map(convert::explanation).collect();
-    let planned = with_lost_quorums(services, catalogue, &listed.nodes, planned, |_| true).await;
+    let planned = with_obstacles(services, catalogue, &listed.nodes, planned, |_| true).await;
     let planned = advice::correct(catalogue, &listed.nodes, planned.into_iter());
     let nodes = listed.nodes.into_iter().flat_map(|node| node.reasons);
     Ok(listed.catalogue.into_iter().chain(nodes).chain(planned).chain(unserved(services, catalogue).await).collect())
 }
 
-/// Explains the volumes with a replica at such a place that have no quorum, in place of what is planned for them.
-async fn with_lost_quorums(
+/// Of the volumes with a replica at such a place, those with an [`obstacle`] get that in place of what is planned for them.
+async fn with_obstacles(
     services: &Services,
     catalogue: &Catalogue,
     nodes: &[v1::ClusterNode],
@@ -54,14 +54,15 @@ async fn with_lost_quorums(
 ) -> Vec<v1::Reason> {
     let absent = quorum::absent(nodes);
     let mut volumes: Vec<_> = catalogue.volumes().iter().map(|(id, volume)| (*id, volume)).collect();
-    volumes.retain(|(id, volume)| places(volume).any(|place| there(&place)) && lacks_quorum(catalogue, *id, &absent));
-    volumes.truncate(WITHOUT_QUORUM_MAX);
+    volumes.retain(|(_, volume)| places(volume).any(|place| there(&place)));
+    volumes.retain(|(id, volume)| volume.replacement.is_some() || lacks_quorum(catalogue, *id, &absent));
+    volumes.truncate(INSPECTED_VOLUMES_MAX);
     let answers = replicas::ask(services, catalogue, &volumes, false).await;
     let mut reasons = Vec::new();
     for (id, volume) in volumes {
         let mut view = convert::volume(catalogue, id, volume);
         judge_volume(catalogue, volume, &mut view, &answers);
-        reasons.extend(view.reason.filter(is_quorum_lost));
+        reasons.extend(obstacle(&view));
     }
     let subjects: BTreeSet<String> = reasons.iter().map(|reason| reason.subject.clone()).collect();
     planned.retain(|reason| !subjects.contains(&reason.subject));
@@ -69,8 +70,11 @@ async fn with_lost_quorums(
     reasons
 }
 
-fn is_quorum_lost(reason: &v1::Reason) -> bool {
-    reason.code == Reason::QuorumLost.code()
+/// Why no change of the volume's replicas ends by waiting.
+fn obstacle(view: &v1::Volume) -> Option<v1::Reason> {
+    let codes = [Reason::QuorumLost.code(), Reason::NodeOutdated.code()];
+    let of_replicas = view.replicas.iter().filter_map(|replica| replica.reason.as_ref());
+    view.reason.iter().chain(of_replicas).find(|reason| codes.contains(&reason.code.as_str())).cloned()
 }
 
 /// The volumes of pools that no server serves.
@@ -85,8 +89,8 @@ async fn unserved(services: &Services, catalogue: &Catalogue) -> impl Iterator<I
 async fn volume(services: &Services, catalogue: &Catalogue, name: &str) -> Result<Vec<v1::Reason>, Status> {
     let (id, volume) = lookup::volume(catalogue, name)?;
     let view = replicas::inspect(services, catalogue, id, volume).await;
-    let planned = match view.reason.clone().filter(is_quorum_lost) {
-        Some(lost) => vec![lost],
+    let planned = match obstacle(&view) {
+        Some(obstacle) => vec![obstacle],
         None => explain_volume(catalogue, id).into_iter().map(convert::explanation).collect(),
     };
     let names = catalogue.nodes().iter().map(|(id, node)| (id.to_string(), node.name.to_string())).collect();
@@ -107,7 +111,14 @@ async fn volume(services: &Services, catalogue: &Catalogue, name: &str) -> Resul
         reason.code == Reason::NodeSlow.code() || is_of_replica && reason.subject == subject
     };
     let of_nodes: Vec<v1::Reason> = of_nodes.filter(concerns_volume).collect();
+    // The plan says more about a replica that is not created yet, such as why its node refuses it.
+    let is_creation = |reason: &v1::Reason| {
+        reason.code == Reason::WaitingForReplica.code() || reason.code == Reason::ReplicaRefused.code()
+    };
+    let is_creation_planned = planned.iter().any(is_creation);
+    let is_repeated = |reason: &v1::Reason| planned.contains(reason) || is_creation_planned && is_creation(reason);
     let judged = view.replicas.into_iter().filter_map(|replica| replica.reason);
+    let judged: Vec<v1::Reason> = judged.filter(|reason| !is_repeated(reason)).collect();
     let reasons = planned.into_iter().chain(view.unserved).chain(judged).chain(reported).chain(of_nodes);
     Ok(advice::correct(catalogue, &nodes, reasons))
 }
@@ -122,7 +133,7 @@ async fn node(services: &Services, catalogue: &Catalogue, name: &str) -> Result<
         of_nodes(catalogue, std::slice::from_ref(&node)).into_iter().filter(|reason| reason.subject == subject);
     let id = catalogue.node_named(&node.name).map(|(id, _)| id);
     let there = |place: &ReplicaLocation| Some(place.node) == id;
-    let moves = with_lost_quorums(services, catalogue, &nodes, explain_places(catalogue, there), there).await;
+    let moves = with_obstacles(services, catalogue, &nodes, explain_places(catalogue, there), there).await;
     let reasons = node.reasons.into_iter().chain(planned.map(convert::explanation)).chain(moves);
     Ok(advice::correct(catalogue, &nodes, reasons))
 }
@@ -144,7 +155,7 @@ async fn disk(services: &Services, catalogue: &Catalogue, name: &str) -> Result<
     let (node_id, subject) = (catalogue.disks()[&disk].node.to_string(), format!("disk/{disk}"));
     let nodes = nodes::list(services).await?.nodes;
     let there = |place: &ReplicaLocation| place.disk == Some(disk);
-    let moves = with_lost_quorums(services, catalogue, &nodes, explain_places(catalogue, there), there).await;
+    let moves = with_obstacles(services, catalogue, &nodes, explain_places(catalogue, there), there).await;
     let node = nodes.iter().find(|node| node.node_id == node_id).cloned();
     let concerns_disk = |reason: &v1::Reason| reason.subject == subject || reason.code == Reason::NodeSlow.code();
     let reported = node.into_iter().flat_map(|node| node.reasons).filter(concerns_disk);

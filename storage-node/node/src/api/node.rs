@@ -455,7 +455,8 @@ fn missing(node: &str, disk: &str) -> v1::Reason {
 }
 
 fn stopped(reason: &str) -> v1::Reason {
-    let action = "the other replicas serve if they are a quorum; see this node's log for the cause";
+    let action = "upgrade the node if it runs an older version, and otherwise restart it; the other replicas serve if \
+                  they are a quorum";
     convert::reason(Reason::ReplicaStopped, reason.to_owned(), action, String::new())
 }
 

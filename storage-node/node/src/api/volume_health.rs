@@ -155,7 +155,7 @@ fn judge_answer(
         };
         (Condition::Rebuilding, Reason::ReplicaRebuilding, message, "wait for its rebuild")
     } else if learns && leader.is_some_and(|leader| leader.outdated_node_id == replica.node_id) {
-        let message = format!("{node} runs a version that cannot read the volume's log");
+        let message = format!("{node} runs a version that cannot read the log of volume {volume}");
         (Condition::Learner, Reason::NodeOutdated, message, "upgrade the node")
     } else if learns {
         let message = format!("the replica on {node} is {behind} entries behind and does not vote yet");

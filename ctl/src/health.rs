@@ -22,7 +22,13 @@ pub async fn query_each_node(cluster: &Cluster, error: anyhow::Error) -> Result<
     for api in cluster.api() {
         let Ok(mut client) = cluster.node(api).await else { continue };
         let Ok(answer) = client.status(v1::StatusRequest {}).await else { continue };
-        reasons.extend(answer.into_inner().reasons);
+        let status = answer.into_inner();
+        for mut reason in status.reasons {
+            if !reason.message.contains(&status.name) {
+                reason.message = format!("{} (on {})", reason.message, status.name);
+            }
+            reasons.push(reason);
+        }
     }
     if reasons.is_empty() {
         return Err(error);

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use holdfast_storage_node::recover::{StoppedNode, Summary, recover};
 use holdfast_storage_node_metadata::recover::Concessions;
 
@@ -20,9 +20,13 @@ pub fn run(cluster: &ClusterOptions, options: Recover) -> Result<()> {
             let stopped = move |device| StoppedNode { name: of.name.clone(), dir: of.dir.clone(), device };
             node.devices().into_iter().map(stopped)
         };
-        let is_gone =
-            |node: &NodeEntry| options.lost.contains(&node.id) && !node.devices().iter().any(|path| path.exists());
-        nodes = ClusterFile::load(dir)?.nodes.into_iter().filter(|node| !is_gone(node)).flat_map(stopped).collect();
+        for node in ClusterFile::load(dir)?.nodes {
+            if node.devices().iter().any(|path| path.exists()) {
+                nodes.extend(stopped(node));
+            } else if !options.lost.contains(&node.id) {
+                bail!("{} has no disk; put it back, or if it is lost, add: --lost {}", node.name, node.id);
+            }
+        }
     }
     let concessions = Concessions {
         lost: options.lost.into_iter().collect(),

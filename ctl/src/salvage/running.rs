@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use futures::future::join_all;
 use holdfast_reasons::Reason;
+use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SERVICE_LABEL, part_in};
 use holdfast_storage_node_metadata::spec::{Labels, Name, check_labels};
 use holdfast_storage_node_shard::survivor::Piece;
 use holdfast_wire_api::cluster_client::CallError;
@@ -57,10 +58,11 @@ pub fn run(cluster: ClusterOptions, options: &Salvage) -> Result<()> {
 
 async fn salvage(cluster: &Cluster, source: Source<'_>, options: &Salvage) -> Result<()> {
     let Salvage { to, format, .. } = options;
-    let replaced = format!("volume {} is now a clone of {to}, which you can delete", source.volume);
     let is_complete = |copy: &v1::Volume| Origin::of(copy).is_some() && !filling::is_incomplete(copy);
     if options.replace && writing::find(cluster, to).await?.as_ref().is_some_and(is_complete) {
-        replace(cluster, source, to).await?;
+        let name = replace(cluster, source, to).await?;
+        let clone = volume::get(cluster, &name).await?;
+        let replaced = format!("volume {name} is now a clone of {to}, which you can delete\n{}", next_steps(&clone));
         return print_result(*format, &replaced, &json!({ "next": replaced }));
     }
     let copied = copy(cluster, source, options).await?;
@@ -77,6 +79,23 @@ async fn salvage(cluster: &Cluster, source: Source<'_>, options: &Salvage) -> Re
     // A replica that was left out may have more, so nothing is deleted before a person has read that.
     ensure!(!options.replace, "nothing was replaced yet; read what the copy may lack, and run the command again");
     Ok(())
+}
+
+/// What the users of a replaced volume have to do.
+fn next_steps(clone: &v1::Volume) -> String {
+    let service_in = |pool| clone.labels.get(SERVICE_LABEL).and_then(|label| part_in(pool, label));
+    let renewal = "it has a new certificate authority and default settings: set them, and get its credentials again";
+    if let Some((store, part)) = service_in(S3_POOL) {
+        let check = format!("after the last volume of the store, run: holdfast s3 check {store} --data");
+        return if part == 0 { format!("{renewal}; {check}") } else { check };
+    }
+    if service_in(KEYSPACE_POOL).is_some() {
+        return renewal.to_owned();
+    }
+    format!(
+        "without Kubernetes, run `holdfast detach {} --force` on each host that has the former volume, and attach it again",
+        clone.name
+    )
 }
 
 async fn copy(cluster: &Cluster, source: Source<'_>, options: &Salvage) -> Result<Copied> {
@@ -204,8 +223,9 @@ fn renamed_labels(volume: &v1::Volume, from: &str, to: &str) -> Labels {
     labels.map(|(key, value)| (renamed(key), value.clone())).collect()
 }
 
-/// Deletes the former volume and clones the copy under its name. It can be repeated after an interruption at any point.
-async fn replace(cluster: &Cluster, source: Source<'_>, to: &str) -> Result<()> {
+/// Deletes the former volume and clones the copy under its name, which it returns. It can be repeated after an
+/// interruption at any point.
+async fn replace(cluster: &Cluster, source: Source<'_>, to: &str) -> Result<String> {
     let copy = volume::get_unless_deleting(cluster, to).await?;
     let origin = Origin::of(&copy).filter(|origin| origin.id == source.volume || origin.name == source.volume);
     let origin = origin.with_context(|| format!("volume {to} is no copy of {}; name a new one", source.volume))?;
@@ -235,7 +255,7 @@ async fn replace(cluster: &Cluster, source: Source<'_>, to: &str) -> Result<()> 
                 "volume {to} is the copy of an earlier volume {}; salvage to a new name",
                 origin.name
             );
-            return Ok(());
+            return Ok(origin.name);
         }
         None => {}
     }
@@ -248,7 +268,7 @@ async fn replace(cluster: &Cluster, source: Source<'_>, to: &str) -> Result<()> 
     }
     writing::wait_for_name(cluster, &origin.name).await?;
     let request = v1::CreateVolumeRequest {
-        name: origin.name,
+        name: origin.name.clone(),
         size_bytes,
         from_volume: copy.volume_id,
         replicas: copy.replicas_wanted,
@@ -257,7 +277,8 @@ async fn replace(cluster: &Cluster, source: Source<'_>, to: &str) -> Result<()> 
         ..v1::CreateVolumeRequest::default()
     };
     let failed = || format!("the data is in volume {to}, but its clone failed; remove the cause, and run this again");
-    filling::create(cluster, request).await.map(drop).with_context(failed)
+    filling::create(cluster, request).await.with_context(failed)?;
+    Ok(origin.name)
 }
 
 impl Origin {

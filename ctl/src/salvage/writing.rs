@@ -28,6 +28,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Nodes that run delete a replica within a few seconds.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Enough for the catalogue to give up replicas on disks that are declared lost.
+const ABSENT_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Creates the volume, in place of one that an interrupted command has left. `key` encrypts the pieces.
@@ -89,17 +91,20 @@ pub async fn find(cluster: &Cluster, name: &str) -> Result<Option<v1::Volume>> {
 
 /// Waits until no volume has the name, if the one that has it is being deleted.
 pub async fn wait_for_name(cluster: &Cluster, name: &str) -> Result<()> {
-    let until = Instant::now() + DELETION_TIMEOUT;
+    let began = Instant::now();
     while let Some(found) = find(cluster, name).await? {
         ensure!(
             found.state() == v1::VolumeState::Deleting,
             "volume {name} exists, and is not overwritten; name a new one"
         );
+        let cause = found.reason.unwrap_or_default().message;
+        let listed = cluster.call(|mut client| async move { client.list_nodes(v1::ListNodesRequest {}).await }).await?;
+        let is_awaited = |node: &v1::ClusterNode| cause.split(' ').any(|word| word == node.name);
+        let is_node_absent = listed.nodes.iter().any(|node| !node.connected && is_awaited(node));
         ensure!(
-            Instant::now() < until,
-            "the former volume {name} still has its name: {}; start that node, or declare its disks lost with `holdfast \
-             node replace`, then run this command again",
-            found.reason.unwrap_or_default().message
+            began.elapsed() < if is_node_absent { ABSENT_NODE_TIMEOUT } else { DELETION_TIMEOUT },
+            "the former volume {name} still has its name: {cause}; start that node, or declare its disks lost with `holdfast \
+             node replace`, then run this command again"
         );
         sleep(POLL_INTERVAL).await;
     }

@@ -76,6 +76,23 @@ fn a_lost_node_is_replaced_and_removed() {
 }
 
 #[test]
+fn a_node_is_not_replaced_while_another_one_with_the_same_volume_is_away() {
+    let cluster = start(&[]);
+    run(&cluster, "node add node-3");
+    let volume = Volume::create(&cluster, "v", 4);
+    for node in ["node-2", "node-3"] {
+        dev(&cluster, "stop", node);
+    }
+    let quorum = cluster.advice_for(Reason::QuorumLost, "explain cluster", "start");
+    let replacement = cluster.advice_for(Reason::LosesQuorum, "node replace node-2", "start their nodes");
+    dev(&cluster, "start", "node-3");
+    wait_for("the node is replaced", || cluster.run(&["node", "replace", "node-2"]).status.success().then_some(()));
+    run(&cluster, "node add node-4");
+    cluster.wait_remedied([quorum, replacement]);
+    volume.assert_content();
+}
+
+#[test]
 fn a_move_to_a_stopped_node_is_not_waited_for() {
     let cluster = start(&["--nodes", "4"]);
     dev(&cluster, "stop", "node-3");

@@ -1,7 +1,8 @@
 //! Takes disks out of use, and back. The disks of the shards of one device change together.
 
 use holdfast_reasons::Reason;
-use holdfast_storage_node_metadata::catalogue::{Catalogue, DiskState};
+use holdfast_storage_node_metadata::availability::groups_that_need;
+use holdfast_storage_node_metadata::catalogue::{Catalogue, DiskState, VolumeState};
 use holdfast_storage_node_metadata::command::{Command, SetDiskState};
 use holdfast_storage_node_metadata::pairs::{self, Pair};
 use holdfast_types::id::{DiskId, NodeId, VolumeId};
@@ -56,6 +57,7 @@ async fn declare_lost(services: &Services, catalogue: &Catalogue, disks: &[DiskI
     };
     let mut plans = disks.iter().map(|disk| plan(catalogue, disk)).collect::<Result<Vec<_>, Status>>()?;
     catalogue.preview_all(plans.concat()).map_err(|refusal| convert::refused(&refusal))?;
+    must_keep_present_quorums(services, catalogue, disks, &pairs).await?;
     for (disk, removals) in disks.iter().zip(&mut plans) {
         removals.pop();
         for removal in removals.drain(..) {
@@ -68,6 +70,27 @@ async fn declare_lost(services: &Services, catalogue: &Catalogue, disks: &[DiskI
         }
     }
     Ok(())
+}
+
+/// The catalogue counts on nodes that are not connected. But one of those may be the lost one, and this disk the one that
+/// can be brought back.
+async fn must_keep_present_quorums(
+    services: &Services,
+    catalogue: &Catalogue,
+    disks: &[DiskId],
+    pairs: &[Pair],
+) -> Result<(), Status> {
+    let absent = quorum::absent(&nodes::list(services).await?.nodes);
+    let disks = disks.iter().filter(|disk| !catalogue.disks()[disk].state.is_gone());
+    let mut groups: Vec<VolumeId> = disks.flat_map(|disk| groups_that_need(catalogue, *disk, &absent)).collect();
+    groups.retain(|group| catalogue.volumes().get(group).is_some_and(|volume| volume.state == VolumeState::Ready));
+    groups.retain(|group| pairs.iter().all(|pair| pair.volume != *group));
+    let Some(volumes) = quorum::name_groups(catalogue, &groups) else { return Ok(()) };
+    let message = format!(
+        "there is no quorum without this disk for {volumes}, because other replicas are missing too; start their nodes \
+         first, or salvage or delete such a volume; see: holdfast explain cluster"
+    );
+    Err(refuse(Code::FailedPrecondition, Reason::LosesQuorum, &message))
 }
 
 /// The volumes with two replicas, one of them on these disks, whose other replica answers that it can go on alone.

@@ -69,4 +69,6 @@ holdfast_testkit_planted::bugs! {
     DOUBT_NOT_STORED,
     /// The snapshots of one group take the space that is promised to the others.
     SNAPSHOTS_TAKE_PROMISED_SPACE,
+    /// No service gets the headroom, as if it were used up.
+    HEADROOM_STAYS_CLOSED,
 }

@@ -138,7 +138,8 @@ use crate::chunk::table::{Repairs, Table};
 use crate::chunk::walk::PageRead;
 use crate::device::BLOCK_BYTES;
 use crate::group::{
-    Damage, GroupState, HARD_STATE_BYTES_MAX, Mutation, POSITION_BYTES_MAX, STATE_BYTES_MAX, StoreError, StoreEvent,
+    Damage, GroupState, HARD_STATE_BYTES_MAX, Headroom, Mutation, POSITION_BYTES_MAX, STATE_BYTES_MAX, StoreError,
+    StoreEvent,
 };
 use crate::ops::{DeviceError, DeviceOp, OpId, OpIds};
 
@@ -232,8 +233,10 @@ pub struct Chunks {
     payload_slots: u64,
     /// See [`Chunks::set_full`].
     full: bool,
-    /// See [`Chunks::allow_headroom`].
-    headroom_users: BTreeSet<GroupId>,
+    /// See [`Chunks::set_headroom`].
+    headroom_users: BTreeMap<GroupId, Headroom>,
+    /// See [`Chunks::set_leaderless`].
+    leaderless: BTreeSet<GroupId>,
     /// Only `promises` changes it.
     promises: Promises,
     /// Number of slots of the longest state stored since open. The next state is about as long, and both exist until
@@ -329,7 +332,8 @@ impl Chunks {
             reserved_blocks_at_restart: 0,
             payload_slots: 0,
             full: false,
-            headroom_users: BTreeSet::new(),
+            headroom_users: BTreeMap::new(),
+            leaderless: BTreeSet::new(),
             promises: Promises::default(),
             longest_state: 0,
             shortage: Shortage::default(),
@@ -404,6 +408,7 @@ impl Chunks {
         found.committing = true;
         found.deleting = true;
         self.headroom_users.remove(&group);
+        self.leaderless.remove(&group);
         let header = found.header.clone().into_deleted();
         self.commits.push_back(Commit::new(Kind::Delete, header, VecDeque::new(), self.next_read));
         self.advance();

@@ -367,6 +367,16 @@ pub struct Promise {
     pub limits_install: bool,
 }
 
+/// The right of a group to the headroom of a disk, which services need in order to delete.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Headroom {
+    #[default]
+    Unneeded,
+    /// The disk keeps some for this group, which may not use it now.
+    Kept,
+    Open,
+}
+
 /// Whether a disk has space for a new entry. The best answer is the greatest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SpaceAvailable {

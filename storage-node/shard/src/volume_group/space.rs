@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SERVICE_LABEL, part_in};
+use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SERVICE_LABEL, SHARE_POOL, part_in};
 use holdfast_storage_node_consensus::Refusal;
 use holdfast_storage_node_metadata::spec::Description;
 use holdfast_storage_node_replica::{LogCommand, StateMachine};
-use holdfast_storage_node_store::group::{Promise, SpaceAvailable};
+use holdfast_storage_node_store::group::{Headroom, Promise, SpaceAvailable};
 use holdfast_types::id::{NodeId, ReplicaId};
 use holdfast_types::log::Position;
 use holdfast_types::time::Timestamp;
@@ -20,30 +20,46 @@ use crate::volume_group::VolumeGroup;
 
 /// An entry that waits for space is tried again after a fifth of the time between two heartbeats.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
+/// How long entries wait for a silent voter without which no quorum has space. Discards wait behind them.
+const SILENT_VOTER_WAIT: Duration = Duration::from_secs(5);
+
+/// Services have to write in order to delete.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Service {
+    /// Of a keyspace or an S3 store.
+    Index,
+    Share,
+}
 
 #[derive(Default)]
 pub(super) struct SpaceState {
-    /// These four are what [`VolumeGroup::follow_space`] has last seen.
+    /// These six are what [`VolumeGroup::follow_space`] has last seen.
     description: Bytes,
-    is_index: bool,
+    service: Option<Service>,
+    headroom: Headroom,
     are_disks_full: bool,
+    is_leaderless: bool,
     promise: Promise,
+    /// Since when the voters that answer have had too little space for a quorum.
+    awaits_voter_since: Option<Timestamp>,
     /// Set while the first entry of the backlog waits for space.
     pub(super) retry_at: Option<Timestamp>,
 }
 
 impl VolumeGroup {
-    /// Whether the volume has to stop growing: no majority of the voters has space beyond the headroom, or it would take
-    /// promised space.
+    /// Whether the volume has to stop growing: its writes need a disk that has only its headroom left, or they would
+    /// take promised space.
     pub(crate) fn are_disks_full(&self, core: &Core) -> bool {
+        let is_own_full = core.store.is_full();
+        let is_any_full = is_own_full || self.other_voters().any(|node| core.full.contains(&node));
         let has_space = |replica| {
             if replica == self.replica.id() {
-                return !core.store.is_full();
+                return !is_own_full;
             }
-            self.replica.node_of(replica).is_none_or(|node| !core.full.contains(&node))
+            self.replica.node_of(replica).is_none_or(|node| !core.full.contains(&node) && !core.pairs.is_reported(node))
         };
         let lacks_spare = || core.store.is_spare_used_up() || self.peer_spaces(core).any(|it| it.spare.is_used_up());
-        !self.replica.configuration().agreed(has_space)
+        is_any_full && !self.replica.configuration().agreed(has_space)
             || core.store.is_promise_used_up(self.replica.group()) && lacks_spare()
     }
 
@@ -57,8 +73,13 @@ impl VolumeGroup {
     pub(crate) fn follow_space(&mut self, core: &mut Core) {
         if self.space.description != *self.state().description() {
             self.space.description = self.state().description().clone();
-            self.space.is_index = is_index(&self.space.description);
-            core.store.allow_headroom(self.replica.group(), self.space.is_index);
+            self.space.service = service_of(&self.space.description);
+        }
+        let is_leaderless =
+            self.replica.leader().is_none() || self.leader_elsewhere().is_some_and(|node| core.pairs.is_reported(node));
+        if is_leaderless != self.space.is_leaderless {
+            self.space.is_leaderless = is_leaderless;
+            core.store.set_leaderless(self.replica.group(), is_leaderless);
         }
         let is_new = !self.replica.configuration().is_voter(self.replica.id());
         let promise = Promise {
@@ -69,18 +90,28 @@ impl VolumeGroup {
             self.space.promise = promise;
             core.store.promise(self.replica.group(), promise);
         }
-        let are_disks_full = self.space.is_index && self.serving() && self.are_disks_full(core);
+        let are_disks_full = self.space.service.is_some() && self.are_disks_full(core);
         if are_disks_full != self.space.are_disks_full {
             self.space.are_disks_full = are_disks_full;
             core.effects.changed.volumes.insert(self.volume());
+        }
+        let headroom = match self.space.service {
+            None => Headroom::Unneeded,
+            // A share writes so quickly that it would use all of it before its server learns that the disks are full.
+            Some(Service::Share) if !are_disks_full => Headroom::Kept,
+            Some(_) => Headroom::Open,
+        };
+        if headroom != self.space.headroom {
+            self.space.headroom = headroom;
+            core.store.set_headroom(self.replica.group(), headroom);
         }
     }
 
     /// Proposes the command, unless a quorum has no space for it or it would take promised space on any voter.
     pub(super) fn propose_within_space(&mut self, core: &mut Core, command: LogCommand) -> Result<Position, Refusal> {
         let need = VolumeStateMachine::need(&command);
-        // An index writes in order to delete. Its service stops growing by itself.
-        if need.frees_space || self.space.is_index {
+        // A service stops growing by itself.
+        if need.frees_space || self.space.headroom == Headroom::Open {
             return self.replica.propose(&mut core.context(), command);
         }
         let group = self.replica.group();
@@ -114,18 +145,32 @@ impl VolumeGroup {
     }
 
     /// The replica checks its own disk, and hands over if only that is full.
-    fn space_of_quorum(&self, core: &Core, blocks: u64) -> SpaceAvailable {
+    fn space_of_quorum(&mut self, core: &Core, blocks: u64) -> SpaceAvailable {
+        let awaits_voter_since = self.space.awaits_voter_since.take().unwrap_or(core.now);
         let all_have_space = self.peer_spaces(core).all(|peer| peer.free.space_for(blocks) == SpaceAvailable::Now);
         if all_have_space || bugs::FULL_FOLLOWERS_BLOCK_LOG.is_planted() {
             return SpaceAvailable::Now;
         }
+        let space = self.agreed_space(core, blocks, SpaceAvailable::Never);
+        if space != SpaceAvailable::Never || core.store.is_full() {
+            return space;
+        }
+        // A silent voter may return with space.
+        self.space.awaits_voter_since = Some(awaits_voter_since);
+        if core.now < awaits_voter_since + SILENT_VOTER_WAIT {
+            self.agreed_space(core, blocks, SpaceAvailable::Later)
+        } else {
+            space
+        }
+    }
+
+    fn agreed_space(&self, core: &Core, blocks: u64, of_silent_voter: SpaceAvailable) -> SpaceAvailable {
         self.replica.configuration().agreed(|voter: ReplicaId| match self.replica.node_of(voter) {
             _ if voter == self.replica.id() => SpaceAvailable::Now,
             Some(node) if !core.pairs.is_suspected(node) => {
                 core.peer_spaces.get(&node).map_or(SpaceAvailable::Now, |peer| peer.free.space_for(blocks))
             }
-            // It may return with space.
-            _ => SpaceAvailable::Later,
+            _ => of_silent_voter,
         })
     }
 
@@ -142,9 +187,13 @@ impl VolumeGroup {
     }
 }
 
-/// The index is the first part of a service.
-fn is_index(description: &[u8]) -> bool {
-    let labels = Description::decode(description).map(|description| description.labels).unwrap_or_default();
-    let Some(label) = labels.get(SERVICE_LABEL) else { return false };
-    [KEYSPACE_POOL, S3_POOL].into_iter().any(|pool| matches!(part_in(pool, label), Some((_, 0))))
+/// The data volumes of an S3 store are its later parts, and free space without writing.
+fn service_of(description: &[u8]) -> Option<Service> {
+    let labels = Description::decode(description)?.labels;
+    let label = labels.get(SERVICE_LABEL)?;
+    let is_first_part_in = |pool| matches!(part_in(pool, label), Some((_, 0)));
+    if is_first_part_in(KEYSPACE_POOL) || is_first_part_in(S3_POOL) {
+        return Some(Service::Index);
+    }
+    is_first_part_in(SHARE_POOL).then_some(Service::Share)
 }

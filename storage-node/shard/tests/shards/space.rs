@@ -140,6 +140,16 @@ fn a_deletion_passes_a_write_that_waits_because_one_follower_is_full_and_the_oth
     writer.wait(&mut cluster);
 }
 
+#[test]
+fn writes_fail_if_only_a_voter_that_stays_away_could_have_space() {
+    let mut cluster = start(3);
+    assert_eq!(write(&mut cluster, LARGE, LARGE_MIB), Ok(()));
+    // The other replica of the large volume keeps the reservation for an entry that it cannot apply.
+    cluster.stop(cluster.leader().unwrap());
+    assert!((4..10).contains(&pile_up_snapshots(&mut cluster, 10)));
+    assert_that_a_deletion_lets_writes_continue(&mut cluster);
+}
+
 #[cfg(debug_assertions)]
 #[test]
 fn planted_writes_beyond_the_space_of_a_volume_are_found() {

@@ -114,7 +114,8 @@ impl Chunks {
         }
         let mut blocks = stored_spare;
         let mut growing_groups = Vec::new();
-        for (id, group) in self.groups.iter().filter(|(_, group)| group.has_snapshots()) {
+        for (id, group) in self.groups.iter().filter(|(id, it)| it.has_snapshots() && !self.waits_for_leader(**id, it))
+        {
             let growth = group.expected_blocks().saturating_sub(group.account.claimed_blocks);
             blocks = blocks.saturating_sub(growth);
             growing_groups.extend((growth > 0).then_some(*id));

@@ -24,8 +24,8 @@
 //!    state, the table of snapshots, and up to three pages once in a map's life, when it grows. Space for the disk's
 //!    longest state is kept in addition.
 //!
-//! A service has to write to its index in order to delete anything. So the data of all other groups also leaves the
-//! *headroom* free, which lies above the reserve. A disk without such an index has none.
+//! A service has to write in order to delete anything. So the data of all other groups also leaves the
+//! *headroom* free, which lies above the reserve. A disk without a service has none.
 
 use std::collections::VecDeque;
 
@@ -40,7 +40,7 @@ use crate::chunk::layout::{SLOT_BLOCKS, SLOT_BYTES};
 use crate::chunk::page::{FAN_OUT, LEAF_BLOCKS, LEVEL_MAX};
 use crate::chunk::{Chunks, Group, ZERO_BLOCKS_MAX};
 use crate::device::BLOCK_BYTES;
-use crate::group::{Footprint, PAYLOAD_BYTES_MAX, StoreError, StoreEvent, Usage};
+use crate::group::{Footprint, Headroom, PAYLOAD_BYTES_MAX, StoreError, StoreEvent, Usage};
 
 /// The reserve is this fraction of the slots.
 const RESERVE_SHARE: u64 = 64;
@@ -183,7 +183,7 @@ impl Chunks {
             || !self.commits.is_empty()
             || !self.frees.is_empty()
             || self.drops.iter().any(Difference::frees)
-            || self.groups.iter().any(|(id, group)| group.holds_reservations() && !self.waits_for_space(*id))
+            || self.groups.iter().any(|(id, group)| group.holds_reservations() && !self.is_halted(*id, group))
     }
 
     /// Whether the longest write would find no space, and nothing is under way that may free some.
@@ -193,16 +193,30 @@ impl Chunks {
 
     /// Whether an entry of this group that finds no space now should wait for what is under way.
     pub fn may_get_space_for(&self, group: GroupId, need: Need) -> bool {
-        if need.frees_space || self.headroom_users.contains(&group) || !self.has_only_headroom() {
+        if need.frees_space || self.may_use_headroom(group) || !self.has_only_headroom() {
             return self.may_get_space();
         }
-        let mut others = self.groups.iter().filter(|(id, _)| !self.headroom_users.contains(id));
+        let mut others = self.groups.iter().filter(|(id, _)| !self.may_use_headroom(**id));
         self.drops.iter().any(Difference::frees)
-            || others.any(|(id, other)| (other.committing || other.holds_reservations()) && !self.waits_for_space(*id))
+            || others.any(|(id, other)| (other.committing || other.holds_reservations()) && !self.is_halted(*id, other))
     }
 
-    fn waits_for_space(&self, group: GroupId) -> bool {
-        self.shortage.is_waiting(group) || self.waiting_cuts.contains(&group)
+    /// Whether the group keeps its reservations until it gets space or a leader.
+    fn is_halted(&self, id: GroupId, group: &Group) -> bool {
+        self.shortage.is_waiting(id) || self.waiting_cuts.contains(&id) || self.waits_for_leader(id, group)
+    }
+
+    pub(super) fn waits_for_leader(&self, id: GroupId, group: &Group) -> bool {
+        self.leaderless.contains(&id) && !group.committing && !group.has_changes()
+    }
+
+    /// A group without a leader applies no more entries, so others must not wait for the space that those have reserved.
+    pub fn set_leaderless(&mut self, group: GroupId, is_leaderless: bool) {
+        if is_leaderless && self.groups.get(&group).is_some_and(|group| !group.deleting) {
+            self.leaderless.insert(group);
+        } else {
+            self.leaderless.remove(&group);
+        }
     }
 
     /// Something is always under way while the headroom is written, so only what checkpoints have stored counts.
@@ -216,10 +230,14 @@ impl Chunks {
         LONGEST_WRITE_BLOCKS + self.kept(4) + self.headroom_blocks()
     }
 
-    /// Sets whether the group may use the headroom. This is not stored.
-    pub fn allow_headroom(&mut self, group: GroupId, is_allowed: bool) {
-        if is_allowed && self.groups.get(&group).is_some_and(|group| !group.deleting) {
-            self.headroom_users.insert(group);
+    fn may_use_headroom(&self, group: GroupId) -> bool {
+        self.headroom_users.get(&group) == Some(&Headroom::Open) && !bugs::HEADROOM_STAYS_CLOSED.is_planted()
+    }
+
+    /// This is not stored.
+    pub fn set_headroom(&mut self, group: GroupId, headroom: Headroom) {
+        if headroom != Headroom::Unneeded && self.groups.get(&group).is_some_and(|group| !group.deleting) {
+            self.headroom_users.insert(group, headroom);
         } else {
             self.headroom_users.remove(&group);
         }
@@ -227,7 +245,7 @@ impl Chunks {
 
     /// The blocks above the reserve that the data of this group must leave free.
     pub(super) fn headroom_closed_to(&self, group: GroupId) -> u64 {
-        if self.headroom_users.contains(&group) { 0 } else { self.headroom_blocks() }
+        if self.may_use_headroom(group) { 0 } else { self.headroom_blocks() }
     }
 
     pub(super) fn headroom_blocks(&self) -> u64 {
@@ -367,8 +385,12 @@ impl Group {
 
     /// Whether anything here is still to be written back, or to be applied.
     pub fn holds_reservations(&self) -> bool {
-        let layers = !self.active.is_empty() || !self.repaired.is_empty() || self.frozen.is_some();
-        layers || !self.cuts.is_empty() || !self.reservations.is_empty()
+        self.has_changes() || !self.reservations.is_empty()
+    }
+
+    /// Whether anything here is still to be written back.
+    fn has_changes(&self) -> bool {
+        !self.active.is_empty() || !self.repaired.is_empty() || self.frozen.is_some() || !self.cuts.is_empty()
     }
 }
 

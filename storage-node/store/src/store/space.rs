@@ -3,7 +3,7 @@
 use holdfast_types::id::GroupId;
 
 use crate::chunk::Need;
-use crate::group::{Footprint, Promise, SpaceAvailable, SpaceLeft};
+use crate::group::{Footprint, Headroom, Promise, SpaceAvailable, SpaceLeft};
 use crate::store::Store;
 
 impl Store {
@@ -33,9 +33,14 @@ impl Store {
         self.lacks_space_below() || self.chunks.is_full()
     }
 
-    /// See [`Chunks::allow_headroom`](crate::chunk::Chunks::allow_headroom).
-    pub fn allow_headroom(&mut self, group: GroupId, is_allowed: bool) {
-        self.chunks.allow_headroom(group, is_allowed);
+    /// See [`Chunks::set_leaderless`](crate::chunk::Chunks::set_leaderless).
+    pub fn set_leaderless(&mut self, group: GroupId, is_leaderless: bool) {
+        self.chunks.set_leaderless(group, is_leaderless);
+    }
+
+    /// See [`Chunks::set_headroom`](crate::chunk::Chunks::set_headroom).
+    pub fn set_headroom(&mut self, group: GroupId, headroom: Headroom) {
+        self.chunks.set_headroom(group, headroom);
     }
 
     /// See [`Chunks::set_full`](crate::chunk::Chunks::set_full).

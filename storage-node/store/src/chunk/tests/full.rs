@@ -7,7 +7,7 @@ use crate::chunk::page::LEAF_BLOCKS;
 use crate::chunk::space::Need;
 use crate::chunk::tests::harness::{Fixture, group, replica, state, write, zero};
 use crate::chunk::{Limits, ZERO_BLOCKS_MAX};
-use crate::group::{Footprint, StoreError};
+use crate::group::{Footprint, Headroom, StoreError};
 
 const LEAVES_PER_DISCARD: u64 = ZERO_BLOCKS_MAX / LEAF_BLOCKS;
 
@@ -98,7 +98,7 @@ fn only_its_users_write_into_the_headroom_and_the_disk_counts_as_full_meanwhile(
         fixture.create(group(id), replica(id as u8 + 1), state(1, 0));
     }
     fixture.process_pending();
-    fixture.chunks.allow_headroom(group(1), true);
+    fixture.chunks.set_headroom(group(1), Headroom::Open);
     let write_new_slot = |fixture: &mut Fixture, id: u16| {
         let index = fixture.models[&group(id)].last() + 1;
         if fixture.chunks.reserve(group(id), index, 1).is_err() {
@@ -121,7 +121,7 @@ fn only_its_users_write_into_the_headroom_and_the_disk_counts_as_full_meanwhile(
     checkpoint(&mut fixture, 1, 0);
     assert!(!write_new_slot(&mut fixture, 0));
 
-    fixture.chunks.allow_headroom(group(1), false);
+    fixture.chunks.set_headroom(group(1), Headroom::Unneeded);
     assert!(write_new_slot(&mut fixture, 0), "a disk without an index has no headroom");
 }
 

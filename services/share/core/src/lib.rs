@@ -19,5 +19,5 @@ mod server;
 mod tree;
 
 pub use record::{Admission, RECORD_BYTES, SESSIONS_MAX};
-pub use server::{Connection, Effect, Failed, SILENT_SECONDS_MAX, Server};
+pub use server::{Connection, Effect, Failed, SILENT_SECONDS_MAX, SMALL_CHANGES_MAX, Server};
 pub use tree::Tree;

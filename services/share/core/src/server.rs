@@ -6,6 +6,7 @@ mod locks;
 mod queries;
 mod recovery;
 mod sessions;
+mod shortage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,6 +16,8 @@ use holdfast_wire_share::message::{Answer, Call, Hello, Reply, Request};
 
 use self::locks::Locks;
 use self::sessions::Session;
+pub use self::shortage::SMALL_CHANGES_MAX;
+use self::shortage::Shortage;
 use crate::bugs;
 use crate::record::{Admission, Grant, Record};
 use crate::tree::Tree;
@@ -67,6 +70,8 @@ pub struct Server<T> {
     connections: BTreeMap<Connection, usize>,
     /// What waits for a batch, in the order of its arrival.
     queue: VecDeque<(Connection, Work)>,
+    /// Set while the disks are full.
+    shortage: Option<Shortage>,
     batch: Batch,
     locks: Locks,
     /// The files with a hidden link.
@@ -157,8 +162,20 @@ impl<T: Tree> Server<T> {
     /// Nothing that it has sent takes effect from now on. Its session stays, with its locks.
     pub fn on_closed(&mut self, connection: Connection) {
         self.queue.retain(|(queued, _)| *queued != connection);
+        if let Some(shortage) = &mut self.shortage {
+            shortage.on_closed(connection);
+        }
         if let Some(index) = self.connections.remove(&connection) {
             self.locks.remove_waiters(index);
+        }
+    }
+
+    /// While the disks below the share are full, the calls that need space wait, and the others go on.
+    pub fn set_disks_full(&mut self, are_full: bool) {
+        if are_full {
+            self.shortage.get_or_insert_default();
+        } else if let Some(shortage) = self.shortage.take() {
+            shortage.end(&mut self.queue);
         }
     }
 
@@ -172,6 +189,11 @@ impl<T: Tree> Server<T> {
             && self.batch.written.len() < BATCH_FILES_MAX
             && let Some((connection, work)) = self.queue.pop_front()
         {
+            let admitted = match &mut self.shortage {
+                Some(shortage) => shortage.admit(connection, work),
+                None => Some(work),
+            };
+            let Some(work) = admitted else { continue };
             if let Work::Call { call, .. } = &work {
                 bytes += call.weight();
             }

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Request {
     /// Answered with a [`Report::Status`], in order.
     Order(Order),
-    /// Not answered. If the mounted file system cannot grow, the process ends, and the next one grows it before the mount.
-    Grow { size_bytes: u64 },
+    /// The present state of the volume; not answered. If the mounted file system cannot grow to that size, the process ends,
+    /// and the next one grows it before the mount.
+    Volume { size_bytes: u64, are_disks_full: bool },
 }
 
 #[derive(Debug, Serialize, Deserialize)]

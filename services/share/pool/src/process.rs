@@ -88,10 +88,17 @@ fn run(Files { volume, dir, pki, repair }: &Files, mut server: &UnixStream) -> R
 /// Ends the process when the server has ended. The kernel's signal for that is forgotten as soon as a file is created for
 /// another user.
 fn read_requests(server: UnixStream, orders: &Orders, sizes: &Sender<u64>) {
+    let mut largest_bytes = 0;
     for request in BufReader::new(server).lines().map_while(|line| serde_json::from_str(&line.ok()?).ok()) {
         match request {
             Request::Order(order) => orders.send(order),
-            Request::Grow { size_bytes } => drop(sizes.send(size_bytes)),
+            Request::Volume { size_bytes, are_disks_full } => {
+                orders.set_disks_full(are_disks_full);
+                if size_bytes > largest_bytes {
+                    largest_bytes = size_bytes;
+                    let _ = sizes.send(size_bytes);
+                }
+            }
         }
     }
     std::process::exit(1);

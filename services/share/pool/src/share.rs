@@ -173,7 +173,8 @@ impl Share {
     /// Passes orders to the process until it has ended, or has to.
     async fn converse(&mut self, volume: &v1::PoolVolume, socket: UnixStream, calls: &mut mpsc::Receiver<Call>) -> End {
         let (reading, mut writing) = socket.into_split();
-        let (mut reports, mut size_bytes) = (BufReader::new(reading).lines(), 0);
+        let mut reports = BufReader::new(reading).lines();
+        let mut sent_state = None;
         // The answer to the first order shows that the share is served.
         let mut waiting: VecDeque<Option<oneshot::Sender<Status>>> = [None].into();
         let mut request = Some(Request::Order(Order::Report));
@@ -188,11 +189,12 @@ impl Share {
             tokio::select! {
                 _ = self.volume.changed() => match self.present().filter(|present| present.epoch == volume.epoch) {
                     None => return End::Deposed,
-                    Some(present) if present.size_bytes > size_bytes => {
-                        size_bytes = present.size_bytes;
-                        request = Some(Request::Grow { size_bytes });
+                    Some(v1::PoolVolume { size_bytes, disks_full, .. }) => {
+                        if sent_state != Some((size_bytes, disks_full)) {
+                            sent_state = Some((size_bytes, disks_full));
+                            request = Some(Request::Volume { size_bytes, are_disks_full: disks_full });
+                        }
                     }
-                    Some(_) => {}
                 },
                 Some((order, answer)) = calls.recv(), if waiting.len() < ORDERS_MAX => {
                     // A caller that has given up may have sent the opposite order since.

@@ -45,6 +45,7 @@ pub enum ServeError {
 enum Event {
     Input(Input),
     Order(Order),
+    DisksFull(bool),
     ReadFailed(Connection, u64, Errno),
     EndpointFailed(EndpointError),
 }
@@ -85,6 +86,11 @@ impl Orders {
     pub fn send(&self, order: Order) {
         // This fails only while the process ends.
         let _ = self.0.send(Event::Order(order));
+    }
+
+    /// See [`Server::set_disks_full`]. It has no answer.
+    pub fn set_disks_full(&self, are_full: bool) {
+        let _ = self.0.send(Event::DisksFull(are_full));
     }
 }
 
@@ -137,6 +143,10 @@ impl Serving {
                             trimmer.set(TrimEvery { seconds }).map_err(ServeError::Trim)?;
                         }
                         report(order.carry_out(&mut server)?);
+                    }
+                    Event::DisksFull(are_full) => {
+                        server.set_disks_full(are_full);
+                        trimmer.set_disks_full(are_full);
                     }
                     Event::ReadFailed(connection, id, errno) => server.on_read_failed(connection, id, errno),
                     Event::EndpointFailed(error) => return Err(error.into()),

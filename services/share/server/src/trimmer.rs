@@ -31,6 +31,7 @@ pub(crate) struct Trimmer {
 struct Schedule {
     every: TrimEvery,
     has_trimmed: bool,
+    are_disks_full: bool,
     /// At the last sample.
     free_bytes: Option<u64>,
     /// The sum of its rises since the last trim.
@@ -59,6 +60,11 @@ impl Trimmer {
         fs::fsync(&self.directory)?;
         self.schedule().every = every;
         Ok(())
+    }
+
+    /// On full disks, every deletion is followed by a trim.
+    pub fn set_disks_full(&self, are_full: bool) {
+        self.schedule().are_disks_full = are_full;
     }
 
     pub fn run(&self) -> ! {
@@ -94,7 +100,8 @@ impl Schedule {
     /// `elapsed`: since the last trim, or else since the mount.
     fn take_due(&mut self, elapsed: Duration) -> bool {
         let delay = if self.has_trimmed { self.every.interval() } else { self.every.first_delay() };
-        let is_due = delay.is_some_and(|delay| elapsed >= delay || self.freed_bytes >= FREED_BYTES_MIN);
+        let freed_bytes_min = if self.are_disks_full { 1 } else { FREED_BYTES_MIN };
+        let is_due = delay.is_some_and(|delay| elapsed >= delay || self.freed_bytes >= freed_bytes_min);
         if is_due {
             self.has_trimmed = true;
             self.freed_bytes = 0;
@@ -118,6 +125,8 @@ mod tests {
         let mut schedule = Schedule::default();
         assert_eq!([0, 1, 23, 24].map(|count| schedule.take_due(hours(count))), [false, true, false, true]);
         assert_eq!([(); 3].map(|()| write_and_delete(&mut schedule)), [false, true, false]);
+        schedule.are_disks_full = true;
+        assert_eq!([(); 2].map(|()| schedule.take_due(Duration::ZERO)), [true, false]);
         schedule.every = TrimEvery { seconds: 0 };
         assert!(!write_and_delete(&mut schedule) && !schedule.take_due(hours(1000)));
     }

@@ -25,6 +25,7 @@ impl<T: Tree> Server<T> {
             latest_epoch: 0,
             connections: BTreeMap::new(),
             queue: VecDeque::new(),
+            shortage: None,
             batch: Batch::default(),
             locks: Locks::default(),
             may_release: true,

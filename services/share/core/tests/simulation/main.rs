@@ -8,6 +8,7 @@ mod host;
 mod model;
 mod programs;
 mod sessions;
+mod shortage;
 mod world;
 
 use std::cell::Cell;

@@ -160,6 +160,8 @@ impl World {
         match fault {
             Some(3..5) => self.disconnect(host),
             Some(5..8) => self.model.0.borrow_mut().steps_left = Some(self.prng.below(12)),
+            Some(8..11) => self.server.set_disks_full(true),
+            Some(11..20) => self.server.set_disks_full(false),
             _ => {}
         }
     }

@@ -2,6 +2,9 @@
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_attach_control::{VolumeSpec, WhenFull};
@@ -19,6 +22,8 @@ use crate::client::{Cluster, block_on};
 use crate::output::print_line;
 use crate::share::mounting;
 use crate::{dev, device, keys, output, volume};
+
+const ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
     let dir = dev::directory(cluster)?;
@@ -94,7 +99,7 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
         if options.shared {
             return attach_shared(&cluster, spec, &options.agent, call);
         }
-        call(json!({ "command": "attach", "volume": spec }))
+        attach_at_present_addresses(&cluster, spec, &call)
     };
     let status = match attach() {
         // An agent without volumes shuts down after a minute, which may just have happened. Start another one.
@@ -145,19 +150,44 @@ fn attach_shared(
     cluster: &Cluster,
     mut spec: VolumeSpec,
     holder: &str,
-    call_agent: impl Fn(Value) -> Result<Value>,
+    call_agent: impl Fn(Value) -> Result<Value> + Sync,
 ) -> Result<Value> {
     let access = if spec.read_only { v1::Access::Reader } else { v1::Access::Writer };
     let (volume_id, holder) = (spec.volume.to_string(), holder.to_owned());
     let request = v1::AttachVolumeRequest { volume_id, holder, access: access.into(), ..Default::default() };
     let granted = block_on(async { Ok(cluster.client().attach_volume(&request).await?) })?;
     spec.mode = AttachMode::Resume { epoch: granted.epoch };
-    let status = call_agent(json!({ "command": "attach", "volume": spec }));
+    let status = attach_at_present_addresses(cluster, spec, &call_agent);
     // An agent that is still at work on the command will use the epoch.
     if status.as_ref().is_err_and(|error| !error.to_string().ends_with("(pending)")) && !granted.already {
         block_on(async { Ok(cluster.client().detach_volume(&request.volume_id, granted.epoch).await?) })?;
     }
     status
+}
+
+/// The catalogue learns some seconds late that nodes have moved, and an agent that reaches none of them cannot learn it. So
+/// the command is repeated if their addresses change while the agent works on it.
+fn attach_at_present_addresses(
+    cluster: &Cluster,
+    spec: VolumeSpec,
+    call_agent: &(impl Fn(Value) -> Result<Value> + Sync),
+) -> Result<Value> {
+    let command = json!({ "command": "attach", "volume": spec });
+    let (sender, answers) = mpsc::channel();
+    thread::scope(|scope| {
+        scope.spawn(move || sender.send(call_agent(command)).is_ok());
+        loop {
+            match answers.recv_timeout(ADDRESS_POLL_INTERVAL) {
+                Err(mpsc::RecvTimeoutError::Timeout) => {}
+                answer => return answer?,
+            }
+            let Ok(volume) = block_on(volume::get(cluster, &spec.volume.to_string())) else { continue };
+            let nodes = nodes_of(&volume)?;
+            if nodes.iter().any(|node| !spec.nodes.contains(node)) {
+                return attach_at_present_addresses(cluster, VolumeSpec { nodes, ..spec }, call_agent);
+            }
+        }
+    })
 }
 
 /// The agent serves the volume on the NBD socket if there is one, and as a device otherwise.

@@ -32,9 +32,12 @@ fn take_over_as_remote(cluster: &Cluster, name: &str) -> Vec<String> {
 
 /// Returns the new address. That of the control API stays, because the command line knows no other.
 fn move_node(cluster: &Cluster, name: &str) -> (Process, String) {
+    start_elsewhere(cluster, name, take_over_as_remote(cluster, name))
+}
+
+fn start_elsewhere(cluster: &Cluster, name: &str, mut arguments: Vec<String>) -> (Process, String) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();
-    let mut arguments = take_over_as_remote(cluster, name);
     option(&mut arguments, "--listen").clone_from(&address);
     drop(listener);
     (cluster.spawn_node(name, arguments, &[]), address)
@@ -74,6 +77,22 @@ fn attaching_again_finds_replicas_that_have_all_moved_at_once() {
     });
     cluster.attach("v", "default", &[]);
     wait_agent_connected(&cluster, &address);
+    must_write(&cluster);
+}
+
+#[test]
+fn an_attachment_that_began_with_the_former_addresses_gets_the_new_ones() {
+    let cluster = start("1");
+    let name = cluster.leader("v");
+    cluster.must(&["detach", "v", "--agent", "default"]);
+    let arguments = take_over_as_remote(&cluster, &name);
+    let _node = std::thread::scope(|scope| {
+        scope.spawn(|| cluster.attach("v", "default", &[]));
+        wait_for("the agent tries the former address", || {
+            (cluster.attachment("default")["nodes"][0]["connected"] == false).then_some(())
+        });
+        start_elsewhere(&cluster, &name, arguments)
+    });
     must_write(&cluster);
 }
 

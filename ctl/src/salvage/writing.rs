@@ -29,7 +29,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Nodes that run delete a replica within a few seconds.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Enough for the catalogue to give up replicas on disks that are declared lost.
-const ABSENT_NODE_TIMEOUT: Duration = Duration::from_secs(5);
+const ABSENT_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Creates the volume, in place of one that an interrupted command has left. `key` encrypts the pieces.

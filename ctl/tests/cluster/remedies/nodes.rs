@@ -76,6 +76,35 @@ fn a_lost_node_is_replaced_and_removed() {
 }
 
 #[test]
+fn a_volume_takes_snapshots_while_it_is_led_from_a_disk_that_was_declared_lost() {
+    let cluster = start(&[]);
+    let mut volume = Volume::create(&cluster, "v", 3);
+    dev(&cluster, "stop", "node-2");
+    replace_node(&cluster, "node-2");
+    dev(&cluster, "start", "node-2");
+    // Only node-2 can be elected afterwards, because node-1 lacks this write.
+    dev(&cluster, "stop", "node-1");
+    volume.write(7);
+    dev(&cluster, "stop", "node-0");
+    dev(&cluster, "start", "node-1");
+    volume.assert_content();
+    dev(&cluster, "start", "node-0");
+    cluster.wait_volume("v", "its leader is known", |volume| volume["health"] == "degraded");
+    run(&cluster, "snapshot create v first");
+
+    let advice = cluster.advice_for(Reason::DiskFailed, "explain cluster", "give the node a new disk");
+    lose_disk(&cluster, "node-2");
+    dev(&cluster, "start", "node-2");
+    cluster.wait_remedied([advice]);
+    volume.assert_content();
+}
+
+/// It is refused until the metadata leader has noticed which nodes run.
+fn replace_node(cluster: &Cluster, node: &str) {
+    wait_for("the node is replaced", || cluster.run(&["node", "replace", node]).status.success().then_some(()));
+}
+
+#[test]
 fn a_node_is_not_replaced_while_another_one_with_the_same_volume_is_away() {
     let cluster = start(&[]);
     run(&cluster, "node add node-3");
@@ -86,7 +115,7 @@ fn a_node_is_not_replaced_while_another_one_with_the_same_volume_is_away() {
     let quorum = cluster.advice_for(Reason::QuorumLost, "explain cluster", "start");
     let replacement = cluster.advice_for(Reason::LosesQuorum, "node replace node-2", "start their nodes");
     dev(&cluster, "start", "node-3");
-    wait_for("the node is replaced", || cluster.run(&["node", "replace", "node-2"]).status.success().then_some(()));
+    replace_node(&cluster, "node-2");
     run(&cluster, "node add node-4");
     cluster.wait_remedied([quorum, replacement]);
     volume.assert_content();

@@ -110,19 +110,19 @@ fn free_for_placement(catalogue: &Catalogue, node: NodeId, request: &v1::Registe
     request.free_bytes.saturating_sub(request.promised_bytes)
 }
 
-/// Declares a failed disk lost, which is permanent, unless a group has no quorum without it. It is then only out of
-/// service, so that it can be revived. Each registration decides again.
+/// Takes a failed disk out of service. At a later registration it is declared lost, which is permanent, unless a group has
+/// no quorum without it. By then, the disks that have failed together with it are known too.
 async fn on_failed_disk(services: &Services, catalogue: &Catalogue, address: &str, disk: DiskId) -> Result<(), Status> {
+    if !is_out_of_service(&catalogue.disks()[&disk]) {
+        let update = UpdateDisk { disk, capacity_bytes: 0, free_bytes: 0, failed: false };
+        return services.change(Command::UpdateDisk(update)).await.map(drop);
+    }
     let absent = nodes::absent(services, catalogue).await?;
     let of_device = disks_of_device(services, catalogue, address, disk).await;
     let is_needed = of_device.into_iter().any(|part| !groups_that_need(catalogue, part, &absent).is_empty());
     // The command is refused if another disk of some quorum was declared lost meanwhile.
     let lost = Command::SetDiskState(SetDiskState { disk, state: DiskState::Failed });
-    let failed = !is_needed && services.change(lost).await.is_ok();
-    if !is_out_of_service(&catalogue.disks()[&disk]) {
-        services.change(Command::UpdateDisk(UpdateDisk { disk, capacity_bytes: 0, free_bytes: 0, failed })).await?;
-    }
-    if failed {
+    if !is_needed && services.change(lost).await.is_ok() {
         return Ok(());
     }
     leave_stalled_disk(services, disk).await

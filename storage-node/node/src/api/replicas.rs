@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use holdfast_storage_node_metadata::catalogue::{Catalogue, Volume};
+use holdfast_storage_node_metadata::catalogue::{Catalogue, ReplicaLocation, Volume};
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::node_client::NodeClient;
 use tokio::time::Instant;
 
 use super::services::{PEER_WITHIN, POLL_INTERVAL, Services};
-use super::volume_health::{Answers, judge_volume, leader_of, places};
+use super::volume_health::{Answers, answers_of, judge_volume, leader_of, places};
 use super::{convert, nodes};
 
 /// A volume as the catalogue and its replicas know it.
@@ -44,9 +44,26 @@ pub(super) async fn ask(
     volumes: &[(VolumeId, &Volume)],
     with_snapshots: bool,
 ) -> Answers {
+    let mut answers = ask_at(services, catalogue, volumes, with_snapshots, |_, place| catalogue.counts(place)).await;
+    // A disk that was declared lost may run again. Its replicas can lead until they are replaced.
+    let is_lost_leader = |volume: &Volume, place: &ReplicaLocation| {
+        !catalogue.counts(place) && answers_of(volume, &answers).any(|it| it.leader_node_id == place.node.to_string())
+    };
+    let of_lost_disks = ask_at(services, catalogue, volumes, with_snapshots, is_lost_leader).await;
+    answers.extend(of_lost_disks.into_iter().filter(|(_, answer)| answer.serving));
+    answers
+}
+
+async fn ask_at(
+    services: &Services,
+    catalogue: &Catalogue,
+    volumes: &[(VolumeId, &Volume)],
+    with_snapshots: bool,
+    is_asked: impl Fn(&Volume, &ReplicaLocation) -> bool,
+) -> Answers {
     let mut asked: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (id, volume) in volumes {
-        for place in places(volume).filter(|place| catalogue.counts(place)) {
+        for place in places(volume).filter(|place| is_asked(volume, place)) {
             let Some(node) = catalogue.nodes().get(&place.node) else { continue };
             asked.entry(&node.api_address).or_default().push(id.to_string());
         }

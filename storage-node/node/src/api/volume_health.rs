@@ -20,7 +20,7 @@ pub(super) fn places(volume: &Volume) -> impl Iterator<Item = ReplicaLocation> {
 }
 
 /// The answers of this volume's replicas. A list asks for many volumes at once.
-fn answers_of<'a>(volume: &Volume, answers: &'a Answers) -> impl Iterator<Item = &'a v1::LocalReplica> {
+pub(super) fn answers_of<'a>(volume: &Volume, answers: &'a Answers) -> impl Iterator<Item = &'a v1::LocalReplica> {
     places(volume).filter_map(|place| answers.get(&place.replica.to_string()))
 }
 
@@ -39,7 +39,7 @@ pub(super) fn latest_of<'a>(volume: &Volume, answers: &'a Answers) -> Option<&'a
 pub(super) fn judge_volume(catalogue: &Catalogue, volume: &Volume, view: &mut v1::Volume, answers: &Answers) {
     let (leader, latest) = (leader_of(volume, answers), latest_of(volume, answers));
     for (replica, place) in view.replicas.iter_mut().zip(places(volume)) {
-        let (condition, reason) = match answers.get(&place.replica.to_string()) {
+        let (condition, reason) = match answers.get(&place.replica.to_string()).filter(|_| catalogue.counts(&place)) {
             None => judge_silent(catalogue, replica, &place, &view.name),
             Some(answer) => {
                 copy_state(replica, answer, leader);

@@ -50,8 +50,10 @@ impl Resources {
             resources.add(format!("space (MiB): {user}"), bytes >> 20, users::named(user)?.growth_mib_max);
             all_users_bytes += bytes;
         }
-        // Each disk has a replica of every volume.
-        for disk in world.home.list("disk list")?.iter().filter(|disk| disk["state"] == "active") {
+        // Each disk has a replica of every volume. Those of removed nodes have none, and keep their last figures.
+        for disk in
+            world.home.list("disk list")?.iter().filter(|disk| disk["state"] == "active" && disk["replicas"] != 0)
+        {
             let bytes = number(disk, "capacityBytes")?.saturating_sub(number(disk, "freeBytes")? + all_users_bytes);
             resources.add("space (MiB): rest of a disk".to_owned(), bytes >> 20, DISK_GROWTH_MIB_MAX);
         }

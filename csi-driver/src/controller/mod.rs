@@ -31,6 +31,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_crds::names::{ADOPTED, VOLUME_ID};
 use holdfast_crds::{ClusterRef, Volume, VolumeSpec, quantity};
 use holdfast_wire_api::v1;
 use tonic::service::Routes;
@@ -204,13 +205,10 @@ impl Inner {
 
     /// Deletes the object and waits; returns the same as [`Objects::wait_until_deleted`].
     async fn delete_object(&self, name: &str, volume: &Volume) -> Result<bool, ControllerError> {
+        self.check_name_is_own(name, volume).await?;
         // The deletion of an object cannot be undone, so the attachment is checked first.
         // The operator ends that of a mirror.
-        let cluster_volume = self.of_cluster(volume).await?;
-        if cluster_volume.is_none() && volume_id(volume).is_some() {
-            self.check_name_is_free(name).await?;
-        }
-        if let Some(cluster_volume) = cluster_volume.filter(|volume| !volume.is_held_by_mirror()) {
+        if let Some(cluster_volume) = self.of_cluster(volume).await?.filter(|volume| !volume.is_held_by_mirror()) {
             for attachment in cluster_volume.holders() {
                 let why = holders::why_unneeded(&self.objects, volume, &attachment).await?;
                 self.fence(&cluster_volume, &attachment, &why).await?;
@@ -221,9 +219,13 @@ impl Inner {
     }
 
     /// Another volume with the name of a lost one would get the next object of that name, which a repeated call deletes.
-    async fn check_name_is_free(&self, name: &str) -> Result<(), ControllerError> {
+    async fn check_name_is_own(&self, name: &str, volume: &Volume) -> Result<(), ControllerError> {
+        // An object from a backup may have no status.
+        let annotation = |key| volume.metadata.annotations.as_ref()?.get(key).map(String::as_str);
+        let own_id = volume_id(volume).or(annotation(ADOPTED)).or(annotation(VOLUME_ID));
+        let Some(own_id) = own_id else { return Ok(()) };
         match self.cluster.volume(name).await? {
-            Some(other) if other.state() != v1::VolumeState::Deleting => {
+            Some(other) if other.volume_id != own_id && other.state() != v1::VolumeState::Deleting => {
                 Err(ControllerError::AnotherVolume { name: name.to_owned(), other_id: other.volume_id })
             }
             _ => Ok(()),

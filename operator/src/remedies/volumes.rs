@@ -137,7 +137,8 @@ fn a_claim_whose_volume_is_lost_or_exchanged_is_restored_from_its_backup() {
             let is_refused = |disk: &Value| disk.to_string().contains("is not deleted with this claim");
             let disk = world.wait(&format!("persistentvolumes/{name}"), "has the refusal", is_refused);
             world.run(&format!("volume create other --from-volume {name} --replicas 1"));
-            world.run(disk["status"]["message"].as_str().unwrap().split_once("run: holdfast ").unwrap().1);
+            let advice = disk["status"]["message"].as_str().unwrap();
+            world.run(&advice[advice.find("volume delete").unwrap()..]);
         }
         world.wait(volume, "is deleted", Value::is_null);
     }

@@ -190,7 +190,7 @@ impl<T: Tree> Server<T> {
             && let Some((connection, work)) = self.queue.pop_front()
         {
             let admitted = match &mut self.shortage {
-                Some(shortage) => shortage.admit(connection, work),
+                Some(shortage) => shortage.admit(&mut self.tree, connection, work),
                 None => Some(work),
             };
             let Some(work) = admitted else { continue };

@@ -69,10 +69,12 @@ impl Trimmer {
 
     pub fn run(&self) -> ! {
         let mut began_at = Instant::now();
+        let mut paused_until = began_at;
         loop {
             thread::sleep(POLL_INTERVAL);
             self.sample();
-            if !self.schedule().take_due(began_at.elapsed()) {
+            let is_paused = Instant::now() < paused_until && !self.schedule().are_disks_full;
+            if is_paused || !self.schedule().take_due(began_at.elapsed()) {
                 continue;
             }
             // ext4 trims a block only after the commit that frees it.
@@ -81,7 +83,7 @@ impl Trimmer {
             if let Err(error) = committed.and_then(|()| sys::trim(&self.directory)) {
                 tracing::warn!(%error, "failed to trim a share");
             }
-            thread::sleep((began_at.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX));
+            paused_until = Instant::now() + (began_at.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SERVICE_LABEL, SHARE_POOL, part_in};
+use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SERVICE_LABEL, SHARE_POOL, part_in, server_address};
 use holdfast_storage_node_consensus::Refusal;
 use holdfast_storage_node_metadata::spec::Description;
 use holdfast_storage_node_replica::{LogCommand, StateMachine};
@@ -22,6 +22,8 @@ use crate::volume_group::VolumeGroup;
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// How long entries wait for a silent voter without which no quorum has space. Discards wait behind them.
 const SILENT_VOTER_WAIT: Duration = Duration::from_secs(5);
+/// The time that the server of a share gets to learn that the disks are full. It could use all the headroom meanwhile.
+const SERVER_NOTICE_TIME: Duration = Duration::from_secs(1);
 
 /// Services have to write in order to delete.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,7 +39,7 @@ pub(super) struct SpaceState {
     description: Bytes,
     service: Option<Service>,
     headroom: Headroom,
-    are_disks_full: bool,
+    full_since: Option<Timestamp>,
     is_leaderless: bool,
     promise: Promise,
     /// Since when the voters that answer have had too little space for a quorum.
@@ -91,20 +93,27 @@ impl VolumeGroup {
             core.store.promise(self.replica.group(), promise);
         }
         let are_disks_full = self.space.service.is_some() && self.are_disks_full(core);
-        if are_disks_full != self.space.are_disks_full {
-            self.space.are_disks_full = are_disks_full;
+        if are_disks_full != self.space.full_since.is_some() {
+            self.space.full_since = are_disks_full.then_some(core.now);
             core.effects.changed.volumes.insert(self.volume());
         }
         let headroom = match self.space.service {
             None => Headroom::Unneeded,
-            // A share writes so quickly that it would use all of it before its server learns that the disks are full.
-            Some(Service::Share) if !are_disks_full => Headroom::Kept,
+            Some(Service::Share) if !self.has_share_stopped_growing(core.now) => Headroom::Kept,
             Some(_) => Headroom::Open,
         };
         if headroom != self.space.headroom {
             self.space.headroom = headroom;
             core.store.set_headroom(self.replica.group(), headroom);
         }
+    }
+
+    /// Only a server stops on full disks; a restore or a mirror does not. Followers leave the timing to the leader.
+    fn has_share_stopped_growing(&self, now: Timestamp) -> bool {
+        let Some(full_since) = self.space.full_since else { return false };
+        let mut holders = self.state().attachments().iter().map(|attachment| attachment.holder.to_string());
+        let has_server = holders.any(|holder| server_address(SHARE_POOL, &holder).is_some());
+        has_server && (self.leader_elsewhere().is_some() || now >= full_since + SERVER_NOTICE_TIME)
     }
 
     /// Proposes the command, unless a quorum has no space for it or it would take promised space on any voter.

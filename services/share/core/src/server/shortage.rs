@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use holdfast_wire_share::file::Change;
+use holdfast_wire_share::file::{Attributes, Change, Node};
 use holdfast_wire_share::message::Call;
 
 use super::{Connection, Work};
+use crate::tree::Tree;
 
 /// Changes without data that pass during one shortage. One that waits keeps its directory locked on its host.
 pub const SMALL_CHANGES_MAX: u32 = 256;
@@ -18,43 +19,50 @@ pub const SMALL_CHANGES_MAX: u32 = 256;
 pub(super) struct Shortage {
     /// In the order of their arrival.
     waiting: VecDeque<(Connection, Work)>,
-    /// The connections in `waiting`.
-    waiting_connections: BTreeSet<Connection>,
+    /// The files that have writes in `waiting`.
+    written_files: BTreeSet<(Connection, Node)>,
     small_changes: u32,
 }
 
 impl Shortage {
     /// Returns the work if it may run now, and keeps it otherwise.
-    pub(super) fn admit(&mut self, connection: Connection, work: Work) -> Option<Work> {
-        let has_waiting_calls = self.waiting_connections.contains(&connection);
+    pub(super) fn admit(&mut self, tree: &mut impl Tree, connection: Connection, work: Work) -> Option<Work> {
         let must_wait = match &work {
-            Work::Call { call: Call::Write { .. }, .. } => true,
-            Work::Call { call: Call::Change { change, .. }, .. } => match change {
-                Change::Append { .. } => true,
-                Change::Remove { .. } => false,
-                Change::SetAttributes { new, .. } if new.size_bytes == Some(0) => false,
-                // It could replace a file by one whose data waits.
-                Change::Rename { .. } if has_waiting_calls => true,
-                _ => {
-                    self.small_changes = self.small_changes.saturating_add(1);
-                    self.small_changes > SMALL_CHANGES_MAX
-                }
-            },
-            Work::Goodbye => has_waiting_calls,
+            Work::Call {
+                call: Call::Write { node, .. } | Call::Change { change: Change::Append { node, .. }, .. },
+                ..
+            } => {
+                self.written_files.insert((connection, *node));
+                true
+            }
+            Work::Call { call: Call::Change { change, .. }, .. } => self.must_change_wait(tree, connection, change),
+            Work::Goodbye => self.waiting.iter().any(|(waiting, _)| *waiting == connection),
             _ => false,
         };
         if !must_wait {
             return Some(work);
         }
         self.waiting.push_back((connection, work));
-        self.waiting_connections.insert(connection);
         None
     }
 
-    pub(super) fn on_closed(&mut self, connection: Connection) {
-        if self.waiting_connections.remove(&connection) {
-            self.waiting.retain(|(waiting, _)| *waiting != connection);
+    fn must_change_wait(&mut self, tree: &mut impl Tree, connection: Connection, change: &Change) -> bool {
+        let has_waiting_writes = |file: Attributes| self.written_files.contains(&(connection, file.node));
+        match change {
+            Change::Remove { .. } => false,
+            Change::SetAttributes { new, .. } if new.size_bytes == Some(0) => false,
+            // It could replace a complete file by this one.
+            Change::Rename { parent, name, .. } if tree.lookup(*parent, name).is_ok_and(has_waiting_writes) => true,
+            _ => {
+                self.small_changes = self.small_changes.saturating_add(1);
+                self.small_changes > SMALL_CHANGES_MAX
+            }
         }
+    }
+
+    pub(super) fn on_closed(&mut self, connection: Connection) {
+        self.waiting.retain(|(waiting, _)| *waiting != connection);
+        self.written_files.retain(|(writer, _)| *writer != connection);
     }
 
     /// Puts the calls that have waited before those in `queue`, which have arrived later.

@@ -8,7 +8,7 @@ use crate::host::{creation, name};
 use crate::world::World;
 
 #[test]
-fn removals_and_reads_pass_a_write_that_waits_and_a_rename_does_not() {
+fn removals_and_reads_pass_a_write_that_waits_and_a_rename_of_its_file_does_not() {
     for offset in [Some(0), None] {
         let mut world = World::new(1, 2);
         let writer = world.process(0);
@@ -17,18 +17,19 @@ fn removals_and_reads_pass_a_write_that_waits_and_a_rename_does_not() {
         world.server.set_disks_full(true);
         let written_file = world.run(writer.open("new", offset.is_none()));
         world.run(writer.write(written_file, offset, "text")).unwrap();
-        let rename = Change::Rename {
+        let rename = |from, to| Change::Rename {
             parent: Node::ROOT,
-            name: name("new"),
+            name: name(from),
             new_parent: Node::ROOT,
-            new_name: name("final"),
+            new_name: name(to),
             target: RenameTarget::Replace,
         };
-        let calls = [writer.flushing(written_file), Operation::Change(rename)];
+        let calls = [writer.flushing(written_file), Operation::Change(rename("new", "final"))];
         let calls = calls.map(|call| writer.kernel.borrow_mut().submit(call));
         let are_answered = || calls.map(|call| writer.kernel.borrow_mut().take_answer(call).is_some());
         world.run_until_idle();
-        world.run(writer.remove("old")).unwrap();
+        world.run(writer.call(Operation::Change(rename("old", "older")))).unwrap();
+        world.run(writer.remove("older")).unwrap();
         let read_file = world.run(reader.open("new", false));
         assert_eq!(world.run(reader.read(read_file)).unwrap(), "");
         assert_eq!(are_answered(), [false, false]);

@@ -21,7 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Mounts the share at `staging`, in place of a mount that has failed or has an earlier epoch.
 pub fn stage(agent: &Agent, spec: &ShareSpec, staging: &Path, options: &[String]) -> Result<(), NodeError> {
     let present = agent.share(spec.volume)?;
-    if !is_at(staging)? || present.as_ref().is_none_or(|share| share.spec.epoch != spec.epoch) {
+    let is_new = !is_at(staging)? || present.as_ref().is_none_or(|share| share.spec.epoch != spec.epoch);
+    if is_new {
         match present {
             // Its writes may be valid.
             Some(share) if share.spec.epoch == spec.epoch => end(agent, spec.volume)?,
@@ -35,8 +36,15 @@ pub fn stage(agent: &Agent, spec: &ShareSpec, staging: &Path, options: &[String]
     }
     let has = |option: &str| options.iter().flat_map(|options| options.split(',')).any(|given| given.trim() == option);
     share_mount::restrict(staging, has("ro"), !has("noexec"))?;
-    wait_for(agent, spec.volume, |share| share.is_none_or(|share| share.reason.is_none()))?
-        .ok_or(NodeError::NotAdmitted)?;
+    let answered = wait_for(agent, spec.volume, |share| share.is_none_or(|share| share.reason.is_none()));
+    if let Err(error) = answered.and_then(|share| share.ok_or(NodeError::NotAdmitted)) {
+        // Kubelet does not unstage after a failure, and calls nothing more for a directory that it cannot read.
+        if is_new || matches!(error, NodeError::NotAdmitted) {
+            stop(agent, spec.volume)?;
+            share_mount::abort(staging)?;
+        }
+        return Err(error);
+    }
     share_mount::read_further_ahead(staging);
     Ok(())
 }

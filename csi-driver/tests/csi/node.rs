@@ -4,6 +4,7 @@
 //! expected in the parent directory of this test's executable: `cargo build -p holdfast-ctl` creates it.
 
 mod remedies;
+mod shares;
 mod space;
 
 use std::collections::BTreeMap;
@@ -82,7 +83,11 @@ impl World {
     }
 
     async fn with_disks(nodes: &str, size: &str) -> World {
-        let cluster = Cluster::start(holdfast(), &["--nodes", nodes, "--disk-size", size]).unwrap();
+        World::with_options(nodes, &["--disk-size", size])
+    }
+
+    fn with_options(nodes: &str, options: &[&str]) -> World {
+        let cluster = Cluster::start(holdfast(), &[&["--nodes", nodes], options].concat()).unwrap();
         let kubelet = cluster.dir().join("kubelet");
         let cli = |arguments: &[&str]| cluster.run(arguments).unwrap();
         // The nodes reserve their whole disks on this host, and the volumes stay almost empty.

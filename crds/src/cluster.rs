@@ -9,6 +9,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+use crate::balance::Balance;
+
 /// Storage nodes that replicate block volumes, and the processes that attach these volumes to pods.
 #[derive(CustomResource, Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[kube(
@@ -68,6 +70,9 @@ pub struct StorageClusterSpec {
     #[serde(default = "no_overcommit")]
     #[schemars(range(min = 100, max = 1000))]
     pub overcommit_percent: i32,
+    /// How replicas move between disks that stay in use. A setting that is absent here keeps its value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub balance: Option<Balance>,
     /// Certificates of the cluster's processes. The operator keeps a certificate authority for each StorageCluster.
     #[serde(default)]
     pub security: Security,
@@ -292,11 +297,16 @@ pub struct Storage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_path: Option<HostPathDisk>,
     /// Threads that serve each device or file. Each has an equal part of it, which is a StorageDisk, and a replica has to
-    /// fit into one part. A device keeps the number that it was formatted with. Default: one for every 4 cores and 2 TiB,
-    /// up to 4.
+    /// fit into one part. A device keeps the number that it was formatted with. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 16))]
     pub shards: Option<i32>,
+    /// Class of these disks, which `holdfast.dev/diskClass` of a StorageClass selects. Default: `hdd` for each disk that the
+    /// kernel reports as rotating, as many virtual ones are, and `ssd` for the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63), regex(pattern = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
+    #[x_kube(validation = Rule::new("self != 'any'").message("the word any stands for all classes; choose another name"))]
+    pub class: Option<String>,
 }
 
 /// A PersistentVolumeClaim for each storage node.

@@ -17,6 +17,7 @@
 
 mod backup;
 mod backup_store;
+mod balance;
 mod bucket_claim;
 mod cluster;
 mod data_policy;
@@ -37,6 +38,7 @@ pub use backup_store::{
     AzureLocation, BackupStore, BackupStoreSpec, BackupStoreStatus, ClaimLocation, GcsLocation, LockMode, MoverPod,
     ObjectLock, Reading, S3Location, TransferLimits,
 };
+pub use balance::{Balance, BalanceMode};
 pub use bucket_claim::{BucketAccess, BucketClaim, BucketClaimSpec, BucketClaimStatus, BucketKey};
 pub use cluster::{
     Capacity, CsiPlacement, Defaults, DeletionPolicy, Disruption, Encryption, FormerMember, HostPathDisk, MemberStatus,
@@ -55,7 +57,8 @@ pub use schedule::{
     VolumeBackupScheduleSpec, VolumeBackupScheduleStatus,
 };
 pub use volume::{
-    Attachment, BackupSource, ClusterRef, KeyProvider, KubernetesUse, LastError, Placement, Qos, Service, Spread,
-    Volume, VolumeEncryption, VolumeReplica, VolumeSnapshot, VolumeSource, VolumeSpec, VolumeStatus, VolumeUsage,
+    Attachment, BackupSource, ClusterRef, KeyProvider, KubernetesUse, LastError, Locality, Placement, Qos, Service,
+    Spread, Volume, VolumeEncryption, VolumeReplica, VolumeSnapshot, VolumeSource, VolumeSpec, VolumeStatus,
+    VolumeUsage,
 };
 pub use yaml::{Document, documents};

@@ -60,6 +60,8 @@ pub const BACKUP_ID: &str = "holdfast.dev/backup-id";
 pub const STORE_ID: &str = "holdfast.dev/store-id";
 /// Annotation of a claim: `true` lets the backup of an encrypted volume be restored to it without encryption.
 pub const DECRYPT: &str = "holdfast.dev/decrypt";
+/// Annotation of a new claim: those of its namespace with the same value avoid each other's storage nodes.
+pub const APART: &str = "holdfast.dev/apart";
 /// Annotation of a pod: `allow` lets it leave a dead Kubernetes node despite volumes of other drivers; `forbid` keeps it.
 pub const FAILOVER: &str = "holdfast.dev/failover";
 /// Finalizer of a StorageCluster: deletion is blocked while volumes are in use, and with `deletionPolicy: Delete` the

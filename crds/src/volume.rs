@@ -6,6 +6,8 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::names::{ADOPTED, VOLUME_ID};
+
 /// A replicated block volume. Deleting it deletes its data.
 #[derive(CustomResource, Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[kube(
@@ -82,6 +84,15 @@ pub struct VolumeSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self == oldSelf").message("a volume cannot become a share, a keyspace or a part of an S3 store, nor stop being one: clone it"))]
     pub service: Option<Service>,
+}
+
+impl Volume {
+    /// The identifier of the volume that belongs to this object, once it is known. An object from a backup has no status.
+    pub fn known_id(&self) -> Option<&str> {
+        let annotation = |key| self.metadata.annotations.as_ref()?.get(key);
+        let reported = self.status.as_ref().and_then(|status| status.volume_id.as_ref());
+        reported.or(annotation(ADOPTED)).or(annotation(VOLUME_ID)).map(String::as_str)
+    }
 }
 
 /// What servers make of a volume.
@@ -173,6 +184,37 @@ pub struct Placement {
     /// What no two replicas may share: a storage node (`node`) or a failure domain (`zone`).
     #[serde(default)]
     pub spread: Spread,
+    /// Only disks of this class get a replica; `any`: all do. A change moves the volume while it is in use. If the field is
+    /// removed, the volume keeps its class.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63), regex(pattern = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
+    pub disk_class: Option<String>,
+    /// Volumes with the same value avoid each other's storage nodes; empty: none. If the field is removed, the volume keeps
+    /// its value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 127), regex(pattern = r"^[-_./a-zA-Z0-9]*$"))]
+    pub apart: Option<String>,
+    /// With `follow`, a replica moves to the Kubernetes node that has the volume attached, if that has a storage node and
+    /// `balance.mode` of the StorageCluster is `Full`. Default: `none`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locality: Option<Locality>,
+}
+
+impl Placement {
+    /// The class as the storage cluster names it: empty for any. `None` if none is requested.
+    pub fn requested_class(&self) -> Option<&str> {
+        self.disk_class.as_deref().map(|class| if class == "any" { "" } else { class })
+    }
+}
+
+/// Whether replicas depend on where their volume is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Locality {
+    /// They do not.
+    None,
+    /// One of them follows the pod.
+    Follow,
 }
 
 /// What no two replicas of a volume may share.
@@ -254,6 +296,9 @@ pub struct VolumeStatus {
     /// The current limits. Absent: there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub qos: Option<Qos>,
+    /// The class of disks that the replicas are on, or move to. Absent: any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_class: Option<String>,
     /// Snapshots of the volume, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<VolumeSnapshot>,

@@ -2,6 +2,7 @@
 //! `holdfast --help`.
 
 mod backup;
+mod balance;
 mod cluster;
 mod daemon;
 mod dev;
@@ -25,6 +26,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 pub use self::backup::{
     Backup, BackupKey, BackupOptions, BackupStoreVerb, BackupVerb, CreateBackup, Mover, RestoreAll, RestoreBackup,
 };
+pub use self::balance::{Balance, BalanceMode, MoveReplica, PolicyOptions};
 pub use self::cluster::{Cluster, ClusterOptions, Explain, Recover, Subject};
 pub use self::daemon::{Agent, Enrollment, Keeper, StorageNode, Supervise};
 pub use self::dev::{Demo, Dev, DevNode, DevUp, Service};
@@ -66,7 +68,10 @@ pub enum Verb {
     /// Change settings of the cluster
     #[command(subcommand)]
     Cluster(Cluster),
-    /// List, add, remove and replace storage nodes
+    /// Show which replicas move and why, or change the settings of the balancer
+    #[command(subcommand)]
+    Balance(Balance),
+    /// List, add, cordon, remove and replace storage nodes
     #[command(subcommand)]
     Node(Node),
     /// Create, change and delete volumes

@@ -91,10 +91,7 @@ impl Cluster {
         F: Fn(ClusterClient<Channel>) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        match self.client.call(call).await {
-            Err(error @ CallError::NoLeader { .. }) => Err(self.explain(error).await),
-            answer => Ok(answer?),
-        }
+        self.explained(self.client.call(call)).await
     }
 
     /// Calls the node that leads the volume. Searches for it, and tries again during an election.
@@ -103,14 +100,17 @@ impl Cluster {
         F: Fn(NodeClient<Channel>) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        match self.client.call_volume(volume_id, call).await {
-            Err(error @ CallError::NoLeader { .. }) => Err(self.explain(error).await),
-            answer => Ok(answer?),
-        }
+        self.explained(self.client.call_volume(volume_id, call)).await
     }
 
-    async fn explain(&self, error: CallError) -> anyhow::Error {
-        anyhow!(outage::explain(&self.client, &self.api, &self.known_nodes(), &error).await)
+    /// Awaits a call. If it finds no leader, the error names the nodes that are missing.
+    pub async fn explained<T>(&self, call: impl Future<Output = Result<T, CallError>>) -> Result<T> {
+        match call.await {
+            Err(error @ CallError::NoLeader { .. }) => {
+                Err(anyhow!(outage::explain(&self.client, &self.api, &self.known_nodes(), &error).await))
+            }
+            answer => Ok(answer?),
+        }
     }
 
     /// The nodes of a cluster of `dev up`.

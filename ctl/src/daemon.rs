@@ -34,6 +34,7 @@ pub fn storage_node(options: StorageNode) -> Result<()> {
         name: options.name,
         dir: options.dir,
         disk_bytes: options.disk_size,
+        disk_class: options.disk_class.map(|class| class.trim().to_ascii_lowercase()),
         shards: options.shards,
         listen: options.listen,
         api: options.api,

@@ -7,6 +7,7 @@ mod advised_commands;
 mod allocator;
 mod args;
 mod backup;
+mod balance;
 mod client;
 mod cluster;
 mod daemon;
@@ -69,6 +70,7 @@ fn main() -> ExitCode {
         Verb::Demo(options) => demo::run(options),
         Verb::Dev(verb) => dev::run(arguments.cluster, verb),
         Verb::Cluster(verb) => cluster::run(arguments.cluster, verb),
+        Verb::Balance(verb) => balance::run(arguments.cluster, verb),
         Verb::Node(verb) => node::run(arguments.cluster, verb),
         Verb::StorageNode(options) => daemon::storage_node(*options),
         Verb::Disk(verb) => disk::run(arguments.cluster, verb),

@@ -21,6 +21,8 @@ pub fn run(cluster: ClusterOptions, verb: Node) -> Result<()> {
             let cluster = open(cluster)?;
             block_on(add(&cluster, &name, format))
         }
+        Node::Cordon { name, format } => block_on(cordon(&open(cluster)?, &name, format)),
+        Node::Uncordon { name, format } => block_on(set_state(&open(cluster)?, &name, v1::NodeState::Active, format)),
         Node::Remove { name, format } => {
             let cluster = open(cluster)?;
             block_on(set_state(&cluster, &name, v1::NodeState::Removing, format))
@@ -40,6 +42,17 @@ async fn set_state(cluster: &Cluster, name: &str, state: v1::NodeState, format: 
     });
     let node = response.await?.node.context("the answer of the cluster contains no node")?;
     show::changed_node(&node, format)
+}
+
+/// A node that is away or being removed takes no replicas already, and a cordon would keep its present ones on it.
+async fn cordon(cluster: &Cluster, name: &str, format: Format) -> Result<()> {
+    let nodes = show::list_nodes(cluster).await?.nodes;
+    let state = nodes.iter().find(|node| node.name == name || node.node_id == name).map(v1::ClusterNode::state);
+    ensure!(
+        !matches!(state, Some(v1::NodeState::Away | v1::NodeState::Removing)),
+        "the replicas of node {name} are leaving it; to keep them, first run: holdfast node uncordon {name}"
+    );
+    set_state(cluster, name, v1::NodeState::Draining, format).await
 }
 
 /// Lets a known node take new replicas again. An unknown name starts a new node, in a cluster of `dev up` on this host.

@@ -68,6 +68,10 @@ pub fn print_volume(listed: &v1::Volume) {
         print_line!();
         print_line!("limits: {}", limits_text(limits));
     }
+    if let Some(policy) = &volume.policy {
+        print_line!();
+        print_line!("placement: {policy}");
+    }
     if let Some(key) = &volume.encryption {
         print_line!();
         print_line!(
@@ -179,11 +183,11 @@ fn print_disks<'a>(disks: impl Iterator<Item = (&'a Disk, &'a str, Option<&'a st
     let rows = disks.map(|(disk, node, path)| {
         let mut row = vec![disk.disk.clone(), node.into(), disk.state.word().into()];
         row.extend([disk.capacity_bytes, disk.free_bytes, disk.placed_bytes].map(format_size));
-        row.extend([disk.replicas.to_string(), path.unwrap_or_default().into()]);
+        row.extend([disk.replicas.to_string(), path.unwrap_or_default().into(), disk.class.clone()]);
         row
     });
     let rows: Vec<Vec<String>> = rows.collect();
-    print_table(&["DISK", "NODE", "STATE", "CAPACITY", "FREE", "PLACED", "REPLICAS", "PATH"], &rows);
+    print_table(&["DISK", "NODE", "STATE", "CAPACITY", "FREE", "PLACED", "REPLICAS", "PATH", "CLASS"], &rows);
 }
 
 /// `disks`: those of one device, the one that was named first.

@@ -5,23 +5,28 @@ pub mod local_agent;
 pub mod mount_notes;
 mod when_full;
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_backup_mirror::is_passing_snapshot;
 use holdfast_encryption_cipher::VolumeKey;
+use holdfast_reasons::Reason;
 use holdfast_types::units::format_size;
 use holdfast_wire_api::{calls, v1};
 use serde_json::{Value, json};
 
-use crate::args::{Changes, ClusterOptions, Format, Volume, WrappingKeys};
+use crate::args::{Changes, ClusterOptions, Format, PolicyOptions, Volume, WrappingKeys};
 use crate::client::{self, Cluster, block_on};
 use crate::mirror_spec::SpecFile;
 use crate::output::{print_error, print_json, print_result, print_table};
-use crate::{keys, show};
+use crate::{balance, keys, show};
+
+const RESIZE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
     let cluster = client::open(cluster)?;
     match verb {
-        Volume::Create { name, size, from_snapshot, from_volume, replicas, block, encrypt, keys, format } => {
+        Volume::Create { name, size, from_snapshot, from_volume, replicas, block, encrypt, policy, keys, format } => {
             if let Some(Ok(origin)) = from_volume.as_ref().map(|origin| block_on(get(&cluster, origin))) {
                 ensure_not_mirrored(&origin, "cloned")?;
             }
@@ -34,6 +39,7 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
                 from_snapshot: from_snapshot.unwrap_or_default(),
                 from_volume: from_volume.unwrap_or_default(),
                 wrapped_key: wrapped.map(|key| key.to_string()).unwrap_or_default(),
+                policy: policy.of_new_volume(),
                 ..v1::CreateVolumeRequest::default()
             };
             print_changed(&cluster, &block_on(create(&cluster, request))?, format)
@@ -77,26 +83,29 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
             print_result(format, &message, &json!({ "fenced": holder }))
         }
         Volume::Salvage(_) | Volume::Import(_) => unreachable!("they build on this module, so `main` runs them"),
+        Volume::Move(options) => block_on(balance::move_replica(&cluster, options)),
         Volume::Delete { name, force, format } => {
-            let volume = block_on(get(&cluster, &name)).unwrap_or_default();
-            for (is_service, kind) in [(volume.is_share(), "share"), (volume.is_keyspace(), "keyspace")] {
-                ensure!(
-                    force || !is_service,
-                    "volume {name} is a {kind}: delete it with: holdfast {kind} delete {name}"
-                );
-            }
-            if let Some((store, _)) = volume.s3_part().filter(|_| !force) {
-                bail!("volume {name} is a part of an S3 store: delete that with: holdfast s3 delete {store}");
-            }
-            if volume.is_held_by_mirror() {
-                ensure!(force, "a mirror holds volume {name}: see `holdfast mirror status`, or delete it with --force");
-                let (_, dir) = cluster.home().context("a mirror holds the volume; on Kubernetes, delete its claim")?;
-                let _locks = SpecFile::lock_those_of(dir, &volume.name)?;
-                return print_deletion(block_on(delete_from_mirror(&cluster, &name))?, format);
-            }
-            print_deletion(block_on(delete(&cluster, &name, force))?, format)
+            print_deletion(block_on(delete_checked(&cluster, &name, force))?, format)
         }
     }
+}
+
+/// Like [`delete`], but refuses the volumes of services and mirrors unless it is forced.
+async fn delete_checked(cluster: &Cluster, name: &str, force: bool) -> Result<bool> {
+    let volume = get(cluster, name).await.unwrap_or_default();
+    for (is_service, kind) in [(volume.is_share(), "share"), (volume.is_keyspace(), "keyspace")] {
+        ensure!(force || !is_service, "volume {name} is a {kind}: delete it with: holdfast {kind} delete {name}");
+    }
+    if let Some((store, _)) = volume.s3_part().filter(|_| !force) {
+        bail!("volume {name} is a part of an S3 store: delete that with: holdfast s3 delete {store}");
+    }
+    if volume.is_held_by_mirror() {
+        ensure!(force, "a mirror holds volume {name}: see `holdfast mirror status`, or delete it with --force");
+        let (_, dir) = cluster.home().context("a mirror holds the volume; on Kubernetes, delete its claim")?;
+        let _locks = SpecFile::lock_those_of(dir, &volume.name)?;
+        return delete_from_mirror(cluster, name).await;
+    }
+    delete(cluster, name, force).await
 }
 
 /// The hold ends first: a mirror takes a volume that it holds without snapshots for an empty one.
@@ -178,6 +187,13 @@ pub async fn create(cluster: &Cluster, request: v1::CreateVolumeRequest) -> Resu
          storage nodes",
         volume.name
     );
+    if request.policy.is_some() && volume.policy.is_none() {
+        print_error(&format!(
+            "warning: volume {} has no rules for its placement, because it existed before or a storage node has a former \
+             version; see: holdfast volume set --help",
+            volume.name
+        ));
+    }
     warn_of_two_replicas(&volume);
     Ok(volume)
 }
@@ -241,13 +257,23 @@ pub fn ensure_not_mirrored(volume: &v1::Volume, used: &str) -> Result<()> {
     Ok(())
 }
 
+/// Waits for as long as replicas move to make room.
 pub async fn resize(cluster: &Cluster, name: String, size_bytes: u64) -> Result<v1::Volume> {
-    let request = v1::ResizeVolumeRequest { volume: name, size_bytes, expected_generation: 0 };
-    let response = cluster.call(|mut client| {
-        let request = request.clone();
-        async move { client.resize_volume(request).await }
-    });
-    response.await?.volume.context("the answer of the cluster contains no volume")
+    let resized = async {
+        let mut reported = String::new();
+        loop {
+            let progress = match calls::resize(cluster.client(), &name, size_bytes).await {
+                Err(error) if error.reason() == Some(Reason::MakingRoom) => error.to_string(),
+                answer => return answer,
+            };
+            if progress != reported {
+                print_error(&progress);
+                reported = progress;
+            }
+            tokio::time::sleep(RESIZE_AGAIN_AFTER).await;
+        }
+    };
+    cluster.explained(resized).await
 }
 
 /// Returns whether the volume is gone already. Otherwise the deletion continues in the background.
@@ -263,6 +289,11 @@ pub async fn delete(cluster: &Cluster, name: &str, force: bool) -> Result<bool> 
 }
 
 async fn set(cluster: &Cluster, name: &str, changes: &Changes) -> Result<v1::Volume> {
+    if changes.policy != PolicyOptions::default() {
+        let PolicyOptions { disk_class, apart, near } = changes.policy.clone();
+        let request = v1::SetVolumePolicyRequest { volume: name.to_owned(), disk_class, apart, near_node: near };
+        cluster.explained(calls::set_policy(cluster.client(), &request)).await?;
+    }
     let mut volume = get(cluster, name).await?;
     let old = volume.limits.unwrap_or_default();
     let limits = v1::VolumeLimits {

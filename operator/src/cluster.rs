@@ -7,6 +7,7 @@
 
 pub mod access;
 pub mod act;
+mod balance;
 pub mod bootstrap;
 pub mod build;
 mod capacity;

@@ -23,6 +23,7 @@ pub mod health;
 pub mod observe;
 pub mod plan;
 mod pods;
+mod policy;
 mod ports;
 pub mod reconcile;
 mod replaced;

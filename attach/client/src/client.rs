@@ -202,6 +202,11 @@ impl Client {
         self.locality.on_local(node);
     }
 
+    /// From now on, a leader on this host is asked to stay.
+    pub fn keep_local_leader(&mut self) {
+        self.locality.announces_itself = true;
+    }
+
     pub fn on_closed(&mut self, now: Timestamp, node: NodeId) {
         self.locality.on_closed(node);
         self.search.on_closed(now, node);

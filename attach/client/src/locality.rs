@@ -24,6 +24,10 @@ pub(crate) struct Locality {
     moved_at: Option<Timestamp>,
     /// How often in a row such a leader did not last.
     failures: u32,
+    /// Whether a local leader learns that it is local, so that the balancer leaves it in place.
+    pub announces_itself: bool,
+    /// The local leader that has learned it.
+    informed_leader: Option<NodeId>,
 }
 
 impl Locality {
@@ -33,6 +37,7 @@ impl Locality {
 
     pub fn on_closed(&mut self, node: NodeId) {
         self.nodes.remove(&node);
+        self.informed_leader.take_if(|leader| *leader == node);
         self.unreached.remove(&node);
     }
 
@@ -44,14 +49,16 @@ impl Locality {
         self.unreached.remove(&node);
     }
 
-    /// The leader has answered a request. Returns the node to which it is to hand over.
+    /// The leader has answered a request. Returns the node to which it is to hand over, which may be itself.
     pub fn on_answer(&mut self, now: Timestamp, leader: NodeId, replicas: &[NodeId]) -> Option<NodeId> {
         if self.nodes.contains(&leader) {
             if self.ask_at.take().is_some() {
                 self.moved_at = Some(now);
             }
-            return None;
+            let is_informed = self.informed_leader.replace(leader) == Some(leader);
+            return (self.announces_itself && !is_informed).then_some(leader);
         }
+        self.informed_leader = None;
         if let Some(moved_at) = self.moved_at.take() {
             self.failures = if now.since(moved_at) < RELIABLE_AFTER { self.failures.saturating_add(1) } else { 0 };
         }
@@ -88,6 +95,16 @@ mod tests {
         assert_eq!(asked(&mut locality, 1, 10..15), [10, 12, 14]);
         locality.on_closed(node(2));
         assert!(asked(&mut locality, 1, 15..30).is_empty());
+    }
+
+    #[test]
+    fn a_local_leader_is_informed_once_for_each_connection() {
+        let mut locality = Locality { announces_itself: true, ..Locality::default() };
+        for start in [0, 10] {
+            locality.on_local(node(2));
+            assert_eq!(asked(&mut locality, 2, start..start + 10), [start]);
+            locality.on_closed(node(2));
+        }
     }
 
     #[test]

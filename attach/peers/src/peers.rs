@@ -175,6 +175,7 @@ impl Peers {
     pub fn announce(&self, now: Timestamp, node: NodeId, client: &mut Client) {
         if self.peers.get(&node).is_some_and(|peer| peer.connected_at.is_some() && peer.by_socket == peer.connection) {
             client.on_local(node);
+            client.keep_local_leader();
         }
         if self.is_connected(node) {
             client.on_connected(now, node);

@@ -1,4 +1,4 @@
-//! Calls of a storage cluster about one volume that several programs make.
+//! Calls of a storage cluster that several programs make.
 
 use tonic::Code;
 
@@ -47,6 +47,32 @@ pub async fn detach(client: &Client, volume_id: &str, epoch: u64) -> Result<(), 
 
 pub async fn update(client: &Client, request: &v1::UpdateVolumeRequest) -> Result<(), CallError> {
     client.call(|mut cluster| async move { cluster.update_volume(request.clone()).await }).await.map(drop)
+}
+
+/// Refused with `MakingRoom` while replicas move for the growth.
+pub async fn resize(client: &Client, volume: &str, size_bytes: u64) -> Result<v1::Volume, CallError> {
+    let request = &v1::ResizeVolumeRequest { volume: volume.into(), size_bytes, expected_generation: 0 };
+    let resized = client.call(|mut cluster| async move { cluster.resize_volume(request.clone()).await });
+    Ok(resized.await?.volume.unwrap_or_default())
+}
+
+pub async fn set_policy(client: &Client, request: &v1::SetVolumePolicyRequest) -> Result<(), CallError> {
+    client
+        .call_balancer(|mut balancer| async move { balancer.set_volume_policy(request.clone()).await })
+        .await
+        .map(drop)
+}
+
+/// Changes those settings of the balancer that are not zero. Returns all.
+pub async fn set_balance(client: &Client, changes: v1::BalanceSettings) -> Result<v1::BalanceSettings, CallError> {
+    let request = v1::SetBalanceRequest { settings: Some(changes) };
+    let set = client.call_balancer(|mut balancer| async move { balancer.set_balance(request).await });
+    Ok(set.await?.settings.unwrap_or_default())
+}
+
+pub async fn balance_plan(client: &Client, limit: u32) -> Result<v1::GetBalancePlanResponse, CallError> {
+    let request = v1::GetBalancePlanRequest { limit };
+    client.call_balancer(|mut balancer| async move { balancer.get_balance_plan(request).await }).await
 }
 
 pub async fn delete_snapshot(client: &Client, volume_id: &str, snapshot_id: &str) -> Result<(), CallError> {

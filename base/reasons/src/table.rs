@@ -396,7 +396,7 @@ reasons! {
     Draining "Draining" {
         [Explain, Node("Schedulable"), Disk("Schedulable")]
             "an administrator has excluded the storage node from new replicas"
-            => "run `holdfast node add NAME` to use it again";
+            => "run `holdfast node uncordon NAME` to use it again";
     }
     Removing "Removing" {
         [Explain, Node("Schedulable"), Disk("Ready"), Disk("Schedulable")]
@@ -450,7 +450,7 @@ reasons! {
         [Explain]
             "a disk has no space for another volume, or writes to a volume fail because most of its disks are full, or \
              because its snapshots would take space that is promised to other volumes"
-            => "delete volumes and snapshots, or grow the disks; more storage nodes only help new volumes";
+            => "delete volumes and snapshots, grow the disks, or add storage nodes";
         [Refusal, Health]
             "too many disks with a replica of the volume are full, or its snapshots would take promised space"
             => "delete volumes or snapshots, run `fstrim` on mounted file systems, or grow the disks";
@@ -484,7 +484,7 @@ reasons! {
     NodeSlow "NodeSlow" {
         [Explain]
             "for ten seconds or more, a storage node has taken over 50 ms and three times as long as others to make \
-             writes durable, and hands over its leaderships; or each flush of its disk has taken a second or more"
+             writes durable, and hands over its leaderships; or each flush of its disk has taken 0.4 s or more"
             => "check its disk and its network; if it stays slow, add a storage node, and move the replicas with \
                 `holdfast node remove NAME`";
     }
@@ -497,15 +497,15 @@ reasons! {
     DiskFilling "DiskFilling" {
         [Explain, Cluster("DiskPressure"), Node("DiskPressure")]
             "a disk is more than 85 % full, or at least half full and will be full within a day at the present rate"
-            => "delete snapshots or volumes that are not needed, run `fstrim` on mounted file systems, or grow the \
-                disk; replicas do not move to a new storage node by themselves";
+            => "delete snapshots or volumes that are not needed, run `fstrim` on mounted file systems, grow the \
+                disk, or add storage nodes; `holdfast balance plan` shows what would move";
     }
     DiskFull "DiskFull" {
         [Explain, Cluster("DiskPressure"), Node("DiskPressure")]
             "a disk is full: writes that need space wait or fail with \"No space left on device\" if most replicas of the \
              volume are on such disks"
-            => "delete snapshots or volumes that are not needed, run `fstrim` on mounted file systems, or grow the \
-                disk; replicas do not move to a new storage node by themselves";
+            => "delete snapshots or volumes that are not needed, run `fstrim` on mounted file systems, grow the \
+                disk, or add storage nodes; `holdfast balance plan` shows what would move";
     }
     DiskCorrupt "DiskCorrupt" {
         [Explain]
@@ -597,6 +597,26 @@ reasons! {
         [Explain]
             "a replica that is lost or has to move is being replaced, and the new one is catching up"
             => "wait";
+    }
+    Moving "Moving" {
+        [Explain]
+            "a replica moves to another disk, or its move is being cancelled; the volume keeps all its redundancy"
+            => "wait; `holdfast balance plan` shows the progress";
+    }
+    ZonesShared "ZonesShared" {
+        [Explain]
+            "replicas of a volume or of the catalogue share a zone, although another zone has fewer of them"
+            => "let the balancer run, and give it a storage node with space in the other zone";
+    }
+    WrongDiskClass "WrongDiskClass" {
+        [Explain]
+            "a replica is on a disk of another class than its volume asks for"
+            => "let the balancer run, and give it disks of that class with space";
+    }
+    MakingRoom "MakingRoom" {
+        [Refusal, Volume("Reconciling")]
+            "the disks of the volume lack the space for its growth, and replicas move to other disks to make it"
+            => "repeat the request until it succeeds, as the command line and the operator do";
     }
     ReplacementDue "ReplacementDue" {
         [Explain] "a replica is about to be created, moved or removed" => "wait";

@@ -1,8 +1,8 @@
-//! What is going on: rebuilds, drains, backups, restores and updates.
+//! What is going on: rebuilds, moves, drains, backups, restores and updates.
 
 use std::time::Instant;
 
-use holdfast_views::{DiskLife, NodeState, ReplicaCondition};
+use holdfast_views::{DiskLife, MoveState, NodeState, ReplicaCondition};
 
 use crate::inventory::{BackupState, Inventory};
 use crate::query::{node_path, volume_path};
@@ -62,7 +62,7 @@ pub fn all(state: &State, inventory: &Inventory) -> Vec<Activity> {
             unit: None,
         })
     });
-    work.chain(drains(state)).chain(backups).chain(rebuilds(state, inventory)).collect()
+    work.chain(drains(state)).chain(moves(state)).chain(backups).chain(rebuilds(state, inventory)).collect()
 }
 
 /// Records what is left of each activity, for the estimates of their ends.
@@ -72,6 +72,19 @@ pub fn note_progress(state: &mut State, inventory: &Inventory, now: Instant) {
         let trend = former.remove(&key).filter(|trend| left <= trend.largest);
         state.progress.entry(key).or_insert(trend.unwrap_or_else(|| Trend::new(now, left))).note(now, left);
     }
+}
+
+fn moves(state: &State) -> Option<Activity> {
+    let plan = state.balance.as_ref().filter(|plan| plan.moves.iter().any(|it| it.state == MoveState::Planned))?;
+    Some(Activity {
+        key: "balance".to_owned(),
+        title: "Balancing the disks".to_owned(),
+        link: Some("/nodes".to_owned()),
+        owner: Owner::Cluster,
+        left: plan.bytes_left(),
+        total: None,
+        unit: None,
+    })
 }
 
 fn drains(state: &State) -> impl Iterator<Item = Activity> {

@@ -15,8 +15,8 @@ use holdfast_reasons::Reason;
 use holdfast_views::outage::{self, KnownNode};
 use holdfast_views::{Node, NodeState};
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};
-use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::node_client::NodeClient;
+use holdfast_wire_api::{calls, v1};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -39,6 +39,8 @@ const NODES_FIRST_AFTER: Duration = Duration::from_secs(4);
 const NODES_FIRST_WITHIN: Duration = Duration::from_secs(1);
 /// Keeps the answer below a megabyte.
 const PAGE_VOLUMES: u32 = 500;
+/// The planned moves that are shown.
+const MOVES_MAX: u32 = 50;
 const SERVICE_WITHIN: Duration = Duration::from_secs(3);
 const SERVICES_PARALLEL_MAX: usize = 16;
 /// For the counters of all agents, and for the list of a backup store.
@@ -50,6 +52,7 @@ const SINGLE_VOLUMES: Pace = Pace { viewed: (1.0, 1.0), idle: 60.0, hinted: 2.0 
 const SERVICES: Pace = Pace { viewed: (0.8, 15.0), idle: 300.0, hinted: 0.0 };
 const LOADS: Pace = Pace { viewed: (2.0, 30.0), idle: 28.0, hinted: 0.0 };
 const SPACE: Pace = Pace { viewed: (3.0, 30.0), idle: 57.0, hinted: 0.0 };
+const BALANCE: Pace = Pace { viewed: (1.0, 60.0), idle: 3600.0, hinted: 0.0 };
 const INVENTORY: Pace = Pace { viewed: (0.8, 60.0), idle: 3600.0, hinted: 0.0 };
 
 /// The pause between two readings, in seconds.
@@ -82,6 +85,7 @@ pub async fn run(console: Arc<Console>) -> Infallible {
         never = it.repeat(VOLUMES, &it.all_changed, || it.read_volumes()) => never,
         never = it.repeat(SINGLE_VOLUMES, &it.some_changed, || it.read_changed_volumes()) => never,
         never = it.repeat(SERVICES, never, || it.read_services()) => never,
+        never = it.repeat(BALANCE, never, || it.read_balance()) => never,
         never = it.repeat(LOADS, never, || it.read_loads()) => never,
         never = it.repeat(INVENTORY, never, || it.read_inventory()) => never,
     }
@@ -231,6 +235,12 @@ impl Collector {
             state.services = read;
             state.services_read.on_answer(Instant::now());
         });
+    }
+
+    async fn read_balance(&self) {
+        // The reading of the nodes reports a cluster that does not answer.
+        let plan = calls::balance_plan(&self.console.client().await, MOVES_MAX).await.ok();
+        self.console.state.send_modify(|state| state.balance = plan.map(Into::into));
     }
 
     async fn read_inventory(&self) {

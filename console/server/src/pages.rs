@@ -1,6 +1,7 @@
 //! The pages that show the state. Each is a function of a [`Context`].
 
 pub mod backups;
+mod balance;
 pub mod nodes;
 pub mod overview;
 pub mod services;

@@ -26,7 +26,7 @@ impl Severity {
             Ok(
                 Draining | Removing | DisksChanged | DiskRemoving | DiskRemoved | LogRepaired | WaitingForReplica
                 | Resizing | WaitingForDeletion | AddingReplica | RemovingReplica | ReplacingReplica | ReplacementDue
-                | ReplacementWaits | ReplicaLearning | Repaired,
+                | ReplacementWaits | Moving | ReplicaLearning | Repaired,
             ) => Severity::Notice,
             _ => Severity::Warning,
         }

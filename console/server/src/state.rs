@@ -27,6 +27,8 @@ pub struct State {
     /// What `explain cluster` reports.
     pub reasons: Vec<(Reason, Since)>,
     pub nodes_read: Reading,
+    /// `None` while the cluster does not answer with one.
+    pub balance: Option<holdfast_views::BalancePlan>,
     /// By identifier.
     pub volumes: BTreeMap<String, Entry>,
     pub volumes_read: Reading,

@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod balance;
 mod health;
 mod node;
 pub mod outage;
@@ -14,9 +15,13 @@ mod snapshot;
 mod volume;
 mod words;
 
+pub use balance::{BalancePlan, BalanceSettings, DiskFill, Move};
 pub use health::{DiskHealth, Repair};
 pub use node::{Device, Disk, Node};
 pub use reason::Reason;
 pub use snapshot::Snapshot;
-pub use volume::{Attachment, Encryption, Limits, Rebuild, Replica, Volume};
-pub use words::{Access, DiskLife, NodeState, RebuildPhase, ReplicaCondition, ReplicaRole, VolumeHealth, VolumeState};
+pub use volume::{Attachment, Encryption, Limits, Policy, Rebuild, Replica, Volume};
+pub use words::{
+    Access, BalanceMode, DiskLife, MoveState, NodeState, RebuildPhase, ReplicaCondition, ReplicaRole, VolumeHealth,
+    VolumeState,
+};

@@ -66,6 +66,8 @@ impl Node {
 pub struct Disk {
     pub disk: String,
     pub state: DiskLife,
+    /// Empty: none is recorded.
+    pub class: String,
     pub capacity_bytes: u64,
     pub free_bytes: u64,
     pub placed_bytes: u64,
@@ -79,6 +81,7 @@ impl From<&v1::ClusterDisk> for Disk {
         Disk {
             disk: disk.disk_id.clone(),
             state: disk.life().into(),
+            class: disk.class.clone(),
             capacity_bytes: disk.capacity_bytes,
             free_bytes: disk.free_bytes,
             placed_bytes: disk.placed_bytes,

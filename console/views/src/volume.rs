@@ -31,6 +31,7 @@ pub struct Volume {
     pub labels: BTreeMap<String, String>,
     pub replicas: Vec<Replica>,
     pub limits: Option<Limits>,
+    pub policy: Option<Policy>,
     /// Identifier of the snapshot that it was cloned from.
     pub origin: Option<String>,
     pub snapshots: Vec<Snapshot>,
@@ -64,6 +65,7 @@ impl From<&v1::Volume> for Volume {
             labels: volume.labels.clone().into_iter().collect(),
             replicas: volume.replicas.iter().map(Into::into).collect(),
             limits: volume.limits.as_ref().map(Into::into),
+            policy: volume.policy.as_ref().map(Into::into),
             origin: Some(volume.origin_snapshot_id.clone()).filter(|origin| !origin.is_empty()),
             snapshots: volume.snapshots.iter().map(Into::into).collect(),
             reason: volume.reason.as_ref().or(volume.unserved.as_ref()).map(Into::into),
@@ -88,6 +90,8 @@ pub struct Replica {
     pub condition: ReplicaCondition,
     /// Log entries that it lacks.
     pub behind: u64,
+    /// It is the new replica of a move.
+    pub moving_in: bool,
     pub repair: Option<Repair>,
     pub rebuild: Option<Rebuild>,
     pub reason: Option<Reason>,
@@ -111,6 +115,7 @@ impl From<&v1::ReplicaStatus> for Replica {
             healthy: replica.healthy,
             condition: replica.condition().into(),
             behind: replica.behind,
+            moving_in: replica.moving_in,
             repair: replica.repair.as_ref().map(Into::into),
             rebuild: replica.rebuild.as_ref().map(Into::into),
             reason: replica.reason.as_ref().map(Into::into),
@@ -170,6 +175,34 @@ impl From<&v1::VolumeLimits> for Limits {
             read_bytes_per_second: limits.read_bytes,
             write_bytes_per_second: limits.write_bytes,
         }
+    }
+}
+
+/// Where the replicas should be. An empty field sets no rule.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Policy {
+    pub disk_class: String,
+    pub apart: String,
+    pub near_node: String,
+}
+
+impl From<&v1::VolumePolicy> for Policy {
+    fn from(policy: &v1::VolumePolicy) -> Policy {
+        let v1::VolumePolicy { disk_class, apart, near_node } = policy.clone();
+        Policy { disk_class, apart, near_node }
+    }
+}
+
+impl std::fmt::Display for Policy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let rules = [
+            ("on disks of class", &self.disk_class),
+            ("apart from the other volumes of", &self.apart),
+            ("with a replica on", &self.near_node),
+        ];
+        let set = rules.iter().filter(|(_, value)| !value.is_empty()).map(|(rule, value)| format!("{rule} {value}"));
+        f.write_str(&set.collect::<Vec<_>>().join(", "))
     }
 }
 

@@ -37,7 +37,11 @@ macro_rules! words {
 
 words! {
     Access { Exclusive "exclusive", Writer "writer", Reader "reader" }
+    BalanceMode { Unspecified "unknown", Off "off", Needed "needed", Full "full" }
     DiskLife { Unspecified "unknown", Active "active", Removing "removing", Removed "removed", Lost "lost" }
+    MoveState {
+        Unspecified "unknown", Planned "planned", NotAllowed "not-allowed", Copying "copying", Cancelling "cancelling",
+    }
     NodeState {
         Unspecified "unknown", Active "active", Draining "draining", Removing "removing", Removed "removed", Away "away",
     }

@@ -53,6 +53,12 @@ pub fn placeable(nodes: &[ClusterNode], replicas: usize, spread: Spread) -> Capa
     }
 }
 
+/// The nodes with only their disks of this class, which is empty for any.
+pub fn of_class(mut nodes: Vec<ClusterNode>, class: &str) -> Vec<ClusterNode> {
+    nodes.iter_mut().for_each(|node| node.disks.retain(|disk| class.is_empty() || disk.class == class));
+    nodes
+}
+
 /// The number of failure domains that accept replicas.
 pub fn domains(nodes: &[ClusterNode], spread: Spread) -> usize {
     let accepts_replicas = |disk: &ClusterDisk| disk.state() == DiskState::Formatted && disk.life() == DiskLife::Active;

@@ -10,7 +10,7 @@ use futures::{StreamExt as _, stream};
 use holdfast_host::trim::TrimEvery;
 use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client, CredentialsError};
-use holdfast_wire_api::v1;
+use holdfast_wire_api::{calls, v1};
 
 /// A certificate, its key and the trusted authorities have a few thousand bytes; a Secret has at most one mebibyte.
 const PEM_BYTES_MAX: u64 = 1 << 20;
@@ -79,6 +79,10 @@ impl Cluster {
             Err(error) if error.reason() == Some(Reason::UnknownVolume) => Ok(None),
             Err(error) => Err(error.into()),
         }
+    }
+
+    pub async fn resize(&self, volume_id: &str, size_bytes: u64) -> Result<(), ClusterError> {
+        Ok(calls::resize(&self.client()?, volume_id, size_bytes).await.map(drop)?)
     }
 
     /// One page of snapshots; empty if the volume does not exist.

@@ -126,6 +126,7 @@ impl ControllerError {
                 | SpecError::ForeignParameter { .. }
                 | SpecError::OtherCluster { .. }
                 | SpecError::Source
+                | SpecError::Apart(_)
                 | SpecError::UnknownMutable(_) => Code::InvalidArgument,
             },
             ControllerError::Page(PageError::Negative) => Code::InvalidArgument,

@@ -11,6 +11,7 @@ pub mod capacity;
 pub mod capacity_objects;
 pub mod cluster;
 mod error;
+mod expand;
 mod foreign;
 mod groups;
 mod handle;
@@ -31,7 +32,6 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_crds::names::{ADOPTED, VOLUME_ID};
 use holdfast_crds::{ClusterRef, Volume, VolumeSpec, quantity};
 use holdfast_wire_api::v1;
 use tonic::service::Routes;
@@ -40,7 +40,7 @@ use tonic::{Request, Response, Status};
 use self::cluster::Cluster;
 use self::error::ControllerError;
 use self::objects::Objects;
-use self::spec::{Class, DesiredVolume, Mutable, SIZE_BYTES_MIN, Sizes};
+use self::spec::{Class, DesiredVolume, Mutable, SIZE_BYTES_MIN};
 use crate::capability::{Access, CapabilityError};
 use crate::csi::controller_server::ControllerServer;
 use crate::csi::controller_service_capability::{self, rpc::Type};
@@ -153,7 +153,7 @@ impl Inner {
         request: csi::CreateVolumeRequest,
     ) -> Result<csi::CreateVolumeResponse, ControllerError> {
         let name = desired.object.clone();
-        self.objects.assign_service(&mut desired, &request).await?;
+        self.objects.read_claim(&mut desired, &request).await?;
         let volume = match self.objects.volume(&name).await? {
             Some(volume) => volume,
             None => {
@@ -220,10 +220,7 @@ impl Inner {
 
     /// Another volume with the name of a lost one would get the next object of that name, which a repeated call deletes.
     async fn check_name_is_own(&self, name: &str, volume: &Volume) -> Result<(), ControllerError> {
-        // An object from a backup may have no status.
-        let annotation = |key| volume.metadata.annotations.as_ref()?.get(key).map(String::as_str);
-        let own_id = volume_id(volume).or(annotation(ADOPTED)).or(annotation(VOLUME_ID));
-        let Some(own_id) = own_id else { return Ok(()) };
+        let Some(own_id) = volume.known_id() else { return Ok(()) };
         match self.cluster.volume(name).await? {
             Some(other) if other.volume_id != own_id && other.state() != v1::VolumeState::Deleting => {
                 Err(ControllerError::AnotherVolume { name: name.to_owned(), other_id: other.volume_id })
@@ -306,45 +303,13 @@ impl Inner {
         let replicas =
             class.replicas.and_then(|replicas| usize::try_from(replicas).ok()).unwrap_or(self.replicas_default);
         // The capacity is the same for every node, since volumes are reached over the network.
-        let capacity = capacity::placeable(&self.cluster.nodes().await?, replicas, class.spread);
+        let all = self.cluster.nodes().await?;
+        let placement = class.policy.change(holdfast_crds::Placement::default());
+        let of_class = capacity::of_class(all.clone(), placement.requested_class().unwrap_or_default());
+        // If the class has no disks, the creation says so. Without capacity, the pod would only be unschedulable.
+        let nodes = if capacity::domains(&of_class, class.spread) == 0 { all } else { of_class };
+        let capacity = capacity::placeable(&nodes, replicas, class.spread);
         Ok(answer(capacity.available_bytes, capacity.largest_bytes))
-    }
-
-    async fn expand(
-        &self,
-        request: csi::ControllerExpandVolumeRequest,
-    ) -> Result<csi::ControllerExpandVolumeResponse, ControllerError> {
-        let name = request.volume_id;
-        present("volume_id", &name)?;
-        if request.capacity_range.is_none() {
-            return Err(ControllerError::Missing("capacity_range"));
-        }
-        let block = match &request.volume_capability {
-            Some(capability) => Access::of(Some(capability))?.is_block(),
-            None => false,
-        };
-        let sizes = Sizes::of(request.capacity_range.as_ref(), SIZE_BYTES_MIN)?;
-        let volume = self.must_volume(&name).await?;
-        let limit = request.capacity_range.map(|range| range.limit_bytes).unwrap_or_default();
-        let now = bytes_of(&volume);
-        if limit > 0 && now > limit.unsigned_abs() {
-            return Err(ControllerError::Shrink { now, limit: limit.unsigned_abs() });
-        }
-        // An earlier request may still be in progress, and cannot be undone.
-        let desired = sizes.bytes.max(quantity::bytes(&volume.spec.size).unwrap_or_default());
-        if desired > now {
-            let cluster_volume =
-                self.of_cluster(&volume).await?.ok_or_else(|| ControllerError::NotCreated(name.clone()))?;
-            // A size in the object's spec cannot be reduced again, so it is changed only if there is enough space.
-            self.check_space(&cluster_volume, desired).await?;
-            self.objects.grow(&name, desired).await?;
-        }
-        let bytes = self.objects.done(&name, outcome::of).await?;
-        Ok(csi::ControllerExpandVolumeResponse {
-            capacity_bytes: signed(bytes),
-            // A raw device grows automatically, and the server of a share grows its file system.
-            node_expansion_required: !block && volume.spec.service.is_none(),
-        })
     }
 
     async fn list_health(
@@ -387,22 +352,6 @@ impl Inner {
             Some(id) => Ok(self.cluster.volume(id).await?),
             None => Ok(None),
         }
-    }
-
-    /// Checks that every disk with a replica has space for the growth of the volume.
-    async fn check_space(&self, volume: &v1::Volume, bytes: u64) -> Result<(), ControllerError> {
-        let growth = bytes.saturating_sub(volume.size_bytes);
-        let nodes = self.cluster.nodes().await?;
-        for replica in &volume.replicas {
-            let disk = nodes.iter().flat_map(|node| &node.disks).find(|disk| disk.disk_id == replica.disk_id);
-            // A replica on a lost disk, or on one that is being removed, is replaced elsewhere and need not fit here.
-            let Some(space) = disk.map(|disk| disk.placeable_bytes) else { continue };
-            if space < growth {
-                let (node, disk) = (replica.node_name.clone(), replica.disk_id.clone());
-                return Err(ControllerError::NoSpace { node, disk, space, growth });
-            }
-        }
-        Ok(())
     }
 }
 

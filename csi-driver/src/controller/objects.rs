@@ -6,8 +6,8 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
-use holdfast_crds::names::{CSI_DRIVER, LABEL_CLUSTER, VOLUME_FINALIZER, condition};
-use holdfast_crds::{ClusterRef, Qos, StorageNode, Volume, pods, quantity};
+use holdfast_crds::names::{APART, CSI_DRIVER, LABEL_CLUSTER, VOLUME_FINALIZER, condition};
+use holdfast_crds::{ClusterRef, Placement, Qos, StorageNode, Volume, pods, quantity};
 use holdfast_reasons::Reason;
 use k8s_openapi::api::core::v1::{
     Event, EventSource, Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod,
@@ -212,17 +212,23 @@ impl Objects {
         }
     }
 
-    /// Makes a raw device the volume of a service, if its claim has the labels of one.
-    pub async fn assign_service(
+    /// Follows the annotations of the claim, and makes a raw device the volume of a service if it has the labels of one.
+    pub async fn read_claim(
         &self,
         desired: &mut DesiredVolume,
         request: &CreateVolumeRequest,
     ) -> Result<(), ControllerError> {
         let is_block = Access::of_all(&request.volume_capabilities)?.iter().all(Access::is_block);
-        let Some((namespace, name)) = claim_in(&request.parameters).filter(|_| is_block) else { return Ok(()) };
+        let Some((namespace, name)) = claim_in(&request.parameters) else { return Ok(()) };
         let claim =
             within(Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &namespace).get_opt(&name)).await?;
-        desired.assign_service(&namespace, &claim.and_then(|claim| claim.metadata.labels).unwrap_or_default());
+        let ObjectMeta { labels, annotations, .. } = claim.unwrap_or_default().metadata;
+        if is_block {
+            desired.assign_service(&namespace, &labels.unwrap_or_default());
+        }
+        if let Some(set) = annotations.unwrap_or_default().get(APART) {
+            desired.keep_apart(&namespace, set)?;
+        }
         Ok(())
     }
 
@@ -278,6 +284,11 @@ impl Objects {
 
     pub async fn set_replicas(&self, name: &str, replicas: i32) -> Result<Volume, ControllerError> {
         let patch = Patch::Merge(json!({ "spec": { "replicas": replicas } }));
+        within(self.volumes.patch(name, &PatchParams::default(), &patch)).await
+    }
+
+    pub async fn set_placement(&self, name: &str, placement: &Placement) -> Result<Volume, ControllerError> {
+        let patch = Patch::Merge(json!({ "spec": { "placement": placement } }));
         within(self.volumes.patch(name, &PatchParams::default(), &patch)).await
     }
 

@@ -44,6 +44,11 @@ pub fn of_limits(volume: &Volume, desired: &Qos) -> Outcome {
     judge(volume, |status| *desired == status.qos.clone().unwrap_or_default())
 }
 
+/// Whether the cluster has recorded this class, which is empty for any. The replicas move afterwards.
+pub fn of_class(volume: &Volume, desired: &str) -> Outcome {
+    judge(volume, |status| status.disk_class.as_deref().unwrap_or_default() == desired)
+}
+
 /// A new volume for a standby is held before it counts as created.
 pub fn is_held_by_mirror(volume: &Volume) -> bool {
     let attachment = volume.status.as_ref().and_then(|status| status.attachment.as_ref());

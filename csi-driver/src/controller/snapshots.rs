@@ -110,7 +110,7 @@ impl Inner {
         };
         desired.fit_source(bytes)?;
         match desired.spec.replicas {
-            Some(replicas) => self.check_replica_count(&desired.object, replicas, desired.spec.placement.spread).await,
+            Some(replicas) => self.check_replica_count(&desired.object, replicas, &desired.spec.placement).await,
             None => Ok(()),
         }
     }

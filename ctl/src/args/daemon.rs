@@ -38,10 +38,12 @@ pub struct StorageNode {
     /// Size of a disk if it is a file that has to be created
     #[arg(long, default_value = "4GiB", value_parser = size)]
     pub disk_size: u64,
-    /// Threads that serve an empty device once it is formatted, 1 to 16 (default: by cores and size)
+    /// Class of its disks, by which volumes select them (default: hdd if the kernel reports rotation, else ssd)
+    #[arg(long, value_name = "CLASS")]
+    pub disk_class: Option<String>,
+    /// Threads that serve an empty device once it is formatted, 1 to 16 (default: 1)
     ///
     /// Each shard has an equal part of the device, and a replica has to fit into one part. A device keeps its number.
-    /// The default is one shard for every 4 cores and 2 TiB, up to 4.
     #[arg(long, value_name = "NUMBER", env = "HOLDFAST_SHARDS")]
     pub shards: Option<NonZeroU8>,
     /// Address to listen on for other storage nodes and for agents

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 use holdfast_views::quantity::size;
 
+use super::balance::BalanceMode;
+
 #[derive(Args)]
 pub struct Demo {
     /// Keep the directory of the cluster
@@ -41,7 +43,7 @@ pub struct DevUp {
     /// Several numbers are for the first nodes, and the last one for all others: 2,1 gives the first node two disks.
     #[arg(long, default_value = "1", value_delimiter = ',', value_parser = clap::value_parser!(u8).range(1..=32))]
     pub disks: Vec<u8>,
-    /// Threads that serve each disk of a new cluster, 1 to 16; each has a part of the disk (default: by cores and size)
+    /// Threads that serve each disk of a new cluster, 1 to 16; each has a part of the disk (default: 1)
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..=16))]
     pub shards: Option<u8>,
     /// Size of each disk, such as 4GiB
@@ -50,6 +52,9 @@ pub struct DevUp {
     /// Do not reserve the space of a new cluster's disks, so that they can be larger than their file system
     #[arg(long)]
     pub sparse: bool,
+    /// Mode of the balancer of a new cluster; with full, a new node gets replicas after five seconds
+    #[arg(long, value_name = "MODE", env = "HOLDFAST_BALANCE", default_value = "full", ignore_case = true)]
+    pub balance: BalanceMode,
     /// Also run the servers of these services
     #[arg(long, value_name = "KIND", value_delimiter = ',', ignore_case = true)]
     pub serve: Vec<Service>,

@@ -20,6 +20,20 @@ pub enum Node {
         #[command(flatten)]
         format: Format,
     },
+    /// Place no new replicas on a node; it keeps those that it has
+    Cordon {
+        /// Name or identifier of the node
+        name: String,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Let a cordoned node take new replicas again
+    Uncordon {
+        /// Name or identifier of the node
+        name: String,
+        #[command(flatten)]
+        format: Format,
+    },
     /// Move all replicas to other nodes, then remove the node permanently
     Remove {
         /// Name or identifier of the node

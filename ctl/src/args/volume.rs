@@ -2,16 +2,21 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use holdfast_attach_control::WhenFull;
 use holdfast_host::file_system::FileSystem;
 use holdfast_host::trim::TrimEvery;
 use holdfast_views::quantity::{limit, rate, size};
 
+use super::balance::{MoveReplica, PolicyOptions};
 use super::format::Format;
 use super::keys::WrappingKeys;
 use super::quantity::{SECOND, time};
 use super::salvage::{Import, Salvage};
+
+/// The fields of [`Changes`].
+const CHANGES: [&str; 8] =
+    ["replicas", "max_read_iops", "max_write_iops", "max_read_bps", "max_write_bps", "disk_class", "apart", "near"];
 
 #[derive(Subcommand)]
 pub enum Volume {
@@ -40,6 +45,8 @@ pub enum Volume {
         #[arg(long, conflicts_with_all = ["from_snapshot", "from_volume"])]
         encrypt: bool,
         #[command(flatten)]
+        policy: PolicyOptions,
+        #[command(flatten)]
         keys: WrappingKeys,
         #[command(flatten)]
         format: Format,
@@ -63,7 +70,13 @@ pub enum Volume {
         #[command(flatten)]
         format: Format,
     },
+    /// Move one replica to another node or disk, also while the volume is in use
+    ///
+    /// The volume keeps all its replicas until the new one is complete. `holdfast balance plan` shows the progress.
+    Move(MoveReplica),
     /// Grow a volume, also while it is in use
+    ///
+    /// If its disks lack the space and others have some, this waits until replicas have moved.
     Resize {
         /// Name or identifier of the volume
         name: String,
@@ -73,7 +86,8 @@ pub enum Volume {
         #[command(flatten)]
         format: Format,
     },
-    /// Change the number of replicas or the rate limits of a volume, also while it is in use
+    /// Change the number of replicas, their placement or the rate limits of a volume, also while it is in use
+    #[command(group = ArgGroup::new("change").required(true).multiple(true).args(CHANGES))]
     Set {
         /// Name or identifier of the volume
         name: String,
@@ -124,7 +138,6 @@ pub enum Volume {
 }
 
 #[derive(Args)]
-#[group(required = true, multiple = true)]
 pub struct Changes {
     /// Number of replicas, 1 to 5, each on its own node; they are added or removed one at a time
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
@@ -141,6 +154,8 @@ pub struct Changes {
     /// Maximum bytes written per second, such as 50Mi, or `none`
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     pub max_write_bps: Option<u64>,
+    #[command(flatten)]
+    pub policy: PolicyOptions,
 }
 
 #[derive(Subcommand)]

@@ -167,8 +167,9 @@ impl Job<'_> {
             |volume: &v1::Volume| -> Vec<String> { volume.snapshots.iter().map(|of| of.snapshot_id.clone()).collect() };
         let (id, mut bases) = (&snapshot.snapshot_id, ids(volume));
         bases.retain(|other| other != id);
+        let mut nodes = self.replica_nodes(&self.volume).await?;
         let made = loop {
-            let snapshot = Arc::new(self.source(id, bases.clone()).await?);
+            let snapshot = Arc::new(self.source(nodes.clone(), id, bases.clone()));
             let (read_limit, done, summary) = (self.read_limit, Arc::<AtomicU64>::default(), summary.clone());
             let (size_bytes, done_bytes) = (summary.size_bytes, Arc::clone(&done));
             let run = Run { line: *line, backup, parent, is_resumed, summary, snapshot, read_limit, done_bytes };
@@ -182,9 +183,12 @@ impl Job<'_> {
             if let Ok(manifest) = store.manifest(*line, backup).await {
                 break (manifest, Copied::default());
             }
-            // Or it has deleted only the snapshot that this one is compared with.
-            let present = self.present_volume().await.ok().flatten().as_ref().map(ids).unwrap_or_default();
-            if !present.contains(id) || bases.iter().all(|base| present.contains(base)) {
+            // Or it has deleted only the snapshot that this one is compared with, or the replicas have moved.
+            let Ok(Some(volume)) = self.present_volume().await else { return Err(error.into()) };
+            let present = ids(&volume);
+            let former_nodes = std::mem::replace(&mut nodes, self.replica_nodes(&volume).await?);
+            let has_moved = nodes.iter().any(|node| !former_nodes.contains(node));
+            if !present.contains(id) || !has_moved && bases.iter().all(|base| present.contains(base)) {
                 return Err(error.into());
             }
             bases.retain(|base| present.contains(base));
@@ -196,11 +200,21 @@ impl Job<'_> {
         Ok(made)
     }
 
-    async fn source(&self, snapshot_id: &str, bases: Vec<String>) -> Result<Source> {
-        let client = self.cluster.client().clone();
-        let replicas = client.nodes_of(&self.volume).await?.into_iter().map(|node| (node.name, node.api_address));
+    /// Their names and addresses, in the order for reading.
+    async fn replica_nodes(&self, volume: &v1::Volume) -> Result<Vec<(String, String)>> {
+        Ok(self
+            .cluster
+            .client()
+            .nodes_of(volume)
+            .await?
+            .into_iter()
+            .map(|node| (node.name, node.api_address))
+            .collect())
+    }
+
+    fn source(&self, nodes: Vec<(String, String)>, snapshot_id: &str, bases: Vec<String>) -> Source {
         let cipher = self.key.clone().map(|key| Cipher::new(key, self.volume.logical_block_bytes));
-        Ok(Source::new(client, replicas, snapshot_id.to_owned(), bases, cipher))
+        Source::new(self.cluster.client().clone(), nodes, snapshot_id.to_owned(), bases, cipher)
     }
 
     async fn delete_snapshots_before(&self, backup: BackupId) -> Result<()> {

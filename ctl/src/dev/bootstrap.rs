@@ -7,11 +7,12 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result, bail};
 use holdfast_attach_peers::{IdentityPaths, PeersConfig};
 use holdfast_types::id::ReplicaId;
-use holdfast_wire_api::v1;
+use holdfast_wire_api::{calls, v1};
 use holdfast_wire_transport::pki::{Authority, Identity, Validity};
 use holdfast_wire_transport::{PeerIdentity, PeerRole};
 
 use super::layout::{ClusterFile, NodeEntry, random_id};
+use crate::args::BalanceMode;
 use crate::client::Cluster;
 
 /// Maximum number of initial members of the metadata plane. All other nodes join.
@@ -19,6 +20,8 @@ const INITIAL_MEMBERS_MAX: usize = 3;
 /// Time for all nodes to start, to format or recover their disks, and to finish the first election, also on a slow host.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Somebody who adds a node to a local cluster is watching it.
+const BALANCE_DELAY_SECONDS: u32 = 5;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 fn validity() -> Validity {
@@ -129,6 +132,16 @@ pub async fn bootstrap(cluster: &Cluster) -> Result<()> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Gives a new cluster the settings of its balancer, unless it has that mode without any.
+pub async fn set_balance(cluster: &Cluster, mode: BalanceMode) -> Result<()> {
+    if mode != BalanceMode::Needed {
+        let mode = v1::BalanceMode::from(mode).into();
+        let settings = v1::BalanceSettings { mode, delay_seconds: BALANCE_DELAY_SECONDS, ..Default::default() };
+        calls::set_balance(cluster.client(), settings).await?;
+    }
+    Ok(())
 }
 
 async fn try_bootstrap(cluster: &Cluster) -> Result<()> {

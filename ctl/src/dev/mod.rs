@@ -71,6 +71,11 @@ async fn up(options: DevUp) -> Result<()> {
         if let Err(error) = bootstrap::bootstrap(&cluster).await {
             return eprintln!("holdfast: not all nodes of the cluster are up yet: {error:#}");
         }
+        if !is_bootstrapped.load(Ordering::Relaxed)
+            && let Err(error) = bootstrap::set_balance(&cluster, options.balance).await
+        {
+            eprintln!("holdfast: the balancer keeps the mode needed: {error:#}");
+        }
         is_bootstrapped.store(true, Ordering::Relaxed);
         let mut firsts = Vec::new();
         if options.serve.contains(&Service::Etcd) {

@@ -126,7 +126,25 @@ async fn copy(cluster: &Cluster, source: Source<'_>, options: &Salvage) -> Resul
         };
         Ok(Some((Piece { offset, data, damaged_offsets }, stream)))
     });
-    writing::create_volume(cluster, request, None, pieces).await
+    let written = writing::create_volume(cluster, request, None, pieces).await?;
+    keep_policy(cluster, &options.to, former.policy).await;
+    Ok(written)
+}
+
+/// It is set only afterwards, because the class may have lost its disks.
+async fn keep_policy(cluster: &Cluster, volume: &str, policy: Option<v1::VolumePolicy>) {
+    let Some(v1::VolumePolicy { disk_class, apart, .. }) = policy else { return };
+    let request = v1::SetVolumePolicyRequest {
+        volume: volume.into(),
+        disk_class: Some(disk_class),
+        apart: Some(apart),
+        near_node: None,
+    };
+    if let Err(error) = holdfast_wire_api::calls::set_policy(cluster.client(), &request).await {
+        crate::output::print_error(&format!(
+            "warning: volume {volume} lacks the former rules for its placement: {error}"
+        ));
+    }
 }
 
 /// One answer without a leader proves nothing: an election may be running, or a node may have answered late.
@@ -201,8 +219,7 @@ pub(super) fn refusal(status: Status) -> anyhow::Error {
     if status.code() == Code::PermissionDenied {
         return anyhow!("{}; if the node runs a former version, upgrade it", status.message());
     }
-    let reason = holdfast_wire_api::refusal::reason(&status);
-    CallError::Refused { code: status.code(), reason, message: status.message().to_owned() }.into()
+    CallError::refused(&status).into()
 }
 
 fn labels_of_copy(former: &v1::Volume, replica: &v1::SurvivingReplica) -> Labels {
@@ -278,6 +295,7 @@ async fn replace(cluster: &Cluster, source: Source<'_>, to: &str) -> Result<Stri
     };
     let failed = || format!("the data is in volume {to}, but its clone failed; remove the cause, and run this again");
     filling::create(cluster, request).await.with_context(failed)?;
+    keep_policy(cluster, &origin.name, copy.policy).await;
     Ok(origin.name)
 }
 

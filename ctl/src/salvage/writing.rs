@@ -98,7 +98,7 @@ pub async fn wait_for_name(cluster: &Cluster, name: &str) -> Result<()> {
             "volume {name} exists, and is not overwritten; name a new one"
         );
         let cause = found.reason.unwrap_or_default().message;
-        let listed = cluster.call(|mut client| async move { client.list_nodes(v1::ListNodesRequest {}).await }).await?;
+        let listed = crate::show::list_nodes(cluster).await?;
         let is_awaited = |node: &v1::ClusterNode| cause.split(' ').any(|word| word == node.name);
         let is_node_absent = listed.nodes.iter().any(|node| !node.connected && is_awaited(node));
         ensure!(

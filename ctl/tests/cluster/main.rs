@@ -6,6 +6,7 @@
 mod addresses;
 mod attachments;
 mod backups;
+mod balance;
 mod buckets;
 mod certificates;
 mod copied_nodes;

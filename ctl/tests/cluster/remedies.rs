@@ -5,6 +5,7 @@ mod damage;
 mod disks;
 mod network;
 mod nodes;
+mod placement;
 mod space;
 
 use std::path::{Path, PathBuf};

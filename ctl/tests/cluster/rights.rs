@@ -20,8 +20,9 @@ use tonic_prost::ProstCodec;
 
 use crate::harness::Cluster;
 
-const PROTOS: [(&str, &str); 3] = [
+const PROTOS: [(&str, &str); 4] = [
     ("Cluster", include_str!("../../../base/api/proto/holdfast/v1/cluster.proto")),
+    ("Balancer", include_str!("../../../base/api/proto/holdfast/v1/balancer.proto")),
     ("Node", include_str!("../../../base/api/proto/holdfast/v1/node.proto")),
     ("Pools", include_str!("../../../base/api/proto/holdfast/v1/pool.proto")),
 ];

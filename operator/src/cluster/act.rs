@@ -2,6 +2,7 @@
 
 use holdfast_crds::names::{LABEL_CLUSTER, LABEL_WITHOUT_DISK};
 use holdfast_reasons::Reason;
+use holdfast_wire_api::calls;
 use holdfast_wire_api::cluster_client::Client;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -102,6 +103,12 @@ impl Actor<'_> {
             Action::Bootstrap(step) => return self.bootstrap(step).await,
             Action::SetOvercommit { percent } => {
                 return Ok(storage::set_overcommit(self.client, *percent).await.map_err(|error| error.to_string()));
+            }
+            Action::SetBalance(changes) => {
+                return Ok(calls::set_balance(self.client, *changes)
+                    .await
+                    .map(drop)
+                    .map_err(|error| error.to_string()));
             }
             Action::SetNodeState { node, state } => {
                 return Ok(storage::set_node_state(self.client, node, *state).await.map_err(|error| error.to_string()));

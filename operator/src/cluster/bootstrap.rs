@@ -40,6 +40,9 @@ pub struct Record {
     /// Disks of the initial members that have confirmed the bootstrap, by name of the member.
     #[serde(default, rename = "founded")]
     pub confirmed: BTreeMap<String, String>,
+    /// The balancer begins in the mode `Full`. Clusters that former versions have created lack this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub balances: bool,
 }
 
 /// One initial member. All fields are part of the bootstrap request, which is the same for all of them.
@@ -120,6 +123,15 @@ impl fmt::Display for Step {
             Step::Stuck { message, .. } => write!(f, "stalled: {message}"),
         }
     }
+}
+
+/// Takes one storage node of each zone in turn, so that the initial members are in as many zones as possible.
+pub fn spread_over_zones(members: Vec<(String, Option<String>)>) -> Vec<String> {
+    let mut counts: BTreeMap<Option<String>, usize> = BTreeMap::new();
+    let with_turn = |(name, zone)| (*counts.entry(zone).and_modify(|count| *count += 1).or_default(), name);
+    let mut turns: Vec<(usize, String)> = members.into_iter().map(with_turn).collect();
+    turns.sort_by_key(|(turn, _)| *turn);
+    turns.into_iter().map(|(_, name)| name).collect()
 }
 
 /// Decides the next step. `expected`: all storage nodes, those that become initial members first. `reported`: what each

@@ -36,7 +36,7 @@ pub fn judge(
     let late = |node: &&v1::ClusterNode| {
         let since = disconnected_since.get(&node.name)?.max(&observed_since);
         let gone = now.duration_since(*since);
-        let is_late = node.state() == v1::NodeState::Active && !node.connected;
+        let is_late = matches!(node.state(), v1::NodeState::Active | v1::NodeState::Draining) && !node.connected;
         (is_late && Duration::try_from(gone).is_ok_and(|gone| gone >= timeout)).then_some(*since)
     };
     let mut late: Vec<_> = catalogue.nodes.iter().filter_map(|node| Some((late(&node)?, node.name.clone()))).collect();
@@ -91,7 +91,7 @@ mod tests {
         assert_eq!(judged("AGA", &[("b", 100)], 0, 700), away("b"));
         assert_eq!(judged("AAA", &[("b", 100)], 0, 5000), Verdict::default(), "it is connected again");
         assert_eq!(judged("AGA", &[], 0, 5000), Verdict::default(), "the time of the disconnect is unknown");
-        assert_eq!(judged("ADA", &[("b", 100)], 0, 5000), Verdict::default(), "the node is being drained");
+        assert_eq!(judged("ADA", &[("b", 100)], 0, 5000), away("b"), "the replicas of a cordoned node are needed too");
     }
 
     #[test]

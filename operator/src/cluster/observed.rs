@@ -119,6 +119,13 @@ impl Observed {
         requested.chain(self.pods.keys().cloned()).chain(of_sets).collect()
     }
 
+    /// The storage nodes of the spec in their order, each with its zone as far as that is known.
+    pub fn zones(&self, cluster: &ValidCluster) -> Vec<(String, Option<String>)> {
+        let of_pod = |name: &str| self.pods.get(name)?.zone.clone();
+        let members = cluster.members().into_iter();
+        members.map(|(name, group)| (name.clone(), group.zone.clone().or_else(|| of_pod(&name)))).collect()
+    }
+
     /// Whether this group may have storage nodes that Kubernetes does not know, so that only their disks show them: the group
     /// has no StatefulSet yet, or the metadata plane does not answer and the StatefulSet may be from an older backup.
     pub fn may_lack_members(&self, group: &str) -> bool {
@@ -256,6 +263,8 @@ pub struct Catalogue {
     pub volumes: Vec<v1::Volume>,
     /// Overcommit ratio of the disks, in percent.
     pub overcommit_percent: u32,
+    /// `None`: its leader has a version without a balancer.
+    pub balance: Option<super::balance::Reported>,
     /// Which replicas of the metadata plane itself are missing; `None`: none is.
     pub lacks: Option<String>,
     /// The metadata plane has its quorum only with a replica that is behind, or on a disk that was given up.

@@ -11,7 +11,7 @@ use std::fmt;
 
 use holdfast_reasons::Reason;
 use holdfast_types::id::NodeId;
-use holdfast_wire_api::v1::NodeState;
+use holdfast_wire_api::v1::{BalanceSettings, NodeState};
 use k8s_openapi::jiff::Timestamp;
 
 use super::bootstrap::{self, Reported, Step};
@@ -20,7 +20,7 @@ use super::observed::{Csi, Observed};
 use super::safety::{self, Change};
 use super::scale::{self, Scale};
 use super::validate::ValidCluster;
-use super::{loss, update, version};
+use super::{balance, loss, update, version};
 use crate::object::Object;
 use crate::settings::Settings;
 
@@ -93,6 +93,8 @@ pub enum Action {
     SetOvercommit {
         percent: u32,
     },
+    /// Zero leaves a setting as it is.
+    SetBalance(BalanceSettings),
     SetNodeState {
         node: String,
         state: NodeState,
@@ -137,6 +139,7 @@ impl fmt::Display for Action {
             }
             Action::Bootstrap(step) => write!(f, "{step}"),
             Action::SetOvercommit { percent } => write!(f, "set the overcommit ratio to {percent} %"),
+            Action::SetBalance(changes) => write!(f, "set the balancer to {changes:?}"),
             Action::SetNodeState { node, state } => write!(f, "set the storage node {node} to {}", state.as_str_name()),
             Action::Shrink { group, pods } => write!(f, "reduce the group {group} to {pods} pods"),
             Action::Disband { group } => write!(f, "delete the remaining objects of the group {group}"),
@@ -194,6 +197,9 @@ impl Action {
                 let message = format!("overcommitPercent {percent} is not in effect yet: {why}");
                 Note::new(Effect::Reconciling, Reason::SettingRefused, message)
             }
+            Action::SetBalance(_) => {
+                Note::new(Effect::Reconciling, Reason::SettingRefused, format!("balance is not in effect yet: {why}"))
+            }
             _ => Note::new(Effect::Reconciling, Reason::MemberRefused, why),
         }
     }
@@ -201,7 +207,7 @@ impl Action {
 
 pub fn plan(cluster: &ValidCluster, settings: &Settings, observed: &Observed, now: Timestamp) -> Plan {
     let scale = scale::plan(cluster, observed);
-    let mut expected: Vec<String> = cluster.members().into_iter().map(|(name, _)| name).collect();
+    let mut expected = bootstrap::spread_over_zones(observed.zones(cluster));
     // A member that is being removed but has an empty disk joins again with it. Its former disk is then given up, so
     // it cannot block the removal.
     let leaves_empty = |(member, reported): &(&String, &Reported)| {
@@ -334,6 +340,8 @@ impl Plan {
         if catalogue.overcommit_percent != cluster.overcommit_percent {
             self.actions.push(Action::SetOvercommit { percent: cluster.overcommit_percent });
         }
+        let begins_full = observed.record.as_ref().is_some_and(|record| record.balances);
+        self.actions.extend(balance::changes(cluster.balance, catalogue.balance, begins_full).map(Action::SetBalance));
         let gone =
             observed.shown.iter().filter_map(|(name, node)| Some((name.clone(), node.disconnected_since?))).collect();
         let loss = loss::judge(catalogue, &gone, observed.observed_since, cluster.node_loss_timeout, now);

@@ -62,15 +62,15 @@ pub fn mint(
     initial_members: &[(String, String)],
     observed: &Observed,
 ) -> Result<Record, ClusterError> {
-    let zones: BTreeMap<String, Option<String>> =
-        cluster.members().into_iter().map(|(name, group)| (name, group.zone.clone())).collect();
+    let zones: BTreeMap<String, Option<String>> = observed.zones(cluster).into_iter().collect();
     let mut record = Record {
         cluster_id: ClusterId::from_bytes(random()?).map(|id| id.to_string()).unwrap_or_default(),
+        balances: true,
         ..Record::default()
     };
     for (name, node_id) in initial_members {
         let replica_id = ReplicaId::from_bytes(random()?).map(|id| id.to_string()).unwrap_or_default();
-        let zone = zones.get(name).cloned().flatten().or_else(|| observed.pods.get(name)?.zone.clone());
+        let zone = zones.get(name).cloned().flatten();
         record.initial_members.push(InitialMember {
             name: name.clone(),
             node_id: node_id.clone(),

@@ -122,9 +122,11 @@ fn former_disk<'a>(cluster: &ValidCluster, observed: &'a Observed) -> Option<(&'
 
 /// Whether a majority of the volume's replicas is healthy on other nodes.
 fn does_without(volume: &v1::Volume, member: &str) -> bool {
+    // The new replica of a move is healthy once it votes.
+    let voters = volume.replicas.iter().filter(|replica| replica.healthy || !replica.moving_in).count();
     let elsewhere = volume.replicas.iter().filter(|replica| replica.healthy && replica.node_name != member).count();
     let has_replica = volume.replicas.iter().any(|replica| replica.node_name == member);
-    !has_replica || 2 * elsewhere > volume.replicas.len()
+    !has_replica || 2 * elsewhere > voters
 }
 
 /// Refuses if a degraded volume depends on a working replica on this storage node. A healthy volume with one or two

@@ -8,6 +8,7 @@ use holdfast_wire_api::cluster_client::{CallError, Client, Times};
 use holdfast_wire_api::v1;
 use holdfast_wire_transport::TlsConfigs;
 
+use super::balance;
 use super::bootstrap::{Record, Reported};
 use super::layout::Layout;
 use super::observed::Catalogue;
@@ -181,7 +182,15 @@ pub async fn catalogue(client: &Client) -> Result<Catalogue, CallError> {
     // Older storage nodes do not report the ratio, and use 100.
     let overcommit_percent = listed.overcommit_percent.max(100);
     let lacks = listed.catalogue.map(|reason| reason.message);
-    Ok(Catalogue { nodes: listed.nodes, volumes, overcommit_percent, lacks, is_at_risk: listed.catalogue_at_risk })
+    let balance = listed.balance.map(|settings| balance::Reported { settings, is_recorded: listed.balance_recorded });
+    Ok(Catalogue {
+        nodes: listed.nodes,
+        volumes,
+        balance,
+        overcommit_percent,
+        lacks,
+        is_at_risk: listed.catalogue_at_risk,
+    })
 }
 
 /// Sets the overcommit ratio of the disks.

@@ -12,8 +12,10 @@ use holdfast_crds::{
 use holdfast_reasons::Reason;
 use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::id::NodeId;
+use holdfast_wire_api::v1;
 use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
 
+use super::balance;
 use super::layout::{Layout, MAIN_GROUP};
 use holdfast_crds::quantity;
 
@@ -36,6 +38,8 @@ pub struct ValidCluster {
     pub groups: Vec<Group>,
     pub default_replicas: i32,
     pub overcommit_percent: u32,
+    /// Zero where the spec has no setting.
+    pub balance: v1::BalanceSettings,
     pub certificate_days: u32,
     pub update: UpdateType,
     pub require_healthy_volumes: bool,
@@ -65,6 +69,7 @@ pub struct Group {
     pub resources: Option<ResourceRequirements>,
     pub disk: Disk,
     pub shards: Option<i32>,
+    pub disk_class: Option<String>,
 }
 
 /// Where a storage node stores its data.
@@ -164,6 +169,7 @@ pub fn validate(cluster: &StorageCluster) -> Result<ValidCluster, Vec<Problem>> 
         groups,
         default_replicas: spec.defaults.replicas.clamp(1, 5),
         overcommit_percent: u32::try_from(spec.overcommit_percent).unwrap_or(0).clamp(100, 1000),
+        balance: spec.balance.as_ref().map(balance::requested).unwrap_or_default(),
         certificate_days: u32::try_from(spec.security.certificate_days).unwrap_or(1).max(1),
         update: spec.update.kind,
         require_healthy_volumes: spec.update.require_healthy_volumes,
@@ -272,6 +278,7 @@ fn group(
         resources: members.resources.clone(),
         disk,
         shards: storage.shards,
+        disk_class: storage.class.clone(),
     })
 }
 

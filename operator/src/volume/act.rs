@@ -15,8 +15,9 @@ use super::error::VolumeError;
 use super::observe::get;
 use super::plan::{self, DesiredVolume, Observed, Step, Trouble};
 use super::status::Seen;
-use super::{content, ports, replaced};
+use super::{content, policy, ports, replaced};
 use crate::apply;
+use crate::conditions::Obstacle;
 use crate::context::{Context, Running};
 
 /// Executes a step that concerns the storage cluster. If that deletes the volume completely, the step in the result is
@@ -30,7 +31,17 @@ pub async fn act(context: &Context, object: &Volume, observed: Observed, running
         Ok(()) => {}
         // The storage cluster finishes that change first; the volume's status shows its progress.
         Err(error) if error.reason() == Some(Reason::ChangeUnderWay) => {}
+        Err(error) if error.reason() == Some(Reason::MakingRoom) => {
+            seen.obstacle = Some(Obstacle::new(Reason::MakingRoom, error.to_string()));
+        }
         Err(error) => seen.trouble = Some(Trouble::from(&error)),
+    }
+    // Only speed depends on it, so a failure is no state of the object.
+    if let (Some(Step::Idle), Some(volume)) = (&seen.step, &seen.volume)
+        && let Some(request) = policy::to_follow(&desired.placement, volume, &running.nodes_by_kube_node)
+        && let Err(error) = calls::set_policy(&running.client, &request).await
+    {
+        tracing::info!(%error, volume = volume.name, "no replica can follow the pod yet");
     }
     seen
 }
@@ -62,7 +73,8 @@ async fn change(
         // These states can last for months, and snapshots need the key as the volume does.
         Some(Step::Blocked { .. } | Step::Stuck { .. }) if content::tend_key(context, object, client, seen).await => {}
         Some(Step::Detach { volume_id, epoch }) => calls::detach(client, &volume_id, epoch).await?,
-        Some(Step::Grow { volume_id, size_bytes }) => grow(client, &volume_id, size_bytes).await?,
+        Some(Step::Grow { volume_id, size_bytes }) => drop(calls::resize(client, &volume_id, size_bytes).await?),
+        Some(Step::SetPolicy(request)) => calls::set_policy(client, &request).await?,
         Some(Step::SetReplicas { volume_id, replicas }) => set_replicas(client, &volume_id, replicas).await?,
         Some(Step::SetLimits { volume_id, limits }) => set_limits(client, &volume_id, limits).await?,
         Some(Step::DropReplaced { volume_id, hosts }) => {
@@ -151,6 +163,7 @@ fn create_request(desired: &DesiredVolume, running: &Running, object: &Volume) -
         from_snapshot: source.snapshot.unwrap_or_default(),
         from_volume: source.volume.unwrap_or_default(),
         wrapped_key: String::new(),
+        policy: policy::of_new_volume(&desired.placement),
     }
 }
 
@@ -167,17 +180,6 @@ async fn create(client: &Client, request: &v1::CreateVolumeRequest) -> Result<()
         .call(|mut cluster| {
             let request = request.clone();
             async move { cluster.create_volume(request).await }
-        })
-        .await
-        .map(|_| ())
-}
-
-async fn grow(client: &Client, volume_id: &str, size_bytes: u64) -> Result<(), CallError> {
-    let request = v1::ResizeVolumeRequest { volume: volume_id.to_owned(), size_bytes, expected_generation: 0 };
-    client
-        .call(|mut cluster| {
-            let request = request.clone();
-            async move { cluster.resize_volume(request).await }
         })
         .await
         .map(|_| ())

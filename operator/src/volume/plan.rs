@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use holdfast_crds::names::{ADOPTED, CSI_DRIVER, VOLUME_FINALIZER, VOLUME_ID};
-use holdfast_crds::{Qos, Service, Spread, Volume, VolumeSource, quantity};
+use holdfast_crds::names::{ADOPTED, CSI_DRIVER, VOLUME_FINALIZER};
+use holdfast_crds::{Placement, Qos, Service, Spread, Volume, VolumeSource, quantity};
 use holdfast_reasons::{Reason, ReasonCode};
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::labels::{REPLACES_LABEL, RESTORE_LABEL};
@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use tonic::Code;
 
+use super::policy;
 use crate::backup_store::mover::HOLDER_PREFIX;
 use crate::bugs;
 
@@ -95,6 +96,7 @@ pub struct DesiredVolume {
     /// Zero: the block size of the source.
     pub block_bytes: u32,
     pub spread: &'static str,
+    pub placement: Placement,
     pub source: Option<VolumeSource>,
     pub is_encrypted: bool,
     pub service: Option<Service>,
@@ -133,6 +135,7 @@ pub enum Step {
         volume_id: String,
         limits: v1::VolumeLimits,
     },
+    SetPolicy(v1::SetVolumePolicyRequest),
     /// End a restore, because the volume is to be deleted.
     Detach {
         volume_id: String,
@@ -186,6 +189,7 @@ impl fmt::Display for Step {
             Step::Grow { volume_id, size_bytes } => write!(f, "grow {volume_id} to {size_bytes}"),
             Step::SetReplicas { volume_id, replicas } => write!(f, "set {volume_id} to {replicas} replicas"),
             Step::SetLimits { volume_id, limits } => write!(f, "limit {volume_id} to {limits:?}"),
+            Step::SetPolicy(request) => write!(f, "change the policy: {request:?}"),
             Step::Detach { volume_id, epoch } => write!(f, "end epoch {epoch} of {volume_id}"),
             Step::DropReplaced { volume_id, hosts } => write!(f, "drop {volume_id} on {}", hosts.join(", ")),
             Step::Delete { volume } => write!(f, "delete {volume}"),
@@ -263,9 +267,6 @@ pub fn replaced_id<'a>(desired: &'a DesiredVolume, named_volume: &v1::Volume) ->
 pub fn desired(volume: &Volume, default_replicas: i32) -> Result<DesiredVolume, String> {
     let spec = &volume.spec;
     let requested = quantity::bytes(&spec.size).map_err(|error| error.to_string())?;
-    let annotation = volume.metadata.annotations.as_ref().and_then(|annotations| annotations.get(ADOPTED)).cloned();
-    let noted = volume.metadata.annotations.as_ref().and_then(|annotations| annotations.get(VOLUME_ID)).cloned();
-    let reported = volume.status.as_ref().and_then(|status| status.volume_id.clone());
     let default_block = if spec.source.is_some() { 0 } else { DEFAULT_BLOCK };
     Ok(DesiredVolume {
         name: volume.metadata.name.clone().unwrap_or_default(),
@@ -277,13 +278,14 @@ pub fn desired(volume: &Volume, default_replicas: i32) -> Result<DesiredVolume, 
             Spread::Node => "node",
             Spread::Zone => "zone",
         },
+        placement: spec.placement.clone(),
         source: spec.source.clone(),
         is_encrypted: spec.encryption.is_some(),
         service: spec.service,
         limits: spec.qos.as_ref().map(limits).transpose()?,
-        adopted: annotation.is_some(),
+        adopted: volume.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(ADOPTED)),
         was_attached: volume.status.as_ref().is_some_and(|status| status.attachment.is_some()),
-        known_id: reported.or(annotation).or(noted),
+        known_id: volume.known_id().map(str::to_owned),
     })
 }
 
@@ -487,14 +489,16 @@ fn exists(desired: &DesiredVolume, volume: &v1::Volume) -> Step {
     if volume.size_bytes < desired.size_bytes {
         return Step::Grow { volume_id: volume.volume_id.clone(), size_bytes: desired.size_bytes };
     }
-    if replicas_differ {
+    // The former class may have too few nodes for more replicas, and the new one too few for the former number.
+    let policy_change = policy::changes(&desired.placement, volume);
+    if replicas_differ && (policy_change.is_none() || desired.replicas < volume.replicas_wanted) {
         return Step::SetReplicas { volume_id: volume.volume_id.clone(), replicas: desired.replicas };
     }
     match desired.limits {
         Some(limits) if volume.limits.unwrap_or_default() != limits => {
             Step::SetLimits { volume_id: volume.volume_id.clone(), limits }
         }
-        _ => Step::Idle,
+        _ => policy_change.map_or(Step::Idle, Step::SetPolicy),
     }
 }
 

@@ -153,6 +153,8 @@ fn learn(status: &mut VolumeStatus, volume: &v1::Volume, deleting: bool, shares:
     status.ready_replicas = Some(format!("{healthy}/{}", volume.replicas_wanted));
     status.replicas = volume.replicas.iter().map(replica).collect();
     status.size = Some(quantity::exact(volume.size_bytes));
+    status.disk_class =
+        volume.policy.as_ref().map(|policy| policy.disk_class.clone()).filter(|class| !class.is_empty());
     status.qos = volume.limits.map(qos);
     // Only the leader of the volume reports snapshots.
     if !volume.leader_node_id.is_empty() {

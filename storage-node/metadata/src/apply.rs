@@ -4,8 +4,8 @@ use holdfast_reasons::Reason;
 use holdfast_types::id::{DiskId, NODE_DISKS_MAX, NodeId, ReplicaId, VolumeId};
 
 use crate::catalogue::{
-    Catalogue, DISKS_MAX, Disk, DiskState, LEFT_BEHIND_MAX, NODES_MAX, Node, NodeState, ReplicaLocation, Volume,
-    VolumeMember, VolumeState,
+    APART_VOLUMES_MAX, Catalogue, DISKS_MAX, Disk, DiskState, LEFT_BEHIND_MAX, NODES_MAX, Node, NodeState,
+    ReplicaLocation, Volume, VolumeMember, VolumeState,
 };
 use crate::command::{
     Command, CreateVolume, DeleteVolume, ForgetVolume, RegisterDisk, RegisterNode, ResizeVolume, SetNodeState,
@@ -14,7 +14,9 @@ use crate::command::{
 };
 use crate::error::ApplyError;
 use crate::lint::{self, Finding};
-use crate::spec::{Limits, Name, SpecError, check_address, check_labels, check_overcommit, check_size, check_zone};
+use crate::spec::{
+    Limits, Name, Policy, SpecError, check_address, check_labels, check_overcommit, check_size, check_zone,
+};
 
 /// The outcome of a command. A refusal is an outcome like the others: the log continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,6 +166,12 @@ impl Catalogue {
             Command::ForgetVolume(command) => self.forget_volume(index, command),
             Command::UpdateVolume(command) => self.update_volume(command),
             Command::AllowMoreVolumes(_) => Ok(changed(!std::mem::replace(&mut self.more_volumes, true))),
+            Command::MoveReplica(command) => self.move_replica(command, safe),
+            Command::CancelMove(command) => self.cancel_move(command),
+            Command::MoveCancelled(command) => self.move_cancelled(command),
+            Command::SetBalance(settings) => self.set_balance(*settings),
+            Command::SetDiskClass(command) => self.set_disk_class(command),
+            Command::SetVolumePolicy(command) => self.set_volume_policy(command),
         }
     }
 
@@ -274,6 +282,7 @@ impl Catalogue {
     fn create_volume(&mut self, command: &CreateVolume, safe: impl Fn(&Catalogue) -> Result<(), Refusal>) -> Applied {
         command.spec.check()?;
         check_labels(&command.labels)?;
+        command.policy.check()?;
         let (size, began) = (command.spec.size_bytes, command.origin.map_or(command.spec.size_bytes, |o| o.size_bytes));
         if began > size {
             return Err(SpecError::SmallerThanOrigin { size, needed: began }.into());
@@ -304,6 +313,7 @@ impl Catalogue {
         if self.taken_volumes() >= self.volumes_max() {
             return Err(Refusal::Limit { what: "volumes", max: self.volumes_max() });
         }
+        self.check_apart_set(command.volume, &command.policy)?;
         safe(self)?;
         // The key may have been wrapped anew since the command was planned.
         let of_origin = command.origin.and_then(|origin| self.volumes.get(&origin.volume)?.key.clone());
@@ -324,12 +334,21 @@ impl Catalogue {
             noted: None,
             key,
             updates: 0,
+            policy: command.policy.clone(),
         };
         self.put_volume(command.volume, volume)
     }
 
-    /// Keys count against the limit of volumes, so that the encoded catalogue stays within its own.
-    fn put_volume(&mut self, id: VolumeId, volume: Volume) -> Applied {
+    pub(crate) fn check_apart_set(&self, volume: VolumeId, policy: &Policy) -> Result<(), Refusal> {
+        let of_set = policy.apart.iter().flat_map(|set| self.volumes.apart_set(set));
+        if of_set.filter(|other| *other != volume).count() >= APART_VOLUMES_MAX {
+            return Err(Refusal::Limit { what: "volumes in this set that stays apart", max: APART_VOLUMES_MAX });
+        }
+        Ok(())
+    }
+
+    /// Keys and policies count against the limit of volumes, so that the encoded catalogue stays within its own.
+    pub(crate) fn put_volume(&mut self, id: VolumeId, volume: Volume) -> Applied {
         let former = self.volumes.insert(id, volume);
         if self.taken_volumes() <= self.volumes_max() {
             return Ok(Outcome::Applied);
@@ -532,7 +551,7 @@ impl Catalogue {
     }
 }
 
-fn changed(changed: bool) -> Outcome {
+pub(crate) fn changed(changed: bool) -> Outcome {
     if changed { Outcome::Applied } else { Outcome::Unchanged }
 }
 

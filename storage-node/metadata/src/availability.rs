@@ -49,8 +49,7 @@ pub fn groups_that_need(catalogue: &Catalogue, disk: DiskId, absent: &BTreeSet<N
         others.clone().count() < placement.members.len()
             && others.filter(|member| takes_part(catalogue, member, absent)).count() <= placement.members.len() / 2
     };
-    let groups = [catalogue.metadata_id()].into_iter().chain(catalogue.volumes().keys().copied());
-    groups.filter(|group| catalogue.placement(*group).as_ref().is_some_and(needs)).collect()
+    catalogue.group_ids().filter(|group| catalogue.placement(*group).as_ref().is_some_and(needs)).collect()
 }
 
 /// Whether fewer members of the group can take part than it is to have.

@@ -11,4 +11,12 @@ holdfast_testkit_planted::bugs! {
     DEAD_NODE_WAITED_FOR,
     /// A clone waits for a replica whose disk no longer has the snapshot.
     SNAPSHOT_WAITED_FOR,
+    /// A copy is planned by the size of its volume, without its snapshots.
+    SIZE_FOR_FOOTPRINT,
+    /// The space that incoming replicas still need counts as free.
+    INCOMING_NOT_COUNTED,
+    /// The new replica of a cancelled move is deleted before its group has confirmed that it has no vote.
+    BURIED_BEFORE_CONFIRMATION,
+    /// Any gain in evenness starts a move.
+    NO_HYSTERESIS,
 }

@@ -1,6 +1,7 @@
 //! The catalogue: the replicated state itself, and queries on it. Only `apply` changes it.
 
 mod location;
+mod placement;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -10,11 +11,12 @@ use holdfast_types::id::{ClusterId, DiskId, GroupId, NODE_DISKS_MAX, NodeId, Rep
 use serde::{Deserialize, Serialize};
 
 pub use self::location::ReplicaLocation;
+pub use self::placement::{Placement, Replacement};
 use self::volumes::Volumes;
 use crate::error::ApplyError;
 use crate::spec::{
-    Description, Labels, Limits, Name, OVERCOMMIT_PERCENT_MIN, SpecError, Spread, VolumeSpec, WrappedKey,
-    check_address, check_zone, is_default,
+    BalanceSettings, Description, Labels, Limits, Name, OVERCOMMIT_PERCENT_MIN, Policy, SpecError, Spread, VolumeSpec,
+    WrappedKey, check_address, check_zone, is_default,
 };
 
 /// Limits of one cluster. Together they keep an encoded state below [`crate::state::STATE_BYTES_MAX`]. Removed nodes
@@ -30,8 +32,12 @@ pub const REPLACED_MAX: usize = 8192;
 pub const LEFT_BEHIND_MAX: usize = 2048;
 /// This many of them count as one volume against [`VOLUMES_MAX`].
 const LEFT_BEHIND_PER_VOLUME: usize = 8;
-/// Keys and counts of updates with this many bytes together count as one volume against [`VOLUMES_MAX`].
+/// Keys, policies and counts of updates with this many bytes together count as one volume against [`VOLUMES_MAX`].
 const EXTRA_BYTES_PER_VOLUME: usize = 2048;
+/// So do the classes of this many disks.
+const CLASSES_PER_VOLUME: usize = 16;
+/// Volumes that stay apart from each other. Placing one takes time for each of the others.
+pub const APART_VOLUMES_MAX: usize = 256;
 /// Initial members of the metadata group.
 pub const INITIAL_MEMBERS_MAX: usize = 5;
 
@@ -57,10 +63,15 @@ pub struct Catalogue {
     /// How much of each disk may be promised to volumes, in percent of its capacity.
     #[serde(default = "no_overcommit", skip_serializing_if = "is_no_overcommit")]
     pub(crate) overcommit_percent: u16,
+    /// `None` until they are set, so that an upgraded cluster can return to its former version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) balance: Option<BalanceSettings>,
     /// All nodes that have ever joined; removed ones stay.
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     /// All disks that have ever joined; removed and failed ones stay.
     pub(crate) disks: BTreeMap<DiskId, Disk>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) disk_classes: BTreeMap<DiskId, Name>,
     /// Volumes that exist or are being deleted.
     pub(crate) volumes: Volumes,
     /// Their limit is [`VOLUMES_MAX`], not [`VOLUMES_MAX_AT_FIRST`].
@@ -149,37 +160,6 @@ pub struct MetadataPlane {
     pub generation: u64,
 }
 
-/// A change of a group's members. With `old` and `new`, one replica replaces the other; with `new` alone, a replica is
-/// added; with `old` alone, one is removed. The group continues with its former members until the new replica votes.
-/// With neither, a new replica was given up before it became a member, and the group returns to its members.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Replacement {
-    /// A member until the replacement is done.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub old: Option<ReplicaId>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub new: Option<VolumeMember>,
-    /// Set only if `old` and `new` are not.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub given_up: Option<ReplicaId>,
-}
-
-/// A group as its placement is planned and carried out: that of a volume, or the metadata group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placement<'a> {
-    /// For the metadata plane, the volume identifier of its group.
-    pub volume: VolumeId,
-    pub members: Vec<ReplicaLocation>,
-    pub replacement: Option<&'a Replacement>,
-    /// Number of members that the group should have.
-    pub desired: usize,
-    /// Space that a disk needs for a replica.
-    pub size_bytes: u64,
-    pub spread: Spread,
-    pub generation: u64,
-}
-
 /// The snapshot that a volume was created from. The snapshot and its volume may be deleted since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -228,9 +208,11 @@ pub struct Volume {
     /// `None`: the volume is not encrypted, or is being deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<WrappedKey>,
-    /// How often the key or the labels have changed. It identifies them in the answer to a description.
+    /// How often the key, the labels or the policy have changed. It identifies them in the answer to a description.
     #[serde(default, skip_serializing_if = "is_default")]
     pub updates: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub policy: Policy,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -346,8 +328,10 @@ impl Catalogue {
             initial_members: initial_members.to_vec(),
             metadata: MetadataPlane { members: Vec::new(), replacement: None, generation: 1 },
             overcommit_percent: no_overcommit(),
+            balance: None,
             nodes: BTreeMap::new(),
             disks: BTreeMap::new(),
+            disk_classes: BTreeMap::new(),
             volumes: Volumes::default(),
             more_volumes: false,
             tombstones: BTreeMap::new(),
@@ -410,6 +394,18 @@ impl Catalogue {
         self.overcommit_percent
     }
 
+    pub fn balance(&self) -> BalanceSettings {
+        self.balance.unwrap_or_default()
+    }
+
+    pub fn has_balance_settings(&self) -> bool {
+        self.balance.is_some()
+    }
+
+    pub fn disk_class(&self, disk: DiskId) -> Option<&Name> {
+        self.disk_classes.get(&disk)
+    }
+
     /// The volume identifier that commands and tombstones use for the metadata group. No volume has it.
     pub fn metadata_id(&self) -> VolumeId {
         GroupId::metadata(self.cluster).volume
@@ -422,12 +418,17 @@ impl Catalogue {
     /// Where the replicas of a volume, or of the metadata group, are and should be.
     pub fn placement(&self, volume: VolumeId) -> Option<Placement<'_>> {
         if volume == self.metadata_id() {
-            let MetadataPlane { members, replacement, generation } = &self.metadata;
-            let replacement = replacement.as_ref();
-            // The reserve of every disk has space for it.
-            let (members, generation) = (members.clone(), *generation);
-            let (spread, desired) = (Spread::Node, self.desired_metadata_members());
-            return Some(Placement { volume, members, replacement, desired, size_bytes: 0, spread, generation });
+            return Some(Placement {
+                volume,
+                members: self.metadata.members.clone(),
+                replacement: self.metadata.replacement.as_ref(),
+                desired: self.desired_metadata_members(),
+                // The reserve of every disk has space for it.
+                size_bytes: 0,
+                spread: Spread::Node,
+                policy: Policy::NONE,
+                generation: self.metadata.generation,
+            });
         }
         let found = self.volumes.get(&volume)?;
         Some(Placement {
@@ -437,6 +438,7 @@ impl Catalogue {
             desired: usize::from(found.spec.replicas),
             size_bytes: found.spec.size_bytes,
             spread: found.spec.spread,
+            policy: &found.policy,
             generation: found.generation,
         })
     }
@@ -461,6 +463,11 @@ impl Catalogue {
             None if volume == self.metadata_id() => "the metadata plane".into(),
             None => format!("volume {volume}"),
         }
+    }
+
+    /// The same as the subject of a reason.
+    pub fn subject_of(&self, volume: VolumeId) -> String {
+        self.volumes.get(&volume).map_or_else(|| "metadata".to_owned(), |found| format!("volume/{}", found.name))
     }
 
     /// Whether the replica at this place still counts: its disk is not known to be lost or removed.
@@ -552,12 +559,15 @@ impl Catalogue {
     /// Bytes that new volumes may claim on a disk: the capacity less the reserve, times the overcommit ratio, less what
     /// is promised already; but at most the free space times the overcommit ratio.
     pub fn placeable_bytes(&self, disk: &Disk, placed: Placed) -> u64 {
-        let promised = |bytes: u64| {
-            let bytes = u128::from(bytes) * u128::from(self.overcommit_percent) / 100;
-            u64::try_from(bytes).unwrap_or(u64::MAX)
-        };
-        let offered = disk.capacity_bytes - disk.capacity_bytes / RESERVE_DIVISOR;
-        promised(offered).saturating_sub(placed.bytes).min(promised(disk.free_bytes))
+        self.promised_bytes_max(disk).saturating_sub(placed.bytes).min(self.overcommitted(disk.free_bytes))
+    }
+
+    pub(crate) fn promised_bytes_max(&self, disk: &Disk) -> u64 {
+        self.overcommitted(disk.capacity_bytes - disk.capacity_bytes / RESERVE_DIVISOR)
+    }
+
+    fn overcommitted(&self, bytes: u64) -> u64 {
+        u64::try_from(u128::from(bytes) * u128::from(self.overcommit_percent) / 100).unwrap_or(u64::MAX)
     }
 
     /// Replicas of deleted volumes that their nodes must still delete.
@@ -570,7 +580,7 @@ impl Catalogue {
 
     /// How much of [`VOLUMES_MAX`] is used.
     pub(crate) fn taken_volumes(&self) -> usize {
-        let extra = self.volumes.extra_bytes() / EXTRA_BYTES_PER_VOLUME;
+        let extra = self.volumes.extra_bytes() / EXTRA_BYTES_PER_VOLUME + self.disk_classes.len() / CLASSES_PER_VOLUME;
         self.volumes.len() + self.left_behind() / LEFT_BEHIND_PER_VOLUME + extra
     }
 
@@ -624,51 +634,6 @@ fn incoming(replacement: &Option<Replacement>) -> impl Iterator<Item = &VolumeMe
     replacement.iter().filter_map(|replacement| replacement.new.as_ref())
 }
 
-impl Replacement {
-    /// The replica that identifies the replacement: the new one; without a new one, the one being removed or given up.
-    pub fn replica(&self) -> Option<ReplicaId> {
-        self.new.as_ref().map(|new| new.member.replica).or(self.old).or(self.given_up)
-    }
-
-    /// Whether no replica is being added or removed any more, so that another change may start immediately.
-    pub fn returns_to_members(&self) -> bool {
-        self.old.is_none() && self.new.is_none()
-    }
-
-    /// Whether the new replica's disk is lost, so that the replica will never be created.
-    pub fn is_lost(&self, catalogue: &Catalogue) -> bool {
-        self.new.as_ref().is_some_and(|new| !catalogue.counts(&ReplicaLocation::from(new.member)))
-    }
-}
-
-impl Placement<'_> {
-    /// The number of members that count, and how many of them form a quorum.
-    pub fn quorum(&self, catalogue: &Catalogue) -> (usize, usize) {
-        (self.members.iter().filter(|location| catalogue.counts(location)).count(), self.members.len() / 2 + 1)
-    }
-
-    /// The replica that is being added.
-    pub fn incoming(&self) -> Option<&VolumeMember> {
-        self.replacement?.new.as_ref()
-    }
-
-    /// The member that is being removed without a successor.
-    pub fn surplus(&self) -> Option<ReplicaId> {
-        self.replacement.filter(|replacement| replacement.new.is_none())?.old
-    }
-
-    /// The voters when the replacement is done, each with the shard that has it.
-    pub fn voters(&self, catalogue: &Catalogue) -> BTreeMap<ReplicaId, NodeId> {
-        let old = self.replacement.and_then(|replacement| replacement.old);
-        let stays = self.members.iter().copied().filter(|location| Some(location.replica) != old);
-        let incoming = self.incoming().map(|new| ReplicaLocation::from(new.member));
-        stays
-            .chain(incoming)
-            .map(|location| (location.replica, catalogue.shard(location.node, location.disk)))
-            .collect()
-    }
-}
-
 impl Volume {
     pub fn group(id: VolumeId) -> GroupId {
         GroupId::first(id)
@@ -680,9 +645,16 @@ impl Volume {
 
     /// What the catalogue alone knows of the volume, for its replicas to store.
     pub fn description(&self) -> Description {
-        let VolumeSpec { replicas, spread, .. } = self.spec;
-        let (labels, limits, founding_bytes) = (self.labels.clone(), self.limits, self.founding_bytes);
-        Description { replicas, spread, labels, limits, founding_bytes, key: self.key.clone(), updates: self.updates }
+        Description {
+            replicas: self.spec.replicas,
+            spread: self.spec.spread,
+            labels: self.labels.clone(),
+            limits: self.limits,
+            founding_bytes: self.founding_bytes,
+            key: self.key.clone(),
+            updates: self.updates,
+            policy: self.policy.clone(),
+        }
     }
 
     /// The replica that is being added.

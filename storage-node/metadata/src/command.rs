@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalogue::{DiskState, Member, NodeState, Obstacle, Origin, is_zero};
 use crate::error::DecodeError;
-use crate::spec::{Labels, Limits, Name, VolumeSpec, WrappedKey, is_default};
+use crate::spec::{BalanceSettings, Goal, Labels, Limits, Name, Policy, VolumeSpec, WrappedKey, is_default};
 
 /// Version of the commands that this build writes, and the newest that it can apply.
 pub const COMMAND_VERSION: u32 = 1;
@@ -29,9 +29,11 @@ pub const KEYS_VERSION: u16 = 5;
 pub const MORE_VOLUMES_VERSION: u16 = 6;
 /// The first version in which a removal can be changed to another replica.
 pub const OTHER_REMOVAL_VERSION: u16 = 7;
+/// The first version with moves, policies and surveys.
+pub const MOVES_VERSION: u16 = 10;
 
 /// The kinds of `COMMAND_VERSION`, to distinguish a newer command from a damaged one.
-const KINDS: [&str; 21] = [
+const KINDS: [&str; 27] = [
     "register_node",
     "set_node_state",
     "register_disk",
@@ -53,6 +55,12 @@ const KINDS: [&str; 21] = [
     "forget_volume",
     "update_volume",
     "allow_more_volumes",
+    "move_replica",
+    "cancel_move",
+    "move_cancelled",
+    "set_balance",
+    "set_disk_class",
+    "set_volume_policy",
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +105,54 @@ pub enum Command {
     UpdateVolume(UpdateVolume),
     /// Raises the limit of volumes to [`crate::catalogue::VOLUMES_MAX`].
     AllowMoreVolumes(AllowMoreVolumes),
+    /// Starts to replace a replica whose disk stays in use.
+    MoveReplica(MoveReplica),
+    /// Asks the group to give up the new replica of a move, or of another replacement.
+    CancelMove(NewReplica),
+    /// The group has done so; the replica becomes a tombstone.
+    MoveCancelled(NewReplica),
+    SetBalance(BalanceSettings),
+    SetDiskClass(SetDiskClass),
+    SetVolumePolicy(SetVolumePolicy),
+}
+
+/// The fields are those of [`ReplaceReplica`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MoveReplica {
+    pub volume: VolumeId,
+    pub old: ReplicaId,
+    pub new: Member,
+    pub planned_at: u64,
+    pub goal: Goal,
+}
+
+impl MoveReplica {
+    pub(crate) fn replacement(&self) -> ReplaceReplica {
+        let MoveReplica { volume, old, new, planned_at, .. } = *self;
+        ReplaceReplica { volume, old: Some(old), new: Some(new), planned_at, lost: false, instead_of: None }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewReplica {
+    pub volume: VolumeId,
+    pub replica: ReplicaId,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetDiskClass {
+    pub disk: DiskId,
+    pub class: Name,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetVolumePolicy {
+    pub volume: VolumeId,
+    pub policy: Policy,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,6 +273,11 @@ pub struct CreateVolume {
     /// A clone has the present key of its origin instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<WrappedKey>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub policy: Policy,
+    /// The clone begins on the disks of its snapshot although they cannot promise it its size.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub borrows_space: bool,
     pub members: Vec<Member>,
     /// The catalogue's revision for which the members were planned.
     pub planned_at: u64,
@@ -345,6 +406,13 @@ impl Command {
     /// See [`Command::version`].
     pub fn first_version(&self) -> u16 {
         match self {
+            Command::MoveReplica(_)
+            | Command::CancelMove(_)
+            | Command::MoveCancelled(_)
+            | Command::SetBalance(_)
+            | Command::SetDiskClass(_)
+            | Command::SetVolumePolicy(_) => MOVES_VERSION,
+            Command::CreateVolume(create) if create.borrows_space || create.policy != *Policy::NONE => MOVES_VERSION,
             Command::ReplaceReplica(ReplaceReplica { old: Some(_), new: None, instead_of: Some(_), .. }) => {
                 OTHER_REMOVAL_VERSION
             }

@@ -10,12 +10,12 @@ use holdfast_types::id::{GroupId, NodeId, ReplicaId, VolumeId};
 
 use crate::catalogue::{Catalogue, Member, Placement, ReplicaLocation, Volume, VolumeMember, VolumeState};
 use crate::command::{
-    Command, ReplicaReplaced, VolumeDescribed, VolumeReplicaCreated, VolumeReplicaDeleted, VolumeReplicaRefused,
-    VolumeResized,
+    Command, NewReplica, ReplicaReplaced, VolumeDescribed, VolumeReplicaCreated, VolumeReplicaDeleted,
+    VolumeReplicaRefused, VolumeResized,
 };
 use crate::intent::{
-    Action, ChangeMembers, CreateMetadataReplica, CreateReplica, DeleteReplica, DescribeGroup, Intent, IntentReply,
-    IntentResult, ResizeGroup, Voter,
+    Action, CancelChange, ChangeMembers, CreateMetadataReplica, CreateReplica, DeleteReplica, DescribeGroup, Intent,
+    IntentReply, IntentResult, ResizeGroup, Voter,
 };
 use crate::pairs::Pair;
 use crate::spec::Description;
@@ -61,10 +61,14 @@ pub fn confirms_members(catalogue: &Catalogue, reply: &IntentReply) -> bool {
 }
 
 fn members_action(catalogue: &Catalogue, placement: &Placement<'_>) -> Action {
+    Action::ChangeMembers(present_members(catalogue, placement))
+}
+
+fn present_members(catalogue: &Catalogue, placement: &Placement<'_>) -> ChangeMembers {
     let voter = |location: &ReplicaLocation| (location.replica, catalogue.shard(location.node, location.disk));
     let mut voters: Vec<(ReplicaId, NodeId)> = placement.members.iter().map(voter).collect();
     voters.sort_unstable();
-    Action::ChangeMembers(ChangeMembers { group: catalogue.group(placement.volume), voters })
+    ChangeMembers { group: catalogue.group(placement.volume), voters }
 }
 
 /// Sends a change of members to every shard that may have the group's leader.
@@ -141,6 +145,10 @@ fn replace_replica(catalogue: &Catalogue, id: VolumeId, intents: &mut Vec<Intent
         let action = Action::GoOnWithout(Voter { group, replica: lost.replica });
         intents.push(Intent { node: catalogue.shard(survivor.node, survivor.disk), revision, generation, action });
     }
+    if let Some(new) = placement.target().filter(|_| replacement.is_cancelling) {
+        let cancel = CancelChange { former: present_members(catalogue, &placement), new: new.replica };
+        return intents.extend(change_members(catalogue, &placement, &Action::CancelChange(cancel)));
+    }
     let Some(VolumeMember { member, .. }) = replacement.new.as_ref().filter(|new| !new.created) else {
         let voters = placement.voters(catalogue).into_iter().collect();
         let action = Action::ChangeMembers(ChangeMembers { group, voters });
@@ -173,7 +181,8 @@ fn replace_replica(catalogue: &Catalogue, id: VolumeId, intents: &mut Vec<Intent
 /// available.
 pub fn on_reply(catalogue: &Catalogue, from: NodeId, reply: &IntentReply) -> Option<Command> {
     match (&reply.action, &reply.result) {
-        (_, IntentResult::Stale | IntentResult::NotLeader | IntentResult::UnderWay { .. })
+        (Action::CancelChange(cancel), result) => on_cancellation_reply(catalogue, from, cancel, result),
+        (_, IntentResult::Stale | IntentResult::NotLeader | IntentResult::UnderWay { .. } | IntentResult::TooLate)
         | (Action::GoOnWithout(_), _) => None,
         (Action::CreateReplica(CreateReplica { group, replica, .. }), result)
         | (Action::CreateMetadataReplica(CreateMetadataReplica { group, replica, .. }), result) => {
@@ -221,6 +230,25 @@ pub fn on_reply(catalogue: &Catalogue, from: NodeId, reply: &IntentReply) -> Opt
             Action::DeleteReplica(_) | Action::ResizeGroup(_) | Action::ChangeMembers(_) | Action::DescribeGroup(_),
             IntentResult::Refused(_),
         ) => None,
+    }
+}
+
+fn on_cancellation_reply(
+    catalogue: &Catalogue,
+    from: NodeId,
+    cancel: &CancelChange,
+    result: &IntentResult,
+) -> Option<Command> {
+    let volume = cancel.former.group.volume;
+    let placement = catalogue.placement(volume).filter(Placement::is_cancelling)?;
+    let new = placement.target().filter(|new| new.replica == cancel.new)?;
+    if placement.members.iter().chain([&new]).all(|member| catalogue.shard(member.node, member.disk) != from) {
+        return None;
+    }
+    match result {
+        IntentResult::Done => Some(Command::MoveCancelled(NewReplica { volume, replica: new.replica })),
+        IntentResult::TooLate => Some(Command::ReplicaReplaced(ReplicaReplaced { volume, replica: new.replica })),
+        _ => None,
     }
 }
 

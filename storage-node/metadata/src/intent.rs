@@ -15,6 +15,7 @@ use holdfast_types::id::{DiskId, GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use crate::catalogue::{INITIAL_MEMBERS_MAX, InitialMember, Obstacle, Origin};
+use crate::load::{Survey, SurveyReply};
 use crate::spec::{Description, Name, REPLICAS_MAX};
 
 /// Version of both messages.
@@ -46,6 +47,25 @@ pub enum Action {
     DescribeGroup(DescribeGroup),
     /// For the other one of two voters, which is to go on alone. It is not answered: `ChangeMembers` shows its success.
     GoOnWithout(Voter),
+    CancelChange(CancelChange),
+}
+
+/// As [`ChangeMembers`] with the former voters, unless the new replica has a vote: the answer is then `TooLate`. Only a
+/// leader with a valid lease gives either answer, because a replica is deleted on its word.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CancelChange {
+    pub former: ChangeMembers,
+    pub new: ReplicaId,
+}
+
+/// Asks the leader of a volume to hand over to the replica on another shard. It is not answered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HandOver {
+    #[serde(with = "group")]
+    pub group: GroupId,
+    pub to: NodeId,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,6 +163,8 @@ pub enum IntentResult {
     Stale,
     /// Another replica leads the group.
     NotLeader,
+    /// The change that was to be cancelled is committed.
+    TooLate,
     /// In progress; ask again. `behind`: entries that the awaited learner still lacks; 0 if there is no such learner.
     UnderWay {
         behind: u64,
@@ -170,6 +192,9 @@ pub enum Control {
     /// An election waits for this voter. A node whose catalogue has it on a lost disk answers with `Lost`.
     Awaited(Voter),
     Lost(Voter),
+    Survey(Survey),
+    SurveyReply(SurveyReply),
+    HandOver(HandOver),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -211,7 +236,11 @@ impl Control {
         let (node, action) = match &control {
             Control::Intent(intent) => (Some(intent.node), &intent.action),
             Control::Reply(reply) => (None, &reply.action),
-            Control::Awaited(_) | Control::Lost(_) => return Ok(control),
+            Control::Awaited(_)
+            | Control::Lost(_)
+            | Control::Survey(_)
+            | Control::SurveyReply(_)
+            | Control::HandOver(_) => return Ok(control),
         };
         if action.is_sound(node) { Ok(control) } else { Err(IntentError::Members) }
     }
@@ -227,6 +256,7 @@ impl Action {
             Action::ChangeMembers(change) => change.group,
             Action::DescribeGroup(describe) => describe.group,
             Action::GoOnWithout(lost) => lost.group,
+            Action::CancelChange(cancel) => cancel.former.group,
         }
     }
 
@@ -246,6 +276,7 @@ impl Action {
                 sorted(&create.members) && new && create.initial_members.len() <= INITIAL_MEMBERS_MAX
             }
             Action::ChangeMembers(change) => sorted(&change.voters),
+            Action::CancelChange(cancel) => sorted(&cancel.former.voters),
             Action::DeleteReplica(_) | Action::ResizeGroup(_) | Action::DescribeGroup(_) | Action::GoOnWithout(_) => {
                 true
             }

@@ -2,8 +2,8 @@
 //!
 //! Pure and synchronous. A driver replicates [`Command`]s through one consensus group and passes them to
 //! [`Catalogue::apply`] in log order. On the leader it asks [`planner`] for placements, [`lint`] whether a command may
-//! be proposed, [`upkeep`] for maintenance that is due, and [`executor`] for instructions to nodes. The metadata plane
-//! is not in the data path: volumes serve, elect and fail over without it.
+//! be proposed, [`upkeep`] for maintenance that is due, [`balance`] for moves, and [`executor`] for instructions to nodes.
+//! The metadata plane is not in the data path: volumes serve, elect and fail over without it.
 //!
 //! Invariants, checked on every decoded state and by the tests after every command:
 //! 1. Equal commands in equal order give equal states, hashes and outcomes, whatever snapshot was taken in between.
@@ -11,7 +11,7 @@
 //! 3. A replica is never both a member and a tombstone, and never a member twice.
 //! 4. A node is instructed to delete a replica only because of a tombstone for that very replica.
 //! 5. No command that places replicas raises the placed bytes of a disk above its capacity, less the reserve, times the
-//!    overcommit ratio.
+//!    overcommit ratio. The exception is a clone that borrows space until the balancer has made room.
 //!
 //! The rules of [`lint`] and [`spec`] are part of the state machine, because `apply` refuses by them: replicas of mixed
 //! versions must refuse the same commands, so a changed rule needs a new [`command::COMMAND_VERSION`].
@@ -20,13 +20,17 @@
 
 mod apply;
 pub mod availability;
+pub mod balance;
 pub mod bugs;
 pub mod catalogue;
 pub mod command;
 mod error;
 pub mod executor;
 pub mod intent;
+mod layout;
 pub mod lint;
+pub mod load;
+mod moving;
 pub mod pairs;
 pub mod planner;
 pub mod reason;

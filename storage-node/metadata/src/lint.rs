@@ -22,7 +22,7 @@ use crate::catalogue::{
 use crate::command::{
     Command, CreateVolume, ReplaceReplica, ResizeVolume, SetDiskState, SetNodeState, SetVolumeReplicas,
 };
-use crate::planner::{List, NodeShortfall, candidates, other_zones, plan_replacement, replacement_candidates};
+use crate::planner::{List, NodeShortfall, candidates_of_class, other_zones, plan_replacement, replacement_candidates};
 use crate::spec::Spread;
 
 /// A broken rule.
@@ -92,6 +92,12 @@ pub fn check(catalogue: &Catalogue, command: &Command) -> Result<(), Vec<Finding
         Command::SetNodeState(set) => set_node_state(catalogue, set),
         Command::SetDiskState(set) => set_disk_state(catalogue, set),
         Command::ReplaceReplica(replace) => replace_replica(catalogue, replace),
+        Command::MoveReplica(start) => {
+            let mut findings = replace_replica(catalogue, &start.replacement());
+            // The leader knows which of the better zones have space for the data.
+            findings.retain(|finding| !matches!(finding, Finding::ZonesWasted { .. }));
+            findings
+        }
         Command::RegisterNode(_)
         | Command::RegisterDisk(_)
         | Command::UpdateDisk(_)
@@ -106,6 +112,11 @@ pub fn check(catalogue: &Catalogue, command: &Command) -> Result<(), Vec<Finding
         | Command::VolumeReplicaDeleted(_)
         | Command::ReplicaReplaced(_)
         | Command::SetOvercommit(_)
+        | Command::CancelMove(_)
+        | Command::MoveCancelled(_)
+        | Command::SetBalance(_)
+        | Command::SetDiskClass(_)
+        | Command::SetVolumePolicy(_)
         | Command::ForgetVolume(_) => Vec::new(),
     };
     if findings.is_empty() { Ok(()) } else { Err(findings) }
@@ -139,8 +150,14 @@ fn create_volume(catalogue: &Catalogue, create: &CreateVolume) -> Vec<Finding> {
     distinct_domains(catalogue, create, &mut findings);
     fresh_replicas(catalogue, &create.members, &mut findings);
     let placed = catalogue.placed();
+    let is_overdrawn = |member: &Member| {
+        let known = catalogue.disks().get(&member.disk).zip(placed.get(&member.disk));
+        known.is_some_and(|(disk, placed)| placed.bytes > catalogue.promised_bytes_max(disk))
+    };
+    let may_borrow = create.borrows_space && create.origin.is_some() && !create.members.iter().any(is_overdrawn);
+    let needed_bytes = if may_borrow { 0 } else { create.spec.size_bytes };
     for member in &create.members {
-        check_place(catalogue, &placed, *member, create.spec.size_bytes, &mut findings);
+        check_place(catalogue, &placed, *member, needed_bytes, &mut findings);
     }
     findings
 }
@@ -334,8 +351,7 @@ fn nowhere_to_go(
 }
 
 fn placements(catalogue: &Catalogue) -> impl Iterator<Item = Placement<'_>> {
-    let ids = [catalogue.metadata_id()].into_iter().chain(catalogue.volumes().keys().copied());
-    ids.filter_map(|id| catalogue.placement(id)).filter(|placement| !placement.members.is_empty())
+    catalogue.group_ids().filter_map(|id| catalogue.placement(id)).filter(|placement| !placement.members.is_empty())
 }
 
 fn distinct_domains(catalogue: &Catalogue, create: &CreateVolume, findings: &mut Vec<Finding>) {
@@ -353,7 +369,7 @@ fn distinct_domains(catalogue: &Catalogue, create: &CreateVolume, findings: &mut
     if create.spec.spread == Spread::Zone && named < create.members.len() {
         findings.push(Finding::ZonesShared { replica_count: create.members.len(), zones: named });
     }
-    let (candidates, _) = candidates(catalogue, create.spec.size_bytes);
+    let (candidates, _) = candidates_of_class(catalogue, create.spec.size_bytes, create.policy.class.as_ref());
     let zones_there: BTreeSet<Option<&str>> = candidates.iter().map(|candidate| candidate.zone).collect();
     let possible = zones_there.len().min(create.members.len());
     // A clone starts on the disks that have its snapshot.
@@ -383,11 +399,12 @@ fn resize_volume(catalogue: &Catalogue, resize: &ResizeVolume) -> Vec<Finding> {
         return Vec::new();
     }
     let mut findings = Vec::new();
-    if let Some(what) = under_way(volume) {
+    if let Some(what) = under_way(volume).filter(|_| !only_moves(volume)) {
         findings.push(Finding::ChangeUnderWay { name: volume.name.to_string(), what });
     }
     let placed = catalogue.placed();
-    for member in volume.members.iter().map(|member| member.member) {
+    let moving_in = volume.incoming().filter(|_| only_moves(volume));
+    for member in volume.members.iter().chain(moving_in).map(|member| member.member) {
         let Some(disk) = catalogue.disks().get(&member.disk) else { continue };
         let node = catalogue.node_label(member.node);
         if disk.state.is_gone() {
@@ -412,7 +429,7 @@ fn set_volume_replicas(catalogue: &Catalogue, set: &SetVolumeReplicas) -> Vec<Fi
     let mut findings = Vec::new();
     let is_idle = volume.state == VolumeState::Ready && !volume.is_resizing();
     let lost = volume.replacement.as_ref().is_some_and(|found| found.is_lost(catalogue));
-    if let Some(what) = under_way(volume).filter(|_| !(is_idle && lost)) {
+    if let Some(what) = under_way(volume).filter(|_| !(is_idle && lost || only_moves(volume))) {
         findings.push(Finding::ChangeUnderWay { name: volume.name.to_string(), what });
     }
     let placement = catalogue.placement(set.volume).expect("every volume has one");
@@ -438,6 +455,12 @@ fn set_volume_replicas(catalogue: &Catalogue, set: &SetVolumeReplicas) -> Vec<Fi
         }
     }
     findings
+}
+
+/// A move may take hours, and delays no request.
+fn only_moves(volume: &Volume) -> bool {
+    let has_move = volume.replacement.as_ref().is_some_and(|replacement| replacement.goal.is_some());
+    has_move && volume.state == VolumeState::Ready && !volume.is_resizing()
 }
 
 /// What prevents a volume from being changed now. A deletion is refused elsewhere, because waiting does not help.

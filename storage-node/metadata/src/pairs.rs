@@ -27,7 +27,11 @@ impl Pair {
         catalogue.volumes().get(&volume).filter(|volume| volume.state == VolumeState::Ready)?;
         let placement = catalogue.placement(volume)?;
         let pair = Pair::of(&placement, |member| member.disk == Some(disk))?;
-        let can_leave = pair.removal(catalogue).is_none_or(|removal| lint::check(catalogue, &removal).is_ok());
+        let can_leave = match &pair.removal(catalogue)[..] {
+            [] => true,
+            [removal] => lint::check(catalogue, removal).is_ok(),
+            commands => catalogue.preview_all(commands.iter().cloned()).is_ok(),
+        };
         (can_leave && catalogue.counts(&pair.lost) && takes_part(catalogue, &pair.survivor, &BTreeSet::new()))
             .then_some(pair)
     }
@@ -49,15 +53,18 @@ impl Pair {
         }
     }
 
-    /// `None` if the lost replica is being removed already.
-    fn removal(&self, catalogue: &Catalogue) -> Option<Command> {
+    /// Empty if the lost replica is being removed already. A move is given up first: it cannot end without the lost
+    /// replica, and its new one has no vote if the survivor can go on.
+    fn removal(&self, catalogue: &Catalogue) -> Vec<Command> {
         let old = Some(self.lost.replica);
-        if catalogue.placement(self.volume)?.surplus() == old {
-            return None;
-        }
+        let Some(placement) = catalogue.placement(self.volume).filter(|it| it.surplus() != old) else {
+            return Vec::new();
+        };
         let planned_at = catalogue.revision();
         let removal = ReplaceReplica { volume: self.volume, old, new: None, planned_at, lost: true, instead_of: None };
-        Some(Command::ReplaceReplica(removal))
+        let moving_in = placement.goal().and(placement.target());
+        let end_of_move = moving_in.map(|new| ReplaceReplica { old: None, instead_of: Some(new.replica), ..removal });
+        end_of_move.into_iter().chain([removal]).map(Command::ReplaceReplica).collect()
     }
 }
 
@@ -76,5 +83,5 @@ pub fn declare_lost(catalogue: &Catalogue, disk: DiskId, pairs: &[Pair]) -> Resu
         return Err(Refusal::Unsafe { findings });
     }
     let failure = Command::UpdateDisk(UpdateDisk { disk, capacity_bytes: 0, free_bytes: 0, failed: true });
-    Ok(pairs.iter().filter_map(|pair| pair.removal(catalogue)).chain([failure]).collect())
+    Ok(pairs.iter().flat_map(|pair| pair.removal(catalogue)).chain([failure]).collect())
 }

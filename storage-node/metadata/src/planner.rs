@@ -2,9 +2,11 @@
 //! catalogue and request give the same places.
 //!
 //! Replicas are always on distinct nodes, and in as many distinct zones as possible. If a volume must be spread over
-//! zones, each replica has its own zone, or the volume is not placed. Among the disks that may take a replica, those of
-//! disconnected nodes come last, and those of preferred nodes first, in the order of preference; then the one with more
-//! placeable space wins, then with fewer replicas, then with the lower identifier.
+//! zones, each replica has its own zone, or the volume is not placed. Among the disks that may take a replica, the costs
+//! of `layout` decide.
+//!
+//! [`plan_replacement`] and the lists of candidates know only the catalogue. `lint` uses them, so for a volume without a
+//! class they must never change: old logs are applied again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,8 +15,11 @@ use holdfast_reasons::Reason;
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
 use holdfast_types::units::{format_size_down, format_size_up};
 
+use crate::availability::{lacks_replica, takes_part};
 use crate::catalogue::{Catalogue, DiskState, Member, NodeState, Placed, Placement, ReplicaLocation};
-use crate::spec::{SIZE_BYTES_MIN, SpecError, Spread, VolumeSpec};
+use crate::layout::{LaidDisk, Layout};
+use crate::load::Loads;
+use crate::spec::{MOVES_MAX, Name, Policy, SIZE_BYTES_MIN, SpecError, Spread, VolumeSpec};
 
 /// A disk that may take a replica; the best one of its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +30,17 @@ pub struct Candidate<'a> {
     pub zone: Option<&'a str>,
     pub placeable_bytes: u64,
     pub replicas: u32,
+}
+
+/// What decides the disks of a new volume, besides its specification.
+#[derive(Clone, Copy)]
+pub struct Wishes<'a> {
+    pub policy: &'a Policy,
+    /// Names of nodes. Unknown ones, and those that cannot take a replica, are skipped.
+    pub preferred: &'a [String],
+    /// These nodes are chosen only if no other one gives as many replicas and zones.
+    pub disconnected: &'a BTreeSet<NodeId>,
+    pub loads: &'a Loads,
 }
 
 /// Why a volume cannot be placed: what was requested, what is available, the reason for each node, and what would help.
@@ -47,7 +63,7 @@ pub enum PlanError {
     /// `have`: nodes that have the snapshot and enough space.
     #[error(
         "a volume created from this snapshot needs {needed} nodes that have it, with {} free each; have {have}{}. What \
-         helps: start the nodes that have it, or free space there",
+         helps: start the nodes that have it, or free space there; more nodes, or more overcommit",
         format_size_up(*.size_bytes), List(.nodes)
     )]
     NoOrigin { needed: usize, have: usize, size_bytes: u64, nodes: Vec<NodeShortfall> },
@@ -95,6 +111,13 @@ pub enum Shortfall {
     TooLittleSpace {
         placeable_bytes: u64,
     },
+    /// It could promise the size of the volume, but has too little space for its data and snapshots.
+    TooLittleRoom {
+        room_bytes: u64,
+        needed_bytes: u64,
+    },
+    /// It has no disk of the volume's class.
+    OtherClass,
 }
 
 impl fmt::Display for NodeShortfall {
@@ -109,6 +132,10 @@ impl fmt::Display for NodeShortfall {
             Shortfall::ZoneHasReplica => f.write_str("its zone has another replica"),
             Shortfall::HasReplica => f.write_str("has another replica"),
             Shortfall::HasFormerReplica => f.write_str("has not deleted a former replica yet"),
+            Shortfall::OtherClass => f.write_str("no disk of its class"),
+            Shortfall::TooLittleRoom { room_bytes, needed_bytes } => {
+                write!(f, "{} free for {} with snapshots", format_size_down(*room_bytes), format_size_up(*needed_bytes))
+            }
             Shortfall::NoDisk => f.write_str("no disk"),
             Shortfall::DiskFailed => f.write_str("disk failed"),
             Shortfall::TooLittleSpace { placeable_bytes } => write!(f, "{} free", format_size_down(*placeable_bytes)),
@@ -182,7 +209,7 @@ impl fmt::Display for Help<'_> {
             write!(f, "; {full} of {} nodes have too little free space", self.fit + self.short.len())?;
         }
         write!(f, ". What helps: {}", self.more)?;
-        let others: [(usize, &str); 5] = [
+        let others: [(usize, &str); 6] = [
             (full, "fewer volumes, or more overcommit"),
             (count(|why| matches!(why, Shortfall::Draining)), "setting draining nodes active"),
             (count(|why| matches!(why, Shortfall::Away)), "starting nodes that are away"),
@@ -191,6 +218,7 @@ impl fmt::Display for Help<'_> {
                 "disks for nodes without a usable one",
             ),
             (count(|why| matches!(why, Shortfall::NoZone)), "a zone for nodes without one"),
+            (count(|why| matches!(why, Shortfall::OtherClass)), "more disks of its class, or another class"),
         ];
         for (_, action) in others.iter().filter(|(nodes, _)| *nodes > 0) {
             write!(f, "; {action}")?;
@@ -206,27 +234,28 @@ impl fmt::Display for Help<'_> {
 }
 
 /// Chooses the members of a new volume. `ids` are new replica identifiers, used in order; there may be more than
-/// needed. `preferred` are names of nodes; unknown nodes, and nodes that cannot take a replica, are skipped.
+/// needed.
 pub fn plan_volume(
     catalogue: &Catalogue,
     spec: &VolumeSpec,
     preferred: &[String],
     ids: &[ReplicaId],
 ) -> Result<Vec<Member>, PlanError> {
-    plan_volume_avoiding(catalogue, spec, preferred, &BTreeSet::new(), ids)
+    let wishes = Wishes { policy: Policy::NONE, preferred, disconnected: &BTreeSet::new(), loads: &Loads::default() };
+    plan_volume_with(catalogue, spec, wishes, ids)
 }
 
-/// The same as [`plan_volume`]. A node in `disconnected` is chosen only if no other one gives as many replicas and zones.
-pub fn plan_volume_avoiding(
+/// The same as [`plan_volume`], with all that a leader knows.
+pub fn plan_volume_with(
     catalogue: &Catalogue,
     spec: &VolumeSpec,
-    preferred: &[String],
-    disconnected: &BTreeSet<NodeId>,
+    wishes: Wishes<'_>,
     ids: &[ReplicaId],
 ) -> Result<Vec<Member>, PlanError> {
     check(spec, ids)?;
-    let (desired, size_bytes) = (usize::from(spec.replicas), spec.size_bytes);
-    let (mut candidates, mut nodes) = candidates(catalogue, size_bytes);
+    let desired = usize::from(spec.replicas);
+    let size_bytes = spec.size_bytes;
+    let (mut candidates, mut nodes) = candidates_of_class(catalogue, size_bytes, wishes.policy.class.as_ref());
     if spec.spread == Spread::Zone {
         let without = |candidate: &mut Candidate<'_>| candidate.zone.is_none();
         let named = candidates.extract_if(.., without).map(|candidate| catalogue.node_label(candidate.node));
@@ -242,27 +271,22 @@ pub fn plan_volume_avoiding(
         let have = candidates.len();
         return Err(PlanError::NoPlacement { desired: spec.replicas, size_bytes, have, nodes });
     }
-    // A stable sort: nodes without a preference keep their order, best first.
-    candidates.sort_by_key(|candidate| {
-        let name = catalogue.node_label(candidate.node);
-        let preference = preferred.iter().position(|preferred_name| *preferred_name == name);
-        (disconnected.contains(&candidate.node), preference.unwrap_or(usize::MAX))
-    });
-    // Takes the best node of every zone, best zone first, then the second best of each zone, and so on.
-    let mut seen_in_zone: BTreeMap<Option<&str>, usize> = BTreeMap::new();
-    let mut ranked: Vec<(usize, usize, &Candidate<'_>)> = Vec::new();
-    for (rank, candidate) in candidates.iter().enumerate() {
-        let round = seen_in_zone.entry(candidate.zone).or_default();
-        ranked.push((*round, rank, candidate));
-        *round += 1;
+    let layout = Layout::new(catalogue, wishes.loads);
+    let mut subject = layout.new_subject(spec, wishes.policy);
+    let mut members = Vec::new();
+    for replica in &ids[..desired] {
+        let rank = |disk: &&LaidDisk<'_>| {
+            let (cost, replicas) = subject.rank_of(disk);
+            let is_avoided = wishes.disconnected.contains(&disk.node);
+            let name = catalogue.nodes()[&disk.node].name.as_str();
+            let preference = wishes.preferred.iter().position(|preferred| preferred == name).unwrap_or(usize::MAX);
+            (cost.zones > 0 && is_avoided, cost.zones, is_avoided, cost.apart, preference, cost, replicas)
+        };
+        let best = layout.allowed(&subject).min_by_key(rank).expect("the candidates were counted").id;
+        let disk = layout.disk(best);
+        members.push(Member { replica: *replica, node: disk.node, disk: disk.id });
+        subject.place_on(disk);
     }
-    let is_avoided = |candidate: &Candidate<'_>| disconnected.contains(&candidate.node);
-    ranked.sort_by_key(|(round, rank, candidate)| (*round > 0 && is_avoided(candidate), *round, *rank));
-    let chosen = ranked.into_iter().take(desired);
-    let mut members: Vec<Member> = chosen
-        .zip(ids)
-        .map(|((_, _, candidate), id)| Member { replica: *id, node: candidate.node, disk: candidate.disk })
-        .collect();
     members.sort();
     Ok(members)
 }
@@ -270,12 +294,13 @@ pub fn plan_volume_avoiding(
 /// Chooses the initial members of a volume that is created from a snapshot: disks of `holders`, the nodes that have the
 /// snapshot. Further replicas are added once the volume exists. The initial members are at least a majority of the
 /// desired replicas, as far as the snapshot has that many replicas: with fewer, the loss of one disk would lose data
-/// until another replica is added.
+/// until another replica is added. With `borrows_space`, the disks need not be able to promise its size.
 pub fn plan_clone(
     catalogue: &Catalogue,
     spec: &VolumeSpec,
     origin: VolumeId,
     holders: &[NodeId],
+    borrows_space: bool,
     ids: &[ReplicaId],
 ) -> Result<Vec<Member>, PlanError> {
     check(spec, ids)?;
@@ -286,7 +311,8 @@ pub fn plan_clone(
     // Of several disks of a node, only one has the snapshot.
     let has_it = |disk: &DiskId| origin_members.iter().any(|origin_member| origin_member.disk == *disk);
     let others = catalogue.disks().keys().copied().filter(|disk| !has_it(disk)).collect();
-    let (candidates, nodes) = rank_disks(catalogue, spec.size_bytes, &others);
+    let needed_bytes = if borrows_space { 0 } else { spec.size_bytes };
+    let (candidates, nodes) = rank_disks(catalogue, needed_bytes, None, &others);
     let mut zones = BTreeSet::new();
     let mut chosen: Vec<&Candidate<'_>> = Vec::new();
     for candidate in candidates.iter().filter(|candidate| has_it(&candidate.disk)) {
@@ -315,7 +341,7 @@ fn check(spec: &VolumeSpec, ids: &[ReplicaId]) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// Chooses the disk for a replica that replaces `old`, or that is added: as far from the other replicas as possible.
+/// A disk that the catalogue allows for a replica that replaces `old`, or that is added.
 ///
 /// # Errors
 /// Why each node cannot take the replica.
@@ -324,68 +350,91 @@ pub fn plan_replacement(
     placement: &Placement<'_>,
     old: Option<ReplicaId>,
 ) -> Result<(NodeId, DiskId), Vec<NodeShortfall>> {
-    plan_replacement_avoiding(catalogue, placement, old, &BTreeSet::new())
-}
-
-/// The same as [`plan_replacement`]. A node in `disconnected` is chosen only if no other one is as far from the others.
-pub(crate) fn plan_replacement_avoiding(
-    catalogue: &Catalogue,
-    placement: &Placement<'_>,
-    old: Option<ReplicaId>,
-    disconnected: &BTreeSet<NodeId>,
-) -> Result<(NodeId, DiskId), Vec<NodeShortfall>> {
     let (candidates, short) = replacement_candidates(catalogue, placement, old);
-    best(catalogue, placement, old, &candidates, disconnected).ok_or(short)
+    let zones = other_zones(catalogue, placement, old);
+    let best = candidates.iter().min_by_key(|candidate| zones.contains(&candidate.zone));
+    best.map(|candidate| (candidate.node, candidate.disk)).ok_or(short)
 }
 
-/// The same as [`plan_replacement`], for a replica that is being added and will not arrive: chooses another disk.
-pub(crate) fn plan_elsewhere(
-    catalogue: &Catalogue,
-    placement: &Placement<'_>,
-    disconnected: &BTreeSet<NodeId>,
-) -> Option<(NodeId, DiskId)> {
-    let old = placement.replacement?.old;
-    let from = placement.incoming()?.member.disk;
-    let (mut candidates, _) = candidates_besides(catalogue, placement, old, Some(from));
-    candidates.retain(|candidate| candidate.disk != from);
-    best(catalogue, placement, old, &candidates, disconnected)
-}
-
-/// The first candidate in a zone without a replica, or else in any zone; among those, one that is connected.
-fn best(
-    catalogue: &Catalogue,
+/// The best such disk other than `refused`. A node in `disconnected` is chosen only for a zone without a replica, or if
+/// there is no other. Only a repair takes a disk that is too small for the data, in the hope that space is freed.
+///
+/// # Errors
+/// The nodes that lack only the space for the data.
+pub(crate) fn choose_replacement(
+    layout: &Layout<'_>,
     placement: &Placement<'_>,
     old: Option<ReplicaId>,
-    candidates: &[Candidate<'_>],
     disconnected: &BTreeSet<NodeId>,
+    refused: Option<DiskId>,
+) -> Result<(NodeId, DiskId), Vec<NodeShortfall>> {
+    let catalogue = layout.catalogue;
+    let subject = layout.subject(placement, old);
+    let allowed = || layout.allowed(&subject).filter(|disk| Some(disk.id) != refused);
+    let best = allowed().min_by_key(|disk| {
+        let (cost, replicas) = subject.rank_of(disk);
+        // A stalled disk reports no free space.
+        let is_avoided = disconnected.contains(&disk.node) || catalogue.disks()[&disk.id].free_bytes == 0;
+        (cost.zones > 0, !layout.fits(&subject, disk), is_avoided, cost, replicas)
+    });
+    if let Some(disk) = best.filter(|disk| layout.fits(&subject, disk) || is_repair(layout, placement, old)) {
+        return Ok((disk.node, disk.id));
+    }
+    let shortfall = |disk: &LaidDisk<'_>| {
+        let why = if layout.fits(&subject, disk) {
+            Shortfall::ZoneHasReplica
+        } else {
+            Shortfall::TooLittleRoom { room_bytes: disk.space.room_bytes(), needed_bytes: subject.weight.used_bytes }
+        };
+        NodeShortfall { node: catalogue.node_label(disk.node), why }
+    };
+    let mut short: Vec<NodeShortfall> = allowed().map(shortfall).collect();
+    short.sort_by(|a, b| a.node.cmp(&b.node));
+    Err(short)
+}
+
+/// The best working disk other than `refused` with space for the data of a replica that has to leave.
+pub(crate) fn fitting_in_any_zone(
+    layout: &Layout<'_>,
+    placement: &Placement<'_>,
+    old: ReplicaId,
+    refused: DiskId,
 ) -> Option<(NodeId, DiskId)> {
-    let zones = other_zones(catalogue, placement, old);
-    let badness =
-        |candidate: &&Candidate<'_>| (zones.contains(&candidate.zone), disconnected.contains(&candidate.node));
-    candidates.iter().min_by_key(badness).map(|candidate| (candidate.node, candidate.disk))
+    let catalogue = layout.catalogue;
+    let is_leaving = placement.members.iter().any(|member| member.replica == old && catalogue.is_leaving(member));
+    let subject = layout.subject(placement, Some(old));
+    let fitting =
+        layout.allowed(&subject).filter(|disk| disk.id != refused && disk.is_working && layout.fits(&subject, disk));
+    let best = fitting.min_by_key(|disk| subject.rank_of(disk))?;
+    (is_leaving && catalogue.moves().count() < MOVES_MAX).then_some((best.node, best.id))
+}
+
+/// Whether the new replica adds redundancy, because `old` is none that works.
+pub(crate) fn is_repair(layout: &Layout<'_>, placement: &Placement<'_>, old: Option<ReplicaId>) -> bool {
+    match placement.members.iter().find(|member| Some(member.replica) == old) {
+        Some(source) => {
+            let is_working = source.disk.is_some_and(|disk| layout.loads.is_working(disk));
+            !is_working || !takes_part(layout.catalogue, source, &BTreeSet::new())
+        }
+        None => lacks_replica(layout.catalogue, placement),
+    }
 }
 
 /// Chooses the replica to remove if there is one too many: one that does not count; then one that is not present; then
-/// one that must leave anyway; then one that is not alone in its zone; then the one whose disk has the least space for new
-/// volumes.
+/// one that must leave anyway; then the one that costs most.
 pub fn plan_removal(
     catalogue: &Catalogue,
+    loads: &Loads,
     placement: &Placement<'_>,
     is_present: impl Fn(&ReplicaLocation) -> bool,
 ) -> Option<ReplicaId> {
-    let placed = catalogue.placed();
+    let layout = Layout::new(catalogue, loads);
     let badness = |location: &&ReplicaLocation| {
-        let zone = catalogue.nodes().get(&location.node).and_then(|node| node.zone.as_deref());
-        let disk = location.disk.and_then(|id| Some((catalogue.disks().get(&id)?, placed.get(&id).copied())));
-        let space = disk.map_or(0, |(disk, load)| catalogue.placeable_bytes(disk, load.unwrap_or_default()));
-        (
-            !catalogue.counts(location),
-            !is_present(location),
-            catalogue.is_leaving(location),
-            other_zones(catalogue, placement, Some(location.replica)).contains(&zone),
-            std::cmp::Reverse(space),
-            location.replica,
-        )
+        let subject = layout.subject(placement, Some(location.replica));
+        let mut cost = layout.present_cost(&subject);
+        cost.distance = i64::from(placement.policy.near != Some(location.node));
+        cost.fill = location.disk.map_or(i64::MAX, |disk| layout.disk(disk).space.fill());
+        (!catalogue.counts(location), !is_present(location), catalogue.is_leaving(location), cost, location.replica)
     };
     placement.members.iter().max_by_key(badness).map(|location| location.replica)
 }
@@ -407,22 +456,12 @@ pub(crate) fn replacement_candidates<'a>(
     placement: &Placement<'_>,
     old: Option<ReplicaId>,
 ) -> (Vec<Candidate<'a>>, Vec<NodeShortfall>) {
-    candidates_besides(catalogue, placement, old, None)
-}
-
-/// `refused`: a disk that has refused the replica.
-fn candidates_besides<'a>(
-    catalogue: &'a Catalogue,
-    placement: &Placement<'_>,
-    old: Option<ReplicaId>,
-    refused: Option<DiskId>,
-) -> (Vec<Candidate<'a>>, Vec<NodeShortfall>) {
     // A node with one of these disks may have another one that can take the replica.
     let goes =
         placement.members.iter().filter(|location| Some(location.replica) == old).filter_map(|location| location.disk);
     let former = catalogue.tombstones().values().filter(|tombstone| tombstone.volume == placement.volume);
-    let unfit = goes.chain(former.map(|tombstone| tombstone.disk)).chain(refused).collect();
-    let (mut fit, mut short) = rank_disks(catalogue, placement.size_bytes, &unfit);
+    let unfit = goes.chain(former.map(|tombstone| tombstone.disk)).collect();
+    let (mut fit, mut short) = rank_disks(catalogue, placement.size_bytes, placement.policy.class.as_ref(), &unfit);
     let taken = other_zones(catalogue, placement, old);
     let why = |candidate: &Candidate<'_>| {
         let stays =
@@ -457,13 +496,23 @@ fn candidates_besides<'a>(
 /// Disks that could take a replica of this size, best first, and why the other nodes cannot. Removed nodes are in
 /// neither list.
 pub fn candidates(catalogue: &Catalogue, size_bytes: u64) -> (Vec<Candidate<'_>>, Vec<NodeShortfall>) {
-    rank_disks(catalogue, size_bytes, &BTreeSet::new())
+    candidates_of_class(catalogue, size_bytes, None)
+}
+
+/// The same among the disks of one class, or with `None` of any.
+pub fn candidates_of_class<'a>(
+    catalogue: &'a Catalogue,
+    size_bytes: u64,
+    class: Option<&Name>,
+) -> (Vec<Candidate<'a>>, Vec<NodeShortfall>) {
+    rank_disks(catalogue, size_bytes, class, &BTreeSet::new())
 }
 
 /// `unfit`: disks that are a candidate only if their node has no other.
 fn rank_disks<'a>(
     catalogue: &'a Catalogue,
     size_bytes: u64,
+    class: Option<&Name>,
     unfit: &BTreeSet<DiskId>,
 ) -> (Vec<Candidate<'a>>, Vec<NodeShortfall>) {
     let of_node = |candidate: &Candidate<'_>| (unfit.contains(&candidate.disk), rank(candidate));
@@ -471,8 +520,13 @@ fn rank_disks<'a>(
     let mut best: BTreeMap<NodeId, Candidate<'_>> = BTreeMap::new();
     let mut has_failed_disk: BTreeSet<NodeId> = BTreeSet::new();
     let mut has_removing_disk: BTreeSet<NodeId> = BTreeSet::new();
+    let mut has_other_class: BTreeSet<NodeId> = BTreeSet::new();
     for (id, disk) in catalogue.disks() {
         match disk.state {
+            DiskState::Active if class.is_some() && catalogue.disk_class(*id) != class => {
+                has_other_class.insert(disk.node);
+                continue;
+            }
             DiskState::Active => {}
             DiskState::Failed => {
                 has_failed_disk.insert(disk.node);
@@ -515,6 +569,7 @@ fn rank_disks<'a>(
             (NodeState::Active, Some(candidate)) => {
                 Shortfall::TooLittleSpace { placeable_bytes: candidate.placeable_bytes }
             }
+            (NodeState::Active, None) if has_other_class.contains(id) => Shortfall::OtherClass,
             (NodeState::Active, None) if has_removing_disk.contains(id) => Shortfall::DiskRemoving,
             (NodeState::Active, None) if has_failed_disk.contains(id) => Shortfall::DiskFailed,
             (NodeState::Active, None) => Shortfall::NoDisk,

@@ -4,7 +4,9 @@ use holdfast_reasons::Reason;
 use holdfast_types::id::VolumeId;
 use holdfast_types::units::format_size_down;
 
-use crate::catalogue::{Catalogue, DiskState, NodeState, Obstacle, Replacement, ReplicaLocation, VolumeState};
+use crate::catalogue::{
+    Catalogue, DiskState, NodeState, Obstacle, Placement, Replacement, ReplicaLocation, VolumeState,
+};
 use crate::planner::{List, Shortfall, candidates};
 use crate::spec::SIZE_BYTES_MIN;
 use crate::upkeep::{self, Blocked, MemberChange};
@@ -81,16 +83,11 @@ fn explain_moves(catalogue: &Catalogue, id: VolumeId, subject: &str) -> Vec<Expl
     let Some(placement) = catalogue.placement(id) else { return Vec::new() };
     let mut reasons = Vec::new();
     let node_of = |location: &ReplicaLocation| catalogue.node_label(location.node);
-    let why = |location: &ReplicaLocation| {
-        let node = catalogue.node_label(location.node);
-        match (catalogue.counts(location), catalogue.is_leaving(location)) {
-            (false, _) => format!("its replica on {node} is lost"),
-            (true, true) => format!("its replica must move away from {node}"),
-            (true, false) => format!("its replica on {node} is being replaced"),
-        }
-    };
-    let (have, desired) = (placement.members.len(), placement.desired);
-    if let Some(Replacement { old, new, given_up }) = placement.replacement {
+    let have = placement.members.len();
+    let desired = placement.desired;
+    if let Some(message) = describe_move(catalogue, &placement) {
+        reasons.push(reason(Reason::Moving, message, ""));
+    } else if let Some(Replacement { old, new, given_up, .. }) = placement.replacement {
         let old = placement.members.iter().find(|location| Some(location.replica) == *old);
         let what = match (old, new) {
             (Some(old), None) if have <= desired => {
@@ -99,7 +96,7 @@ fn explain_moves(catalogue: &Catalogue, id: VolumeId, subject: &str) -> Vec<Expl
             (Some(old), None) => {
                 format!("{have} replicas instead of {desired}: the one on {} is removed", node_of(old))
             }
-            (Some(old), Some(_)) => why(old),
+            (Some(old), Some(_)) => why_replaced(catalogue, old),
             (None, None) if given_up.is_some() => {
                 "a new replica could not be added and was given up: the others continue without it".to_owned()
             }
@@ -121,12 +118,25 @@ fn explain_moves(catalogue: &Catalogue, id: VolumeId, subject: &str) -> Vec<Expl
             }
         });
     }
-    for (member_change, remaining) in upkeep::remaining(catalogue, id) {
+    reasons.extend(explain_waiting(catalogue, &placement, subject));
+    reasons
+}
+
+/// The changes of the group's members that have not begun.
+fn explain_waiting(catalogue: &Catalogue, placement: &Placement<'_>, subject: &str) -> Vec<Explanation> {
+    let reason = |code, message, action| Explanation { code, message, action, subject: subject.to_owned() };
+    let have = placement.members.len();
+    let desired = placement.desired;
+    let mut reasons = Vec::new();
+    for (member_change, remaining) in upkeep::remaining(catalogue, placement.volume) {
         let (old, next) = match member_change {
-            MemberChange::Replace(location) => (why(&location), "a new one is about to be created"),
+            MemberChange::Replace(location) => (why_replaced(catalogue, &location), "a new one is about to be created"),
             MemberChange::Add => (format!("{have} of {desired} replicas exist"), "a new one is about to be created"),
             MemberChange::Remove(location) => (
-                format!("{have} replicas instead of {desired}: the one on {} is not needed", node_of(&location)),
+                format!(
+                    "{have} replicas instead of {desired}: the one on {} is not needed",
+                    catalogue.node_label(location.node)
+                ),
                 "it is about to be removed",
             ),
         };
@@ -149,6 +159,25 @@ fn explain_moves(catalogue: &Catalogue, id: VolumeId, subject: &str) -> Vec<Expl
     reasons
 }
 
+fn why_replaced(catalogue: &Catalogue, location: &ReplicaLocation) -> String {
+    let node = catalogue.node_label(location.node);
+    match (catalogue.counts(location), catalogue.is_leaving(location)) {
+        (false, _) => format!("its replica on {node} is lost"),
+        (true, true) => format!("its replica must move away from {node}"),
+        (true, false) => format!("its replica on {node} is being replaced"),
+    }
+}
+
+fn describe_move(catalogue: &Catalogue, placement: &Placement<'_>) -> Option<String> {
+    let to = catalogue.node_label(placement.target()?.node);
+    let group = catalogue.volume_label(placement.volume);
+    if placement.is_cancelling() {
+        return Some(format!("the copy of {group} to {to} is being cancelled"));
+    }
+    let from = catalogue.node_label(placement.source()?.node);
+    Some(format!("a replica of {group} moves from {from} to {to}, {}", placement.goal()?.purpose()))
+}
+
 /// Changes of the metadata group's own members.
 pub fn explain_metadata(catalogue: &Catalogue) -> Vec<Explanation> {
     explain_moves(catalogue, catalogue.metadata_id(), "metadata")
@@ -165,14 +194,18 @@ pub fn explain_nodes(catalogue: &Catalogue) -> Vec<Explanation> {
                 Shortfall::Removing => (Reason::Removing, "wait: its replicas are being moved"),
                 Shortfall::Away => (Reason::Away, "start it, or repair its network"),
                 Shortfall::DiskRemoving => (Reason::DiskRemoving, "wait: its replicas are being moved"),
-                Shortfall::NoZone | Shortfall::ZoneHasReplica | Shortfall::HasReplica | Shortfall::HasFormerReplica => {
-                    (Reason::NoSpace, "add nodes")
-                }
+                Shortfall::OtherClass
+                | Shortfall::NoZone
+                | Shortfall::ZoneHasReplica
+                | Shortfall::HasReplica
+                | Shortfall::HasFormerReplica => (Reason::NoSpace, "add nodes"),
                 Shortfall::NoDisk => (Reason::NoDisk, "add a disk to the node"),
                 Shortfall::DiskFailed => {
                     (Reason::DiskFailed, "give the node a new disk; keep the failed one until all volumes are healthy")
                 }
-                Shortfall::TooLittleSpace { .. } => (Reason::NoSpace, "add disks, or delete volumes"),
+                Shortfall::TooLittleSpace { .. } | Shortfall::TooLittleRoom { .. } => {
+                    (Reason::NoSpace, "add disks, or delete volumes")
+                }
             };
             Explanation { code, message: node.to_string(), action, subject: format!("node/{}", node.node) }
         })

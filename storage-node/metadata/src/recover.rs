@@ -195,6 +195,8 @@ pub fn catalogue(
             to_salvage.extend(found.check_members().is_err().then(|| found.newest.name.clone()));
         }
     }
+    // Without settings, no disk would get its detected class again, and such a volume no repair.
+    made.balance = made.volumes().values().any(|volume| volume.policy.class.is_some()).then(Default::default);
     made.check()?;
     Ok(Recovered { catalogue: made, left_out, to_salvage })
 }
@@ -448,6 +450,7 @@ impl Catalogue {
             noted: described.map(|described| described.replicas),
             key: described.and_then(|described| described.key.clone()),
             updates: described.map_or(0, |described| described.updates),
+            policy: described.map(|described| described.policy.clone()).unwrap_or_default(),
         })
     }
 
@@ -467,9 +470,9 @@ impl Catalogue {
         // If a member's disk has no data of it left, that member is removed first, and then another is created.
         let gone = voters.iter().find(|entry| !is_here(entry)).map(|entry| entry.member.replica);
         let replacement = match (gone, found.newest.learners.iter().map(member).find(is_here)) {
-            (Some(old), _) => Some(Replacement { old: Some(old), new: None, given_up: None }),
+            (Some(old), _) => Some(Replacement { old: Some(old), new: None, ..Replacement::default() }),
             (None, Some(new)) if self.counts(&ReplicaLocation::from(new.member)) => {
-                Some(Replacement { old: None, new: Some(new), given_up: None })
+                Some(Replacement { old: None, new: Some(new), ..Replacement::default() })
             }
             (None, _) => None,
         };

@@ -108,7 +108,7 @@ impl Catalogue {
         safe(self)?;
         let (replacement, generation) = self.replacement_mut(volume).expect("it has a placement");
         let new = new.map(|member| VolumeMember { member, created: false, obstacle: None });
-        let changed = Replacement { old: command.old, new, given_up: None };
+        let changed = Replacement { old: command.old, new, ..Replacement::default() };
         *replacement = match &incoming {
             // The group does not know the new replica yet, so its members need no change.
             Some(incoming) if changed.returns_to_members() && !incoming.created => None,
@@ -143,8 +143,8 @@ impl Catalogue {
         let volume = self.volumes.get_mut(&command.volume).expect("found above");
         volume.spec.replicas = command.replicas;
         volume.generation += 1;
-        // Only a replacement whose disk is lost can be in progress here. If the replica is still needed, it is planned
-        // again.
+        // Only a move, or a replacement whose disk is lost, can be in progress here. If the replica is still needed, it is
+        // planned again.
         volume.replacement.take_if(|found| found.old.is_none());
         Ok(Outcome::Applied)
     }
@@ -208,7 +208,7 @@ impl Catalogue {
     }
 
     /// The replacement, and the generation that rises with every change of it.
-    fn replacement_mut(&mut self, volume: VolumeId) -> Option<(&mut Option<Replacement>, &mut u64)> {
+    pub(crate) fn replacement_mut(&mut self, volume: VolumeId) -> Option<(&mut Option<Replacement>, &mut u64)> {
         if volume == self.metadata_id() {
             return Some((&mut self.metadata.replacement, &mut self.metadata.generation));
         }

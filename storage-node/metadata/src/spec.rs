@@ -1,9 +1,15 @@
 //! Limits for what can be requested: names, addresses, sizes, numbers of replicas. Every error says what to do instead.
 
+mod balancing;
+mod policy;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::balancing::{BalanceMode, BalanceSettings, Goal, MOVES_MAX};
+pub use self::policy::Policy;
 
 /// Longest name: that of a DNS label, so that names can be used as host names and object names.
 pub const NAME_BYTES_MAX: usize = 63;
@@ -75,6 +81,10 @@ pub enum SpecError {
         "the volume is not encrypted, and cannot be encrypted later; restore a backup of it to an encrypted volume"
     )]
     NotEncrypted,
+    #[error("invalid set {text:?} of volumes that stay apart: use 1 to 127 printable ASCII characters without spaces")]
+    Apart { text: String },
+    #[error("{rule}")]
+    Balance { rule: &'static str },
 }
 
 const _: () =
@@ -270,6 +280,8 @@ pub struct Description {
     /// See [`crate::catalogue::Volume::updates`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub updates: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub policy: Policy,
 }
 
 impl Description {
@@ -283,6 +295,7 @@ impl Description {
         let description: Description = serde_json::from_slice(bytes).ok()?;
         let sound = check_replicas(description.replicas).is_ok()
             && check_labels(&description.labels).is_ok()
+            && description.policy.check().is_ok()
             && description.limits.check().is_ok()
             && check_size(description.founding_bytes).is_ok();
         sound.then_some(description)

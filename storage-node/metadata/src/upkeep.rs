@@ -11,6 +11,7 @@
 //! nodes that are away block neither the removal of a volume nor that of a node.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
 
@@ -21,16 +22,19 @@ use crate::catalogue::{
     VOLUMES_MAX_AT_FIRST, Volume, VolumeMember, VolumeState,
 };
 use crate::command::{
-    AllowMoreVolumes, Command, ForgetVolume, MORE_VOLUMES_VERSION, OTHER_REMOVAL_VERSION, ReplaceReplica, SetDiskState,
-    SetNodeState,
+    AllowMoreVolumes, Command, ForgetVolume, MORE_VOLUMES_VERSION, MOVES_VERSION, MoveReplica, NewReplica,
+    OTHER_REMOVAL_VERSION, ReplaceReplica, SetDiskState, SetNodeState,
 };
+use crate::layout::Layout;
 use crate::lint;
+use crate::load::Loads;
 use crate::planner::{
-    NodeShortfall, Shortfall, plan_elsewhere, plan_removal, plan_replacement, plan_replacement_avoiding,
+    NodeShortfall, Shortfall, choose_replacement, fitting_in_any_zone, plan_removal, plan_replacement,
 };
+use crate::spec::Goal;
 
 /// Volumes that may have a replacement at the same time; each may copy the whole volume. A repair waits only for
-/// this many other repairs, because a move may be waiting for space.
+/// this many other repairs, and the moves of the balancer do not count.
 pub const REPLACEMENTS_MAX: usize = 8;
 /// From this many volumes on their limit is raised. Not earlier, because older nodes cannot read the catalogue then.
 const MORE_VOLUMES_FROM: usize = VOLUMES_MAX_AT_FIRST - 500;
@@ -48,6 +52,7 @@ pub struct Observations {
     pub unconfirmed: BTreeSet<VolumeId>,
     /// The lowest version among the connected nodes.
     pub version: u16,
+    pub loads: Arc<Loads>,
 }
 
 impl Observations {
@@ -177,9 +182,10 @@ fn allow_more_volumes(catalogue: &Catalogue, observations: &Observations) -> Opt
 fn start_replacement(catalogue: &Catalogue, observations: &Observations, fresh_replica: ReplicaId) -> Option<Command> {
     let mut changes = waiting_changes(catalogue, observations);
     // Volumes with the fewest usable replicas come first: they are closest to losing data.
-    changes.sort_by_key(|(volume, _)| {
+    changes.sort_by_key(|(volume, member_change)| {
         let placement = catalogue.placement(*volume).expect("listed from the catalogue");
-        (placement.quorum(catalogue).0, *volume)
+        let is_drain = matches!(member_change, MemberChange::Replace(old) if observations.sees(catalogue, old));
+        (placement.quorum(catalogue).0, *volume, is_drain)
     });
     let active_replacements = count_active_replacements(catalogue, observations);
     changes.into_iter().find_map(|(volume, member_change)| {
@@ -196,9 +202,25 @@ fn plan_change(
     active_replacements: ActiveReplacements,
     fresh_replica: ReplicaId,
 ) -> Option<Command> {
+    if must_queue(catalogue, placement, member_change, active_replacements) {
+        return None;
+    }
     let new = choose_target(catalogue, observations, placement, member_change, active_replacements).ok()?;
+    if let Some(((_, planned), old)) = new.zip(member_change.old()).filter(|_| observations.version >= MOVES_VERSION) {
+        let layout = Layout::new(catalogue, &observations.loads);
+        if !layout.fits(&layout.subject(placement, Some(old)), layout.disk(planned))
+            && let Some((node, disk)) = fitting_in_any_zone(&layout, placement, old, planned)
+        {
+            // Only a move may take a zone that has a replica while another zone could promise the size.
+            let new = Member { replica: fresh_replica, node, disk };
+            let planned_at = catalogue.revision();
+            let start = MoveReplica { volume: placement.volume, old, new, planned_at, goal: Goal::Pressure };
+            return Some(Command::MoveReplica(start)).filter(|command| lint::check(catalogue, command).is_ok());
+        }
+    }
     let new = new.map(|(node, disk)| Member { replica: fresh_replica, node, disk });
-    let (volume, planned_at) = (placement.volume, catalogue.revision());
+    let volume = placement.volume;
+    let planned_at = catalogue.revision();
     let replace = ReplaceReplica { volume, old: member_change.old(), new, planned_at, lost: false, instead_of: None };
     Some(Command::ReplaceReplica(replace)).filter(|command| lint::check(catalogue, command).is_ok())
 }
@@ -207,7 +229,7 @@ fn plan_change(
 fn count_active_replacements(catalogue: &Catalogue, observations: &Observations) -> ActiveReplacements {
     let sees = |entry: &VolumeMember| observations.sees(catalogue, &ReplicaLocation::from(entry.member));
     let makes_progress = |volume: &Volume| {
-        let Some(replacement) = &volume.replacement else { return false };
+        let Some(replacement) = volume.replacement.as_ref().filter(|it| it.goal.is_none()) else { return false };
         let present_count = volume.members.iter().filter(|entry| sees(entry)).count();
         replacement.new.as_ref().is_none_or(sees) && present_count > volume.members.len() / 2
     };
@@ -250,13 +272,17 @@ fn send_elsewhere(
     placement: &Placement<'_>,
     fresh_replica: ReplicaId,
 ) -> Option<Command> {
-    let (node, disk) = plan_elsewhere(catalogue, placement, &observations.disconnected)?;
+    // The balancer cancels a move, and plans anew.
+    let old = placement.replacement.filter(|replacement| replacement.goal.is_none() && !replacement.is_cancelling)?.old;
+    let layout = Layout::new(catalogue, &observations.loads);
+    let refused = placement.target()?.disk;
+    let (node, disk) = choose_replacement(&layout, placement, old, &observations.disconnected, refused).ok()?;
     if is_out_of_service(&catalogue.disks()[&disk]) {
         return None;
     }
     let replace = ReplaceReplica {
         volume: placement.volume,
-        old: placement.replacement?.old,
+        old,
         new: Some(Member { replica: fresh_replica, node, disk }),
         planned_at: catalogue.revision(),
         lost: false,
@@ -321,7 +347,10 @@ fn retarget_removal(catalogue: &Catalogue, observations: &Observations) -> Optio
         let is_stuck =
             |surplus: &ReplicaId| placement.members.len() > placement.desired && !has_quorum_without(*surplus);
         let instead_of = Some(placement.surplus().filter(is_stuck)?);
-        let old = Some(plan_removal(catalogue, &placement, is_present).filter(|other| has_quorum_without(*other))?);
+        let old = Some(
+            plan_removal(catalogue, &observations.loads, &placement, is_present)
+                .filter(|other| has_quorum_without(*other))?,
+        );
         let planned_at = catalogue.revision();
         let removal = ReplaceReplica { volume: placement.volume, old, new: None, planned_at, lost: false, instead_of };
         Some(Command::ReplaceReplica(removal)).filter(|command| lint::check(catalogue, command).is_ok())
@@ -381,7 +410,16 @@ pub fn give_up(catalogue: &Catalogue, node: NodeId, volume: VolumeId, replica: R
         }
     };
     let command = Command::ReplaceReplica(removal);
-    (member.node == node && created && lint::check(catalogue, &command).is_ok()).then_some(command)
+    if member.node != node || !created {
+        return None;
+    }
+    if lint::check(catalogue, &command).is_ok() { Some(command) } else { cancel_move(&placement) }
+}
+
+/// Ends the move of a group that needs a repair.
+fn cancel_move(placement: &Placement<'_>) -> Option<Command> {
+    let target = placement.target().filter(|_| placement.goal().is_some() && !placement.is_cancelling())?;
+    Some(Command::CancelMove(NewReplica { volume: placement.volume, replica: target.replica }))
 }
 
 /// The next command that moves a replica off a disk that is out of service, or has been stalled for long.
@@ -392,8 +430,7 @@ pub fn give_up(catalogue: &Catalogue, node: NodeId, volume: VolumeId, replica: R
 pub fn leave_stalled_disk(catalogue: &Catalogue, disk: DiskId, fresh_replica: ReplicaId) -> Option<Command> {
     let observations = Observations::default();
     let active_replacements = count_active_replacements(catalogue, &observations);
-    let volumes = [catalogue.metadata_id()].into_iter().chain(catalogue.volumes().keys().copied());
-    volumes.filter_map(|volume| catalogue.placement(volume)).find_map(|placement| {
+    catalogue.group_ids().filter_map(|volume| catalogue.placement(volume)).find_map(|placement| {
         if placement.incoming().is_some_and(|new| new.member.disk == disk) {
             return send_elsewhere(catalogue, &observations, &placement, fresh_replica);
         }
@@ -401,6 +438,9 @@ pub fn leave_stalled_disk(catalogue: &Catalogue, disk: DiskId, fresh_replica: Re
         let (left, needed) = observations.quorum(catalogue, &placement);
         if left - usize::from(observations.sees(catalogue, stalled)) < needed {
             return None;
+        }
+        if placement.goal().is_some() && !lacks_replica(catalogue, &placement) {
+            return cancel_move(&placement);
         }
         // A stalled disk reports no free space. That keeps volumes away from it, but not the catalogue, which reserves none.
         let (_, target) = plan_replacement(catalogue, &placement, Some(stalled.replica)).ok()?;
@@ -489,10 +529,11 @@ fn member_changes(catalogue: &Catalogue, observations: &Observations, placement:
     let leaving_count = usize::from(matches!(in_progress, ReplacementInProgress::Removing(_)));
     let has_surplus = member_count > placement.desired + leaving_count;
     let is_present = |location: &ReplicaLocation| observations.sees(catalogue, location);
-    let surplus_replica = has_surplus.then(|| plan_removal(catalogue, placement, is_present)).flatten();
+    let surplus_replica =
+        has_surplus.then(|| plan_removal(catalogue, &observations.loads, placement, is_present)).flatten();
     let is_surplus = |member: &&ReplicaLocation| Some(member.replica) == surplus_replica;
     let needs_replacement = |member: &&ReplicaLocation| match in_progress {
-        ReplacementInProgress::Lost { old: Some(old) } if old == member.replica => true,
+        ReplacementInProgress::Lost { old: Some(old) } if old == member.replica && placement.goal().is_none() => true,
         ReplacementInProgress::Removing(old) | ReplacementInProgress::Replacing(old) if old == member.replica => false,
         _ => catalogue.is_leaving(member),
     };
@@ -526,15 +567,29 @@ fn choose_target(
     if let MemberChange::Remove(_) = member_change {
         return Ok(None);
     }
-    let target = plan_replacement_avoiding(catalogue, placement, old, &observations.disconnected);
+    plan_replacement(catalogue, placement, old).map_err(Blocked::Nowhere)?;
+    let layout = Layout::new(catalogue, &observations.loads);
+    let target = choose_replacement(&layout, placement, old, &observations.disconnected, None);
     let target = target.map_err(Blocked::Nowhere)?;
     // The catalogue reserves no space, so the planner takes a disk without capacity for it if there is no other.
     if is_out_of_service(&catalogue.disks()[&target.1]) {
         let node = catalogue.node_label(target.0);
         return Err(Blocked::Nowhere(vec![NodeShortfall { node, why: Shortfall::DiskFailed }]));
     }
-    // The metadata group is small, and everything else depends on it: it does not wait for the replacements of volumes.
-    let must_queue = placement.volume != catalogue.metadata_id() && placement.replacement.is_none();
+    if must_queue(catalogue, placement, member_change, active_replacements) {
+        return Err(Blocked::Queue);
+    }
+    Ok(Some(target))
+}
+
+fn must_queue(
+    catalogue: &Catalogue,
+    placement: &Placement<'_>,
+    member_change: MemberChange,
+    active_replacements: ActiveReplacements,
+) -> bool {
+    let starts_copy = !matches!(member_change, MemberChange::Remove(_)) && placement.replacement.is_none();
     let ahead = if lacks_replica(catalogue, placement) { active_replacements.repairs } else { active_replacements.all };
-    if must_queue && ahead >= REPLACEMENTS_MAX { Err(Blocked::Queue) } else { Ok(Some(target)) }
+    // The metadata group is small, and everything else depends on it: it does not wait for the replacements of volumes.
+    starts_copy && placement.volume != catalogue.metadata_id() && ahead >= REPLACEMENTS_MAX
 }

@@ -1,6 +1,7 @@
 //! The control thread: gRPC over the cluster's mutual TLS, registration with the metadata plane, signals.
 
 mod advice;
+mod balancer;
 mod cluster;
 mod convert;
 mod create;
@@ -18,6 +19,7 @@ mod metrics;
 mod node;
 mod nodes;
 mod origin;
+mod policy;
 mod pool_table;
 mod pools;
 mod promises;
@@ -27,6 +29,7 @@ mod registry;
 mod replicas;
 mod reports;
 mod rights;
+mod room;
 mod salvage;
 mod scanning;
 mod services;
@@ -40,6 +43,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use holdfast_wire_api::channel;
+use holdfast_wire_api::v1::balancer_server::BalancerServer;
 use holdfast_wire_api::v1::cluster_server::ClusterServer;
 use holdfast_wire_api::v1::node_server::NodeServer;
 use holdfast_wire_api::v1::pools_server::PoolsServer;
@@ -118,6 +122,7 @@ async fn serve_calls(
         .layer(tower::layer::layer_fn(rights::Guard::new))
         .add_service(NodeServer::from_arc(Arc::clone(&services)))
         .add_service(PoolsServer::new(pools::PoolsService(Arc::clone(&services))))
+        .add_service(BalancerServer::from_arc(Arc::clone(&services)))
         .add_service(ClusterServer::from_arc(services))
         .serve_with_incoming_shutdown(channel::incoming(listener, tls), stop);
     let served = tokio::select! {

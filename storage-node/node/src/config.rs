@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
+use holdfast_storage_node_metadata::spec::Name;
 use holdfast_storage_node_store::superblock::PARTS_MAX;
 use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::id::{ClusterId, NODE_DISKS_MAX, NodeId};
@@ -36,7 +37,9 @@ pub struct Config {
     /// File with the paths of devices that the rules must not select, one on each line.
     pub reserved_devices: Option<PathBuf>,
     pub disk_bytes: u64,
-    /// Most shards for which an empty device is formatted; `None`: by cores and size.
+    /// The class of all its disks; `None`: `hdd` or `ssd`, as the kernel reports.
+    pub disk_class: Option<String>,
+    /// Most shards for which an empty device is formatted; `None`: one.
     pub shards: Option<NonZeroU8>,
     /// Where other nodes and the hosts that attach volumes connect.
     pub listen: SocketAddr,
@@ -109,6 +112,8 @@ pub enum ConfigError {
     Pattern { pattern: String, cause: &'static str },
     #[error("the node name {name:?} must be 1 to 63 lower-case letters, digits and hyphens")]
     Name { name: String },
+    #[error("the disk class {class:?} must be 1 to 63 lower-case letters, digits and hyphens, and not the word any")]
+    DiskClass { class: String },
 }
 
 impl Config {
@@ -120,6 +125,9 @@ impl Config {
             return Err(ConfigError::Name { name: self.name.clone() });
         }
         self.check_devices()?;
+        if let Some(class) = self.disk_class.as_ref().filter(|class| *class == "any" || Name::new(class).is_err()) {
+            return Err(ConfigError::DiskClass { class: class.clone() });
+        }
         if self.disk_bytes < DISK_BYTES_MIN {
             return Err(ConfigError::DiskTooSmall { found: self.disk_bytes });
         }
@@ -246,6 +254,7 @@ pub(crate) mod tests {
             advertise: None,
             advertise_api: None,
             zone: None,
+            disk_class: None,
             http: None,
             pki: "/pki".into(),
             join: None,

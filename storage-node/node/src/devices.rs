@@ -111,6 +111,17 @@ pub(crate) fn scan(config: &Config, node: NodeId) -> Result<Vec<Scanned>> {
     Ok(scanned)
 }
 
+/// The class of each device of the configuration.
+pub(crate) fn classes(config: &Config) -> Vec<String> {
+    let detected =
+        |path: &Path| if BlockDevice::below(path).is_some_and(|device| device.is_rotational) { "hdd" } else { "ssd" };
+    config
+        .devices
+        .iter()
+        .map(|path| config.disk_class.as_deref().unwrap_or_else(|| detected(path)).to_owned())
+        .collect()
+}
+
 fn named(path: &Path) -> Option<Scanned> {
     let bytes = File::open(path).and_then(|file| usable_bytes(&file)).ok()?;
     let (model, is_local) = BlockDevice::at(path).map(|device| (device.model, device.is_local)).unwrap_or_default();

@@ -165,13 +165,8 @@ fn open_all(config: &Config, node: NodeId) -> Vec<(Place, Result<Numbered>)> {
     let media: Vec<Result<Medium>> = (0..config.devices.len()).map(|index| Medium::open(config, index)).collect();
     let in_use = media.iter().filter(|medium| !medium.as_ref().is_ok_and(|medium| medium.was_empty));
     let shards = in_use.clone().map(|medium| medium.as_ref().map_or(1, |medium| usize::from(medium.layout.count())));
-    let sharding = Sharding {
-        requested: config.shards,
-        cores: std::thread::available_parallelism().map_or(1, usize::from),
-        devices: media.len(),
-        empty_devices: media.len() - in_use.count(),
-        shards: shards.sum(),
-    };
+    let sharding =
+        Sharding { requested: config.shards, empty_devices: media.len() - in_use.count(), shards: shards.sum() };
     let mut disks = Vec::new();
     for (device, medium) in media.into_iter().enumerate() {
         match medium.and_then(|medium| divide(medium, config, sharding)) {

@@ -16,6 +16,7 @@ pub mod receiver;
 pub mod sender;
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use holdfast_types::id::{GroupId, ReplicaId};
@@ -80,17 +81,30 @@ pub enum RebuildPhase {
     Done,
 }
 
-/// The rebuilds that a shard serves; at most [`SENT_MAX`].
+/// The rebuilds that a shard serves, and the pace of those that are moves. At most [`SENT_MAX`] are no moves.
 #[derive(Debug, Default)]
 pub struct Permits {
     taken: BTreeSet<(GroupId, ReplicaId)>,
+    /// The new replicas of moves. The metadata plane limits their number, and no other rebuild waits for them.
+    paced: BTreeSet<ReplicaId>,
+    bytes_per_second: u64,
 }
 
 impl Permits {
+    /// The rate for this receiver, if it belongs to a move.
+    pub fn pace_of(&self, receiver: ReplicaId) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.bytes_per_second).filter(|_| self.paced.contains(&receiver))
+    }
+
+    pub fn set_pace(&mut self, receivers: BTreeSet<ReplicaId>, bytes_per_second: u64) {
+        self.paced = receivers;
+        self.bytes_per_second = bytes_per_second;
+    }
+
     /// Whether the rebuild may start; it keeps its permit until [`Permits::give_back`].
     pub fn take(&mut self, group: GroupId, receiver: ReplicaId) -> bool {
-        let free = self.taken.len() < SENT_MAX;
-        free && self.taken.insert((group, receiver))
+        let unpaced = self.taken.iter().filter(|(_, other)| !self.paced.contains(other));
+        unpaced.count() < SENT_MAX && self.taken.insert((group, receiver))
     }
 
     pub fn give_back(&mut self, group: GroupId, receiver: ReplicaId) {

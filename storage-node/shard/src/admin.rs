@@ -8,8 +8,9 @@ use bytes::Bytes;
 use holdfast_storage_node_consensus::{Member, Standing};
 use holdfast_storage_node_metadata::catalogue::{BootstrapError, InitialMember, Origin};
 use holdfast_storage_node_metadata::command::Command;
+use holdfast_storage_node_metadata::load::Loads;
 use holdfast_storage_node_metadata::planner::PlanError;
-use holdfast_storage_node_metadata::spec::{Labels, Name, VolumeSpec, WrappedKey};
+use holdfast_storage_node_metadata::spec::{Labels, Name, Policy, VolumeSpec, WrappedKey};
 use holdfast_storage_node_metadata::{Catalogue, Outcome};
 use holdfast_storage_node_replica::rebuild::RebuildProgress;
 use holdfast_storage_node_store::chunk::{Changes, Counters, Space};
@@ -34,6 +35,8 @@ pub enum AdminRequest {
     CreateVolume(NewVolume),
     /// Returns the current catalogue, linearizable.
     Catalogue,
+    /// Returns what the metadata leader has surveyed.
+    Loads,
     /// Attaches a volume on behalf of a holder, at the volume's leader.
     Attach(AttachVolume),
     /// Detaches the attachment of `epoch`, at the volume's leader.
@@ -86,6 +89,7 @@ impl AdminRequest {
             | AdminRequest::Change(_)
             | AdminRequest::CreateVolume(_)
             | AdminRequest::Catalogue
+            | AdminRequest::Loads
             | AdminRequest::Report
             | AdminRequest::Volumes { .. }
             | AdminRequest::KeepPromises { .. }
@@ -118,6 +122,7 @@ pub struct NewVolume {
     pub spec: VolumeSpec,
     /// Names of nodes that get a replica if possible.
     pub preferred: Vec<String>,
+    pub policy: Box<Policy>,
     pub labels: Labels,
     pub key: Option<WrappedKey>,
     pub origin: Option<NewOrigin>,
@@ -142,6 +147,7 @@ pub enum AdminReply {
     },
     NotPlaced(PlanError),
     Catalogue(Arc<Catalogue>),
+    Loads(Arc<Loads>),
     /// `already`: the volume was attached to this holder before, under the same epoch.
     Attached {
         epoch: Epoch,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use holdfast_storage_node_consensus::liveness::disk_times::DiskWait;
 use holdfast_storage_node_consensus::liveness::pairs::Pairs;
 use holdfast_storage_node_consensus::{DroppedTail, Message};
-use holdfast_storage_node_metadata::intent::Intent;
+use holdfast_storage_node_metadata::intent::Control;
 use holdfast_storage_node_replica::rebuild::Permits;
 use holdfast_storage_node_replica::rebuild::message::{RebuildMessage, encode};
 use holdfast_storage_node_replica::replica::Fetch;
@@ -216,8 +216,8 @@ pub(crate) struct Core {
     pub(crate) elected_in_joint_change: u64,
     /// Writes applied here whose session had ended before, since the start. They changed nothing.
     pub(crate) stragglers: u64,
-    /// Intents that the metadata leader on this node addressed to this node itself. Carried out within the step.
-    pub(crate) own_intents: Vec<Intent>,
+    /// Control messages between the metadata leader and the rest of this same shard. Carried out within the step.
+    pub(crate) own_messages: Vec<Control>,
     /// Groups whose deadline must be read again at the end of the step.
     pub(crate) due: BTreeSet<GroupId>,
     /// Nodes with an open connection to this one.
@@ -278,7 +278,7 @@ impl Core {
             stragglers: 0,
             members_changed: false,
             groups_changed: false,
-            own_intents: Vec::new(),
+            own_messages: Vec::new(),
             due: BTreeSet::new(),
             connected: BTreeSet::new(),
             closed_at: BTreeMap::new(),
@@ -311,7 +311,7 @@ impl Core {
     /// What holds between two steps.
     pub(crate) fn assert_invariants(&self) {
         assert!(self.due.is_empty(), "every deadline that may have changed is read");
-        assert!(self.outcomes.is_empty() && self.own_intents.is_empty(), "these are handled within the step");
+        assert!(self.outcomes.is_empty() && self.own_messages.is_empty(), "these are handled within the step");
         assert!(!self.watched.contains(&self.node), "a shard sends itself no heartbeats");
         assert!(self.reads.last_key_value().is_none_or(|(token, _)| *token <= self.next_token));
         debug_assert!(self.connected.iter().all(|node| !self.closed_at.contains_key(node)));
@@ -520,6 +520,15 @@ impl Core {
         let (meta, payload) = self.encoder.encode(group, message);
         self.traffic_bytes += payload.len() as u64;
         self.effects.peers.push((node, PeerMessage::Raft { group, from, to, meta, payload }));
+    }
+
+    /// The receiver may be this shard.
+    pub(crate) fn deliver_control(&mut self, node: NodeId, message: Control) {
+        if node == self.node {
+            self.own_messages.push(message);
+        } else {
+            self.send_control(node, Bytes::from(message.encode()));
+        }
     }
 
     pub(crate) fn send_control(&mut self, node: NodeId, body: Bytes) {

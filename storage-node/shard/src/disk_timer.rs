@@ -25,8 +25,8 @@ const SLOW_READ: Duration = Duration::from_millis(50);
 const SLOW_PERIODS: u32 = 10;
 /// Without reads for this long, nothing is known of them any more.
 const READS_KNOWN_FOR: Duration = Duration::from_secs(300);
-/// With flushes this long, a file system needs about ten seconds to replace a file.
-const SLOW_FLUSH: Duration = Duration::from_secs(1);
+/// With flushes this long, a file system needs seconds to replace a file, and half a minute on a nearly full disk.
+const SLOW_FLUSH: Duration = Duration::from_millis(400);
 /// Such flushes are reported if no other has completed for this long since the first, and for twice as long after the last.
 const SLOW_FLUSHES_FOR: Duration = Duration::from_secs(10);
 

@@ -1,16 +1,19 @@
 //! [`MetadataGroup`]: this node's replica of the catalogue. While it leads, it plans volumes and sends intents to
 //! nodes.
 
+mod balancing;
+mod creating;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_storage_node_consensus::{Options as RaftOptions, Refusal};
-use holdfast_storage_node_metadata::command::{Command, CreateVolume, ReplaceReplica, SEVERAL_DISKS_VERSION};
-use holdfast_storage_node_metadata::intent::{Action, Control, Intent, IntentReply};
+use holdfast_storage_node_metadata::command::{Command, MOVES_VERSION, ReplaceReplica, SEVERAL_DISKS_VERSION};
+use holdfast_storage_node_metadata::intent::{Action, Control, IntentReply};
 use holdfast_storage_node_metadata::upkeep::{self, Observations};
-use holdfast_storage_node_metadata::{Catalogue, Outcome, executor, lint, planner};
+use holdfast_storage_node_metadata::{Catalogue, Outcome, executor, lint};
 use holdfast_storage_node_replica::replica::RestoreError;
 use holdfast_storage_node_replica::{LogCommand, Output, Replica};
 use holdfast_storage_node_store::group::RecoveredGroup;
@@ -18,7 +21,8 @@ use holdfast_types::id::{GroupId, NodeId, VolumeId};
 use holdfast_types::log::{LogIndex, Position, Term};
 use holdfast_types::time::Timestamp;
 
-use crate::admin::{AdminError, AdminReply, AdminRequest, NewOrigin, NewVolume};
+use self::balancing::Balancing;
+use crate::admin::{AdminError, AdminReply, AdminRequest, NewVolume};
 use crate::core::{Core, NodeAddress};
 use crate::state_machines::CatalogueStateMachine;
 
@@ -83,6 +87,10 @@ pub(crate) struct MetadataGroup {
     last_retargeting: Option<LogIndex>,
     /// Of the volumes of [`upkeep::awaits_members`], those that have confirmed, each with its generation then.
     confirmed_members: BTreeSet<(VolumeId, u64)>,
+    /// Whether a leader here runs the balancer.
+    balances: bool,
+    /// Begins anew with each leadership.
+    balancing: Balancing,
     /// Why the replica has stopped; `None` while it works.
     stopped: Option<String>,
     /// Node addresses as last passed to the event loop.
@@ -95,6 +103,7 @@ impl MetadataGroup {
         catalogue: Catalogue,
         options: RaftOptions,
         reads: u16,
+        balances: bool,
         now: Timestamp,
     ) -> Result<MetadataGroup, RestoreError> {
         let state_machine = CatalogueStateMachine { catalogue: Arc::new(catalogue) };
@@ -112,6 +121,8 @@ impl MetadataGroup {
             sent_elsewhere: BTreeMap::new(),
             last_retargeting: None,
             confirmed_members: BTreeSet::new(),
+            balances: balances && reads >= MOVES_VERSION,
+            balancing: Balancing::default(),
             stopped: None,
             addresses: Vec::new(),
         })
@@ -133,19 +144,19 @@ impl MetadataGroup {
         self.stopped.as_deref()
     }
 
-    pub(crate) fn retry_at(&self) -> Option<Timestamp> {
-        self.retry_at
+    pub(crate) fn deadline(&self) -> Option<Timestamp> {
+        self.retry_at.into_iter().chain(self.balancing.round_at).min()
     }
 
     /// A node has reconnected: its due intents are sent again immediately.
-    pub(crate) fn on_peer_connected(&mut self, node: NodeId) {
+    pub(crate) fn on_peer_connected(&mut self, now: Timestamp, node: NodeId) {
+        self.balancing.balancer.on_connected(now, node);
         self.sent.retain(|(to, _), _| *to != node);
         self.check_due = true;
     }
 
-    pub(crate) fn on_retry(&mut self) {
-        self.retry_at = None;
-        self.check_due = true;
+    pub(crate) fn on_deadline(&mut self, now: Timestamp) {
+        self.check_due |= self.retry_at.take_if(|at| *at <= now).is_some();
     }
 
     pub(crate) fn on_admin(&mut self, core: &mut Core, token: u64, request: AdminRequest) {
@@ -156,6 +167,7 @@ impl MetadataGroup {
             AdminRequest::Change(command) => self.change(core, token, &command),
             AdminRequest::CreateVolume(new) => self.read(core, Read::Create { token, new: Box::new(new) }),
             AdminRequest::Catalogue => self.read(core, Read::Admin(token)),
+            AdminRequest::Loads => core.effects.admin.push((token, AdminReply::Loads(Arc::clone(self.loads())))),
             AdminRequest::Bootstrap { .. }
             | AdminRequest::Report
             | AdminRequest::Volumes { .. }
@@ -191,7 +203,9 @@ impl MetadataGroup {
         // The answer is checked against the applied catalogue. Behind an entry that cancels the replacement, it would
         // name the same replica and count as the end of the cancellation. The intent is sent again if it is still due.
         let is_retargeting = self.last_retargeting.is_some_and(|index| self.proposals.contains_key(&index));
+        self.note_cancellation(from, reply);
         match executor::on_reply(self.catalogue(), from, reply) {
+            Some(Command::MoveCancelled(new)) if !self.is_cancellation_known(core, &new) => {}
             Some(Command::ReplicaReplaced(_)) if is_retargeting => self.note_retry(core.now + INTENT_AGAIN_AFTER),
             Some(command) => self.propose(core, &command, Proposal::Answer),
             None if executor::confirms_members(self.catalogue(), reply) => {
@@ -206,10 +220,11 @@ impl MetadataGroup {
     fn propose(&mut self, core: &mut Core, command: &Command, proposal: Proposal) {
         assert!(self.serving);
         let retargets = matches!(command, Command::ReplaceReplica(ReplaceReplica { instead_of: Some(_), .. }));
-        let command = LogCommand { header: Bytes::from(command.encode()), payload: Bytes::new() };
-        match (self.replica.propose(&mut core.context(), command), proposal) {
+        let entry = LogCommand { header: Bytes::from(command.encode()), payload: Bytes::new() };
+        match (self.replica.propose(&mut core.context(), entry), proposal) {
             (Ok(position), proposal) => {
                 self.proposals.insert(position.index, (position.term, proposal));
+                self.on_proposed(core.now, position.index, command);
                 if retargets {
                     self.last_retargeting = Some(position.index);
                 }
@@ -272,50 +287,16 @@ impl MetadataGroup {
             let refusal = Outcome::Refused(holdfast_storage_node_metadata::Refusal::Unsafe { findings });
             return core.effects.admin.push((token, AdminReply::Changed(refusal)));
         }
-        match outdated_for(core, command) {
+        match outdated_for(core, command).filter(|_| !self.cancels_move(command)) {
             Some(node) => core.effects.admin.push((token, AdminReply::Failed(AdminError::Outdated { node }))),
             None => self.propose(core, command, Proposal::Admin(token)),
-        }
-    }
-
-    fn create(&mut self, core: &mut Core, token: u64, new: NewVolume) {
-        let catalogue = self.catalogue();
-        if let Some((volume, existing)) = catalogue.volume_named(new.name.as_str()) {
-            // Each attempt brings another random key. That of the first one stays.
-            let is_as_encrypted = new.origin.is_some() || existing.key.is_some() == new.key.is_some();
-            let same =
-                existing.spec == new.spec && is_as_encrypted && existing.origin == new.origin.map(|new| new.origin);
-            let reply = match catalogue.name_being_deleted(&new.name) {
-                Some(refusal) => AdminReply::Changed(Outcome::Refused(refusal)),
-                None => AdminReply::Exists { volume, same },
-            };
-            core.effects.admin.push((token, reply));
-            return;
-        }
-        let planned = match &new.origin {
-            None => {
-                let disconnected = nodes_away_for(catalogue, core, DISCONNECTED_AFTER);
-                planner::plan_volume_avoiding(catalogue, &new.spec, &new.preferred, &disconnected, &new.replicas)
-            }
-            Some(NewOrigin { origin, holders }) => {
-                planner::plan_clone(catalogue, &new.spec, origin.volume, holders, &new.replicas)
-            }
-        };
-        match planned {
-            Ok(members) => {
-                let planned_at = catalogue.revision();
-                let NewVolume { volume, name, spec, labels, key, origin, .. } = new;
-                let origin = origin.map(|new| new.origin);
-                let command = CreateVolume { volume, name, spec, labels, origin, key, members, planned_at };
-                self.change(core, token, &Command::CreateVolume(command));
-            }
-            Err(error) => core.effects.admin.push((token, AdminReply::NotPlaced(error))),
         }
     }
 
     /// Processes pending work of the replica until it produces no more output.
     pub(crate) fn process_pending(&mut self, core: &mut Core) {
         loop {
+            self.maybe_balance(core);
             if self.serving && self.check_due && !self.checking {
                 self.check_due = false;
                 self.checking = true;
@@ -357,6 +338,7 @@ impl MetadataGroup {
                 core.effects.changed.cluster = true;
                 self.check_due = true;
                 self.sent.clear();
+                self.balancing.round_at = self.balances.then_some(core.now);
             }
             Output::LostLeadership(_) => self.stop_serving(core),
             // A proposal that needed the newer version is repeated by its requester, or when due intents are next
@@ -374,6 +356,9 @@ impl MetadataGroup {
     fn on_applied(&mut self, core: &mut Core, position: Position, outcome: Outcome) {
         assert!(position.index <= self.replica.applied().index);
         self.check_due = true;
+        if outcome == Outcome::Applied {
+            self.balancing.on_applied(core.now, position.index);
+        }
         core.effects.changed.cluster |= self.serving;
         match self.proposals.remove(&position.index) {
             Some((_, Proposal::Upkeep)) => self.keeping_up = false,
@@ -386,6 +371,7 @@ impl MetadataGroup {
 
     fn stop_serving(&mut self, core: &mut Core) {
         self.serving = false;
+        self.balancing = Balancing::default();
         self.checking = false;
         self.keeping_up = false;
         self.retry_at = None;
@@ -441,7 +427,7 @@ impl MetadataGroup {
             let again_at = sent.map_or(core.now, |sent| sent + INTENT_AGAIN_AFTER);
             if again_at <= core.now {
                 self.sent.insert(key, core.now);
-                self.send(core, intent);
+                core.deliver_control(intent.node, Control::Intent(intent));
                 self.note_retry(core.now + INTENT_AGAIN_AFTER);
             } else {
                 self.note_retry(again_at);
@@ -472,7 +458,8 @@ impl MetadataGroup {
             disconnected: nodes_away_for(catalogue, core, DISCONNECTED_AFTER),
             sent_elsewhere: self.sent_elsewhere.keys().copied().collect(),
             unconfirmed: BTreeSet::new(),
-            version: core.connected.iter().chain([&core.node]).map(|node| core.versions[node]).min().unwrap_or(0),
+            version: lowest_version(core),
+            loads: Arc::clone(self.loads()),
         };
         let awaited = upkeep::awaits_members(catalogue, &observations).into_iter();
         let awaited: BTreeSet<_> = awaited.map(|placement| (placement.volume, placement.generation)).collect();
@@ -483,15 +470,6 @@ impl MetadataGroup {
 
     fn note_retry(&mut self, at: Timestamp) {
         self.retry_at = Some(self.retry_at.map_or(at, |earlier| earlier.min(at)));
-    }
-
-    fn send(&self, core: &mut Core, intent: Intent) {
-        if intent.node == core.node {
-            core.own_intents.push(intent);
-        } else {
-            let node = intent.node;
-            core.send_control(node, Bytes::from(Control::Intent(intent).encode()));
-        }
     }
 
     fn pass_on_addresses(&mut self, core: &mut Core) {
@@ -512,10 +490,15 @@ impl MetadataGroup {
     }
 }
 
+/// Of this node and the connected ones.
+fn lowest_version(core: &Core) -> u16 {
+    core.connected.iter().chain([&core.node]).map(|node| core.versions[node]).min().unwrap_or(0)
+}
+
 /// The nodes of which no shard has been connected for this long.
 fn nodes_away_for(catalogue: &Catalogue, core: &Core, time: Duration) -> BTreeSet<NodeId> {
     let is_away = |node: &NodeId| catalogue.shards(*node).iter().all(|shard| core.is_absent(*shard, time));
-    catalogue.nodes().keys().copied().filter(is_away).collect()
+    catalogue.nodes().keys().copied().filter(|node| core.is_absent(*node, time)).filter(is_away).collect()
 }
 
 /// A connected node that must be upgraded before this command, even if it has no replica of the catalogue: it could not
@@ -537,6 +520,7 @@ fn key(node: NodeId, action: &Action) -> (NodeId, Vec<u8>) {
         Action::ChangeMembers(change) => (4, change.group, None),
         Action::DescribeGroup(describe) => (5, describe.group, None),
         Action::GoOnWithout(lost) => (6, lost.group, Some(lost.replica)),
+        Action::CancelChange(cancel) => (7, cancel.former.group, Some(cancel.new)),
     };
     let mut bytes = vec![tag];
     bytes.extend(group.to_bytes());

@@ -19,6 +19,7 @@ mod requests;
 pub(crate) mod salvage;
 mod scrub;
 mod set_back;
+mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -188,7 +189,7 @@ impl Shard {
 
     /// When to call `step` even if nothing happens.
     pub fn deadline(&self) -> Option<Timestamp> {
-        let metadata = self.metadata.as_ref().and_then(MetadataGroup::retry_at);
+        let metadata = self.metadata.as_ref().and_then(MetadataGroup::deadline);
         let disk = [self.core.idle_at(), self.core.space_retry_at(), self.repairs.deadline(), self.scrub.deadline()];
         let notices = (!self.notices.is_empty()).then_some(self.core.now);
         [self.deadlines.first(), notices, metadata, self.core.pairs.deadline()].into_iter().chain(disk).flatten().min()
@@ -287,8 +288,8 @@ impl Shard {
     fn on_deadlines(&mut self) {
         self.send_heartbeats();
         let now = self.core.now;
-        if let Some(metadata) = self.metadata.as_mut().filter(|m| m.retry_at().is_some_and(|at| at <= now)) {
-            metadata.on_retry();
+        if let Some(metadata) = self.metadata.as_mut().filter(|m| m.deadline().is_some_and(|at| at <= now)) {
+            metadata.on_deadline(now);
             self.core.touched.insert(metadata.group());
         }
         self.on_group_deadlines();

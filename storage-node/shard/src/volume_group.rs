@@ -25,11 +25,11 @@ use holdfast_storage_node_metadata::spec::{self as metadata, Description};
 use holdfast_storage_node_replica::{Output, Replica};
 use holdfast_storage_node_volume::{Admission, Outcome, Volume};
 use holdfast_types::block::Limits;
-use holdfast_types::id::{NodeId, SnapshotId, VolumeId};
+use holdfast_types::id::{NodeId, ReplicaId, SnapshotId, VolumeId};
 use holdfast_types::log::{LogIndex, Term};
 use holdfast_types::memory::{QueueMap, recycle};
 use holdfast_types::time::Timestamp;
-use holdfast_wire_protocol::session::{self, Instance, Reply, Request};
+use holdfast_wire_protocol::session::{self, Epoch, Instance, Reply, Request};
 
 use crate::access::{self, ClientRole, Denial};
 use crate::admin::{AdminError, AdminReply};
@@ -80,6 +80,8 @@ pub(crate) struct VolumeGroup {
     clients: BTreeSet<ClientId>,
     /// Which holders have sent reads and writes to this replica lately.
     recent_io: RecentIo,
+    /// The last attachment whose holder has reported that it is on this host.
+    local_epoch: Option<Epoch>,
     space: SpaceState,
     /// Set while writes are paused for a snapshot: from the request of the control API until the snapshot, the deadline
     /// or the end of the leadership.
@@ -110,6 +112,7 @@ impl VolumeGroup {
             reads: QueueMap::new(),
             clients: BTreeSet::new(),
             recent_io: RecentIo::default(),
+            local_epoch: None,
             space: SpaceState::default(),
             write_pause: None,
             lapsed: None,
@@ -135,6 +138,21 @@ impl VolumeGroup {
 
     pub(crate) fn stopped(&self) -> Option<&str> {
         self.stopped.as_deref()
+    }
+
+    pub(crate) fn has_local_holder(&self) -> bool {
+        self.local_epoch.is_some_and(|epoch| self.state().attachment(epoch).is_some())
+    }
+
+    /// Only a leader knows this.
+    pub(crate) fn are_voters_current(&self) -> bool {
+        self.are_current(|peer| self.replica.configuration().is_voter(peer))
+    }
+
+    fn are_current(&self, is_concerned: impl Fn(ReplicaId) -> bool) -> bool {
+        let status = self.replica.status();
+        let mut peers = status.peers.iter().filter(|peer| is_concerned(peer.replica));
+        peers.all(|peer| peer.reachable && status.committed.0.saturating_sub(peer.flushed.0) <= BEHIND_MAX)
     }
 
     /// This group's part of the shard's count.
@@ -169,9 +187,11 @@ impl VolumeGroup {
         if let Request::Local { epoch, node, .. } = request {
             let is_alone = self.state().attachments().len() == 1 || self.recent_io.is_alone(core.now, epoch);
             let is_attached = self.state().attachment(epoch).is_some();
-            let is_allowed = is_attached && is_alone && access::judge(role, self.state(), &request).is_ok();
-            if let Some(shard) = self.shard_of(node).filter(|_| is_allowed && self.serving.is_some()) {
-                self.replica.hand_over_if_current(&mut core.context(), shard);
+            let is_holder = is_attached && access::judge(role, self.state(), &request).is_ok();
+            match self.shard_of(node).filter(|_| self.serving.is_some()) {
+                Some(shard) if shard == core.node && is_holder => self.local_epoch = Some(epoch),
+                Some(shard) if is_holder && is_alone => self.replica.hand_over_if_current(&mut core.context(), shard),
+                _ => {}
             }
             return;
         }
@@ -346,9 +366,7 @@ impl VolumeGroup {
         if !self.lacks_a_replica || self.serving.is_none() {
             return;
         }
-        let status = self.replica.status();
-        let current = |flushed: LogIndex| status.committed.0.saturating_sub(flushed.0) <= BEHIND_MAX;
-        if status.peers.iter().all(|peer| peer.reachable && current(peer.flushed)) {
+        if self.are_current(|_| true) {
             self.lacks_a_replica = false;
             core.effects.changed.volumes.insert(self.volume());
         }

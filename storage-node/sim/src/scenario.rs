@@ -4,6 +4,7 @@
 //! This file has the course of a run. The modules below have what the seed chooses, the cluster, the checks at the end,
 //! and what the run has shown.
 
+mod balance;
 mod checks;
 mod choice;
 mod cluster;
@@ -29,7 +30,7 @@ pub const OPERATIONS_MIN: u64 = 2_000;
 pub const FAULTS_MIN: u64 = 3;
 
 /// Events that must occur in some of many seeds; otherwise the success of these seeds proves little.
-pub const MARKS: [&str; 36] = [
+pub const MARKS: [&str; 38] = [
     "a second leader",
     "a restart",
     "a checkpoint",
@@ -66,6 +67,8 @@ pub const MARKS: [&str; 36] = [
     "a disk replaced after its clock was ahead",
     "progress while disks stay slow",
     "an election waiting for doubtful entries",
+    "a move of the balancer",
+    "a move being cancelled",
 ];
 
 /// How long faults occur, at least and at most.
@@ -119,6 +122,9 @@ pub fn run(seed: u64, options: Options) -> Result<Report, Failure> {
     scenario.set_up()?;
     scenario.chaos()?;
     scenario.heal()?;
+    if scenario.world.growth.is_enabled() {
+        scenario.balancer_comes_to_rest()?;
+    }
     scenario.changes_end()?;
     scenario.verify()?;
     scenario.compare()?;
@@ -158,6 +164,9 @@ impl Scenario {
         }
         self.world.start_work();
         self.world.after(Duration::from_millis(500), Timer::Fault);
+        if self.world.growth.is_enabled() {
+            self.world.after(Duration::from_millis(300), Timer::Growth);
+        }
         let start = self.world.now;
         let enough = |world: &World| {
             let operations: u64 = world.targets.iter().map(|target| target.completed).sum();

@@ -9,6 +9,7 @@
 
 mod agents;
 mod connecting;
+pub mod growth;
 mod nodes;
 mod oracle;
 mod requests;
@@ -30,6 +31,7 @@ use crate::connections::{Connections, End};
 use crate::faults::Plan;
 use crate::host::Host;
 use crate::workload::{Agent, Late, Mix, Target};
+use crate::world::growth::Growth;
 use crate::world::routing::Socket;
 use crate::world::strikes::agents::LateAttachment;
 use crate::world::strikes::sharing::SharingRequest;
@@ -90,6 +92,8 @@ pub enum Timer {
     LateAttachment,
     /// A request for a host that shares a volume advances.
     Sharing,
+    /// Nodes join, and moves are requested or cancelled.
+    Growth,
 }
 
 /// How the workload behaves.
@@ -128,6 +132,7 @@ pub struct World {
     pub pace: Pace,
     /// The faults of this seed, and which of them have occurred.
     pub plan: Plan,
+    pub growth: Growth,
     /// While false, the workload submits nothing.
     pub working: bool,
     /// Events that have occurred, of those that must occur in some of many seeds.
@@ -183,6 +188,7 @@ impl World {
             agents: BTreeMap::new(),
             pace,
             plan,
+            growth: Growth::default(),
             working: false,
             marks: BTreeSet::new(),
             snapshots: BTreeMap::new(),
@@ -359,6 +365,7 @@ impl World {
                 self.note_doubts();
                 self.after(REPORT_EVERY, Timer::Report);
             }
+            Timer::Growth => self.advance_growth(),
             Timer::RotLastBatch => self.rot_last_batch(),
             Timer::Restored(number) => self.hosts[number].restore(),
             Timer::LateAttachment => self.advance_late_attachment(),

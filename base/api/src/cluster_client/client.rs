@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::v1::balancer_client::BalancerClient;
 use crate::v1::cluster_client::ClusterClient;
 use crate::v1::node_client::NodeClient;
 use crate::{channel, refusal, v1};
@@ -15,7 +16,7 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::error::{CallError, is_worth_another_try, message, unreachable};
+use super::error::{CallError, explain_unknown_method, is_worth_another_try, message, unreachable};
 
 /// The next node is tried beside one that has not accepted a connection within this time.
 const CONNECT_NEXT_AFTER: Duration = Duration::from_millis(500);
@@ -149,9 +150,29 @@ impl Client {
         F: Fn(ClusterClient<Channel>) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
+        self.call_metadata_leader(|channel| call(ClusterClient::new(channel))).await
+    }
+
+    /// The same as [`Client::call`], for the service `Balancer`.
+    ///
+    /// # Errors
+    /// As there; `NodeOutdated` if the node that was reached lacks the service.
+    pub async fn call_balancer<T, F, R>(&self, call: F) -> Result<T, CallError>
+    where
+        F: Fn(BalancerClient<Channel>) -> R,
+        R: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.call_metadata_leader(|channel| call(BalancerClient::new(channel))).await.map_err(explain_unknown_method)
+    }
+
+    async fn call_metadata_leader<T, F, R>(&self, call: F) -> Result<T, CallError>
+    where
+        F: Fn(Channel) -> R,
+        R: Future<Output = Result<Response<T>, Status>>,
+    {
         let known = self.last_leader.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(channel) = known {
-            match attempt(call(ClusterClient::new(channel)).await) {
+            match attempt(call(channel).await) {
                 Attempt::Done(answer) => return Ok(answer),
                 Attempt::Failed(error) => return Err(error),
                 Attempt::Elsewhere { .. } => self.remember(None),
@@ -159,9 +180,9 @@ impl Client {
         }
         let endpoints = self.endpoints.to_vec();
         self.call_leader("the metadata plane", endpoints, |channel| {
-            let (client, call) = (ClusterClient::new(channel.clone()), &call);
+            let call = &call;
             async move {
-                let result = attempt(call(client).await);
+                let result = attempt(call(channel.clone()).await);
                 if let Attempt::Done(_) | Attempt::Failed(_) = result {
                     self.remember(Some(channel));
                 }

@@ -51,8 +51,20 @@ impl CallError {
         }
     }
 
-    pub(crate) fn refused(status: &Status) -> CallError {
+    /// The refusal of a call that was made without a [`Client`](super::Client).
+    pub fn refused(status: &Status) -> CallError {
         CallError::Refused { code: status.code(), reason: refusal::reason(status), message: message(status) }
+    }
+}
+
+/// Nodes refuse a method that they do not know as one that nobody may call.
+pub(crate) fn explain_unknown_method(error: CallError) -> CallError {
+    match error {
+        CallError::Refused { code: Code::PermissionDenied, message, .. } if message.ends_with("does not exist") => {
+            let message = "a storage node runs a version that cannot do this; upgrade all storage nodes".to_owned();
+            CallError::Refused { code: Code::FailedPrecondition, reason: Some(Reason::NodeOutdated.into()), message }
+        }
+        other => other,
     }
 }
 

@@ -2513,6 +2513,870 @@ pub mod node_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// The settings of the balancer. In a request, zero leaves a setting as it is.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BalanceSettings {
+    /// Which moves it starts.
+    #[prost(enumeration = "BalanceMode", tag = "1")]
+    pub mode: i32,
+    /// How many run at the same time, 1 to 32.
+    #[prost(uint32, tag = "2")]
+    pub moves: u32,
+    /// The rate of each move, 1048576 to 1000000000000.
+    #[prost(uint64, tag = "3")]
+    pub bytes_per_second: u64,
+    /// How long a disk must have answered before it gets replicas that could stay where they are, 1 to 86400.
+    #[prost(uint32, tag = "4")]
+    pub delay_seconds: u32,
+}
+/// Where the replicas of a volume should be.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumePolicy {
+    /// Only disks of this class get a replica; empty: any.
+    #[prost(string, tag = "1")]
+    pub disk_class: ::prost::alloc::string::String,
+    /// Volumes with the same value avoid each other's nodes; at most 127 bytes. Empty: none.
+    #[prost(string, tag = "2")]
+    pub apart: ::prost::alloc::string::String,
+    /// Name of a node that should have a replica; empty: none.
+    #[prost(string, tag = "3")]
+    pub near_node: ::prost::alloc::string::String,
+}
+/// The move of one replica.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaMove {
+    /// Name of the volume; empty for a replica of the catalogue.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// Name of the node that it leaves.
+    #[prost(string, tag = "2")]
+    pub from_node: ::prost::alloc::string::String,
+    /// The disk that it leaves.
+    #[prost(string, tag = "3")]
+    pub from_disk_id: ::prost::alloc::string::String,
+    /// Name of the node that gets it.
+    #[prost(string, tag = "4")]
+    pub to_node: ::prost::alloc::string::String,
+    /// The disk that gets it.
+    #[prost(string, tag = "5")]
+    pub to_disk_id: ::prost::alloc::string::String,
+    /// Why it moves, for people; continues "the replica moves".
+    #[prost(string, tag = "6")]
+    pub purpose: ::prost::alloc::string::String,
+    /// What has to be copied, with all snapshots.
+    #[prost(uint64, tag = "7")]
+    pub bytes: u64,
+    /// The part of that which has arrived.
+    #[prost(uint64, tag = "8")]
+    pub copied_bytes: u64,
+    /// How far it is.
+    #[prost(enumeration = "MoveState", tag = "9")]
+    pub state: i32,
+}
+/// How full a disk is: its promised or its used share, whichever is more.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskFill {
+    /// Identifier of the disk.
+    #[prost(string, tag = "1")]
+    pub disk_id: ::prost::alloc::string::String,
+    /// Name of its node.
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    /// Now, with all of the replicas that are being copied to it.
+    #[prost(uint32, tag = "3")]
+    pub percent: u32,
+    /// After the listed moves.
+    #[prost(uint32, tag = "4")]
+    pub planned_percent: u32,
+}
+/// How much of the plan to compute.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetBalancePlanRequest {
+    /// Maximum number of moves besides those in progress, 1 to 10000; zero: 1000.
+    #[prost(uint32, tag = "1")]
+    pub limit: u32,
+}
+/// What the balancer would do if nothing changed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetBalancePlanResponse {
+    /// The present settings.
+    #[prost(message, optional, tag = "1")]
+    pub settings: ::core::option::Option<BalanceSettings>,
+    /// Those in progress, then the others in their order.
+    #[prost(message, repeated, tag = "2")]
+    pub moves: ::prost::alloc::vec::Vec<ReplicaMove>,
+    /// More moves would follow.
+    #[prost(bool, tag = "3")]
+    pub truncated: bool,
+    /// The disks that answer, in the order of their nodes' names.
+    #[prost(message, repeated, tag = "4")]
+    pub disks: ::prost::alloc::vec::Vec<DiskFill>,
+    /// Sentences on what the moves wait for, and on what no move can improve.
+    #[prost(string, repeated, tag = "5")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The settings to change.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetBalanceRequest {
+    /// The new values.
+    #[prost(message, optional, tag = "1")]
+    pub settings: ::core::option::Option<BalanceSettings>,
+}
+/// The settings were recorded.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetBalanceResponse {
+    /// All of them.
+    #[prost(message, optional, tag = "1")]
+    pub settings: ::core::option::Option<BalanceSettings>,
+}
+/// The replica to move.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveReplicaRequest {
+    /// Name or volume id.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// Name or identifier of the node that has the replica.
+    #[prost(string, tag = "2")]
+    pub from_node: ::prost::alloc::string::String,
+    /// A node or a disk; its node becomes `near_node` of the volume. Empty: the best disk of another node.
+    #[prost(string, tag = "3")]
+    pub to: ::prost::alloc::string::String,
+}
+/// The move was recorded.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveReplicaResponse {
+    /// The move.
+    #[prost(message, optional, tag = "1")]
+    pub started: ::core::option::Option<ReplicaMove>,
+}
+/// The volume concerned.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelMoveRequest {
+    /// Name or volume id.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+}
+/// The cancellation was recorded.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelMoveResponse {
+    /// Absent if the volume had no move.
+    #[prost(message, optional, tag = "1")]
+    pub cancelled: ::core::option::Option<ReplicaMove>,
+}
+/// The volume to change. An absent field stays as it is, and an empty one is removed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetVolumePolicyRequest {
+    /// Name or volume id.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// See VolumePolicy. Refused if fewer nodes have disks of the class than the volume has replicas.
+    #[prost(string, optional, tag = "2")]
+    pub disk_class: ::core::option::Option<::prost::alloc::string::String>,
+    /// See VolumePolicy.
+    #[prost(string, optional, tag = "3")]
+    pub apart: ::core::option::Option<::prost::alloc::string::String>,
+    /// See VolumePolicy.
+    #[prost(string, optional, tag = "4")]
+    pub near_node: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// The policy was recorded.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetVolumePolicyResponse {}
+/// Which moves the balancer starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BalanceMode {
+    /// In a request: no change.
+    Unspecified = 0,
+    /// None. Repairs, removals and requested moves still run.
+    Off = 1,
+    /// Those for growing volumes, disk classes, zones, volumes that stay apart, and disks that are nearly full.
+    Needed = 2,
+    /// Also those towards the node that a volume should be near, and for an even fill. Leaders are spread too.
+    Full = 3,
+}
+impl BalanceMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "BALANCE_MODE_UNSPECIFIED",
+            Self::Off => "BALANCE_MODE_OFF",
+            Self::Needed => "BALANCE_MODE_NEEDED",
+            Self::Full => "BALANCE_MODE_FULL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BALANCE_MODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "BALANCE_MODE_OFF" => Some(Self::Off),
+            "BALANCE_MODE_NEEDED" => Some(Self::Needed),
+            "BALANCE_MODE_FULL" => Some(Self::Full),
+            _ => None,
+        }
+    }
+}
+/// How far a move is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MoveState {
+    /// Never sent.
+    Unspecified = 0,
+    /// It starts when its turn has come.
+    Planned = 1,
+    /// The mode does not allow it.
+    NotAllowed = 2,
+    /// The new replica is being filled.
+    Copying = 3,
+    /// The new replica is being given up.
+    Cancelling = 4,
+}
+impl MoveState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MOVE_STATE_UNSPECIFIED",
+            Self::Planned => "MOVE_STATE_PLANNED",
+            Self::NotAllowed => "MOVE_STATE_NOT_ALLOWED",
+            Self::Copying => "MOVE_STATE_COPYING",
+            Self::Cancelling => "MOVE_STATE_CANCELLING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MOVE_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "MOVE_STATE_PLANNED" => Some(Self::Planned),
+            "MOVE_STATE_NOT_ALLOWED" => Some(Self::NotAllowed),
+            "MOVE_STATE_COPYING" => Some(Self::Copying),
+            "MOVE_STATE_CANCELLING" => Some(Self::Cancelling),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod balancer_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Where replicas are, and their moves. The leader of the metadata plane answers, as for the service Cluster. A change is
+    /// refused with `NodeOutdated` while a node has a version without this service.
+    #[derive(Debug, Clone)]
+    pub struct BalancerClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl BalancerClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> BalancerClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BalancerClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            BalancerClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the moves in progress, and those that would follow. Changes nothing.
+        pub async fn get_balance_plan(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetBalancePlanRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetBalancePlanResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Balancer/GetBalancePlan",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Balancer", "GetBalancePlan"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes the settings of the balancer. Moves that the new mode does not allow are cancelled.
+        pub async fn set_balance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetBalanceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetBalanceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Balancer/SetBalance",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Balancer", "SetBalance"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts to move one replica of a volume. If that move is in progress, it is returned.
+        pub async fn move_replica(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MoveReplicaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MoveReplicaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Balancer/MoveReplica",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Balancer", "MoveReplica"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Cancels the move of a volume. A move whose new replica votes already is completed instead.
+        pub async fn cancel_move(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelMoveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelMoveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Balancer/CancelMove",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Balancer", "CancelMove"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes where the replicas of a volume should be. The balancer moves them afterwards.
+        pub async fn set_volume_policy(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetVolumePolicyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetVolumePolicyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Balancer/SetVolumePolicy",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Balancer", "SetVolumePolicy"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod balancer_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with BalancerServer.
+    #[async_trait]
+    pub trait Balancer: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the moves in progress, and those that would follow. Changes nothing.
+        async fn get_balance_plan(
+            &self,
+            request: tonic::Request<super::GetBalancePlanRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetBalancePlanResponse>,
+            tonic::Status,
+        >;
+        /// Changes the settings of the balancer. Moves that the new mode does not allow are cancelled.
+        async fn set_balance(
+            &self,
+            request: tonic::Request<super::SetBalanceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetBalanceResponse>,
+            tonic::Status,
+        >;
+        /// Starts to move one replica of a volume. If that move is in progress, it is returned.
+        async fn move_replica(
+            &self,
+            request: tonic::Request<super::MoveReplicaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MoveReplicaResponse>,
+            tonic::Status,
+        >;
+        /// Cancels the move of a volume. A move whose new replica votes already is completed instead.
+        async fn cancel_move(
+            &self,
+            request: tonic::Request<super::CancelMoveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelMoveResponse>,
+            tonic::Status,
+        >;
+        /// Changes where the replicas of a volume should be. The balancer moves them afterwards.
+        async fn set_volume_policy(
+            &self,
+            request: tonic::Request<super::SetVolumePolicyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetVolumePolicyResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Where replicas are, and their moves. The leader of the metadata plane answers, as for the service Cluster. A change is
+    /// refused with `NodeOutdated` while a node has a version without this service.
+    #[derive(Debug)]
+    pub struct BalancerServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> BalancerServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for BalancerServer<T>
+    where
+        T: Balancer,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.Balancer/GetBalancePlan" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetBalancePlanSvc<T: Balancer>(pub Arc<T>);
+                    impl<
+                        T: Balancer,
+                    > tonic::server::UnaryService<super::GetBalancePlanRequest>
+                    for GetBalancePlanSvc<T> {
+                        type Response = super::GetBalancePlanResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetBalancePlanRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Balancer>::get_balance_plan(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetBalancePlanSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Balancer/SetBalance" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetBalanceSvc<T: Balancer>(pub Arc<T>);
+                    impl<
+                        T: Balancer,
+                    > tonic::server::UnaryService<super::SetBalanceRequest>
+                    for SetBalanceSvc<T> {
+                        type Response = super::SetBalanceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetBalanceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Balancer>::set_balance(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetBalanceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Balancer/MoveReplica" => {
+                    #[allow(non_camel_case_types)]
+                    struct MoveReplicaSvc<T: Balancer>(pub Arc<T>);
+                    impl<
+                        T: Balancer,
+                    > tonic::server::UnaryService<super::MoveReplicaRequest>
+                    for MoveReplicaSvc<T> {
+                        type Response = super::MoveReplicaResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MoveReplicaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Balancer>::move_replica(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MoveReplicaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Balancer/CancelMove" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelMoveSvc<T: Balancer>(pub Arc<T>);
+                    impl<
+                        T: Balancer,
+                    > tonic::server::UnaryService<super::CancelMoveRequest>
+                    for CancelMoveSvc<T> {
+                        type Response = super::CancelMoveResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CancelMoveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Balancer>::cancel_move(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelMoveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Balancer/SetVolumePolicy" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetVolumePolicySvc<T: Balancer>(pub Arc<T>);
+                    impl<
+                        T: Balancer,
+                    > tonic::server::UnaryService<super::SetVolumePolicyRequest>
+                    for SetVolumePolicySvc<T> {
+                        type Response = super::SetVolumePolicyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetVolumePolicyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Balancer>::set_volume_policy(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetVolumePolicySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for BalancerServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.Balancer";
+    impl<T> tonic::server::NamedService for BalancerServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// A node in the catalogue.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterNode {
@@ -2582,6 +3446,9 @@ pub struct ClusterDisk {
     /// times the overcommit ratio.
     #[prost(uint64, tag = "9")]
     pub placeable_bytes: u64,
+    /// Such as `ssd`; empty while none is recorded.
+    #[prost(string, tag = "10")]
+    pub class: ::prost::alloc::string::String,
     /// Corruption and errors found on it; absent if its node did not answer.
     #[prost(message, optional, tag = "20")]
     pub health: ::core::option::Option<DiskHealth>,
@@ -2612,6 +3479,12 @@ pub struct ListNodesResponse {
     /// replica of it may be given up then.
     #[prost(bool, tag = "6")]
     pub catalogue_at_risk: bool,
+    /// The settings of the balancer; absent if the node has a version without one.
+    #[prost(message, optional, tag = "7")]
+    pub balance: ::core::option::Option<BalanceSettings>,
+    /// They were set at least once.
+    #[prost(bool, tag = "8")]
+    pub balance_recorded: bool,
 }
 /// A volume: its specification and its state.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2687,6 +3560,9 @@ pub struct Volume {
     /// share.
     #[prost(message, optional, tag = "21")]
     pub unserved: ::core::option::Option<Reason>,
+    /// Where its replicas should be; absent: anywhere.
+    #[prost(message, optional, tag = "22")]
+    pub policy: ::core::option::Option<VolumePolicy>,
 }
 /// Rate limits of a volume, enforced on the host that has it attached. Each limit applies independently of the others;
 /// zero means no limit.
@@ -2750,6 +3626,9 @@ pub struct ReplicaStatus {
     /// Number of log entries that it lacks; zero if that is not known.
     #[prost(uint64, tag = "14")]
     pub behind: u64,
+    /// It is the new replica of a move, so the volume does not lack it.
+    #[prost(bool, tag = "15")]
+    pub moving_in: bool,
     /// The current rebuild, or the last one since the leader was elected; absent in lists, and if there was none.
     #[prost(message, optional, tag = "20")]
     pub rebuild: ::core::option::Option<Rebuild>,
@@ -2804,6 +3683,9 @@ pub struct CreateVolumeRequest {
     /// source is encrypted. A node of a former version ignores the field: check it in the answer.
     #[prost(string, tag = "11")]
     pub wrapped_key: ::prost::alloc::string::String,
+    /// Where its replicas should be. A clone begins on the disks of its source, and moves afterwards.
+    #[prost(message, optional, tag = "12")]
+    pub policy: ::core::option::Option<VolumePolicy>,
 }
 /// The volume was recorded.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3121,6 +4003,13 @@ pub struct RegisterRequest {
     /// The part of `free_bytes` that is promised to volumes; zero unless snapshots exceed the sizes of their volumes.
     #[prost(uint64, tag = "14")]
     pub promised_bytes: u64,
+    /// The class of the disk; empty: not known.
+    #[prost(string, tag = "15")]
+    pub disk_class: ::prost::alloc::string::String,
+    /// Nobody has configured that class. It is then recorded only once the balancer has settings, because former versions
+    /// cannot read the entry.
+    #[prost(bool, tag = "16")]
+    pub disk_class_detected: bool,
 }
 /// A replica that cannot be used any more.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3633,7 +4522,8 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("holdfast.v1.Cluster", "DeleteVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Grows a volume. The current size changes nothing; a smaller one is refused.
+        /// Grows a volume. The current size changes nothing; a smaller one is refused. If its disks lack the space and
+        /// moves can make it, they begin, and the request is refused with `MakingRoom` until they have ended.
         pub async fn resize_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::ResizeVolumeRequest>,
@@ -3972,7 +4862,8 @@ pub mod cluster_server {
             tonic::Response<super::DeleteVolumeResponse>,
             tonic::Status,
         >;
-        /// Grows a volume. The current size changes nothing; a smaller one is refused.
+        /// Grows a volume. The current size changes nothing; a smaller one is refused. If its disks lack the space and
+        /// moves can make it, they begin, and the request is refused with `MakingRoom` until they have ended.
         async fn resize_volume(
             &self,
             request: tonic::Request<super::ResizeVolumeRequest>,

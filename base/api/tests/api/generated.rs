@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-const FILES: [&str; 11] = [
+const FILES: [&str; 12] = [
     "holdfast/v1/common.proto",
     "holdfast/v1/node.proto",
+    "holdfast/v1/balancer.proto",
     "holdfast/v1/cluster.proto",
     "holdfast/v1/enrollment.proto",
     "holdfast/v1/mover.proto",

@@ -60,6 +60,51 @@ spec:
               Storage nodes that replicate block volumes, and the processes that attach these
               volumes to pods.
             properties:
+              balance:
+                description: >-
+                  How replicas move between disks that stay in use. A setting that is absent here
+                  keeps its value.
+                nullable: true
+                properties:
+                  bytesPerSecond:
+                    description: >-
+                      Rate of each move, 1Mi to 1T. A cluster begins with 64Mi. Repairs and removals
+                      have no limit.
+                    nullable: true
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: a rate from 1Mi to 1T, such as 64Mi
+                      rule: >-
+                        isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity('1Mi'))
+                        && !quantity(string(self)).isGreaterThan(quantity('1T'))
+                  delay:
+                    description: |-
+                      How long a disk must have answered before it gets replicas that could stay where they are, 1s to 24h. A cluster
+                      begins with 10m. Needed moves wait for 30s at most.
+                    maxLength: 32
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: a duration from 1s to 24h, such as 10m
+                      rule: >-
+                        self.matches('^([0-9]{1,6}[smh])+$') && duration(self) >= duration('1s') &&
+                        duration(self) <= duration('24h')
+                  mode:
+                    description: Which moves the balancer starts.
+                    enum:
+                    - "Off"
+                    - Needed
+                    - Full
+                    nullable: true
+                    type: string
+                  moves:
+                    description: "Moves that run at the same time. A cluster begins with 2. Allowed: 1 to 32."
+                    format: int32
+                    maximum: 32.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                type: object
               csi:
                 description: Where the processes that attach volumes run.
                 nullable: true
@@ -878,6 +923,17 @@ spec:
                       description: "Where the storage nodes of this group store their data. Default: as in `spec.storage`."
                       nullable: true
                       properties:
+                        class:
+                          description: |-
+                            Class of these disks, which `holdfast.dev/diskClass` of a StorageClass selects. Default: `hdd` for each disk that the
+                            kernel reports as rotating, as many virtual ones are, and `ssd` for the others.
+                          maxLength: 63
+                          nullable: true
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          type: string
+                          x-kubernetes-validations:
+                          - message: the word any stands for all classes; choose another name
+                            rule: self != 'any'
                         devices:
                           description: |-
                             Block devices of the Kubernetes node, by path or by rule. A storage node formats every empty device that an entry
@@ -971,8 +1027,7 @@ spec:
                         shards:
                           description: |-
                             Threads that serve each device or file. Each has an equal part of it, which is a StorageDisk, and a replica has to
-                            fit into one part. A device keeps the number that it was formatted with. Default: one for every 4 cores and 2 TiB,
-                            up to 4. Allowed: 1 to 16.
+                            fit into one part. A device keeps the number that it was formatted with. Default: 1. Allowed: 1 to 16.
                           format: int32
                           maximum: 16.0
                           minimum: 1.0
@@ -1515,6 +1570,17 @@ spec:
               storage:
                 description: "Where each storage node stores its data: exactly one of `volumeClaimTemplate`, `devices` and `hostPath`."
                 properties:
+                  class:
+                    description: |-
+                      Class of these disks, which `holdfast.dev/diskClass` of a StorageClass selects. Default: `hdd` for each disk that the
+                      kernel reports as rotating, as many virtual ones are, and `ssd` for the others.
+                    maxLength: 63
+                    nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                    x-kubernetes-validations:
+                    - message: the word any stands for all classes; choose another name
+                      rule: self != 'any'
                   devices:
                     description: |-
                       Block devices of the Kubernetes node, by path or by rule. A storage node formats every empty device that an entry
@@ -1608,8 +1674,7 @@ spec:
                   shards:
                     description: |-
                       Threads that serve each device or file. Each has an equal part of it, which is a StorageDisk, and a replica has to
-                      fit into one part. A device keeps the number that it was formatted with. Default: one for every 4 cores and 2 TiB,
-                      up to 4. Allowed: 1 to 16.
+                      fit into one part. A device keeps the number that it was formatted with. Default: 1. Allowed: 1 to 16.
                     format: int32
                     maximum: 16.0
                     minimum: 1.0

@@ -100,6 +100,29 @@ spec:
                   spread: node
                 description: Rules for the placement of the replicas.
                 properties:
+                  apart:
+                    description: |-
+                      Volumes with the same value avoid each other's storage nodes; empty: none. If the field is removed, the volume keeps
+                      its value. Allowed: at most 127 characters.
+                    maxLength: 127
+                    nullable: true
+                    pattern: ^[-_./a-zA-Z0-9]*$
+                    type: string
+                  diskClass:
+                    description: |-
+                      Only disks of this class get a replica; `any`: all do. A change moves the volume while it is in use. If the field is
+                      removed, the volume keeps its class. Allowed: at most 63 characters.
+                    maxLength: 63
+                    nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  locality:
+                    description: Whether replicas depend on where their volume is used.
+                    enum:
+                    - none
+                    - follow
+                    nullable: true
+                    type: string
                   preferredNodes:
                     description: |-
                       Names of Kubernetes nodes. A replica is placed on a storage node there if it has enough space. Used only when
@@ -318,6 +341,10 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              diskClass:
+                description: "The class of disks that the replicas are on, or move to. Absent: any."
+                nullable: true
+                type: string
               encryption:
                 description: Absent if the volume is not encrypted.
                 nullable: true

@@ -30,6 +30,8 @@ pub enum Cell {
     Size(u64),
     /// Used and total bytes; a total of zero means no limit. The export has the used bytes.
     Usage(u64, u64),
+    /// Done and total bytes. The export has the former.
+    Progress(u64, u64),
     Time(SystemTime),
     /// Not exported.
     Actions(Markup),
@@ -60,6 +62,9 @@ impl Cell {
             Cell::Number(number) => html! { (number) },
             Cell::Size(bytes) | Cell::Usage(bytes, 0) => html! { (format_size(*bytes)) },
             Cell::Usage(used, total) => parts::usage(*used, *total),
+            Cell::Progress(done, total) => html! {
+                span.usage { (parts::bar(done * 100 / total.max(&1))) span { (format_size(*done)) " of " (format_size(*total)) } }
+            },
             Cell::Time(time) => parts::time(*time),
             Cell::Actions(links) => html! { div.actions { (links) } },
             Cell::Empty => html! { span.muted { "–" } },
@@ -70,7 +75,9 @@ impl Cell {
         match self {
             Cell::Text(text) | Cell::Link(text, _) => as_text(text),
             Cell::Badge(_, word) => as_text(word),
-            Cell::Number(number) | Cell::Size(number) | Cell::Usage(number, _) => number.to_string(),
+            Cell::Number(number) | Cell::Size(number) | Cell::Usage(number, _) | Cell::Progress(number, _) => {
+                number.to_string()
+            }
             Cell::Time(time) => parts::utc(*time),
             Cell::Actions(_) | Cell::Empty => String::new(),
         }

@@ -8,7 +8,7 @@ use holdfast_types::units::format_size;
 use holdfast_views::{Disk, DiskLife, Node, NodeState, Volume};
 use maud::{Markup, html};
 
-use super::{Context, volumes};
+use super::{Context, balance, volumes};
 use crate::action::Kind;
 use crate::html::layout::Page;
 use crate::html::parts::{self, badge, count, sentence};
@@ -26,6 +26,7 @@ pub fn list(context: &Context<'_>) -> Page {
         (parts::problems(&problems::of_cluster(state, |subject| problems::node_of(state, subject).is_some())))
         (table(context).section("Storage nodes", "There are no storage nodes."))
         (disks(context, None).section("Disks", "There are no disks."))
+        @if let Some(plan) = &state.balance { (balance::section(context, plan)) }
     };
     Page { title: "Nodes".to_owned(), section: "/nodes", body }
 }
@@ -233,11 +234,12 @@ pub fn disks(context: &Context<'_>, only: Option<&Node>) -> Table {
             disk.health.as_ref().map_or(Cell::Empty, |health| Cell::Number(health.corrupt_blocks + health.read_errors)),
             Cell::text(format!("{:.8}", disk.disk)),
             device.map_or(Cell::Empty, |it| Cell::text(format!("{} {} {}", it.path, it.model, it.serial).trim())),
+            Cell::text(&disk.class),
             Cell::Actions(html! { @if is_used && (only.is_some() || !node.connected) { (replace) } }),
         ]
     };
     let mut columns: Vec<_> = ["Node", "State", "Used"].map(major).into();
-    columns.extend(["Claimed", "Wear %", "Errors", "Disk", "Device"].map(minor));
+    columns.extend(["Claimed", "Wear %", "Errors", "Disk", "Device", "Class"].map(minor));
     columns.push(major(ACTIONS));
     let nodes = context.state.nodes.iter().filter(|node| only.is_none_or(|only| only.id == node.id));
     let disks = nodes.flat_map(|node| node.disks.iter().map(move |disk| (node, disk)));

@@ -220,6 +220,8 @@ impl Cluster {
 
     fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
+        // Most tests place replicas and leaders themselves.
+        command.env("HOLDFAST_BALANCE", "needed");
         command.env_remove("HOLDFAST_CLUSTER").envs(self.environment.iter().copied()).stdin(Stdio::null());
         command
     }

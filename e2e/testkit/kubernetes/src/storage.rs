@@ -247,6 +247,7 @@ impl Storage {
             Action::CreateReplica(_) | Action::CreateMetadataReplica(_) | Action::DeleteReplica(_) => {
                 IntentResult::Refused(Obstacle::DiskUnknown)
             }
+            Action::CancelChange(_) => unreachable!("this model has no balancer"),
             Action::ChangeMembers(change) => {
                 let volume = change.group.volume;
                 let voters: BTreeSet<ReplicaId> = change.voters.iter().map(|(replica, _)| *replica).collect();
@@ -286,6 +287,8 @@ impl Storage {
         let ids: Vec<ReplicaId> = (0..replicas).map(|_| self.mint(ReplicaId::from_bytes)).collect();
         let members: Vec<Member> = planner::plan_volume(self.known(), &spec, &[], &ids).unwrap();
         let create = CreateVolume {
+            policy: Default::default(),
+            borrows_space: false,
             key: None,
             volume: self.mint(VolumeId::from_bytes),
             name: name(volume),

@@ -47,6 +47,7 @@ impl World {
                     zone: String::new(),
                 });
                 let record = Record {
+                    balances: true,
                     cluster_id: format!("cluster-{}", self.minted),
                     initial_members: initial_members.collect(),
                     confirmed: BTreeMap::new(),
@@ -185,4 +186,10 @@ fn the_record_keeps_its_stored_names() {
     let record: Record = serde_json::from_str(stored).unwrap();
     assert!(record.is_bootstrapped() && record.initial_members.len() == 1);
     assert_eq!(serde_json::to_string(&record).unwrap(), stored);
+}
+
+#[test]
+fn the_initial_members_are_taken_from_each_zone_in_turn() {
+    let members = ["a0", "a1", "a2", "b0", "b1", "c0"].map(|name| (name.to_owned(), Some(name[..1].to_owned())));
+    assert_eq!(spread_over_zones(members.into()), ["a0", "b0", "c0", "a1", "b1", "a2"]);
 }

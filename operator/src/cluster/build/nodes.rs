@@ -161,6 +161,7 @@ fn container(inputs: &Inputs<'_>, group: &Group) -> Value {
     let host = layout.host_of("$(POD_NAME)");
     let mut arguments = vec!["storage-node".to_owned(), "--name=$(POD_NAME)".to_owned(), format!("--dir={DATA_DIR}")];
     arguments.extend(device_arguments(&group.disk));
+    arguments.extend(group.disk_class.as_ref().map(|class| format!("--disk-class={class}")));
     arguments.extend(group.shards.map(|shards| format!("--shards={shards}")));
     arguments.extend([
         format!("--disk-size={}", group.disk.file_bytes()),

@@ -235,6 +235,16 @@ impl<C: Command> Raft<C> {
         Ok(())
     }
 
+    /// Whether no other replica can lead now. If that is not proven, it asks the voters, for a later call.
+    pub fn has_lease(&mut self, now: Timestamp, liveness: &mut dyn Liveness) -> bool {
+        self.now = now;
+        let has_lease = self.lease_holds(liveness) || self.is_leader() && bugs::LEASE_NOT_CHECKED.is_planted();
+        if !has_lease && self.is_leader() {
+            self.seek_quorum();
+        }
+        has_lease
+    }
+
     /// Transfers leadership to `to` once it has every entry. Proposals are refused until the transfer has succeeded or
     /// failed. If it fails after the lease was given up, this replica stands for election again, because its old lease
     /// cannot be renewed.

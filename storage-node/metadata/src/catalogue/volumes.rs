@@ -20,6 +20,8 @@ pub(crate) struct Volumes {
     all: BTreeMap<VolumeId, Volume>,
     /// The name of a volume never changes.
     by_name: BTreeMap<String, VolumeId>,
+    /// The volumes of each set that stays apart. A policy changes only by [`Volumes::insert`].
+    apart: BTreeMap<String, BTreeSet<VolumeId>>,
     /// Of all volumes but `lent`.
     sums: Sums,
     /// Has every volume that is not steady, and perhaps `lent`.
@@ -34,12 +36,17 @@ struct Sums {
     /// Promised bytes and replicas; without disks that have none.
     placed: BTreeMap<DiskId, (u128, u32)>,
     extra_bytes: usize,
+    /// The number of clones of each volume that has some.
+    clones: BTreeMap<VolumeId, u32>,
 }
 
 impl Volumes {
     pub fn insert(&mut self, id: VolumeId, volume: Volume) -> Option<Volume> {
         let former = self.remove(&id);
         self.by_name.insert(volume.name.to_string(), id);
+        if let Some(set) = &volume.policy.apart {
+            self.apart.entry(set.clone()).or_default().insert(id);
+        }
         self.all.insert(id, volume);
         self.count(id);
         former
@@ -49,6 +56,13 @@ impl Volumes {
         self.take_back();
         let volume = self.all.remove(id)?;
         self.by_name.remove(volume.name.as_str());
+        if let Some(name) = &volume.policy.apart {
+            let set = self.apart.get_mut(name).expect("the volume was inserted");
+            set.remove(id);
+            if set.is_empty() {
+                self.apart.remove(name);
+            }
+        }
         self.changing.remove(id);
         self.sums.subtract(&volume);
         Some(volume)
@@ -86,7 +100,18 @@ impl Volumes {
         self.sums.replicas.contains(&replica) || of_lent.any(|member| member.replica == replica)
     }
 
-    /// The encoded size of all keys and counts of updates.
+    pub fn apart_set(&self, name: &str) -> impl Iterator<Item = VolumeId> + use<'_> {
+        self.apart.get(name).into_iter().flatten().copied()
+    }
+
+    /// Whether the volume is a clone, or has one.
+    pub fn has_relatives(&self, id: VolumeId) -> bool {
+        self.all.get(&id).is_some_and(|volume| volume.origin.is_some())
+            || self.sums.clones.contains_key(&id)
+            || self.lent().and_then(|lent| lent.origin).is_some_and(|origin| origin.volume == id)
+    }
+
+    /// The encoded size of all keys, policies and counts of updates.
     pub fn extra_bytes(&self) -> usize {
         self.sums.extra_bytes + self.lent().map_or(0, extra_bytes)
     }
@@ -113,21 +138,33 @@ impl Sums {
         for Member { replica, disk, .. } in members(volume) {
             self.replicas.insert(replica);
             let (bytes, replicas) = self.placed.entry(disk).or_default();
-            (*bytes, *replicas) = (*bytes + u128::from(volume.spec.size_bytes), *replicas + 1);
+            *bytes += u128::from(volume.spec.size_bytes);
+            *replicas += 1;
         }
         self.extra_bytes += extra_bytes(volume);
+        if let Some(origin) = volume.origin {
+            *self.clones.entry(origin.volume).or_default() += 1;
+        }
     }
 
     fn subtract(&mut self, volume: &Volume) {
         for Member { replica, disk, .. } in members(volume) {
             self.replicas.remove(&replica);
             let (bytes, replicas) = self.placed.get_mut(&disk).expect("the volume was added");
-            (*bytes, *replicas) = (*bytes - u128::from(volume.spec.size_bytes), *replicas - 1);
+            *bytes -= u128::from(volume.spec.size_bytes);
+            *replicas -= 1;
             if *replicas == 0 {
                 self.placed.remove(&disk);
             }
         }
         self.extra_bytes -= extra_bytes(volume);
+        if let Some(origin) = volume.origin {
+            let clones = self.clones.get_mut(&origin.volume).expect("the volume was added");
+            *clones -= 1;
+            if *clones == 0 {
+                self.clones.remove(&origin.volume);
+            }
+        }
     }
 }
 
@@ -144,7 +181,8 @@ fn members(volume: &Volume) -> impl Iterator<Item = Member> {
 
 fn extra_bytes(volume: &Volume) -> usize {
     let key_bytes = volume.key.as_ref().map_or(0, |key| key.as_str().len());
-    if volume.key.is_some() || volume.updates > 0 { EXTRA_FIELD_BYTES + key_bytes } else { 0 }
+    let field_bytes = if volume.key.is_some() || volume.updates > 0 { EXTRA_FIELD_BYTES } else { 0 };
+    field_bytes + key_bytes + volume.policy.encoded_bytes()
 }
 
 impl Deref for Volumes {

@@ -45,6 +45,7 @@ impl Catalogue {
             && self.disks.len() <= DISKS_MAX
             && self.taken_volumes() <= self.volumes_max();
         ensure(within, || "it has too many nodes, disks or volumes".into())?;
+        self.balance().check()?;
         Ok(check_overcommit(self.overcommit_percent)?)
     }
 
@@ -113,6 +114,7 @@ impl Catalogue {
             volume.spec.check()?;
             check_labels(&volume.labels)?;
             volume.limits.check()?;
+            volume.policy.check()?;
             ensure(names.insert(&volume.name), || {
                 format!("volume {id} shares its name {} with another volume", volume.name)
             })?;
@@ -165,7 +167,7 @@ impl Catalogue {
     fn check_replacements(&self, replicas: &mut BTreeSet<ReplicaId>) -> Result<(), StateError> {
         for volume in self.volumes.keys().copied().chain([self.metadata_id()]) {
             let placement = self.placement(volume).expect("every volume and the metadata plane have a placement");
-            let Some(Replacement { old, new, given_up }) = placement.replacement else { continue };
+            let Some(Replacement { old, new, given_up, goal, is_cancelling }) = placement.replacement else { continue };
             let stays: Vec<_> = placement.members.iter().filter(|location| Some(location.replica) != *old).collect();
             let is_of_member = stays.len() + usize::from(old.is_some()) == placement.members.len();
             let changes_members = old.is_some() || new.is_some();
@@ -173,6 +175,7 @@ impl Catalogue {
                 self.is_on_disk(disk, new) && stays.iter().all(|location| location.node != new)
             };
             let holds = is_of_member
+                && (new.is_some() || goal.is_none() && !is_cancelling)
                 && changes_members != given_up.is_some()
                 && new.as_ref().is_none_or(|entry| {
                     is_placed(entry.member.node, entry.member.disk) && replicas.insert(entry.member.replica)

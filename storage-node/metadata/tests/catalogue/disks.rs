@@ -74,6 +74,8 @@ impl Plane {
         let ids: Vec<ReplicaId> = (0..3).map(|n| replica(number * 10 + n)).collect();
         let members = planner::plan_volume(&self.catalogue, &spec(3), &[], &ids).expect("there is space");
         self.apply(&Command::CreateVolume(CreateVolume {
+            policy: Default::default(),
+            borrows_space: false,
             key: None,
             volume: volume(number),
             name: name("v", number),
@@ -186,11 +188,7 @@ fn replicas_never_share_a_node_and_use_its_disks_in_proportion() {
         assert_eq!(nodes.len(), 3, "volume {number}");
     }
     let placed = plane.catalogue.placed();
-    let left = [SMALL, LARGE].map(|number| {
-        let load = placed.get(&disk(number)).copied().unwrap_or_default();
-        plane.catalogue.placeable_bytes(&plane.catalogue.disks()[&disk(number)], load)
-    });
-    assert!(left[0].abs_diff(left[1]) <= spec(3).size_bytes, "the disk with more space gets the replica: {left:?}");
+    assert_eq!([SMALL, LARGE].map(|number| placed[&disk(number)].replicas), [7, 21]);
 }
 
 #[test]

@@ -95,6 +95,8 @@ impl Plane {
             spread: Spread::Node,
         };
         self.must(Command::CreateVolume(CreateVolume {
+            policy: Default::default(),
+            borrows_space: false,
             key: None,
             volume: volume(number),
             name: name(&format!("v{number}")),
@@ -269,6 +271,8 @@ fn a_clone_is_created_from_the_replicas_that_still_have_the_snapshot() {
     let members: Vec<Member> =
         (0..3).map(|n| Member { replica: replica(900 + n), node: node(n), disk: disk(n) }).collect();
     plane.must(Command::CreateVolume(CreateVolume {
+        policy: Default::default(),
+        borrows_space: false,
         key: None,
         volume: volume(2),
         name: name("clone"),
@@ -330,7 +334,7 @@ fn a_clone_starts_with_a_quorum_of_replicas() {
     let ids = [replica(91), replica(92), replica(93)];
     let planned = |origin, holders: &[u64]| {
         let holders: Vec<NodeId> = holders.iter().map(|number| node(*number)).collect();
-        planner::plan_clone(&plane.catalogue, &spec, volume(origin), &holders, &ids).map(|members| members.len())
+        planner::plan_clone(&plane.catalogue, &spec, volume(origin), &holders, false, &ids).map(|members| members.len())
     };
     assert_eq!(planned(1, &[0, 1, 2]), Ok(3));
     assert_eq!(planned(1, &[0, 2]), Ok(2));
@@ -429,6 +433,8 @@ fn planted_bugs_are_found() {
 fn encrypted(plane: &Plane, number: u64, key: &WrappedKey) -> Command {
     let on = number % 3;
     Command::CreateVolume(CreateVolume {
+        policy: Default::default(),
+        borrows_space: false,
         volume: volume(number),
         name: name(&format!("v{number}")),
         spec: VolumeSpec { size_bytes: 1 << 20, logical_block_bytes: 4096, replicas: 1, spread: Spread::Node },

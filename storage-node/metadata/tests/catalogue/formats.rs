@@ -64,6 +64,8 @@ fn create_replica() -> Control {
 fn a_clone_is_created_by_these_bytes() {
     let snapshot = SnapshotId::from_bytes([0x55; 16]).expect("not zero");
     let create = Command::CreateVolume(CreateVolume {
+        policy: Default::default(),
+        borrows_space: false,
         key: None,
         volume: volume(),
         name: Name::new("v").expect("a name"),
@@ -89,6 +91,8 @@ fn a_clone_is_created_by_these_bytes() {
 #[test]
 fn commands_are_these_bytes() {
     let create = Command::CreateVolume(CreateVolume {
+        policy: Default::default(),
+        borrows_space: false,
         key: None,
         volume: volume(),
         name: Name::new("v").expect("a name"),
@@ -108,6 +112,8 @@ fn commands_are_these_bytes() {
     assert_eq!(String::from_utf8(create.encode()).expect("text"), bytes);
     assert_eq!(Command::decode(bytes.as_bytes()), Ok(create));
     let labelled = Command::CreateVolume(CreateVolume {
+        policy: Default::default(),
+        borrows_space: false,
         key: None,
         volume: volume(),
         name: Name::new("v").expect("a name"),
@@ -285,4 +291,22 @@ fn hostile_control_messages_are_refused() {
     assert!(matches!(decode(member, &format!("{member},{member}")), IntentError::Members));
     let long = vec![b' '; INTENT_BYTES_MAX + 1];
     assert!(matches!(Control::decode(&long), Err(IntentError::TooLarge { .. })));
+}
+
+#[test]
+fn the_commands_of_version_ten_are_these_bytes() {
+    let member = r#"{"replica":ID,"node":ID,"disk":ID}"#;
+    for (kind, body) in [
+        ("move_replica", &*format!(r#"{{"volume":ID,"old":ID,"new":{member},"planned_at":6,"goal":"even"}}"#)),
+        ("cancel_move", r#"{"volume":ID,"replica":ID}"#),
+        ("move_cancelled", r#"{"volume":ID,"replica":ID}"#),
+        ("set_balance", r#"{"mode":"full","moves":2,"bytes_per_second":1048576,"delay_seconds":600}"#),
+        ("set_disk_class", r#"{"disk":ID,"class":"ssd"}"#),
+        ("set_volume_policy", r#"{"volume":ID,"policy":{"class":"ssd","apart":"shop/db","near":ID}}"#),
+    ] {
+        let body = body.replace("ID", r#""33333333-3333-3333-3333-333333333333""#);
+        let bytes = format!(r#"{{"version":1,"command":{{"kind":"{kind}","body":{body}}}}}"#);
+        let command = Command::decode(bytes.as_bytes()).expect(kind);
+        assert_eq!((command.first_version(), command.encode()), (10, bytes.into_bytes()), "{kind}");
+    }
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure of a test's own setup needs no message")]
 
+mod balancing;
 mod disks;
 mod events;
 mod formats;

@@ -176,6 +176,8 @@ fn command(catalogue: &Catalogue, step: &Step, count: u64) -> Option<Command> {
             let ids: Vec<ReplicaId> = (0..5).map(|n| replica(count * 5 + n)).collect();
             let members = planner::plan_volume(catalogue, &spec, &[], &ids).ok()?;
             Command::CreateVolume(CreateVolume {
+                policy: Default::default(),
+                borrows_space: false,
                 key: None,
                 volume: volume(count),
                 name: name("v", number),
@@ -250,6 +252,8 @@ fn run(steps: &[Step], mut each: impl FnMut(&Catalogue, u64, &Command, &Outcome)
 fn create(volume_number: u64, spec: VolumeSpec, members: Vec<Member>, planned_at: u64) -> Command {
     let name = name("fresh", volume_number);
     Command::CreateVolume(CreateVolume {
+        policy: Default::default(),
+        borrows_space: false,
         key: None,
         volume: volume(volume_number),
         name,

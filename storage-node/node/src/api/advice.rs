@@ -98,7 +98,7 @@ impl<'a> Adviser<'a> {
         let node = || self.catalogue.node_named(name).map(|(node, _)| node);
         match (reason.code.parse().ok()?, kind) {
             (Reason::Away, "node") => Some(self.for_absent_node(node()?)),
-            (Reason::Draining, "node") => Some(format!("to use it again, run: holdfast node add {name}")),
+            (Reason::Draining, "node") => Some(format!("to use it again, run: holdfast node uncordon {name}")),
             (Reason::Removing | Reason::DiskRemoving, "node") => {
                 let node = node()?;
                 self.for_removal(|place| place.node == node)

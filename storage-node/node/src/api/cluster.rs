@@ -20,7 +20,9 @@ use tonic::{Code, Request, Response, Status};
 use super::lookup::{generation, replica_count};
 use super::services::{PEER_WITHIN, POLL_INTERVAL, Services};
 use super::volume_health::judge_volume;
-use super::{convert, create, disk_life, explain, group, guards, lookup, nodes, origin, registry, replicas, snapshots};
+use super::{
+    convert, create, disk_life, explain, group, guards, lookup, nodes, origin, registry, replicas, room, snapshots,
+};
 
 /// The largest page of `list_volumes`.
 const LIST_MAX: usize = 1000;
@@ -123,7 +125,8 @@ impl Cluster for Services {
         let (id, _) = lookup::volume(&catalogue, &request.volume)?;
         let expected_generation = generation(request.expected_generation);
         let resize = ResizeVolume { volume: id, size_bytes: request.size_bytes, expected_generation };
-        self.change(Command::ResizeVolume(resize)).await?;
+        drop(catalogue);
+        room::resize(self, resize).await?;
         let until = Instant::now() + PEER_WITHIN;
         loop {
             let catalogue = self.catalogue().await?;
@@ -231,6 +234,10 @@ impl Cluster for Services {
         let catalogue = self.catalogue().await?;
         let node = lookup::node(&catalogue, &request.node)?;
         let connected = !nodes::absent(self, &catalogue).await?.contains(&node);
+        if state == NodeState::Removing && catalogue.nodes()[&node].state != state {
+            let disks = catalogue.disks().iter().filter(|(_, disk)| disk.node == node);
+            room::must_allow_removal(self, disks.map(|(id, _)| *id).collect()).await?;
+        }
         self.change(Command::SetNodeState(SetNodeState { node, state })).await?;
         let catalogue = self.catalogue().await?;
         let view = catalogue.nodes().get(&node).map(|known| convert::node(&catalogue, node, known));

@@ -2,12 +2,12 @@
 
 use holdfast_reasons::Reason;
 use holdfast_storage_node_consensus::Standing;
-use holdfast_storage_node_metadata::availability::is_out_of_service;
+use holdfast_storage_node_metadata::availability::{is_out_of_service, lacks_replica};
 use holdfast_storage_node_metadata::catalogue::{
-    Catalogue, Disk, DiskState, Node, NodeState, Placed, Volume, VolumeState,
+    Catalogue, Disk, DiskState, Node, NodeState, Placed, Placement, Volume, VolumeState,
 };
 use holdfast_storage_node_metadata::reason::Explanation;
-use holdfast_storage_node_metadata::spec::{Limits, Spread, check_address};
+use holdfast_storage_node_metadata::spec::{BalanceMode, BalanceSettings, Limits, Policy, Spread, check_address};
 use holdfast_storage_node_metadata::{Outcome, Refusal};
 use holdfast_storage_node_replica::rebuild::{RebuildPhase, RebuildProgress};
 use holdfast_storage_node_shard::{AdminError, AdminReply, NodeAddress, ReplicaReport};
@@ -211,6 +211,8 @@ pub(crate) fn spread(text: &str) -> Result<Spread, Status> {
 
 /// The volume as the catalogue knows it, without what only its replicas know.
 pub(crate) fn volume(catalogue: &Catalogue, id: VolumeId, volume: &Volume) -> v1::Volume {
+    let is_move = |placement: &Placement<'_>| placement.goal().is_some() && !lacks_replica(catalogue, placement);
+    let moving_in = catalogue.placement(id).filter(is_move).and_then(|placement| placement.target());
     let replicas = volume.members.iter().chain(volume.incoming()).map(|entry| {
         let node = catalogue.nodes().get(&entry.member.node);
         v1::ReplicaStatus {
@@ -220,6 +222,7 @@ pub(crate) fn volume(catalogue: &Catalogue, id: VolumeId, volume: &Volume) -> v1
             peer_address: node.map_or_else(String::new, |node| node.peer_address.clone()),
             disk_id: entry.member.disk.to_string(),
             created: entry.created,
+            moving_in: moving_in.is_some_and(|target| target.replica == entry.member.replica),
             ..v1::ReplicaStatus::default()
         }
     });
@@ -245,9 +248,28 @@ pub(crate) fn volume(catalogue: &Catalogue, id: VolumeId, volume: &Volume) -> v1
         wrapped_key: volume.key.clone().map(String::from).unwrap_or_default(),
         recorded: volume.noted.is_some(),
         limits: (volume.limits != Limits::default()).then(|| limits(volume.limits)),
+        policy: (volume.policy != *Policy::NONE).then(|| policy(catalogue, &volume.policy)),
         origin_snapshot_id: volume.origin.map_or_else(String::new, |from| snapshot_id(from.volume, from.snapshot)),
         ..v1::Volume::default()
     }
+}
+
+fn policy(catalogue: &Catalogue, policy: &Policy) -> v1::VolumePolicy {
+    v1::VolumePolicy {
+        disk_class: policy.class.as_ref().map(ToString::to_string).unwrap_or_default(),
+        apart: policy.apart.clone().unwrap_or_default(),
+        near_node: policy.near.map(|node| catalogue.node_label(node)).unwrap_or_default(),
+    }
+}
+
+pub(crate) fn balance(settings: BalanceSettings) -> v1::BalanceSettings {
+    let BalanceSettings { mode, moves, bytes_per_second, delay_seconds } = settings;
+    let mode = match mode {
+        BalanceMode::Off => v1::BalanceMode::Off,
+        BalanceMode::Needed => v1::BalanceMode::Needed,
+        BalanceMode::Full => v1::BalanceMode::Full,
+    };
+    v1::BalanceSettings { mode: mode.into(), moves, bytes_per_second, delay_seconds }
 }
 
 fn limits(limits: Limits) -> v1::VolumeLimits {
@@ -275,6 +297,7 @@ pub(crate) fn disk(catalogue: &Catalogue, id: DiskId, disk: &Disk, placed: Place
         replicas: placed.replicas,
         life: disk_life(disk.state).into(),
         placeable_bytes: catalogue.placeable_bytes(disk, placed),
+        class: catalogue.disk_class(id).map(ToString::to_string).unwrap_or_default(),
         health: None,
     }
 }

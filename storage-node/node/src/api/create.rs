@@ -6,8 +6,10 @@ use std::time::Duration;
 use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::catalogue::VolumeState;
 use holdfast_storage_node_metadata::command::{Command, UpdateVolume};
-use holdfast_storage_node_metadata::planner::plan_volume_avoiding;
-use holdfast_storage_node_metadata::spec::{LABELS_BYTES_MAX, Name, SpecError, VolumeSpec, WrappedKey, check_labels};
+use holdfast_storage_node_metadata::planner::{Wishes, plan_volume_with};
+use holdfast_storage_node_metadata::spec::{
+    LABELS_BYTES_MAX, Name, Policy, SpecError, VolumeSpec, WrappedKey, check_labels,
+};
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, NewOrigin, NewVolume};
 use holdfast_types::id::ReplicaId;
 use holdfast_wire_api::refusal::refuse;
@@ -16,7 +18,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::services::{POLL_INTERVAL, Services, new_replica_id, new_volume_id};
-use super::{convert, lookup, origin, replicas};
+use super::{convert, lookup, origin, policy, replicas};
 
 /// How long a request waits at most until the volume is ready.
 const READY_WITHIN: Duration = Duration::from_secs(30);
@@ -148,11 +150,24 @@ async fn record(
         return Err(invalid("more nodes are preferred than there are replicas"));
     }
     let replicas = (0..spec.replicas).map(|_| new_replica_id()).collect::<Result<Vec<_>, Status>>()?;
+    let policy = Box::new(match &request.policy {
+        Some(requested) => policy::parse(&*services.catalogue().await?, requested, spec.replicas)?,
+        None => Policy::default(),
+    });
     if spec.replicas <= 2 && origin.is_none() {
-        preferred = prefer_running(services, &spec, preferred, &replicas).await?;
+        preferred = prefer_running(services, &spec, &policy, preferred, &replicas).await?;
     }
-    let new =
-        NewVolume { volume: new_volume_id()?, replicas, name: name.clone(), spec, preferred, labels, key, origin };
+    let new = NewVolume {
+        volume: new_volume_id()?,
+        replicas,
+        name: name.clone(),
+        spec,
+        preferred,
+        policy,
+        labels,
+        key,
+        origin,
+    };
     match services.admin(AdminRequest::CreateVolume(new)).await? {
         AdminReply::Exists { same: true, .. } => Ok(true),
         AdminReply::Exists { same: false, .. } => {
@@ -170,13 +185,16 @@ async fn record(
 async fn prefer_running(
     services: &Services,
     spec: &VolumeSpec,
+    policy: &Policy,
     preferred: Vec<String>,
     replicas: &[ReplicaId],
 ) -> Result<Vec<String>, Status> {
+    let loads = &services.loads().await?;
     let mut silent = BTreeSet::new();
     loop {
         let catalogue = services.catalogue().await?;
-        let Ok(members) = plan_volume_avoiding(&catalogue, spec, &preferred, &silent, replicas) else {
+        let wishes = Wishes { policy, preferred: &preferred, disconnected: &silent, loads };
+        let Ok(members) = plan_volume_with(&catalogue, spec, wishes, replicas) else {
             return Ok(preferred);
         };
         let planned: Vec<_> =

@@ -11,7 +11,7 @@ use holdfast_wire_api::v1;
 use tonic::{Code, Status};
 
 use super::services::Services;
-use super::{convert, guards, lookup, nodes, quorum, replicas};
+use super::{convert, guards, lookup, nodes, quorum, replicas, room};
 
 pub(super) async fn set(
     services: &Services,
@@ -33,6 +33,9 @@ pub(super) async fn set(
     } else {
         if disks.len() > 1 {
             rehearse(&catalogue, &disks, state)?;
+        }
+        if state == DiskState::Removing && catalogue.disks()[&disks[0]].state != state {
+            room::must_allow_removal(services, disks.iter().copied().collect()).await?;
         }
         for disk in &disks {
             services.change(Command::SetDiskState(SetDiskState { disk: *disk, state })).await?;

@@ -1,13 +1,15 @@
 //! Explains why a volume, a node, a disk or the cluster is not in its desired state. Runs at the metadata leader.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_reasons::Reason;
 use holdfast_service_names::pool_of;
 use holdfast_storage_node_metadata::availability::{is_former_disk, is_out_of_service, lacks_quorum};
+use holdfast_storage_node_metadata::balance::plan::problems;
 use holdfast_storage_node_metadata::catalogue::{Catalogue, DiskState, ReplicaLocation};
 use holdfast_storage_node_metadata::reason::{Explanation, explain_metadata, explain_nodes, explain_volume};
-use holdfast_types::id::DiskId;
+use holdfast_types::id::{DiskId, VolumeId};
+use holdfast_types::units::format_size;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use tonic::{Code, Status};
@@ -49,9 +51,11 @@ async fn with_obstacles(
     services: &Services,
     catalogue: &Catalogue,
     nodes: &[v1::ClusterNode],
-    mut planned: Vec<v1::Reason>,
+    planned: Vec<v1::Reason>,
     there: impl Fn(&ReplicaLocation) -> bool,
 ) -> Vec<v1::Reason> {
+    let is_there = |id: &VolumeId| catalogue.placement(*id).is_some_and(|group| group.members.iter().any(&there));
+    let mut planned = with_loads(services, catalogue.group_ids().filter(is_there).collect(), planned).await;
     let absent = quorum::absent(nodes);
     let mut volumes: Vec<_> = catalogue.volumes().iter().map(|(id, volume)| (*id, volume)).collect();
     volumes.retain(|(_, volume)| places(volume).any(|place| there(&place)));
@@ -68,6 +72,30 @@ async fn with_obstacles(
     planned.retain(|reason| !subjects.contains(&reason.subject));
     reasons.extend(planned);
     reasons
+}
+
+/// Adds what only the loads show of these groups: how far their moves are, and which replicas are not where they belong.
+async fn with_loads(services: &Services, groups: Vec<VolumeId>, mut planned: Vec<v1::Reason>) -> Vec<v1::Reason> {
+    let surveyed = services.plan(move |catalogue, loads| {
+        let bytes_left = catalogue.moves().filter(|placement| !placement.is_cancelling()).filter_map(|placement| {
+            let copied_bytes = loads.incoming(placement.volume, placement.target()?.disk?).copied_bytes;
+            let left = loads.footprint_bytes(placement.volume).saturating_sub(copied_bytes);
+            Some((catalogue.subject_of(placement.volume), left))
+        });
+        (bytes_left.collect::<BTreeMap<String, u64>>(), problems(catalogue, loads, groups.into_iter()))
+    });
+    // If this node has just ceased to lead, the rest of the answer is still true.
+    let (bytes_left, problems) = surveyed.await.unwrap_or_default();
+    for reason in planned.iter_mut().filter(|reason| reason.code == Reason::Moving.code()) {
+        if let Some(bytes) = bytes_left.get(&reason.subject) {
+            reason.message = format!("{}; {} are left to copy", reason.message, format_size(*bytes));
+        }
+    }
+    for blocked in problems.iter().filter(|problem| problem.code == Reason::NowhereToGo) {
+        planned.retain(|reason| reason.subject != blocked.subject || reason.code != Reason::ReplacementDue.code());
+    }
+    planned.extend(problems.into_iter().map(convert::explanation));
+    planned
 }
 
 /// Why no change of the volume's replicas ends by waiting.
@@ -91,7 +119,10 @@ async fn volume(services: &Services, catalogue: &Catalogue, name: &str) -> Resul
     let view = replicas::inspect(services, catalogue, id, volume).await;
     let planned = match obstacle(&view) {
         Some(obstacle) => vec![obstacle],
-        None => explain_volume(catalogue, id).into_iter().map(convert::explanation).collect(),
+        None => {
+            let planned = explain_volume(catalogue, id).into_iter().map(convert::explanation).collect();
+            with_loads(services, vec![id], planned).await
+        }
     };
     let names = catalogue.nodes().iter().map(|(id, node)| (id.to_string(), node.name.to_string())).collect();
     let repairs = view.replicas.iter().flat_map(|replica| {
@@ -117,7 +148,10 @@ async fn volume(services: &Services, catalogue: &Catalogue, name: &str) -> Resul
     };
     let is_creation_planned = planned.iter().any(is_creation);
     let is_repeated = |reason: &v1::Reason| planned.contains(reason) || is_creation_planned && is_creation(reason);
-    let judged = view.replicas.into_iter().filter_map(|replica| replica.reason);
+    let is_moving_well =
+        |replica: &v1::ReplicaStatus| replica.moving_in && replica.condition() == v1::ReplicaCondition::Learner;
+    let judged =
+        view.replicas.into_iter().filter(|replica| !is_moving_well(replica)).filter_map(|replica| replica.reason);
     let judged: Vec<v1::Reason> = judged.filter(|reason| !is_repeated(reason)).collect();
     let reasons = planned.into_iter().chain(view.unserved).chain(judged).chain(reported).chain(of_nodes);
     Ok(advice::correct(catalogue, &nodes, reasons))

@@ -148,9 +148,9 @@ const RESERVE_BYTES: (u64, u64) = (5 << 18, 256 << 20);
 pub(super) const FILLING_PERCENT: u64 = 85;
 /// So does a disk that is at least half full and would be full within this time.
 const FILLS_WITHIN: Duration = Duration::from_secs(24 * 3600);
-/// Another disk or node does not help by itself, because replicas stay where they are.
-const FREE_SPACE: &str = "delete snapshots or volumes that are not needed, run fstrim on mounted ones, or grow the disk \
-                          and restart its storage node";
+const FREE_SPACE: &str = "delete snapshots or volumes that are not needed, run fstrim on mounted ones, grow the disk \
+                          and restart its storage node, or add storage nodes; see what would move with: holdfast balance \
+                          plan";
 
 /// Warns before a disk is full, and while it is. `until_full`: time until the disk is full at the present rate.
 pub(super) fn space(node: &str, report: &ShardReport, until_full: Option<Duration>) -> Option<v1::Reason> {
@@ -159,7 +159,8 @@ pub(super) fn space(node: &str, report: &ShardReport, until_full: Option<Duratio
     let left = usage.data_total.saturating_sub(taken);
     let percent = taken.min(usage.data_total) * 100 / usage.data_total.max(1);
     let soon = until_full.filter(|until| *until < FILLS_WITHIN && percent >= 50);
-    let is_full = is_full(usage.data_total, left);
+    // Overwritten blocks become free with a checkpoint, so the last space of a slow disk makes writes wait too.
+    let is_full = is_full(usage.data_total, if report.slow_flush.is_some() { left / 2 } else { left });
     let left = format_size_down(left);
     let total = format_size_down(usage.data_total);
     let (code, message) = if is_full {

@@ -62,6 +62,8 @@ pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, S
         nodes,
         cluster_id: catalogue.cluster().to_string(),
         revision: catalogue.revision(),
+        balance: Some(convert::balance(catalogue.balance())),
+        balance_recorded: catalogue.has_balance_settings(),
         overcommit_percent: u32::from(catalogue.overcommit_percent()),
     })
 }

@@ -8,8 +8,8 @@ use holdfast_wire_api::v1;
 use super::convert;
 use super::health::FILLING_PERCENT;
 
-const ADD_SPARE: &str = "delete volumes that are not needed, grow the disk and restart its storage node, or give up the \
-                         promises with: holdfast cluster set --overcommit 101";
+const ADD_SPARE: &str = "delete volumes that are not needed, add storage nodes, grow the disk and restart its storage \
+                         node, or give up the promises with: holdfast cluster set --overcommit 101";
 
 pub(super) fn reasons(node: &str, report: &ShardReport) -> Vec<v1::Reason> {
     let held_back = report.volumes.iter().filter(|volume| volume.lacks_spare);

@@ -6,7 +6,7 @@ use holdfast_reasons::Reason;
 use holdfast_storage_node_metadata::availability::{groups_that_need, is_out_of_service, lacks_replica, repaired_on};
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Disk, DiskState, NodeState, Placement};
 use holdfast_storage_node_metadata::command::{
-    Command, RegisterDisk, RegisterNode, SetDiskState, SetNodeState, UpdateDisk,
+    Command, RegisterDisk, RegisterNode, SetDiskClass, SetDiskState, SetNodeState, UpdateDisk,
 };
 use holdfast_storage_node_metadata::{Refusal, spec, upkeep};
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
@@ -79,6 +79,7 @@ pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -
         Some(_) => {}
     }
     if !request.disk_missing {
+        record_class(services, &catalogue, node, disk, request).await;
         retire_successors(services, &catalogue, node, disk).await?;
     }
     for (volume, replica) in lost {
@@ -94,6 +95,25 @@ pub(super) async fn record(services: &Services, request: &v1::RegisterRequest) -
         leave_stalled_disk(services, disk).await?;
     }
     Ok(response(&catalogue, node))
+}
+
+/// A disk works without its class, so a failure does not fail the registration; the next one repeats the attempt.
+async fn record_class(
+    services: &Services,
+    catalogue: &Catalogue,
+    node: NodeId,
+    disk: DiskId,
+    request: &v1::RegisterRequest,
+) {
+    let Ok(class) = spec::Name::new(&request.disk_class) else { return };
+    let is_own = catalogue.disks().get(&disk).is_none_or(|known| known.node == node);
+    let may_record = is_own && (!request.disk_class_detected || catalogue.has_balance_settings());
+    if may_record
+        && catalogue.disk_class(disk) != Some(&class)
+        && let Err(status) = services.change(Command::SetDiskClass(SetDiskClass { disk, class })).await
+    {
+        tracing::debug!(%status, %disk, "cannot record the class of a disk yet");
+    }
 }
 
 /// The catalogue knows what is promised, but not what snapshots take beyond that. So it gets only the space that neither

@@ -36,6 +36,11 @@ pub const RIGHTS: &[(&str, &[PeerRole])] = &[
     ("/holdfast.v1.Cluster/SetNodeState", ADMIN),
     ("/holdfast.v1.Cluster/SetDiskLife", ADMIN),
     ("/holdfast.v1.Cluster/SetOvercommit", ADMIN),
+    ("/holdfast.v1.Balancer/GetBalancePlan", ADMIN),
+    ("/holdfast.v1.Balancer/SetBalance", ADMIN),
+    ("/holdfast.v1.Balancer/MoveReplica", ADMIN),
+    ("/holdfast.v1.Balancer/CancelMove", ADMIN),
+    ("/holdfast.v1.Balancer/SetVolumePolicy", ADMIN),
     ("/holdfast.v1.Node/Probe", BOTH),
     ("/holdfast.v1.Node/Bootstrap", ADMIN),
     ("/holdfast.v1.Node/Join", ADMIN),
@@ -109,6 +114,7 @@ mod tests {
         let mut methods = Vec::new();
         for (service, text) in [
             ("Cluster", include_str!("../../../../base/api/proto/holdfast/v1/cluster.proto")),
+            ("Balancer", include_str!("../../../../base/api/proto/holdfast/v1/balancer.proto")),
             ("Node", include_str!("../../../../base/api/proto/holdfast/v1/node.proto")),
             ("Pools", include_str!("../../../../base/api/proto/holdfast/v1/pool.proto")),
         ] {

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use holdfast_reasons::Reason;
+use holdfast_storage_node_metadata::load::Loads;
 use holdfast_storage_node_metadata::{Catalogue, Command};
 use holdfast_storage_node_shard::{AdminError, AdminReply, AdminRequest};
 use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
@@ -25,6 +26,7 @@ use super::space::Filling;
 use crate::addresses::Address;
 use crate::config::Config;
 use crate::control::{Answer, Call};
+use crate::devices;
 use crate::event_loop::Control;
 use crate::peers::Link;
 
@@ -39,6 +41,8 @@ pub(super) const PEER_CHANGE_WITHIN: Duration = Duration::from_secs(15);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How many clients can watch a node; each one costs a connection.
 pub(super) const WATCHERS_MAX: usize = 32;
+/// Each takes a core.
+const PLANNERS_MAX: usize = 2;
 
 /// What the services of the control API share.
 pub(super) struct Services {
@@ -50,8 +54,14 @@ pub(super) struct Services {
     pub state_hash: tokio::sync::Mutex<Option<(u64, u64)>>,
     /// One permit for each `watch` that may still begin.
     pub watchers: Arc<Semaphore>,
+    /// One permit for each search of [`Services::plan`] that may still begin.
+    planners: Arc<Semaphore>,
+    /// Held while a part of a policy or of the balancer's settings changes, because a command replaces all parts.
+    pub editing: tokio::sync::Mutex<()>,
     pub node: NodeId,
     pub started: Instant,
+    /// The class of each device of the configuration.
+    pub disk_classes: Vec<String>,
     /// The result of the last scan of devices.
     pub inventory: watch::Sender<Inventory>,
     /// Disks that the catalogue counts on and that this process has not found, as of the last registration.
@@ -73,12 +83,15 @@ struct Channels {
 impl Services {
     pub fn new(config: Arc<Config>, control: Control, node: NodeId, tls: watch::Receiver<TlsConfigs>) -> Services {
         Services {
+            disk_classes: devices::classes(&config),
             config,
             control,
             tls: tls.clone(),
             channels: Mutex::new(Channels { tls, open: BTreeMap::new() }),
             state_hash: None.into(),
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
+            planners: Arc::new(Semaphore::new(PLANNERS_MAX)),
+            editing: ().into(),
             node,
             started: Instant::now(),
             inventory: watch::Sender::default(),
@@ -173,6 +186,29 @@ impl Services {
             AdminReply::Catalogue(catalogue) => Ok(catalogue),
             reply => Err(Status::internal(format!("unexpected answer: {reply:?}"))),
         }
+    }
+
+    /// What the metadata leader has surveyed.
+    pub async fn loads(&self) -> Result<Arc<Loads>, Status> {
+        match self.admin(AdminRequest::Loads).await? {
+            AdminReply::Loads(loads) => Ok(loads),
+            reply => Err(Status::internal(format!("unexpected answer: {reply:?}"))),
+        }
+    }
+
+    /// Runs a search over all volumes on another thread, so that this one goes on answering.
+    pub async fn plan<T: Send + 'static>(
+        &self,
+        search: impl FnOnce(&Catalogue, &Loads) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let turn = Arc::clone(&self.planners).acquire_owned().await.expect("it is never closed");
+        let loads = self.loads().await?;
+        let catalogue = self.catalogue().await?;
+        let searching = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            search(&catalogue, &loads)
+        });
+        searching.await.map_err(|error| Status::internal(format!("the search has failed: {error}")))
     }
 
     /// Adds a sample of how much of a disk is in use.

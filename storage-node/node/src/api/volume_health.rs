@@ -143,6 +143,9 @@ fn judge_answer(
         );
         let action = "wait; start the nodes of the other replicas if they are down";
         (Condition::CatchingUp, Reason::LogDamaged, message, action)
+    } else if replica.moving_in && (lagging || answer.rebuilding) {
+        let message = format!("the replica on {node} is being filled by a move, and does not vote yet");
+        (Condition::Learner, Reason::ReplicaLearning, message, "wait: it is catching up")
     } else if lagging || answer.rebuilding {
         let message = match &replica.rebuild {
             Some(rebuild) if rebuild.phase() == v1::RebuildPhase::Copying => format!(

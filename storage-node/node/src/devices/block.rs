@@ -46,6 +46,15 @@ impl BlockDevice {
     /// `None` if no block device is there, or one that can never be a disk.
     pub fn at(path: &Path) -> Option<BlockDevice> {
         let number = fs::metadata(path).ok().filter(|found| found.file_type().is_block_device())?.rdev();
+        BlockDevice::with_number(path, number)
+    }
+
+    /// The device at this path, or that of the file system if a file is there.
+    pub fn below(path: &Path) -> Option<BlockDevice> {
+        BlockDevice::at(path).or_else(|| BlockDevice::with_number(path, fs::metadata(path).ok()?.dev()))
+    }
+
+    fn with_number(path: &Path, number: u64) -> Option<BlockDevice> {
         let sysfs = fs::canonicalize(format!("/sys/dev/block/{}:{}", libc::major(number), libc::minor(number))).ok()?;
         BlockDevice::read(path, &sysfs)
     }

@@ -12,6 +12,8 @@
 //! if the reply to that arrives without their answers.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU64;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use holdfast_storage_node_store::chunk::{Changes, SlotChange};
@@ -31,6 +33,8 @@ use crate::rebuild::{
 /// Bytes that every slot counts towards the next commit, in addition to its data: what it takes in memory and in the
 /// map.
 const SLOT_OVERHEAD_BYTES: u64 = 256;
+/// A paced receiver makes up for this much lost time, so that late timers do not lower its rate.
+const BURST: Duration = Duration::from_millis(10);
 
 /// The requests of the receiver to its driver, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,6 +133,12 @@ pub struct Receiver {
     requests: u64,
     /// When the sender is probed for missing answers, and refused steps are repeated.
     again_at: Timestamp,
+    /// In bytes per second; `None`: as fast as possible.
+    pub pace: Option<NonZeroU64>,
+    /// The pace allows the next request at this time.
+    paced_until: Timestamp,
+    /// A request waits only for that.
+    awaits_pace: bool,
     /// The number of slots that differed; `compared` counts the slots that the sender listed.
     pub fetched: u64,
     pub compared: u64,
@@ -156,6 +166,9 @@ impl Receiver {
             can_probe: version >= PROBES_VERSION && !bugs::SILENCE_REPEATS_REQUESTS.is_planted(),
             requests: 0,
             again_at: now,
+            pace: None,
+            paced_until: now,
+            awaits_pace: false,
             fetched: 0,
             compared: 0,
             actions: Vec::new(),
@@ -165,6 +178,10 @@ impl Receiver {
     }
 
     pub fn deadline(&self) -> Option<Timestamp> {
+        self.retry_at().into_iter().chain(self.awaits_pace.then_some(self.paced_until)).min()
+    }
+
+    fn retry_at(&self) -> Option<Timestamp> {
         let waits = self.awaits_sender() || !self.stalled.is_empty() || matches!(self.stage, Stage::Finishing);
         waits.then_some(self.again_at)
     }
@@ -251,7 +268,10 @@ impl Receiver {
     }
 
     pub fn on_deadline(&mut self, now: Timestamp) {
-        if self.deadline().is_none_or(|at| at > now) {
+        if self.awaits_pace && self.paced_until <= now {
+            self.pump(now);
+        }
+        if self.retry_at().is_none_or(|at| at > now) {
             return;
         }
         if self.awaits_sender() && self.heard_at + SILENCE_MAX <= now {
@@ -415,8 +435,9 @@ impl Receiver {
     /// Takes every step that needs no further answer.
     fn pump(&mut self, now: Timestamp) {
         let has_space = self.stalled.is_empty() && self.uncommitted_bytes < 2 * COMMIT_BYTES;
+        self.awaits_pace = false;
         while has_space && self.in_flight.len() < self.window {
-            let Some(change) = self.todo.pop_front() else { break };
+            let Some(change) = self.next_within_pace(now) else { break };
             if self.in_flight.is_empty() {
                 // No answer of the sender was due until now, so its silence counts from here.
                 self.heard_at = now;
@@ -443,6 +464,18 @@ impl Receiver {
             }
             _ => {}
         }
+    }
+
+    fn next_within_pace(&mut self, now: Timestamp) -> Option<SlotChange> {
+        let Some(pace) = self.pace else { return self.todo.pop_front() };
+        let bytes = u64::from(self.todo.front()?.present.count_ones()) * BLOCK_BYTES as u64;
+        self.awaits_pace = now < self.paced_until;
+        if self.awaits_pace {
+            return None;
+        }
+        let unused = now.since(self.paced_until).saturating_sub(BURST);
+        self.paced_until = self.paced_until + unused + Duration::from_nanos(bytes * 1_000_000_000 / pace);
+        self.todo.pop_front()
     }
 
     fn commit(&mut self) {

@@ -284,6 +284,25 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
+    /// As [`Replica::change_configuration`] with the former voters, and with proof that no other replica leads. `None`: it
+    /// is too late, because `new` has a vote. The caller must serve, or another log might hold a later configuration.
+    pub fn cancel_change(
+        &mut self,
+        context: &mut Context<'_>,
+        former_voters: &Directory,
+        new: ReplicaId,
+    ) -> Result<Option<Change>, Refusal> {
+        let mut has_lease = false;
+        self.call(context, |raft, now, view| has_lease = raft.has_lease(now, view));
+        if !has_lease {
+            return Err(Refusal::NoLease);
+        }
+        if self.raft.is_configuration_final() && self.raft.configuration().is_voter(new) {
+            return Ok(None);
+        }
+        self.change_configuration(context, former_voters).map(Some)
+    }
+
     /// The disk stalls or the process shuts down: if this replica leads, transfers the leadership to the voter with the
     /// longest flushed log of those whose disks are faster than `wait`. The call may be repeated.
     pub fn yield_leadership(&mut self, context: &mut Context<'_>, wait: DiskWait) {

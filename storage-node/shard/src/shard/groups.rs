@@ -66,7 +66,8 @@ impl Shard {
         let (reads, now) = (self.options.version, self.core.now);
         if group.is_metadata() {
             let catalogue = Catalogue::decode_state(&state).map_err(|error| unreadable(error.to_string()))?;
-            self.metadata = Some(MetadataGroup::restore(recovered, catalogue, options, reads, now)?);
+            self.metadata =
+                Some(MetadataGroup::restore(recovered, catalogue, options, reads, self.options.balances, now)?);
         } else {
             let volume = Volume::decode_state(&state).map_err(|error| unreadable(error.to_string()))?;
             let replica = Replica::restore(recovered, VolumeStateMachine { volume }, options, reads, now)?;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use holdfast_storage_node_consensus::{Configuration, Member, Refusal, Role};
 use holdfast_storage_node_metadata::catalogue::{Obstacle, Origin};
 use holdfast_storage_node_metadata::intent::{
-    Action, ChangeMembers, Control, CreateMetadataReplica, CreateReplica, DeleteReplica, DescribeGroup, Intent,
-    IntentReply, IntentResult, ResizeGroup,
+    Action, CancelChange, ChangeMembers, Control, CreateMetadataReplica, CreateReplica, DeleteReplica, DescribeGroup,
+    Intent, IntentReply, IntentResult, ResizeGroup,
 };
 use holdfast_storage_node_metadata::{Catalogue, catalogue};
 use holdfast_storage_node_replica::Change;
@@ -62,28 +62,41 @@ impl Orders {
 
 impl Shard {
     pub(crate) fn on_control(&mut self, from: NodeId, body: &Bytes) {
-        match Control::decode(body) {
-            Ok(Control::Intent(intent)) => self.on_intent(from, intent),
-            Ok(Control::Reply(reply)) => {
+        // Any other message is of another build. Its sender repeats it, and logs that it is not understood.
+        if let Ok(message) = Control::decode(body) {
+            self.on_control_message(from, message);
+        }
+    }
+
+    fn on_control_message(&mut self, from: NodeId, message: Control) {
+        match message {
+            Control::Intent(intent) => self.on_intent(from, intent),
+            Control::Reply(reply) => {
                 if let Some(metadata) = &mut self.metadata {
                     self.core.touched.insert(metadata.group());
                     metadata.on_reply(&mut self.core, from, &reply);
                 }
             }
-            Ok(Control::Awaited(voter)) => self.on_voter_awaited(from, voter),
-            Ok(Control::Lost(voter)) => self.on_voter_lost(voter),
-            // The message is of another build. Its sender repeats it, and logs that it is not understood.
-            Err(_) => {}
+            Control::Awaited(voter) => self.on_voter_awaited(from, voter),
+            Control::Lost(voter) => self.on_voter_lost(voter),
+            Control::Survey(survey) => self.on_survey(from, survey),
+            Control::SurveyReply(reply) => {
+                if let Some(metadata) = &mut self.metadata {
+                    metadata.on_survey_reply(self.core.now, from, reply);
+                }
+            }
+            Control::HandOver(hand_over) => self.on_hand_over(hand_over),
         }
     }
 
     /// Carries out intents from the metadata leader on this same node, and answers intents whose log entries are
     /// applied or lost. Returns whether there were any.
     pub(crate) fn carry_out_own(&mut self) -> bool {
-        let (own, outcomes) = (std::mem::take(&mut self.core.own_intents), std::mem::take(&mut self.core.outcomes));
+        let own = std::mem::take(&mut self.core.own_messages);
+        let outcomes = std::mem::take(&mut self.core.outcomes);
         let any = !own.is_empty() || !outcomes.is_empty();
-        for intent in own {
-            self.on_intent(self.core.node, intent);
+        for message in own {
+            self.on_control_message(self.core.node, message);
         }
         for (token, result) in outcomes {
             if let Some(Requester::Intent { from, intent }) = self.orders.proposed.remove(&token) {
@@ -108,6 +121,7 @@ impl Shard {
             Action::ResizeGroup(resize) => self.on_resize(from, intent, &resize),
             Action::CreateMetadataReplica(create) => self.on_create_metadata(from, intent, &create),
             Action::ChangeMembers(change) => self.on_change_members(from, intent, &change),
+            Action::CancelChange(cancel) => self.on_cancel_change(from, &intent, &cancel),
             Action::DescribeGroup(describe) => self.on_describe(from, intent, &describe),
             Action::GoOnWithout(lost) => {
                 with_replica!(self, lost.group, |replica, context| replica.go_on_without(context, lost.replica));
@@ -205,22 +219,21 @@ impl Shard {
             return self.answer(from, &intent, IntentResult::NotLeader);
         };
         self.core.touched.insert(change.group);
-        let result = match changed {
-            Ok(Change::Done) => IntentResult::Done,
-            Ok(Change::UnderWay) => IntentResult::UnderWay { behind: 0 },
-            Ok(Change::CatchingUp { behind, .. }) => IntentResult::UnderWay { behind },
-            Err(Refusal::NotLeader { .. } | Refusal::Transferring | Refusal::UnfitTarget) => IntentResult::NotLeader,
-            // An outdated node is shown in the volume's report.
-            Err(
-                Refusal::NoLease
-                | Refusal::Busy
-                | Refusal::DisksFull
-                | Refusal::ConfigurationPending
-                | Refusal::Outdated { .. },
-            ) => IntentResult::UnderWay { behind: 0 },
-            Err(Refusal::Configuration(_)) => IntentResult::Refused(Obstacle::Internal),
-        };
-        self.answer(from, &intent, result);
+        self.answer(from, &intent, progress_of(changed));
+    }
+
+    fn on_cancel_change(&mut self, from: NodeId, intent: &Intent, CancelChange { former, new }: &CancelChange) {
+        let mut result = IntentResult::NotLeader;
+        if self.leads(former.group) {
+            let voters = former.voters.iter().copied().collect();
+            with_replica!(self, former.group, |replica, context| {
+                result = replica
+                    .cancel_change(context, &voters, *new)
+                    .transpose()
+                    .map_or(IntentResult::TooLate, progress_of);
+            });
+        }
+        self.answer(from, intent, result);
     }
 
     fn on_delete(&mut self, from: NodeId, intent: Intent, delete: &DeleteReplica) {
@@ -365,6 +378,24 @@ impl Shard {
             self.core.touched.insert(metadata.group());
             metadata.on_reply(&mut self.core, to, &reply);
         }
+    }
+}
+
+fn progress_of(changed: Result<Change, Refusal>) -> IntentResult {
+    match changed {
+        Ok(Change::Done) => IntentResult::Done,
+        Ok(Change::UnderWay) => IntentResult::UnderWay { behind: 0 },
+        Ok(Change::CatchingUp { behind, .. }) => IntentResult::UnderWay { behind },
+        Err(Refusal::NotLeader { .. } | Refusal::Transferring | Refusal::UnfitTarget) => IntentResult::NotLeader,
+        // An outdated node is shown in the volume's report.
+        Err(
+            Refusal::NoLease
+            | Refusal::Busy
+            | Refusal::DisksFull
+            | Refusal::ConfigurationPending
+            | Refusal::Outdated { .. },
+        ) => IntentResult::UnderWay { behind: 0 },
+        Err(Refusal::Configuration(_)) => IntentResult::Refused(Obstacle::Internal),
     }
 }
 

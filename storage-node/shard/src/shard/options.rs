@@ -37,6 +37,8 @@ pub struct ShardOptions {
     pub trusts_disk: bool,
     /// Version of the protocol, and so of log entries. Lower than the build's own only in simulations of older nodes.
     pub version: u16,
+    /// Whether the balancer runs. False only in those simulations whose seeds depend on each message.
+    pub balances: bool,
 }
 
 impl ShardOptions {
@@ -53,6 +55,7 @@ impl ShardOptions {
             started: 0,
             trusts_disk: false,
             version: PROTOCOL_VERSION,
+            balances: true,
         }
     }
 

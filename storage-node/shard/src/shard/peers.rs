@@ -22,7 +22,7 @@ impl Shard {
         self.on_peer_met(node, version);
         self.repairs.on_peer_connected(self.core.now);
         if let Some(metadata) = &mut self.metadata {
-            metadata.on_peer_connected(node);
+            metadata.on_peer_connected(self.core.now, node);
             self.core.touched.insert(metadata.group());
         }
     }

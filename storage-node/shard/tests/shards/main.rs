@@ -10,6 +10,7 @@ mod failing;
 mod host;
 mod hostile;
 mod last_batch;
+mod moving;
 mod pairs;
 mod replacing;
 mod setback;

@@ -17,13 +17,13 @@ fn numbers_of_holders(cluster: &Cluster, group: GroupId) -> Vec<usize> {
     cluster.running().into_iter().filter(|number| holders(cluster, group).contains(&node(*number))).collect()
 }
 
-fn plan_loss(cluster: &mut Cluster, number: usize) -> Result<Vec<Command>, Refusal> {
+pub fn plan_loss(cluster: &mut Cluster, number: usize) -> Result<Vec<Command>, Refusal> {
     let catalogue = wait_for_catalogue(cluster, "any catalogue", |_| true);
     let disk = cluster.shards[number].superblock().disk;
     declare_lost(&catalogue, disk, Pair::without_disk(&catalogue, cluster.volume, disk).as_slice())
 }
 
-fn run_turns(cluster: &mut Cluster, mut turns: u64) {
+pub fn run_turns(cluster: &mut Cluster, mut turns: u64) {
     cluster.run_until("some turns", |_| {
         turns = turns.saturating_sub(1);
         turns == 0

@@ -360,7 +360,7 @@ fn lower_replicas_without_a_needed_node() -> (Cluster, GroupId, usize) {
     let group = create_ready_volume(&mut cluster, 1, 3);
     let catalogue = read_catalogue(&mut cluster);
     let placement = catalogue.placement(group.volume).expect("the volume exists");
-    let surplus_replica = planner::plan_removal(&catalogue, &placement, |_| true);
+    let surplus_replica = planner::plan_removal(&catalogue, &Default::default(), &placement, |_| true);
     let needed_node =
         placement.members.iter().find(|place| Some(place.replica) != surplus_replica).expect("three replicas").node;
     let needed_node = (0..3).find(|number| node(*number) == needed_node).expect("a node of the cluster");

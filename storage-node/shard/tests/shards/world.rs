@@ -250,6 +250,7 @@ impl Cluster {
     pub fn create_volume_with(&mut self, replicas: u8, name: &str, size_bytes: u64, origin: Option<NewOrigin>) {
         let base = self.volume.to_bytes()[0].wrapping_mul(3);
         let new = NewVolume {
+            policy: Default::default(),
             key: None,
             volume: self.volume,
             replicas: (0..NODES).map(|number| ReplicaId::from_bytes([base + number; 16]).unwrap()).collect(),

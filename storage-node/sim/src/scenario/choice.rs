@@ -23,6 +23,7 @@ use crate::network::Link;
 use crate::scenario::variety::Variety;
 use crate::scenario::{Options, Scenario, TAIL_WAIT_MAX, VolumeChoice};
 use crate::workload::Mix;
+use crate::world::growth::Growth;
 use crate::world::{Failure, Pace, World};
 use holdfast_testkit_random::{MILLION, Prng};
 
@@ -45,6 +46,7 @@ struct Hardware {
     cluster: ClusterId,
     drift_ppm: u32,
     boot_epoch: u64,
+    balances: bool,
 }
 
 pub(super) fn identifier<T>(prng: &mut Prng, from: impl FnOnce([u8; 16]) -> Option<T>) -> T {
@@ -62,9 +64,12 @@ impl Scenario {
         let drift_ppm = *prng.pick(&[500u32, 500, 5_000]);
         let variety = if options.is_uniform { Variety::default() } else { Variety::choose(&root) };
         let boot_epoch = if variety.has_clock_ahead { BOOT_EPOCH_AHEAD } else { 0 };
-        let hardware = Hardware { cluster, drift_ppm, boot_epoch };
+        // By the last digit, so that the seeds which tests name for other reasons do not grow.
+        let grows = options.also.is_none() && !options.is_uniform && seed % 10 >= 6;
+        let growth = if grows { Growth::choose(root.split("growth", 0), nodes.into()) } else { Growth::default() };
+        let hardware = Hardware { cluster, drift_ppm, boot_epoch, balances: grows };
         let mut hosts = Vec::new();
-        for number in 0..nodes {
+        for number in 0..nodes + growth.late_nodes as u8 {
             let node = identifier(&mut prng, NodeId::from_bytes);
             hosts.push(choose_host(&root, &mut prng, hardware, (number, 0), node)?);
         }
@@ -102,7 +107,8 @@ impl Scenario {
         plan.replicas_max = volumes.iter().map(|volume| volume.replicas).fold(plan.replicas_max, u8::max);
         hosts[plan.fragile].records_inputs = plan.kinds.contains(&FaultKind::MemoryRestored);
         let salt = prng.next_u64();
-        let world = World::new(root.split("world", 0), connections, hosts, pace, plan, options.verbose);
+        let mut world = World::new(root.split("world", 0), connections, hosts, pace, plan, options.verbose);
+        world.growth = growth;
         let started = world.now;
         Ok(Scenario { world, cluster, volumes, salt, lagging: BTreeSet::new(), started })
     }
@@ -112,7 +118,7 @@ impl Scenario {
 fn choose_host(
     root: &Prng,
     prng: &mut Prng,
-    Hardware { cluster, drift_ppm, boot_epoch }: Hardware,
+    Hardware { cluster, drift_ppm, boot_epoch, balances }: Hardware,
     (number, disk_number): (u8, u8),
     node: NodeId,
 ) -> Result<Host, Failure> {
@@ -135,7 +141,8 @@ fn choose_host(
     Store::format(&disk, &format).map_err(|error| wrong(&error))?;
     let shown = Timestamp(prng.below(1_000_000_000_000));
     let clock = Clock::new(Timestamp(0), shown, 0);
-    let mut shard = ShardOptions { drift_ppm, scrub: SCRUB, tail_wait_max: TAIL_WAIT_MAX, ..ShardOptions::new(0) };
+    let mut shard =
+        ShardOptions { drift_ppm, balances, scrub: SCRUB, tail_wait_max: TAIL_WAIT_MAX, ..ShardOptions::new(0) };
     // A simulated host has far fewer groups than one step of the product handles.
     if root.split("groups per step", 0).percent(20) {
         shard.groups_per_step = 1;

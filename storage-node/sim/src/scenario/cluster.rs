@@ -28,21 +28,12 @@ impl Scenario {
             self.world.restart(number)?;
         }
         let name = |text: String| Name::new(&text).expect("a DNS label");
-        let initial_members: Vec<InitialMember> = self
-            .world
-            .hosts
-            .iter()
-            .enumerate()
-            .take(INITIAL_MEMBERS)
-            .map(|(number, host)| InitialMember {
-                node: host.node,
-                replica: identifier(&mut prng, ReplicaId::from_bytes),
-                name: name(format!("node-{number}")),
-                peer_address: format!("node-{number}:7000"),
-                api_address: format!("node-{number}:7001"),
-                zone: None,
-            })
-            .collect();
+        let initial_member = |number| {
+            let RegisterNode { node, name, peer_address, api_address, zone } = self.world.node_registration(number);
+            let replica = identifier(&mut prng, ReplicaId::from_bytes);
+            InitialMember { node, replica, name, peer_address, api_address, zone }
+        };
+        let initial_members: Vec<InitialMember> = (0..INITIAL_MEMBERS).map(initial_member).collect();
         for number in 0..INITIAL_MEMBERS {
             let request = AdminRequest::Bootstrap { initial_members: initial_members.clone() };
             match self.world.ask(number, request, SETUP_MAX)? {
@@ -50,23 +41,18 @@ impl Scenario {
                 other => return Err(Failure::Stuck(format!("unexpected answer to the bootstrap: {other:?}"))),
             }
         }
-        for number in 0..self.world.node_count() {
-            let host = &self.world.hosts[number];
-            let register = RegisterNode {
-                node: host.node,
-                name: name(format!("node-{number}")),
-                peer_address: format!("node-{number}:7000"),
-                api_address: format!("node-{number}:7001"),
-                zone: None,
-            };
-            self.change(Command::RegisterNode(register))?;
+        for number in 0..self.world.node_count() - self.world.growth.late_nodes {
+            self.change(Command::RegisterNode(self.world.node_registration(number)))?;
         }
         for number in 0..self.world.hosts.len() {
-            self.change(self.world.registration(number))?;
+            if !self.world.is_late(number) {
+                self.change(self.world.registration(number))?;
+            }
         }
         for (number, VolumeChoice { size_bytes, replicas }) in self.volumes.clone().into_iter().enumerate() {
             let volume = identifier(&mut prng, VolumeId::from_bytes);
             let new = NewVolume {
+                policy: Default::default(),
                 key: None,
                 volume,
                 replicas: (0..replicas).map(|_| identifier(&mut prng, ReplicaId::from_bytes)).collect(),
@@ -86,7 +72,7 @@ impl Scenario {
         Ok(())
     }
 
-    fn change(&mut self, command: Command) -> Result<(), Failure> {
+    pub(super) fn change(&mut self, command: Command) -> Result<(), Failure> {
         match self.ask_leader(|| AdminRequest::Change(command.clone()))? {
             AdminReply::Changed(Outcome::Applied | Outcome::Unchanged) => Ok(()),
             other => Err(Failure::Incorrect(format!("unexpected answer to {command:?}: {other:?}"))),

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use holdfast_storage_node_metadata::command::{Command, RegisterDisk};
+use holdfast_storage_node_metadata::command::{Command, RegisterDisk, RegisterNode};
+use holdfast_storage_node_metadata::spec::Name;
 use holdfast_storage_node_shard::{AdminReply, AdminRequest};
 
 use crate::world::{Failure, World};
 
-/// Capacity of every disk for volumes.
+/// The usual capacity of a disk for volumes.
 pub(super) const CAPACITY_BYTES: u64 = 40 << 20;
 
 impl World {
@@ -51,6 +52,16 @@ impl World {
         self.next_token
     }
 
+    pub fn node_registration(&self, number: usize) -> RegisterNode {
+        RegisterNode {
+            node: self.hosts[number].node,
+            name: Name::new(&format!("node-{number}")).expect("a DNS label"),
+            peer_address: format!("node-{number}:7000"),
+            api_address: format!("node-{number}:7001"),
+            zone: self.growth.zones.get(&number).cloned(),
+        }
+    }
+
     /// The command by which a node registers its disk.
     pub fn registration(&self, number: usize) -> Command {
         let host = &self.hosts[number];
@@ -58,7 +69,7 @@ impl World {
         Command::RegisterDisk(RegisterDisk {
             disk,
             node,
-            capacity_bytes: CAPACITY_BYTES,
+            capacity_bytes: CAPACITY_BYTES + self.growth.extra_bytes.get(&number).unwrap_or(&0),
             only: true,
             number: host.disk_number,
         })

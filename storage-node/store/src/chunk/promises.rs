@@ -74,6 +74,23 @@ impl Chunks {
         })
     }
 
+    /// About what a copy of the group with its snapshots takes. An idle group may go without a checkpoint for long, so
+    /// the slots that long writes have got since then count as new, as far as that is possible.
+    pub fn held_bytes(&self, group: GroupId) -> u64 {
+        let Some(group) = self.groups.get(&group) else { return 0 };
+        let stored_blocks = group.stored_blocks();
+        let payload_slots: usize = group.payloads.values().map(|homes| homes.0.len()).sum();
+        let blocks = stored_blocks + payload_slots as u64 * SLOT_BLOCKS;
+        let blocks_max =
+            if group.has_snapshots() { u64::MAX } else { stored_blocks.max(group.account.promised_blocks) };
+        blocks.min(blocks_max) * BLOCK_BYTES as u64
+    }
+
+    /// What all groups together can claim.
+    pub fn usable_bytes(&self) -> u64 {
+        self.usable_blocks() * BLOCK_BYTES as u64
+    }
+
     /// Whether the checkpoints of this group leave too little of its promise for the longest write.
     pub fn is_promise_used_up(&self, group: GroupId) -> bool {
         let is_used_up = |group: &Group| group.stored_blocks() + LONGEST_WRITE_BLOCKS > group.account.promised_blocks;
@@ -176,9 +193,12 @@ impl Chunks {
     }
 
     /// The reserve counts twice: groups that have filled their promises still need reservations to overwrite their data.
+    fn usable_blocks(&self) -> u64 {
+        (self.layout.slots * SLOT_BLOCKS).saturating_sub(2 * self.kept(4) + self.headroom_blocks())
+    }
+
     fn stored_spare(&self) -> u64 {
-        let unavailable = 2 * self.kept(4) + self.headroom_blocks() + self.promises.claimed_blocks;
-        (self.layout.slots * SLOT_BLOCKS).saturating_sub(unavailable)
+        self.usable_blocks().saturating_sub(self.promises.claimed_blocks)
     }
 
     /// What the logs of all groups may add to what is stored.

@@ -28,6 +28,16 @@ impl Store {
         self.chunks.reserve_recovered_footprint(group, index, footprint);
     }
 
+    /// See [`Chunks::held_bytes`](crate::chunk::Chunks::held_bytes).
+    pub fn held_bytes(&self, group: GroupId) -> u64 {
+        self.chunks.held_bytes(group)
+    }
+
+    /// See [`Chunks::usable_bytes`](crate::chunk::Chunks::usable_bytes).
+    pub fn usable_bytes(&self) -> u64 {
+        self.chunks.usable_bytes()
+    }
+
     /// See [`Chunks::is_full`](crate::chunk::Chunks::is_full).
     pub fn is_full(&self) -> bool {
         self.lacks_space_below() || self.chunks.is_full()

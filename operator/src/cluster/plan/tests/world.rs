@@ -175,6 +175,7 @@ impl World {
                 self.seen.pods.get_mut(pod).into_iter().for_each(|pod| pod.is_unprotected = !is_protected);
             }
             Action::SetOvercommit { .. }
+            | Action::SetBalance(_)
             | Action::Detach { .. }
             | Action::ReserveDisk { .. }
             | Action::DeleteSpareDisk { .. }
@@ -324,6 +325,7 @@ impl World {
             nodes: self.storage.nodes(&present),
             volumes: self.storage.volumes(&present),
             overcommit_percent: self.cluster.overcommit_percent,
+            balance: None,
             is_at_risk: self.storage.is_at_risk(&present),
             lacks: self.storage.lacks(&present),
         })

@@ -95,6 +95,7 @@ fn describe(action: &Action) -> String {
         Action::CreateMetadataReplica(create) => {
             format!("create the metadata replica {} on {}", create.replica, create.disk)
         }
+        Action::CancelChange(cancel) => format!("{} gives up {}", cancel.former.group, cancel.new),
         Action::GoOnWithout(lost) => format!("{} goes on without {}", lost.group, lost.replica),
         Action::ChangeMembers(change) => {
             let voters: Vec<String> = change.voters.iter().map(|(id, _)| id.to_string()).collect();

@@ -55,7 +55,18 @@ impl Script {
         if case.directive == "create" {
             self.next_replica += REPLICAS_PLANNED;
             let name = Name::new(&name).expect("a name");
-            let create = CreateVolume { key: None, volume, name, spec, labels, origin: None, members, planned_at };
+            let create = CreateVolume {
+                policy: Default::default(),
+                borrows_space: false,
+                key: None,
+                volume,
+                name,
+                spec,
+                labels,
+                origin: None,
+                members,
+                planned_at,
+            };
             out += &self.apply(Command::CreateVolume(create));
         }
         out

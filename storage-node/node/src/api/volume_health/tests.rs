@@ -52,6 +52,8 @@ impl World {
             places.push(Member { replica: ReplicaId::from_bytes([n + 11; 16]).unwrap(), node, disk });
         }
         world.apply(&Command::CreateVolume(CreateVolume {
+            policy: Default::default(),
+            borrows_space: false,
             key: None,
             volume: VolumeId::from_bytes([9; 16]).unwrap(),
             name: Name::new("v").unwrap(),

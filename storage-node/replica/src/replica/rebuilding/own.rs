@@ -178,6 +178,9 @@ impl<S: StateMachine> Replica<S> {
             receiver.give_up(GiveUp::Deposed);
         }
         while let Some(receiver) = &mut self.rebuilds.own.receiver {
+            // Only the first round of a move is paced. The later ones have to outrun the writes.
+            let RebuildCounters { installed, snapshots, .. } = self.rebuilds.own.counters;
+            receiver.pace = context.permits.pace_of(self.id).filter(|_| installed == snapshots);
             let actions = receiver.take_actions();
             if actions.is_empty() {
                 return;

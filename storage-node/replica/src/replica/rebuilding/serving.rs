@@ -23,6 +23,8 @@ use crate::replica::{Context, Fetch, Output, Replica, StateMachine};
 
 /// The time for which clients are throttled is [`THROTTLED_REBUILD_MAX`], doubled at most this many times.
 const THROTTLE_DOUBLINGS_MAX: u32 = 4;
+/// A move slows the writes of its volume only if so many rounds have not outrun them.
+const FREE_ROUNDS_OF_MOVE: u32 = 3;
 
 /// A peer that needs a rebuild, and how far it is.
 #[derive(Debug)]
@@ -339,16 +341,18 @@ impl<S: StateMachine> Replica<S> {
         let Some(sender) = self.rebuilds.served.sender(peer) else { return };
         sender.on_receiver_timed(write_time);
         let kept = sender.kept;
-        let (heard, lasts) = (sender.heard(), context.now.since(sender.began()));
+        let heard = sender.heard();
+        let lasts = context.now.since(sender.began());
         let actions = sender.take_actions();
         let streak = self.rebuilds.served.streaks.get(&peer).copied().unwrap_or_default();
         let throttles = streak.throttles_clients_after(lasts) && self.raft.configuration().is_voter(peer);
+        let free_rounds = if context.permits.pace_of(peer).is_some() { FREE_ROUNDS_OF_MOVE } else { 1 };
         for action in actions {
             match action {
                 SenderAction::Send(message) => {
                     if throttles && (heard || lasts.is_zero()) {
                         self.raft.pace(context.now, 0);
-                    } else if streak.rebuilds > 0
+                    } else if streak.rebuilds >= free_rounds
                         && let RebuildMessage::Slot { slot, .. } = &message
                     {
                         // More changed during the last rebuild than the log above it could keep, and this would repeat

@@ -83,6 +83,7 @@ impl World {
             [(); CLONE_REPLICAS].map(|()| ReplicaId::from_bytes(identifier()).expect("it is not zero")).to_vec();
         let size_bytes = snapshot.size_bytes;
         let new = NewVolume {
+            policy: Default::default(),
             key: None,
             volume: clone,
             replicas,

@@ -87,6 +87,8 @@ pub enum Lane {
     Postgres,
     /// Storage nodes, disks and replicas are added and removed; needs four workers
     Scale,
+    /// Replicas spread to new storage nodes under pgbench, and follow their policies; needs five workers
+    Growth,
     /// Disks have several shards; a storage node has several devices, which are added, grown, removed and replaced
     Disks,
     /// Measures the steps from a new claim to its running pod, ten times in a row and fifty times at once

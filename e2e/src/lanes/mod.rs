@@ -8,6 +8,7 @@ mod console;
 mod disks;
 mod failover;
 mod faults;
+mod growth;
 mod keyspaces;
 mod monitoring;
 mod node;
@@ -68,6 +69,7 @@ pub async fn run(run: &Run) -> Result<()> {
                 Lane::Churn => churn::run(&cases).await,
                 Lane::Postgres => postgres::run(&cases).await,
                 Lane::Scale => scale::run(&cases).await,
+                Lane::Growth => growth::run(&cases).await,
                 Lane::Disks => disks::run(&cases).await,
                 Lane::Startup => startup::run(&cases).await,
                 Lane::Snapshots => snapshots::run(&cases).await,

@@ -88,7 +88,7 @@ async fn written(environment: &Environment<'_>, name: &str, change: impl AsyncFn
     Ok(())
 }
 
-async fn set_members(environment: &Environment<'_>, members: i32) -> Result<()> {
+pub async fn set_members(environment: &Environment<'_>, members: i32) -> Result<()> {
     environment.patch_cluster(json!({"members": {"replicas": members}})).await
 }
 
@@ -97,7 +97,7 @@ fn member(ordinal: i32) -> String {
 }
 
 /// State of each storage node.
-async fn nodes(environment: &Environment<'_>) -> Result<BTreeMap<String, String>> {
+pub async fn nodes(environment: &Environment<'_>) -> Result<BTreeMap<String, String>> {
     let nodes: Api<StorageNode> = environment.system();
     let state = |node: &StorageNode| node.status.as_ref().and_then(|status| status.state.clone()).unwrap_or_default();
     Ok(nodes.list(&ListParams::default()).await?.iter().map(|node| (node.name_any(), state(node))).collect())

@@ -82,6 +82,7 @@ pub const SUITES: &[Suite] = &[
     suite("faults", Lane, 900, 0),
     suite("backup", Lane, 900, 240),
     suite("scale", Lane, 720, 0),
+    suite("growth", Lane, 900, 60),
     suite("demo", Demo, 540, 300),
     suite("long-simulator", Simulator(&["--seeds", "300", "--complete"]), 450, 0),
     suite("kernels", Kernels, 1200, 120),

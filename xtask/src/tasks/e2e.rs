@@ -33,6 +33,8 @@ const UPGRADE: &str = "upgrade";
 pub const CONFORMANCE: &str = "conformance";
 /// The lane that needs a further worker.
 pub const SCALE: &str = "scale";
+/// The lane that needs two further workers, and the image of `postgres`.
+pub const GROWTH: &str = "growth";
 
 /// Returns the image and the chart of a release.
 type LoadDist = fn(&Workspace) -> Result<(String, PathBuf)>;
@@ -75,9 +77,15 @@ pub fn run(workspace: &Workspace, options: &Options, arguments: &Arguments, load
     run_lanes(workspace, &cluster, &images, &lanes, &further)
 }
 
-/// No lanes stand for all. The lane `scale` adds a storage node to the three that all have.
+/// No lanes stand for all. Two lanes add storage nodes to the three that all have.
 pub fn workers_needed(lanes: &[&str]) -> usize {
-    if lanes.is_empty() || lanes.contains(&SCALE) { 4 } else { 3 }
+    if lanes.is_empty() || lanes.contains(&GROWTH) {
+        5
+    } else if lanes.contains(&SCALE) {
+        4
+    } else {
+        3
+    }
 }
 
 /// Creates the cluster, and builds and loads the images. With `load_dist`, they are those of a release.
@@ -113,7 +121,7 @@ pub fn run_lanes(
     for lane in lanes {
         add("--lane", lane);
     }
-    if is_selected(POSTGRES) || is_selected(SALVAGE) || is_selected(BACKUP) {
+    if [POSTGRES, SALVAGE, BACKUP, GROWTH].into_iter().any(is_selected) {
         let image = image::run_foreign(workspace, POSTGRES)?;
         add("--postgres-image", &image);
         cluster.load(&[image])?;

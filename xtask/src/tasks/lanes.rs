@@ -10,7 +10,7 @@ use crate::tasks::image::Build;
 use crate::workspace::Workspace;
 
 /// These need more workers, or larger disks.
-pub const WITH_OWN_CLUSTER: [&str; 2] = [e2e::SCALE, e2e::CONFORMANCE];
+pub const WITH_OWN_CLUSTER: [&str; 3] = [e2e::SCALE, e2e::GROWTH, e2e::CONFORMANCE];
 /// The lane to which the test of the uninstallation counts.
 pub const UNINSTALLING_LANE: &str = "smoke";
 

@@ -1,4 +1,4 @@
-//! A node is added and another one removed, so that a replica of each volume moves.
+//! The cluster grows by a node, to which the balancer moves replicas, and shrinks again by another one.
 
 use anyhow::{Context, Result, ensure};
 use holdfast_testkit_cluster::wait_for;
@@ -11,7 +11,7 @@ use crate::world::World;
 
 struct NodeAdded {
     leaving_node: String,
-    /// The removal was refused, because the new node has no space for what fills the disks.
+    /// The removal is left to the end, or was refused because the new node has no space for what fills the disks.
     is_postponed: bool,
 }
 
@@ -19,6 +19,9 @@ impl Condition for NodeAdded {
     fn end(&mut self, world: &mut World) -> Result<()> {
         let name = &self.leaving_node;
         if self.is_postponed {
+            let counts: Vec<String> =
+                world.home.list("disk list")?.iter().map(|it| it["replicas"].to_string()).collect();
+            note(&format!("  before the removal, the disks have {} replicas", counts.join(", ")));
             wait_for("the removal is accepted", || world.home.holdfast(&format!("node remove {name}")))?;
         }
         wait_for(&format!("{name} is removed"), || {
@@ -32,7 +35,7 @@ impl Condition for NodeAdded {
     }
 }
 
-pub fn begin(world: &mut World, _: &mut Prng) -> Result<Box<dyn Condition>> {
+pub fn begin(world: &mut World, random: &mut Prng) -> Result<Box<dyn Condition>> {
     // The first nodes stay, because the servers of the services were started with their addresses.
     let leaving_node = world.working_nodes().pop().context("no node works")?;
     let name = format!("node-{}", world.cluster.nodes()?.len());
@@ -41,6 +44,11 @@ pub fn begin(world: &mut World, _: &mut Prng) -> Result<Box<dyn Condition>> {
     world.home.holdfast(&format!("node add {name}"))?;
     world.nodes.push(Node::adopt(&world.home, &name)?);
     world.node(&leaving_node)?.is_leaving = true;
+    // A former version has no balancer.
+    if world.next_program.is_none() && random.percent(70) {
+        wait_for("the balancer is set", || world.home.holdfast("balance set --mode full --delay 1s"))?;
+        return Ok(Box::new(NodeAdded { leaving_node, is_postponed: true }));
+    }
     let is_postponed = match world.home.holdfast(&format!("node remove {leaving_node}")) {
         Ok(_) => false,
         Err(error) if error.to_string().contains("NowhereToGo") => {

@@ -10,9 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Balance {
-    /// `Needed`: replicas move for growing volumes, disk classes, zones, claims that stay apart, and disks that are nearly
-    /// full. `Full`: also to follow their pods and to fill the disks evenly, and leaders are spread. `Off`: only repairs,
-    /// removals and requested moves run. A new cluster begins with `Full`, an upgraded one with `Needed`.
+    /// Which moves the balancer starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<BalanceMode>,
     /// Moves that run at the same time. A cluster begins with 2.
@@ -31,7 +29,9 @@ pub struct Balance {
     pub delay: Option<Duration>,
 }
 
-/// Which moves the balancer starts.
+/// `Needed`: replicas move for growing volumes, disk classes, zones, claims that stay apart, and disks that are nearly
+/// full. `Full`: also to follow their pods and to fill the disks evenly, and leaders are spread. `Off`: only repairs,
+/// removals and requested moves run. A new cluster begins with `Full`, an upgraded one with `Needed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum BalanceMode {
     /// None.

@@ -194,8 +194,7 @@ pub struct Placement {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 127), regex(pattern = r"^[-_./a-zA-Z0-9]*$"))]
     pub apart: Option<String>,
-    /// With `follow`, a replica moves to the Kubernetes node that has the volume attached, if that has a storage node and
-    /// `balance.mode` of the StorageCluster is `Full`. Default: `none`.
+    /// Whether replicas depend on where their volume is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locality: Option<Locality>,
 }
@@ -207,7 +206,8 @@ impl Placement {
     }
 }
 
-/// Whether replicas depend on where their volume is used.
+/// With `follow`, a replica moves to the Kubernetes node that has the volume attached, if that has a storage node and
+/// `balance.mode` of the StorageCluster is `Full`. Default: `none`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Locality {

@@ -90,7 +90,10 @@ spec:
                         self.matches('^([0-9]{1,6}[smh])+$') && duration(self) >= duration('1s') &&
                         duration(self) <= duration('24h')
                   mode:
-                    description: Which moves the balancer starts.
+                    description: |-
+                      `Needed`: replicas move for growing volumes, disk classes, zones, claims that stay apart, and disks that are nearly
+                      full. `Full`: also to follow their pods and to fill the disks evenly, and leaders are spread. `Off`: only repairs,
+                      removals and requested moves run. A new cluster begins with `Full`, an upgraded one with `Needed`.
                     enum:
                     - "Off"
                     - Needed

@@ -117,7 +117,9 @@ spec:
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   locality:
-                    description: Whether replicas depend on where their volume is used.
+                    description: |-
+                      With `follow`, a replica moves to the Kubernetes node that has the volume attached, if that has a storage node and
+                      `balance.mode` of the StorageCluster is `Full`. Default: `none`.
                     enum:
                     - none
                     - follow

@@ -52,7 +52,7 @@ const COMPILED: &[Tier] = &[
 
 /// Tests that take minutes: the searches for planted bugs, the longest random runs, and the longest tests of processes.
 const LONG_TESTS: &str = "(test(/planted|^chunk::tests::oracle::|the_largest_catalogue|events_in_any_order/) \
-                          | test(/^balancing::.*(five_hundred_nodes|for_a_day)/) \
+                          | test(/^balancing::.*(five_hundred_nodes|for_a_day)|^moving::a_cancellation/) \
                           | test(/^(node::)?remedies::/) \
                           | (package(holdfast-ctl) \
                           & test(/^(stored|mixture|recover|killed_agents|addresses|salvage)::|::small_objects_free/)))";

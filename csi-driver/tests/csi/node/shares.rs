@@ -16,6 +16,11 @@ use super::{NODE_NAME, Volume, World};
 async fn staging_with_an_ended_epoch_leaves_no_failed_mount_needs_root_needs_fuse() {
     let world = World::with_options("1", &["--disk-size", "512MiB", "--sparse", "--serve", "share"]);
     world.cli(&["share", "create", "files", "--size", "64Mi", "--replicas", "1"]);
+    // This returns once a server serves the share.
+    let first = world.cluster.dir().join("first");
+    fs::create_dir(&first).unwrap();
+    world.cli(&["attach", "files", "--share", first.to_str().unwrap(), "--agent", NODE_NAME]);
+    world.cli(&["detach", "files", "--agent", NODE_NAME]);
     let share = calls::volume(&world.client, "files").await.unwrap().unwrap();
     let api = server_address(SHARE_POOL, &share.attached_to).expect("a server holds the share");
     let server = &api.to_string();

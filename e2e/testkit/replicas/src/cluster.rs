@@ -220,6 +220,9 @@ impl Server {
     }
 
     fn answer(&self, request: Request) -> Option<Reply> {
+        if let Request::Local { .. } = request {
+            return None;
+        }
         let mut model = self.model.lock().unwrap();
         if model.leader == Some(self.number) {
             let reply = model.serve(request);

@@ -118,7 +118,7 @@ impl Model {
                 Reply::Detached { volume: volume(), epoch }
             }
             Request::Detach { epoch, .. } | Request::SetFormatted { epoch, .. } => stale(epoch),
-            Request::Local { .. } => unreachable!("all nodes of these tests are equally far away"),
+            Request::Local { .. } => unreachable!("it has no reply, so the node has dropped it"),
             Request::Lead { .. } => Reply::Leading { volume: volume(), term: Term(self.term) },
             Request::Io { stamp, operation, .. } => {
                 let current = stamp.epoch.0 == self.epoch && stamp.session.0 == self.session && self.holder.is_some();

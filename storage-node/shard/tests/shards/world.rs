@@ -471,7 +471,9 @@ impl Cluster {
 }
 
 fn options(number: usize, version: u16, starts: u64) -> ShardOptions {
-    ShardOptions { version, ..ShardOptions::new(u128::from(starts) << 64 | number as u128) }
+    // The election jitter combines the halves of this seed with identifiers that count up from it. If these shared any
+    // bits, two replicas could always stand at the same instant.
+    ShardOptions { version, ..ShardOptions::new(u128::from(starts) << 112 | (number as u128) << 32) }
 }
 
 /// `generation` distinguishes the disks of one node.

@@ -164,12 +164,18 @@ pub async fn event(servers: &Servers, about: &str, reason: &str, words: &str) {
 /// Requests an attachment as Kubernetes does when a pod with the volume is scheduled. Returns once the volume is
 /// attached.
 pub async fn attach(servers: &Servers, volume: &str, kube_node: &str) {
+    attach_with_name(servers, volume, volume, kube_node).await;
+}
+
+/// Attachments that follow each other at once need different names. The attacher may repeat the request of the earlier
+/// one, and writes the answer into whichever object has that name by then.
+pub async fn attach_with_name(servers: &Servers, name: &str, volume: &str, kube_node: &str) {
     let attachments: Api<VolumeAttachment> = Api::all(servers.client.clone());
     let spec = json!({"attacher": DRIVER, "nodeName": kube_node, "source": {"persistentVolumeName": volume}});
-    let desired: VolumeAttachment = object(json!({"metadata": {"name": volume}, "spec": spec}));
+    let desired: VolumeAttachment = object(json!({"metadata": {"name": name}, "spec": spec}));
     attachments.create(&PostParams::default(), &desired).await.unwrap();
     until("the volume is attached", async || {
-        let found = attachments.get(volume).await.map_err(|error| error.to_string())?;
+        let found = attachments.get(name).await.map_err(|error| error.to_string())?;
         let status = found.status.unwrap_or_default();
         status.attached.then_some(()).ok_or_else(|| format!("{:?}", status.attach_error))
     })
@@ -213,13 +219,13 @@ pub async fn detach(servers: &Servers, volume: &str) {
 
 /// Removes the attachment as if Kubernetes had been restored from an older backup: no controller ever requests a
 /// detach.
-pub async fn forget_attachment(servers: &Servers, volume: &str) {
+pub async fn forget_attachment(servers: &Servers, name: &str) {
     let attachments: Api<VolumeAttachment> = Api::all(servers.client.clone());
     let unheld = Patch::Merge(json!({"metadata": {"finalizers": null}}));
-    attachments.patch(volume, &PatchParams::default(), &unheld).await.unwrap();
-    attachments.delete(volume, &Default::default()).await.unwrap();
+    attachments.patch(name, &PatchParams::default(), &unheld).await.unwrap();
+    attachments.delete(name, &Default::default()).await.unwrap();
     until("the attachment is forgotten", async || {
-        let found = attachments.get_opt(volume).await.map_err(|error| error.to_string())?;
+        let found = attachments.get_opt(name).await.map_err(|error| error.to_string())?;
         found.map_or(Ok(()), |found| Err(format!("{:?}", found.metadata)))
     })
     .await;

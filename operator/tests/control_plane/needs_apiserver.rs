@@ -19,8 +19,8 @@ use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
 use crate::csi::{
-    Controller, OTHER_WORKER, WORKER, add_node, attach, claim, corrects_addresses, detach, event, forget_attachment,
-    has_capacity, release, replace_node,
+    Controller, OTHER_WORKER, WORKER, add_node, attach, attach_with_name, claim, corrects_addresses, detach, event,
+    forget_attachment, has_capacity, release, replace_node,
 };
 use crate::nodes::{HOST_OF_B, Member, renew, run};
 use crate::objects::{Kind, clusters, condition, disks, kind, nodes, version, volumes};
@@ -439,13 +439,13 @@ async fn attachments_that_kubernetes_forgot(servers: &Servers, volumes: &Kind, v
     };
     let first = epoch(WORKER).await;
     forget_attachment(servers, volume).await;
-    attach(servers, volume, OTHER_WORKER).await;
+    attach_with_name(servers, "second", volume, OTHER_WORKER).await;
     let second = epoch(OTHER_WORKER).await;
     assert!(second > first);
-    forget_attachment(servers, volume).await;
-    attach(servers, volume, OTHER_WORKER).await;
+    forget_attachment(servers, "second").await;
+    attach_with_name(servers, "third", volume, OTHER_WORKER).await;
     assert_eq!(epoch(OTHER_WORKER).await, second, "the same node keeps its epoch");
-    forget_attachment(servers, volume).await;
+    forget_attachment(servers, "third").await;
     replace_node(servers, OTHER_WORKER).await;
     attach(servers, volume, OTHER_WORKER).await;
     volumes

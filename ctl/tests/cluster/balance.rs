@@ -63,14 +63,18 @@ fn a_requested_move_is_paced_and_can_be_cancelled_and_repeated() {
     let cluster = start("2", "off");
     run(&cluster, "balance set --bytes-per-second 1MiB/s");
     run(&cluster, "node cordon node-1");
-    run(&cluster, "volume create v --size 64Mi --replicas 1");
-    let socket = cluster.attach("v", "local", &[]);
+    run(&cluster, "cluster set --overcommit 200");
+    run(&cluster, "volume create origin --size 64Mi --replicas 1");
+    let socket = cluster.attach("origin", "origin", &[]);
     let (mut sender, mut receiver) = nbd::connect(&socket).expect("the agent listens");
     for offset in (0..64 * MIB as u64).step_by(MIB) {
         sender.send(WRITE, 0, 0, offset, MIB as u32, &vec![7; MIB]).expect("the agent reads");
         assert_eq!(receiver.reply().expect("a reply").error, 0);
     }
     drop((sender, receiver));
+    // What is still in the log of a volume is sent from there, without a limit. A clone has none of its data in its log.
+    run(&cluster, "volume create v --from-volume origin --replicas 1");
+    let socket = cluster.attach("v", "local", &[]);
     let start_move = ["volume", "move", "v", "--from", "node-0", "--to", "node-1"];
     refused(&cluster.run(&["volume", "move", "v", "--from", "node-1"]), "its replicas are on node-0");
     refused(&cluster.run(&start_move), "node-1 takes no new replicas");

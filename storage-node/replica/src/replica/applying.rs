@@ -47,6 +47,8 @@ impl<S: StateMachine> Replica<S> {
             let Some(Consequences { mutations, mut keeping }) = self.apply_entry(index, outputs) else { return };
             if !mutations.is_empty() {
                 store.apply(self.group, index.0, mutations);
+            } else if keeping.is_none() {
+                store.end_unused_reservation(self.group, index.0);
             }
             self.applied.position = position;
             if bugs::SNAPSHOT_AFTER_BATCH.is_planted() && keeping == Some(Keeping::Keep) {

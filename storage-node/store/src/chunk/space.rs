@@ -288,6 +288,14 @@ impl Chunks {
         }
     }
 
+    /// The entry was applied without effect, as a fenced write or a repeated snapshot is. No checkpoint follows from it,
+    /// so writes on a full disk must not wait for one.
+    pub fn end_unused_reservation(&mut self, group: GroupId, index: u64) {
+        if self.groups.get(&group).is_some_and(|found| found.reservations.contains_key(&index)) {
+            self.end_reservations(group, index);
+        }
+    }
+
     /// Ends all reservations for entries up to `index`, which a checkpoint has passed.
     pub(super) fn pass_reservations(&mut self, group: GroupId, index: u64) {
         self.end_reservations(group, index);

@@ -28,6 +28,11 @@ impl Store {
         self.chunks.reserve_recovered_footprint(group, index, footprint);
     }
 
+    /// See [`Chunks::end_unused_reservation`](crate::chunk::Chunks::end_unused_reservation).
+    pub fn end_unused_reservation(&mut self, group: GroupId, index: u64) {
+        self.chunks.end_unused_reservation(group, index);
+    }
+
     /// See [`Chunks::held_bytes`](crate::chunk::Chunks::held_bytes).
     pub fn held_bytes(&self, group: GroupId) -> u64 {
         self.chunks.held_bytes(group)

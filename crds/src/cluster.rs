@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 use crate::balance::Balance;
+use crate::network::Network;
 
 /// Storage nodes that replicate block volumes, and the processes that attach these volumes to pods.
 #[derive(CustomResource, Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
@@ -73,6 +74,9 @@ pub struct StorageClusterSpec {
     /// How replicas move between disks that stay in use. A setting that is absent here keeps its value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balance: Option<Balance>,
+    /// A network of its own for the traffic between storage nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<Network>,
     /// Certificates of the cluster's processes. The operator keeps a certificate authority for each StorageCluster.
     #[serde(default)]
     pub security: Security,
@@ -158,7 +162,8 @@ pub struct CsiPlacement {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PoolServers {
-    /// Number of servers. Each of their volumes is served by one of them. Default: one for each storage node, up to 3.
+    /// Number of servers. Each of their volumes is served by one of them. Default: one for each storage node, up to 3, and
+    /// no more than there are Kubernetes nodes that can run one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 32))]
     pub servers: Option<i32>,
@@ -318,8 +323,8 @@ pub struct VolumeClaimDisk {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self == oldSelf").message("the storage class of claims cannot be changed; add a node group with the other class, then shrink this one"))]
     pub storage_class_name: Option<String>,
-    /// Size of each claim, at least 1Gi; immutable. A sixteenth of it is left to the file system.
-    #[x_kube(validation = Rule::new("quantity(self).compareTo(quantity(oldSelf)) == 0").message("the size of claims cannot be changed; add a node group with the other size, then shrink this one"))]
+    /// Size of each claim, at least 1Gi. A sixteenth of it is left to the file system. Disks grow with it if their storage
+    /// class allows expansion, and never shrink.
     #[x_kube(validation = Rule::new("quantity(self).compareTo(quantity('1Gi')) >= 0").message("a storage node needs at least 1Gi"))]
     #[schemars(schema_with = "short_text")]
     pub size: Quantity,
@@ -369,8 +374,7 @@ pub struct HostPathDisk {
     #[schemars(regex(pattern = r"^/[-_./A-Za-z0-9]+$"))]
     #[x_kube(validation = Rule::new("self == oldSelf").message("the directory cannot be changed; add a node group with the other directory, then shrink this one"))]
     pub path: String,
-    /// Size of the file, at least 1Gi; immutable.
-    #[x_kube(validation = Rule::new("quantity(self).compareTo(quantity(oldSelf)) == 0").message("the size of disks cannot be changed; add a node group with the other size, then shrink this one"))]
+    /// Size of the file, at least 1Gi. Disks grow with it, and never shrink.
     #[x_kube(validation = Rule::new("quantity(self).compareTo(quantity('1Gi')) >= 0").message("a storage node needs at least 1Gi"))]
     #[schemars(schema_with = "short_text")]
     pub size: Quantity,

@@ -25,11 +25,14 @@ pub mod describe;
 mod keyspace;
 mod mirror;
 pub mod names;
+mod network;
 mod node;
 pub mod pods;
 pub mod quantity;
+mod revert;
 mod s3_store;
 mod schedule;
+mod snapshot_schedule;
 mod volume;
 mod yaml;
 
@@ -50,12 +53,15 @@ pub use keyspace::{Keyspace, KeyspaceSource, KeyspaceSourceKind, KeyspaceSpec, K
 pub use mirror::{
     Drill, DrillClaim, KeptData, MirrorRole, MirrorStanding, VolumeMirror, VolumeMirrorSpec, VolumeMirrorStatus,
 };
+pub use network::Network;
 pub use node::{StorageDisk, StorageDiskSpec, StorageDiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
+pub use revert::{VolumeRevert, VolumeRevertSpec, VolumeRevertStatus};
 pub use s3_store::{S3Store, S3StoreSource, S3StoreSpec, S3StoreStatus};
 pub use schedule::{
     ClaimProtection, Keep, RestoreTest, RestoreTestResult, RestoreTestSchedule, VolumeBackupSchedule,
     VolumeBackupScheduleSpec, VolumeBackupScheduleStatus,
 };
+pub use snapshot_schedule::{VolumeSnapshotSchedule, VolumeSnapshotScheduleSpec, VolumeSnapshotScheduleStatus};
 pub use volume::{
     Attachment, BackupSource, ClusterRef, KeyProvider, KubernetesUse, LastError, Locality, Placement, Qos, Service,
     Spread, Volume, VolumeEncryption, VolumeReplica, VolumeSnapshot, VolumeSource, VolumeSpec, VolumeStatus,

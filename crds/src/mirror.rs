@@ -121,6 +121,10 @@ pub struct VolumeMirrorStatus {
     /// What this site has written and a later primary lacked. It stays until a person deletes it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<KeptData>,
+    /// `spec.resyncAfter`, once the site has followed with it. It then approves no further divergence, until it is removed
+    /// and set again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resynced_after: Option<i64>,
     /// The drill of `spec.drill`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill: Option<Drill>,

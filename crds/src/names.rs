@@ -33,7 +33,7 @@ pub const LABEL_S3_STORE: &str = "holdfast.dev/s3-store";
 pub const S3_PART: &str = "holdfast.dev/s3-part";
 /// Label of the Secrets of a BucketClaim; its value is the name of the claim.
 pub const LABEL_BUCKET_CLAIM: &str = "holdfast.dev/bucket-claim";
-/// Finalizer of a Keyspace: with `deletionPolicy: Delete` its claim is deleted.
+/// Finalizer of a Keyspace: with `deletionPolicy: Delete` its claim is deleted. Also that of its claim, until then.
 pub const KEYSPACE_FINALIZER: &str = "holdfast.dev/keyspace";
 /// Finalizer of an S3Store and of a BucketClaim: keys end, and with `deletionPolicy: Delete` the data is deleted.
 pub const S3_FINALIZER: &str = "holdfast.dev/s3";
@@ -44,6 +44,15 @@ pub const MIRROR_FINALIZER: &str = "holdfast.dev/mirror";
 pub const CREATED_BY_MIRROR: &str = "holdfast.dev/created-by-mirror";
 /// Label of a claim of a drill; its value is the name of the VolumeMirror. No mirror selects such a claim.
 pub const LABEL_DRILL_OF: &str = "holdfast.dev/drill-of";
+
+/// Finalizer of a VolumeRevert: a revert that has begun is cancelled.
+pub const REVERT_FINALIZER: &str = "holdfast.dev/revert";
+/// Annotation of a VolumeRevert with its progress, so that an object that is restored without its status is not carried out again.
+pub const REVERT_PROGRESS: &str = "holdfast.dev/revert-progress";
+/// Label of a VolumeSnapshot; its value is the name of the VolumeSnapshotSchedule that created it, and will delete it.
+pub const LABEL_SNAPSHOT_SCHEDULE: &str = "holdfast.dev/snapshot-schedule";
+/// Label of such a VolumeSnapshot, with the UID of its claim.
+pub const LABEL_CLAIM_UID: &str = "holdfast.dev/claim-uid";
 
 /// Label of the Kubernetes nodes on which the CSI plugin runs; its value is the name of the node.
 pub const TOPOLOGY_NODE: &str = "topology.holdfast.dev/node";
@@ -58,6 +67,8 @@ pub const VOLUME_ID: &str = "holdfast.dev/volume-id";
 pub const BACKUP_ID: &str = "holdfast.dev/backup-id";
 /// Annotation of a BackupStore, for the same reason: `NAME/IDENTIFIER`.
 pub const STORE_ID: &str = "holdfast.dev/store-id";
+/// Annotation of a Keyspace, an S3Store or a BucketClaim, for the same reason: `NAME/VOLUME` or `NAME/BUCKET`.
+pub const SERVED: &str = "holdfast.dev/served";
 /// Annotation of a claim: `true` lets the backup of an encrypted volume be restored to it without encryption.
 pub const DECRYPT: &str = "holdfast.dev/decrypt";
 /// Annotation of a new claim: those of its namespace with the same value avoid each other's storage nodes.

@@ -5,7 +5,7 @@ use kube::CustomResourceExt as _;
 
 use crate::{
     BackupStore, BucketClaim, Keyspace, S3Store, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup,
-    VolumeBackupSchedule, VolumeMirror, describe,
+    VolumeBackupSchedule, VolumeMirror, VolumeRevert, VolumeSnapshotSchedule, describe,
 };
 
 /// One file of the chart.
@@ -25,6 +25,8 @@ pub fn documents() -> Vec<Document> {
         VolumeBackup::crd(),
         VolumeBackupSchedule::crd(),
         VolumeMirror::crd(),
+        VolumeRevert::crd(),
+        VolumeSnapshotSchedule::crd(),
         Keyspace::crd(),
         S3Store::crd(),
         BucketClaim::crd(),

@@ -43,6 +43,8 @@ fn every_printer_column_shows_something() {
         ("BucketClaim", include_str!("samples/bucketclaim.yaml")),
         ("VolumeBackupSchedule", include_str!("samples/volumebackupschedule.yaml")),
         ("VolumeMirror", include_str!("samples/volumemirror.yaml")),
+        ("VolumeRevert", include_str!("samples/volumerevert.yaml")),
+        ("VolumeSnapshotSchedule", include_str!("samples/volumesnapshotschedule.yaml")),
     ]
     .map(|(kind, yaml)| (kind, sample(kind, yaml)));
     let samples = BTreeMap::from(samples);
@@ -73,6 +75,8 @@ fn sample(kind: &str, yaml: &str) -> Value {
         "VolumeBackup" => through::<holdfast_crds::VolumeBackup>(&written),
         "VolumeBackupSchedule" => through::<holdfast_crds::VolumeBackupSchedule>(&written),
         "VolumeMirror" => through::<holdfast_crds::VolumeMirror>(&written),
+        "VolumeRevert" => through::<holdfast_crds::VolumeRevert>(&written),
+        "VolumeSnapshotSchedule" => through::<holdfast_crds::VolumeSnapshotSchedule>(&written),
         "Keyspace" => through::<holdfast_crds::Keyspace>(&written),
         "S3Store" => through::<holdfast_crds::S3Store>(&written),
         "BucketClaim" => through::<holdfast_crds::BucketClaim>(&written),

@@ -78,6 +78,8 @@ pub mod context {
     pub const MKFS_OPTIONS: &str = "mkfsOptions";
     /// What writes do on full disks, from the volume's class.
     pub const WHEN_FULL: &str = "whenFull";
+    /// How long the volume is kept after its claim was deleted.
+    pub const TRASH_PERIOD: &str = "trashPeriod";
     /// How often the file system is trimmed, from the volume's class.
     pub const TRIM_EVERY: &str = "trimEvery";
     /// The file system to use if the capability names none.

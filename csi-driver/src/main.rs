@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 use holdfast_crds::ClusterRef;
 use holdfast_csi_driver::controller::cluster::Cluster;
-use holdfast_csi_driver::controller::{AlwaysReady, Controller, Inner, attachments, capacity_objects, restores};
+use holdfast_csi_driver::controller::{AlwaysReady, Controller, Inner, attachments, capacity_objects, restores, trash};
 use holdfast_csi_driver::identity::Identity;
 use holdfast_csi_driver::metrics::Metrics;
 use holdfast_csi_driver::node::host::Host;
@@ -161,6 +161,7 @@ async fn serve_controller(options: ControllerOptions) -> Result<()> {
     );
     tokio::spawn(attachments::keep(Arc::clone(&inner)));
     tokio::spawn(restores::keep(Arc::clone(&inner)));
+    tokio::spawn(trash::keep(Arc::clone(&inner)));
     if options.publish_capacity {
         tokio::spawn(capacity_objects::keep(Arc::clone(&inner), options.pod_name));
     }

@@ -40,7 +40,7 @@ pub use self::salvage::{Export, Import, Salvage};
 pub use self::serve::{PoolServer, Serve};
 pub use self::share::Share;
 pub use self::ui::Ui;
-pub use self::volume::{Attach, AttachHow, Changes, Detach, Snapshot, Volume};
+pub use self::volume::{Attach, AttachHow, Changes, Detach, Revert, Snapshot, Volume};
 
 #[derive(Parser)]
 #[command(name = "holdfast", version, about = "Replicated block storage that survives the loss of a node")]

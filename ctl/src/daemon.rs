@@ -34,6 +34,8 @@ pub fn storage_node(options: StorageNode) -> Result<()> {
         name: options.name,
         dir: options.dir,
         disk_bytes: options.disk_size,
+        grow_to_bytes: options.grow_disk_to,
+        replication_subnet: options.replication_subnet,
         disk_class: options.disk_class.map(|class| class.trim().to_ascii_lowercase()),
         shards: options.shards,
         listen: options.listen,

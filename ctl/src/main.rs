@@ -28,6 +28,7 @@ mod progress;
 mod recover;
 #[cfg(test)]
 mod reference;
+mod revert;
 mod s3;
 mod salvage;
 mod service;
@@ -78,6 +79,7 @@ fn main() -> ExitCode {
         Verb::Ui(options) => ui::run(arguments.cluster, options),
         Verb::Volume(Volume::Salvage(options)) => salvage::running::run(arguments.cluster, &options),
         Verb::Volume(Volume::Import(options)) => salvage::import::run(arguments.cluster, &options),
+        Verb::Volume(Volume::Revert(options)) => revert::run(arguments.cluster, &options),
         Verb::Volume(verb) => volume::run(arguments.cluster, verb),
         Verb::Share(verb) => share::run(arguments.cluster, verb),
         Verb::Keyspace(verb) => keyspace::run(arguments.cluster, verb),

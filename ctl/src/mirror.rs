@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_backup_cluster::{mover, yield_to_volumes};
-use holdfast_backup_mirror::{Failure, Intent, MEMBERS_MAX, Site as _, Standing};
+use holdfast_backup_mirror::{Dissolved, Failure, Intent, MEMBERS_MAX, Site as _, Standing};
 use holdfast_backup_mover::{BackupStore, Error};
 use holdfast_backup_site::ClusterSite;
 use holdfast_reasons::Reason;
@@ -106,7 +106,7 @@ impl Command<'_> {
 
     /// A change that is refused is taken back, so that no later `sync` carries it out.
     async fn apply(&self, before: Option<Spec>, mut spec: Spec) -> Result<()> {
-        let store = self.open().await?;
+        let store = self.open(&spec).await?;
         match &store {
             Ok(store) => _ = spec.store_id.get_or_insert_with(|| store.id().to_string()),
             Err(failure) => ensure!(before.is_some(), "{failure} ({})", failure.reason),
@@ -117,7 +117,7 @@ impl Command<'_> {
         self.file.write(&spec)?;
         // A demotion makes its last point in any case, and one that is refused needs none.
         let interval = if spec.is_primary { Duration::ZERO } else { Duration::MAX };
-        let outcome = advance(&site, spec.intent(interval)).await;
+        let outcome = self.advance(&site, spec.intent(interval)).await?;
         let may_serve = matches!(outcome.report.standing, None | Some(Standing::Primary));
         let has_no_effect = |failure: &Failure| match failure.reason {
             Reason::InvalidMirror
@@ -147,10 +147,10 @@ impl Command<'_> {
     async fn check_term(&self, spec: &mut Spec, store: &OpenedStore, is_new: bool) -> Result<()> {
         let is_due = std::mem::take(&mut spec.is_term_unchecked) || is_new;
         let Some(named) = spec.take_over_after.filter(|_| is_due) else { return Ok(()) };
-        let record = self.site(spec.clone(), store.clone(), 0)?.last_record().await;
-        spec.is_term_unchecked = record.is_err();
-        if let Ok(record) = record {
-            let term = record.map_or(0, |record| record.state.term);
+        let record = self.site(spec.clone(), store.clone(), 0)?.last_record().await.ok().flatten();
+        spec.is_term_unchecked = record.is_none();
+        if let Some(record) = record {
+            let term = record.state.term;
             ensure!(
                 named <= term || !is_new,
                 "the mirror is in term {term}, not {named}; name the present term, not the next one"
@@ -161,10 +161,12 @@ impl Command<'_> {
     }
 
     async fn repeat(&self, interval: Duration) -> Result<()> {
-        let (mut store, mut record_number, mut printed) = (self.open().await?, 0, None);
+        let mut store = self.open(&self.file.read()?).await?;
+        let mut record_number = 0;
+        let mut printed = None;
         loop {
             if store.is_err() {
-                store = self.open().await?;
+                store = self.open(&self.file.read()?).await?;
             }
             let lock = self.file.lock()?;
             let mut spec = self.file.read()?;
@@ -177,7 +179,7 @@ impl Command<'_> {
             let outcome = tokio::select! {
                 biased;
                 () = self.file.wait_for_promotion() => None,
-                outcome = advance(&site, spec.intent(interval)) => Some(outcome),
+                outcome = self.advance(&site, spec.intent(interval)) => Some(outcome?),
             };
             drop(lock);
             let Some(outcome) = outcome else {
@@ -199,13 +201,22 @@ impl Command<'_> {
         }
     }
 
+    /// A resync ends once the site follows, so that it approves no later divergence.
+    async fn advance(&self, site: &ClusterSite<Standalone<'_>>, intent: Intent) -> Result<Outcome> {
+        let (report, result) = holdfast_backup_mirror::advance(site, intent).await;
+        if result.is_ok() && intent.resync_after.is_some() {
+            self.file.write(&Spec { resync_after: None, ..site.platform.spec() })?;
+        }
+        Ok(Outcome::of(site, report, result))
+    }
+
     async fn status(&self) -> Result<()> {
         printing::status(&self.file.read()?, &self.inspect().await?, self.mirror.format)
     }
 
     async fn inspect(&self) -> Result<Outcome> {
         let spec = self.file.read()?;
-        let site = self.site(spec.clone(), self.open().await?, 0)?;
+        let site = self.site(spec.clone(), self.open(&spec).await?, 0)?;
         let (report, result) = holdfast_backup_mirror::inspect(&site, spec.intent(Duration::ZERO)).await;
         Ok(Outcome::of(&site, report, result))
     }
@@ -236,8 +247,9 @@ impl Command<'_> {
 
     async fn delete(&self) -> Result<()> {
         let _lock = self.file.lock()?;
-        let incomplete = holdfast_backup_mirror::dissolve(&self.site_without_store()?).await?;
+        let Dissolved { incomplete, warnings } = holdfast_backup_mirror::dissolve(&self.site_without_store()?).await?;
         self.file.remove()?;
+        warnings.iter().for_each(|warning| print_error(&format!("warning: {warning}")));
         let mut message = format!("deleted the mirror {} in this cluster; its volumes stay", self.mirror.name);
         for name in &incomplete {
             message += &format!("\n{name} never got all its data; delete it after: holdfast volume fence {name}");
@@ -266,12 +278,15 @@ impl Command<'_> {
         Ok(names)
     }
 
-    /// Fails for wrong arguments. If the store is only away, a promotion can still be forced.
-    async fn open(&self) -> Result<OpenedStore> {
+    /// Fails for wrong arguments. To a forced promotion, every store that does not open is only away.
+    async fn open(&self, spec: &Spec) -> Result<OpenedStore> {
         let (location, key, options) = self.store.access()?;
         match BackupStore::open(location, &key, options).await {
             Ok(store) => Ok(Ok(Arc::new(store))),
-            Err(error @ (Error::Store { .. } | Error::NoStore { .. } | Error::Unmounted)) => {
+            Err(error)
+                if spec.take_over_after.is_some()
+                    || matches!(error, Error::Store { .. } | Error::NoStore { .. } | Error::Unmounted) =>
+            {
                 Ok(Err(platform::failure(mover::Failure::from(error))))
             }
             Err(error) => Err(error.into()),
@@ -301,9 +316,4 @@ impl Command<'_> {
     fn cluster_id(&self) -> Result<String> {
         Ok(self.cluster.home()?.0.cluster.to_string())
     }
-}
-
-async fn advance(site: &ClusterSite<Standalone<'_>>, intent: Intent) -> Outcome {
-    let (report, result) = holdfast_backup_mirror::advance(site, intent).await;
-    Outcome::of(site, report, result)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_backup_mirror::is_passing_snapshot;
 use holdfast_encryption_cipher::VolumeKey;
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Place, Reason};
 use holdfast_types::units::format_size;
 use holdfast_wire_api::{calls, v1};
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
     match verb {
         Volume::Create { name, size, from_snapshot, from_volume, replicas, block, encrypt, policy, keys, format } => {
             if let Some(Ok(origin)) = from_volume.as_ref().map(|origin| block_on(get(&cluster, origin))) {
-                ensure_not_mirrored(&origin, "cloned")?;
+                ensure_not_held(&origin, "cloned")?;
             }
             let wrapped = encrypt.then(|| block_on(keys::wrap(&keys, &VolumeKey::generate()))).transpose()?;
             let request = v1::CreateVolumeRequest {
@@ -82,7 +82,9 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
             };
             print_result(format, &message, &json!({ "fenced": holder }))
         }
-        Volume::Salvage(_) | Volume::Import(_) => unreachable!("they build on this module, so `main` runs them"),
+        Volume::Salvage(_) | Volume::Import(_) | Volume::Revert(_) => {
+            unreachable!("they build on this module, so `main` runs them")
+        }
         Volume::Move(options) => block_on(balance::move_replica(&cluster, options)),
         Volume::Delete { name, force, format } => {
             print_deletion(block_on(delete_checked(&cluster, &name, force))?, format)
@@ -246,14 +248,21 @@ pub async fn get_unless_deleting(cluster: &Cluster, name: &str) -> Result<v1::Vo
     Ok(volume)
 }
 
-/// `used`: what cannot be done to a volume that a mirror holds, as a participle.
-pub fn ensure_not_mirrored(volume: &v1::Volume, used: &str) -> Result<()> {
+/// `used`: what cannot be done to a volume that a mirror or a revert holds, as a participle.
+pub fn ensure_not_held(volume: &v1::Volume, used: &str) -> Result<()> {
+    ensure_not_reverting(volume)?;
     ensure!(
         !volume.is_held_by_mirror(),
         "volume {} cannot be {used}, because a mirror holds it; see `holdfast mirror status`, and promote the mirror, or \
          use the clones of `holdfast mirror drill`",
         volume.name
     );
+    Ok(())
+}
+
+fn ensure_not_reverting(volume: &v1::Volume) -> Result<()> {
+    let action = Reason::Reverting.meaning_at(Place::Refusal).action;
+    ensure!(!volume.is_being_reverted(), "volume {} is being reverted: {action} ({})", volume.name, Reason::Reverting);
     Ok(())
 }
 
@@ -327,6 +336,10 @@ async fn set(cluster: &Cluster, name: &str, changes: &Changes) -> Result<v1::Vol
 pub async fn fence(cluster: &Cluster, name: &str, holder: Option<&str>) -> Result<Option<String>> {
     let volume = get(cluster, name).await?;
     ensure!(!volume.leader_node_id.is_empty(), "volume {name} has no leader now, so its holder is unknown: try again");
+    // Naming the holder is the way out if the revert can end in neither direction.
+    if holder.is_none() {
+        ensure_not_reverting(&volume)?;
+    }
     let mut attachments = volume.holders();
     attachments.retain(|attachment| holder.is_none_or(|holder| attachment.holder == holder));
     ensure!(attachments.len() <= 1, "volume {name} is shared by {}: name one with --holder", volume.holder_names());

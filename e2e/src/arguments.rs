@@ -89,6 +89,8 @@ pub enum Lane {
     Scale,
     /// Replicas spread to new storage nodes under pgbench, and follow their policies; needs five workers
     Growth,
+    /// Scheduled snapshots, a revert, and a claim that returns from the trash
+    Undo,
     /// Disks have several shards; a storage node has several devices, which are added, grown, removed and replaced
     Disks,
     /// Measures the steps from a new claim to its running pod, ten times in a row and fifty times at once

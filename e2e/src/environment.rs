@@ -199,6 +199,8 @@ impl<'a> Environment<'a> {
             "volumebackups.holdfast.dev",
             "volumebackupschedules.holdfast.dev",
             "volumemirrors.holdfast.dev",
+            "volumereverts.holdfast.dev",
+            "volumesnapshotschedules.holdfast.dev",
             "volumesnapshots.snapshot.storage.k8s.io",
             "volumesnapshotcontents.snapshot.storage.k8s.io",
             "volumesnapshotclasses.snapshot.storage.k8s.io",

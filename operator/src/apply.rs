@@ -117,6 +117,10 @@ pub fn ignore_missing(result: Result<(), kube::Error>) -> Result<(), kube::Error
     }
 }
 
+pub fn has_finalizer(object: &impl Resource, finalizer: &str) -> bool {
+    object.finalizers().iter().any(|name| name == finalizer)
+}
+
 /// Adds the finalizer to the object, or removes it. Does nothing if the object was deleted or changed since it was
 /// read: the next reconcile starts from its new state.
 ///

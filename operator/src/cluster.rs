@@ -14,6 +14,7 @@ mod capacity;
 pub mod certificates;
 pub mod context;
 pub mod deletion;
+mod disk_growth;
 pub mod error;
 pub mod files;
 pub mod identities;

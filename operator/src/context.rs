@@ -58,6 +58,8 @@ pub struct Shared {
     pub applied: HashMap<String, (u64, Instant)>,
     /// The operator's own client certificates.
     pub admins: BTreeMap<ClusterRef, Identity>,
+    /// The certificates of the authorities that it trusts, PEM.
+    pub authorities: BTreeMap<ClusterRef, String>,
     /// Version of each storage node, by pod, with the identifier of the pod's life that reported it.
     pub versions: BTreeMap<(ClusterRef, String), (String, String)>,
     /// The last list of pods, by namespace.
@@ -153,6 +155,12 @@ impl Context {
 
     pub fn cluster(&self, cluster: &ClusterRef) -> Option<Arc<StorageCluster>> {
         self.clusters.get()?.get(&ObjectRef::new(&cluster.name).within(&cluster.namespace))
+    }
+
+    /// Then no volume is left that a finalizer could wait for.
+    pub async fn has_no_cluster(&self) -> bool {
+        let Some(clusters) = self.clusters.get() else { return false };
+        clusters.is_empty() && clusters.wait_until_ready().await.is_ok() && clusters.is_empty()
     }
 
     pub fn store(&self, name: &str) -> Option<Arc<BackupStore>> {

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use holdfast_crds::{
     BackupStore, BucketClaim, Keyspace, S3Store, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule,
-    VolumeMirror,
+    VolumeMirror, VolumeRevert, VolumeSnapshotSchedule,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
@@ -78,6 +78,8 @@ impl_kind!(BucketClaim, namespaced_api);
 impl_kind!(VolumeBackup, namespaced_api);
 impl_kind!(VolumeBackupSchedule, namespaced_api);
 impl_kind!(VolumeMirror, namespaced_api);
+impl_kind!(VolumeRevert, namespaced_api);
+impl_kind!(VolumeSnapshotSchedule, namespaced_api);
 
 fn namespaced_api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(
     object: &K,

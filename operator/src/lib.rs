@@ -2,7 +2,8 @@
 //!
 //! It brings StorageClusters and Volumes into the state that their specs request: workloads, certificates and the
 //! bootstrap of a storage cluster (`cluster`), requests to the metadata plane (`volume`), keyspaces (`keyspace`), buckets
-//! (`s3`), backups (`backup_store`, `backup`, `schedule`) and mirrors (`mirror`). Each of these kinds has one module, and `reconciler` has what
+//! (`s3`), backups (`backup_store`, `backup`, `schedule`), mirrors (`mirror`), reverts (`revert`) and snapshots
+//! (`snapshot_schedule`). Each of these kinds has one module, and `reconciler` has what
 //! their controllers share. Beside them, it moves pods away from dead Kubernetes nodes (`failover`), and issues the
 //! certificates of agents and storage nodes (`enroll`).
 //!
@@ -13,7 +14,7 @@
 //! It has permission to change objects of its own API group; Services, ServiceAccounts, Secrets, ConfigMaps,
 //! StatefulSets, DaemonSets, Deployments, PodDisruptionBudgets, bindings to the ClusterRoles of the chart, and one
 //! CSIDriver; to delete pods and claims of its clusters; to create and grow the claims of keyspaces, S3 stores and mirrors;
-//! and to create TokenReviews, Leases and Events.
+//! to create and delete VolumeSnapshots; and to create TokenReviews, Leases and Events.
 
 #![forbid(unsafe_code)]
 
@@ -21,12 +22,14 @@ mod apply;
 mod backup;
 mod backup_store;
 pub mod bugs;
+mod claims;
 mod cluster;
 mod conditions;
 mod context;
 mod default_cluster;
 mod enroll;
 mod failover;
+mod former_hosts;
 mod hosts;
 mod http;
 mod keys;
@@ -42,12 +45,14 @@ mod reconciler;
 mod recorded;
 #[cfg(test)]
 mod remedies;
+mod revert;
 mod s3;
 mod schedule;
 mod service;
 mod settings;
 #[cfg(test)]
 mod simulation;
+mod snapshot_schedule;
 mod volume;
 
 use std::sync::Arc;
@@ -111,9 +116,13 @@ async fn run_controllers(context: Arc<Context>, receivers: TriggerReceivers, shu
     let stores = backup_store::reconcile::controller(&context, shutdown.clone());
     let backups = backup::reconcile::controller(&context, shutdown.clone());
     let keyspaces = keyspace::reconcile::controller(&context, shutdown.clone());
-    let (s3_stores, buckets) =
-        (s3::store::controller(&context, shutdown.clone()), s3::bucket::controller(&context, shutdown.clone()));
+    let s3_stores = s3::store::controller(&context, shutdown.clone());
+    let buckets = s3::bucket::controller(&context, shutdown.clone());
+    let reverts = revert::reconcile::controller(&context, shutdown.clone());
+    let snapshots = snapshot_schedule::reconcile::controller(&context, shutdown.clone());
     let mirrors = mirror::reconcile::controller(&context, shutdown.clone());
     let schedules = schedule::reconcile::controller(&context, shutdown);
-    futures::join!(clusters, volumes, stores, backups, schedules, mirrors, keyspaces, s3_stores, buckets);
+    futures::join!(
+        clusters, volumes, stores, backups, schedules, mirrors, keyspaces, s3_stores, buckets, reverts, snapshots
+    );
 }

@@ -12,7 +12,7 @@ pub struct Metrics {
     pub cluster_errors: AtomicU64,
     pub volume_reconciles: AtomicU64,
     pub volume_errors: AtomicU64,
-    /// Of BackupStores, VolumeBackups, their schedules, and VolumeMirrors.
+    /// Of BackupStores, VolumeBackups, VolumeMirrors, VolumeReverts and schedules.
     pub backup_errors: AtomicU64,
     pub keyspace_errors: AtomicU64,
     /// Of S3Stores and BucketClaims.

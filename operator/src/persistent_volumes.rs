@@ -1,10 +1,11 @@
 //! Changes of PersistentVolumes, and how a claim without a pod gets one.
 
-use holdfast_crds::names::TOPOLOGY_NODE;
+use holdfast_crds::names::{CSI_DRIVER, TOPOLOGY_NODE};
 use holdfast_reasons::Reason;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::runtime::reflector::ObjectRef;
 use serde_json::{Value, json};
 
 use crate::apply::{PAGE_OBJECTS, fingerprint, ignore_missing};
@@ -36,4 +37,13 @@ pub async fn free_disk(context: &Context, disk: &str, version: Option<String>) -
         patch["metadata"] = json!({ "resourceVersion": version });
     }
     patch_disk(context, disk, patch).await
+}
+
+/// A PersistentVolume of the provisioner has the name of its Volume, one that a person wrote has any.
+pub async fn is_ours(context: &Context, disk: &str) -> Result<bool, kube::Error> {
+    if context.volumes.get().is_some_and(|volumes| volumes.get(&ObjectRef::new(disk)).is_some()) {
+        return Ok(true);
+    }
+    let disk = Api::<PersistentVolume>::all(context.client.clone()).get_opt(disk).await?;
+    Ok(disk.and_then(|disk| disk.spec?.csi).is_some_and(|source| source.driver == CSI_DRIVER))
 }

@@ -6,7 +6,7 @@
 //! Invariant: the object has no finalizer, and deleting it deletes nothing in a store. Only its retention does.
 
 mod act;
-mod cron;
+pub mod cron;
 pub mod janitor;
 mod observe;
 mod plan;

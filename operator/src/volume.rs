@@ -26,5 +26,4 @@ mod pods;
 mod policy;
 mod ports;
 pub mod reconcile;
-mod replaced;
 pub mod status;

@@ -1,11 +1,12 @@
 //! Backups of the volumes of a cluster: a snapshot as the [`Source`] of a backup, a volume as the [`Destination`] of a
 //! restore, and the [`mover`], which runs both for the operator. The command line uses the first two as well.
 //!
-//! It creates and deletes no volume or snapshot, and knows nothing of Kubernetes.
+//! A [`revert`] copies from the one to the other within a volume. Nothing here knows of Kubernetes.
 
 mod destination;
 pub mod mover;
 mod process;
+pub mod revert;
 mod source;
 
 pub use destination::{Destination, UNAVAILABLE_AFTER};

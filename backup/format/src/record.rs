@@ -1,6 +1,6 @@
 //! A record of the journal of a mirror: a header, a salt, and the sealed JSON.
 
-use holdfast_backup_mirror::Record;
+use holdfast_backup_mirror::{JOURNALS, Record};
 use holdfast_encryption_cipher::seal::{SALT_BYTES, random};
 
 use crate::FormatError;
@@ -13,7 +13,7 @@ impl MasterKey {
     /// The directory of a mirror, which does not reveal its name.
     pub fn mirror_directory(&self, mirror: &str) -> String {
         // No slot is as short as a name, so the key of their hashes can be used.
-        format!("m/{}", hex::encode(self.hash_slot(mirror.as_bytes())))
+        format!("{JOURNALS}/{}", hex::encode(self.hash_slot(mirror.as_bytes())))
     }
 
     /// `object`: its name in the store.

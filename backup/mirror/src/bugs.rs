@@ -17,4 +17,8 @@ holdfast_testkit_planted::bugs! {
     RELEASED_WITHOUT_LAST_POINT,
     /// A site that has served an older point than that of its takeover leaves the journal as it is.
     UNREACHED_POINT_CLAIMED,
+    /// An owner that lacks the last point goes on committing.
+    SET_BACK_IGNORED,
+    /// A rollback needs space beside the half point that it overwrites.
+    ROLLBACK_KEEPS_HALF_POINT,
 }

@@ -16,6 +16,15 @@ impl Failure {
         Failure { reason, message: message.to_string() }
     }
 
+    /// Whether this reason means that the store cannot be used, whatever is asked of it.
+    pub fn is_store_away(reason: Reason) -> bool {
+        use Reason::{InvalidStore, MoverNotReady, OtherStore, StoreDenied, StoreFailing, StoreNotReady, WrongKey};
+        matches!(
+            reason,
+            StoreNotReady | StoreFailing | StoreDenied | OtherStore | InvalidStore | WrongKey | MoverNotReady
+        )
+    }
+
     /// Whether the store answers, but cannot deliver a backup.
     pub fn is_loss(&self) -> bool {
         matches!(self.reason, Reason::BackupGone | Reason::BackupDamaged)

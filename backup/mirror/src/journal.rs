@@ -3,14 +3,18 @@
 //! A record is created unless its number exists, so of a point and a takeover only one gets the next number. Old records are
 //! deleted in rising order. A process that has slept may then create a deleted number again. Such a record does not count: a
 //! record is believed only if the one before it still exists afterwards, and is the one that it names.
+//!
+//! The process that has created a record also writes a spare copy, which is read if the record is damaged.
 
 use bytes::Bytes;
-use holdfast_backup_repository::{MARK, Store};
+use holdfast_backup_repository::{Created, MARK, Store};
 
 use crate::bugs;
 use crate::names::PointId;
 use crate::record::{Record, State};
 
+/// The directory of a store that has one directory for each journal.
+pub const JOURNALS: &str = "m";
 /// Records that stay before the last one. A reader that falls behind further begins again.
 const RECORDS_KEPT: u64 = 4;
 /// Exists before the first record is deleted, which has no predecessor that could vouch for it.
@@ -49,6 +53,12 @@ pub enum JournalError<E> {
          back, or create the mirror again under another name"
     )]
     Broken { directory: String },
+    #[error(
+        "{0}; it is the last record of a mirror, and has no intact copy: put it back, or delete the directory of that \
+         object, upon which the primary begins a new journal with a full copy, and the standby needs a resync; the \
+         terms begin anew, so first remove takeOverAfter from the VolumeMirrors of both sites"
+    )]
+    Unreadable(E),
 }
 
 impl<S: Store, C: Seal<Error = S::Error>> Journal<'_, S, C> {
@@ -85,11 +95,17 @@ impl<S: Store, C: Seal<Error = S::Error>> Journal<'_, S, C> {
             if old == 1 {
                 self.store.create(&self.key(TRIMMED), MARK).await?;
             }
+            self.store.delete(&self.spare_key(old)).await?;
             self.store.delete(&self.record_key(old)).await?;
         }
-        let (key, record) =
-            (self.record_key(number), Record { number, id: self.store.random(), previous, first, state });
-        self.store.create(&key, self.seal.seal(&key, &record).into()).await.map(drop)
+        let key = self.record_key(number);
+        let record = Record { number, id: self.store.random(), previous, first, state };
+        let content = Bytes::from(self.seal.seal(&key, &record));
+        if self.store.create(&key, content.clone()).await? == Created::Now {
+            // The record counts without it, and a failure would make a forced takeover give up the last point.
+            _ = self.store.create(&self.spare_key(number), content).await;
+        }
+        Ok(())
     }
 
     pub async fn hints(&self) -> Result<Vec<Hint>, S::Error> {
@@ -115,9 +131,16 @@ impl<S: Store, C: Seal<Error = S::Error>> Journal<'_, S, C> {
     }
 
     /// The record with this number, if it is the first one that ever had it.
-    async fn valid(&self, number: u64) -> Result<Option<Record>, S::Error> {
+    async fn valid(&self, number: u64) -> Result<Option<Record>, JournalError<S::Error>> {
         let Some(content) = self.get(number).await? else { return Ok(None) };
-        let record = self.seal.open(&self.record_key(number), &content)?;
+        let key = self.record_key(number);
+        let record = match self.seal.open(&key, &content) {
+            Ok(record) => record,
+            Err(cause) => {
+                let spare = self.store.get(&self.spare_key(number)).await?;
+                spare.and_then(|spare| self.seal.open(&key, &spare).ok()).ok_or(JournalError::Unreadable(cause))?
+            }
+        };
         let is_valid = match number {
             _ if bugs::RECREATED_RECORD_BELIEVED.is_planted() => true,
             1 => !self.is_trimmed().await?,
@@ -140,6 +163,10 @@ impl<S: Store, C: Seal<Error = S::Error>> Journal<'_, S, C> {
 
     fn record_key(&self, number: u64) -> String {
         self.key(&format!("{number:020}"))
+    }
+
+    fn spare_key(&self, number: u64) -> String {
+        self.key(&format!("spare-{number:020}"))
     }
 
     fn key(&self, name: &str) -> String {

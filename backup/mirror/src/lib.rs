@@ -23,9 +23,9 @@ mod site;
 mod step;
 
 pub use failure::Failure;
-pub use journal::{Hint, Journal, JournalError, Seal};
+pub use journal::{Hint, JOURNALS, Journal, JournalError, Seal};
 pub use names::{Names, PointId, WRITER, is_passing_snapshot};
 pub use record::{Claim, Member, Point, Record, State};
 pub use report::{Divergence, Held, Kept, Report, Standing};
 pub use site::{Download, Intent, Lasting, Role, Site, Snapshot, Stored, Upload, Volume};
-pub use step::{MEMBERS_MAX, advance, dissolve, held_snapshots, inspect};
+pub use step::{Dissolved, MEMBERS_MAX, advance, dissolve, held_snapshots, inspect};

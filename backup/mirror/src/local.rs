@@ -4,7 +4,7 @@ use holdfast_backup_repository::BackupId;
 use holdfast_service_names::MIRROR_HOLDER_PREFIX;
 
 use crate::bugs;
-use crate::names::{Names, PointId, Purpose, WRITER, is_passing_snapshot};
+use crate::names::{JobKind, Names, PointId, Purpose, WRITER, is_passing_snapshot};
 use crate::record::State;
 use crate::site::{Snapshot, Volume};
 
@@ -122,7 +122,7 @@ impl Local {
     /// The snapshot that has ended a download, if a user may have taken the volume and written to it before.
     pub(crate) fn doubtful_point(&self) -> Option<&Snapshot> {
         let is_older = |(epoch, target): &(u64, PointId)| {
-            self.snapshot(Purpose::Work { epoch: *epoch, target: *target, is_rollback: true }).is_some()
+            self.snapshot(Purpose::Work { epoch: *epoch, target: *target, job: JobKind::Fetch }).is_none()
         };
         let last = self.works().last().filter(|work| self.is_torn() && !is_older(work));
         last.and_then(|(_, target)| self.point(target))

@@ -14,6 +14,7 @@
 //! | `mirror-HASH-TERM-STAMP-COUNT` | a point with so many members |
 //! | `mirror-HASH-work-EPOCH-TERM-STAMP` | the content before the mover of that epoch began to write that point |
 //! | `mirror-HASH-rollback-EPOCH-TERM-STAMP` | the same, for a point whose snapshot the volume has already |
+//! | `mirror-HASH-clear-EPOCH-TERM-STAMP` | the same, before the mover discards what a rollback will overwrite |
 //! | `mirror-HASH-probe-EPOCH` | the content of a fenced volume |
 //! | `diverged-STAMP` | the same, for a person |
 
@@ -49,9 +50,28 @@ pub struct Names {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
     Point { id: PointId, members: usize },
-    Work { epoch: u64, target: PointId, is_rollback: bool },
+    Work { epoch: u64, target: PointId, job: JobKind },
     Probe { epoch: u64 },
     Diverged { stamp: BackupId },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum JobKind {
+    Fetch,
+    Clear,
+    Rollback,
+}
+
+impl JobKind {
+    const ALL: [JobKind; 3] = [JobKind::Fetch, JobKind::Clear, JobKind::Rollback];
+
+    fn word(self) -> &'static str {
+        match self {
+            JobKind::Fetch => "work",
+            JobKind::Clear => "clear",
+            JobKind::Rollback => "rollback",
+        }
+    }
 }
 
 impl PointId {
@@ -92,8 +112,7 @@ impl Names {
         let prefix = &self.snapshot_prefix;
         match purpose {
             Purpose::Point { id, members } => format!("{prefix}{id}-{members}"),
-            Purpose::Work { epoch, target, is_rollback: false } => format!("{prefix}work-{epoch}-{target}"),
-            Purpose::Work { epoch, target, is_rollback: true } => format!("{prefix}rollback-{epoch}-{target}"),
+            Purpose::Work { epoch, target, job } => format!("{prefix}{}-{epoch}-{target}", job.word()),
             Purpose::Probe { epoch } => format!("{prefix}probe-{epoch}"),
             Purpose::Diverged { stamp } => format!("{DIVERGED_PREFIX}{stamp}"),
         }
@@ -157,9 +176,9 @@ fn derive(stamp: BackupId, kind: u64, member: &str) -> BackupId {
 fn parse_purpose(text: &str) -> Option<Purpose> {
     Some(match text.split_once('-')? {
         ("probe", epoch) => Purpose::Probe { epoch: epoch.parse().ok()? },
-        (kind @ ("work" | "rollback"), rest) => {
+        (word, rest) if let Some(job) = JobKind::ALL.into_iter().find(|job| job.word() == word) => {
             let (epoch, target) = rest.split_once('-')?;
-            Purpose::Work { epoch: epoch.parse().ok()?, target: target.parse().ok()?, is_rollback: kind == "rollback" }
+            Purpose::Work { epoch: epoch.parse().ok()?, target: target.parse().ok()?, job }
         }
         _ => {
             let (id, members) = text.rsplit_once('-')?;
@@ -179,7 +198,8 @@ mod tests {
         let id: PointId = "3-01a3185c5000ffffffffffff".parse().unwrap();
         let purposes = [
             Purpose::Point { id, members: 2 },
-            Purpose::Work { epoch: 7, target: id, is_rollback: true },
+            Purpose::Work { epoch: 7, target: id, job: JobKind::Rollback },
+            Purpose::Work { epoch: 7, target: id, job: JobKind::Clear },
             Purpose::Probe { epoch: 7 },
         ];
         for purpose in purposes {

@@ -74,6 +74,9 @@ pub struct Claim {
     pub access_modes: Vec<String>,
     pub volume_mode: String,
     pub labels: BTreeMap<String, String>,
+    /// Without those of Kubernetes and of Holdfast, which describe one site.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
 }
 
 impl State {
@@ -115,8 +118,19 @@ impl State {
         point.members.iter().all(|member| self.member_descends_from(&member.name, point.id))
     }
 
+    /// Whether a takeover, or a new volume with the name of the member, has left this point behind. Its backup stays.
+    pub(crate) fn has_given_up(&self, member: &str, id: PointId) -> bool {
+        let is_pending = id.term == self.term && !self.descends_from(id);
+        !is_pending && !self.member_descends_from(member, id)
+    }
+
     pub(crate) fn has_point_of_term(&self) -> bool {
         self.lineage.last().is_some_and(|last| last.term == self.term)
+    }
+
+    /// The last point that the owner has committed itself.
+    pub(crate) fn point_of_term(&self) -> Option<&Point> {
+        self.point().filter(|_| self.has_point_of_term())
     }
 
     pub(crate) fn taken_over(&self, owner: &str, is_forced: bool) -> State {

@@ -96,6 +96,8 @@ pub struct Download<'a> {
     pub base_backup: Option<BackupId>,
     /// `None`: the volume is to equal `base`, which needs no store.
     pub from: Option<Stored>,
+    /// Only discard what was written since `base`.
+    pub is_clearing: bool,
 }
 
 impl Lasting {

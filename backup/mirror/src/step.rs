@@ -3,24 +3,29 @@
 //! The volumes are observed first. A step that acts on an outdated record then also has outdated epochs, so that it cannot
 //! park a volume which has been used since.
 
+mod begin;
 mod converge;
+mod dissolve;
 mod examine;
 mod follow;
 mod lead;
+mod set_back;
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use holdfast_backup_repository::BackupId;
 use holdfast_reasons::Reason;
 use holdfast_types::units::format_age;
 
+pub use self::dissolve::{Dissolved, dissolve};
 use crate::bugs;
 use crate::failure::Failure;
 use crate::local::{Hold, Local, complete_points};
 use crate::names::{DIVERGED_PREFIX, PointId, Purpose, diverged_backup};
 use crate::record::{Member, Point, Record, State};
 use crate::report::{Divergence, Held, Kept, Report, Standing};
-use crate::site::{Intent, Lasting, Role, Site, Snapshot, Stored, Upload, Volume};
+use crate::site::{Intent, Role, Site, Snapshot, Stored, Upload, Volume};
 
 /// As for a group snapshot.
 pub const MEMBERS_MAX: usize = 64;
@@ -86,38 +91,6 @@ pub async fn inspect<S: Site>(site: &S, intent: Intent) -> (Report, Result<(), F
     (report, result)
 }
 
-/// Ends the mirror at this site, without the store: releases its volumes, those of a standby at their last point, and deletes
-/// its snapshots except those of what has diverged. A volume that never had a whole point stays held. Returns the names of
-/// these.
-pub async fn dissolve<S: Site>(site: &S) -> Result<Vec<String>, Failure> {
-    let intent = Intent {
-        role: Role::Standby,
-        take_over_after: None,
-        resync_after: None,
-        interval_ms: 0,
-        lasting: Lasting::None,
-    };
-    let step = Step::observe(site, intent).await?;
-    let complete = complete_points(&step.locals).pop();
-    for local in step.standbys() {
-        let own = complete.filter(|point| local.point(*point).is_some()).or(local.newest_point());
-        if let Some(point) = own {
-            step.roll_back(local, point).await?;
-        }
-    }
-    let (step, mut incomplete) = (Step::observe(site, intent).await?, Vec::new());
-    for local in &step.locals {
-        let is_whole = local.resting_point().is_some() || !local.is_standby() && !local.is_torn();
-        match local.hold {
-            Hold::Foreign => {}
-            _ if is_whole || local.hold == Hold::Open => step.release(local).await?,
-            _ => incomplete.push(local.name().to_owned()),
-        }
-        step.delete(local, local.points().map(|(_, snapshot)| snapshot).collect()).await?;
-    }
-    Ok(incomplete)
-}
-
 /// The volumes of the last point that the site has whole, with their snapshots of it.
 pub async fn held_snapshots<S: Site>(site: &S) -> Result<Vec<(Volume, Snapshot)>, Failure> {
     let volumes = site.volumes().await?.into_iter();
@@ -131,13 +104,23 @@ fn no_point_here() -> Failure {
 }
 
 impl Next {
-    fn after_fallback(last: &Point, used: &Point, cause: &Failure) -> Next {
-        let age = format_age(Duration::from_millis(last.unix_ms.saturating_sub(used.unix_ms)));
-        let names = last.members.iter().map(|member| member.name.as_str());
-        let missing: Vec<&str> = names.filter(|name| used.member(name).is_none()).collect();
-        let lack = if missing.is_empty() { String::new() } else { format!(" and lacks {}", missing.join(", ")) };
+    /// After a takeover that continues from `used`, while the journal had this state.
+    fn after_takeover(state: &State, used: Option<&Point>, cause: impl Display) -> Next {
+        let Some(last) = state.point().filter(|last| used.is_none_or(|used| used.id < last.id)) else {
+            return Next::Again;
+        };
+        let origin = used.map_or("none of the points".to_owned(), |used| {
+            let age = format_age(Duration::from_millis(last.unix_ms.saturating_sub(used.unix_ms)));
+            let names = last.members.iter().map(|member| member.name.as_str());
+            let missing: Vec<&str> = names.filter(|name| used.member(name).is_none()).collect();
+            let lack = if missing.is_empty() { String::new() } else { format!(" and lacks {}", missing.join(", ")) };
+            format!("a point that is {age} older than the last one{lack}")
+        });
+        let backups: Vec<String> =
+            last.members.iter().map(|Member { name, .. }| format!("{} of {name}", last.id.backup(name))).collect();
         Next::AgainAfterFallback(format!(
-            "the takeover continues from a point that is {age} older than the last one{lack}, because: {cause}"
+            "the takeover continues from {origin}, because: {cause}; the backups of the last point stay in the store: {}",
+            backups.join(", ")
         ))
     }
 }
@@ -171,6 +154,7 @@ impl<'a, S: Site> Step<'a, S> {
             Err(failure) => return self.without_store(failure).await,
         };
         match self.intent.role {
+            _ if self.is_set_back(&record.state) => self.recover_from_set_back(&record, report).await,
             Role::Primary if self.owns(&record.state) => self.lead(&record).await,
             Role::Standby if self.owns(&record.state) => self.demote(&record).await,
             Role::Primary if self.is_forced(&record.state) => self.force(&record, report).await,
@@ -179,32 +163,9 @@ impl<'a, S: Site> Step<'a, S> {
         }
     }
 
-    /// The journal is empty.
-    async fn begin(&self) -> Stepped {
-        // Without this, a wrong store would release the volumes of a standby or of a former primary.
-        if self.locals.iter().any(|local| local.hold != Hold::Open && local.points().next().is_some()) {
-            let message =
-                "the store has no journal of this mirror, although this site has followed one; check the store";
-            return Err(Failure::new(Reason::OtherStore, message));
-        }
-        if self.intent.role == Role::Standby {
-            self.park_reserved().await?;
-            let message =
-                "the store has no mirror of this name yet; check the name and the store, and start the primary";
-            return Err(Failure::new(Reason::NoPoint, message));
-        }
-        self.selected()?;
-        // The points of another journal say nothing about the terms of this one.
-        for local in &self.locals {
-            self.delete(local, local.points().map(|(_, snapshot)| snapshot).collect()).await?;
-        }
-        self.site.append(None, State::first(self.site.id(), self.site.random())).await?;
-        Ok(Next::Again)
-    }
-
     fn report(&self, state: Option<&State>) -> Report {
         let is_owner = state.is_some_and(|state| self.owns(state));
-        let committed = state.filter(|state| is_owner && state.has_point_of_term()).and_then(State::point);
+        let committed = state.filter(|_| is_owner).and_then(State::point_of_term);
         let id = committed.map(|point| point.id).or(complete_points(&self.locals).pop());
         let time = |id: PointId| state.and_then(|state| state.kept(id)).map_or(id.stamp.unix_ms(), |of| of.unix_ms);
         let is_former = |local: &&Local| local.is_standby() && id.is_some_and(|id| local.point(id).is_none());
@@ -234,7 +195,9 @@ impl<'a, S: Site> Step<'a, S> {
         Report {
             standing,
             term: state.map(|state| state.term).or(id.map(|id| id.term)),
-            owner: state.filter(|state| !state.is_released).map(|state| state.owner.clone()),
+            owner: state
+                .filter(|state| !state.is_released && !self.is_set_back(state))
+                .map(|state| state.owner.clone()),
             point: id.map(|id| Held { id, unix_ms: time(id) }),
             members: members().map(|local| local.name().to_owned()).collect(),
             former_members: self.locals.iter().filter(is_former).map(|local| local.name().to_owned()).collect(),
@@ -245,7 +208,7 @@ impl<'a, S: Site> Step<'a, S> {
     }
 
     fn owns(&self, state: &State) -> bool {
-        state.owner == self.site.id() && !state.is_released
+        state.owner == self.site.id() && !state.is_released && !self.is_set_back(state)
     }
 
     /// Whether a person has asked this site to end the present term.
@@ -316,9 +279,8 @@ impl<'a, S: Site> Step<'a, S> {
             let former = state.point().and_then(|point| Some((point.id, point.member(local.name())?)));
             let claim =
                 local.volume.member.claim.as_ref().or(former.and_then(|(_, member)| member.claim.as_ref())).cloned();
-            let is_same =
-                |(id, member): &(PointId, &Member)| local.point(*id).is_some() || member.volume_id == local.volume.id;
-            let since_unix_ms = match former.filter(is_same) {
+            // The identifier of the volume proves nothing: it may have been restored from a copy.
+            let since_unix_ms = match former.filter(|(id, _)| local.point(*id).is_some()) {
                 // The point is that of a takeover, so its members may be older than all that the journal has.
                 _ if id.term < state.term => 0,
                 Some((_, member)) => member.since_unix_ms,
@@ -393,7 +355,7 @@ impl<'a, S: Site> Step<'a, S> {
     async fn keep_only(&self, local: &Local, state: &State, points: &[PointId]) -> Result<(), Failure> {
         let others: Vec<(PointId, &Snapshot)> = local.points().filter(|(id, _)| !points.contains(id)).collect();
         for (id, snapshot) in others {
-            if state.kept(id).is_none() {
+            if state.kept(id).is_none() && !state.has_given_up(local.name(), id) {
                 self.site.delete_backup(stored(state, id, local.name())).await?;
             }
             self.site.delete_snapshot(&local.volume, snapshot).await?;

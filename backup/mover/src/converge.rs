@@ -122,6 +122,15 @@ impl<S: Snapshot, T: Rewritable> Rewrite<S, T> {
         Ok(())
     }
 
+    /// Discards the slots that were written since the older snapshot.
+    pub async fn discard_changes(&self) -> Result<(), Error> {
+        let mut changed = Cursor::new(self.base.as_deref());
+        for number in self.pages() {
+            self.discard(changed.slots(&*self.before, number).await?).await?;
+        }
+        Ok(())
+    }
+
     fn pages(&self) -> Range<u32> {
         (self.done_bytes.load(Ordering::Relaxed) / PAGE) as u32..self.size_bytes.div_ceil(PAGE) as u32
     }

@@ -8,6 +8,7 @@ use holdfast_backup_mirror::{
 };
 use holdfast_reasons::Reason;
 use holdfast_service_names::SERVICE_LABEL;
+use holdfast_service_names::hold::Hold;
 use holdfast_types::units::format_size;
 use holdfast_wire_api::cluster_client::{CallError, Client};
 use holdfast_wire_api::labels::{RESERVED_FOR_MIRROR, RESTORE_LABEL};
@@ -88,6 +89,10 @@ impl<P: Platform> ClusterSite<P> {
         }
         if label.is_some() && volume.is_held_by_mirror() {
             self.end_reservation(&volume.volume_id).await?;
+        }
+        // Its mounts would wait for a server, and repeat their calls after the hand-back.
+        if volume.is_share() && volume.hold() == Some(Hold::Fenced) {
+            self.platform.end_mounts(volume).await?;
         }
         self.seen().volumes.insert(volume.volume_id.clone(), volume.clone());
         Ok(Some(describe(candidate)))
@@ -272,6 +277,7 @@ impl<P: Platform> Site for ClusterSite<P> {
                 base_backup_id: job.base_backup.map(|backup| backup.to_string()).unwrap_or_default(),
                 line: job.from.map(|from| from.line.to_string()).unwrap_or_default(),
                 backup_id: job.from.map(|from| from.backup.to_string()).unwrap_or_default(),
+                discard_only: job.is_clearing,
             }))
         };
         let name = download_name(job.volume, job.epoch);

@@ -26,6 +26,8 @@ pub trait Platform {
     async fn provide(&self, member: &Member, volume: Option<&v1::Volume>) -> Result<(), Failure>;
     /// The pods or hosts that use the volume.
     async fn users(&self, member: &str, volume: &v1::Volume) -> Result<Vec<String>, Failure>;
+    /// Makes all calls of the hosts that have mounted this share fail.
+    async fn end_mounts(&self, share: &v1::Volume) -> Result<(), Failure>;
     /// Takes snapshots of one instant, after whatever flush is configured.
     async fn snapshot(&self, volumes: &[v1::Volume], name: &str) -> Result<Vec<v1::Snapshot>, Failure>;
     /// Whether the snapshot has to stay for now.

@@ -2,6 +2,7 @@
 
 use holdfast_reasons::{Reason, ReasonCode};
 use holdfast_service_names::MIRROR_HOLDER_PREFIX;
+use holdfast_service_names::hold::Hold;
 use tonic::Code;
 
 use crate::cluster_client::{CallError, Client};
@@ -16,6 +17,16 @@ impl v1::Volume {
     /// Whether it is a standby of a mirror, or was fenced by one. Its content may be a part of one point and of another.
     pub fn is_held_by_mirror(&self) -> bool {
         self.attached_to.starts_with(MIRROR_HOLDER_PREFIX)
+    }
+
+    /// What keeps all users away from it, if anything does.
+    pub fn hold(&self) -> Option<Hold<'_>> {
+        Hold::of(&self.attached_to)
+    }
+
+    /// Whether a part of it may have the content of a snapshot, and the rest a later one.
+    pub fn is_being_reverted(&self) -> bool {
+        matches!(self.hold(), Some(Hold::Revert(_)))
     }
 
     /// The names of the holders, separated by commas.

@@ -28,6 +28,10 @@ pub enum Place {
     Backup(&'static str),
     /// A condition of a VolumeBackupSchedule.
     Schedule(&'static str),
+    /// A condition of a VolumeRevert.
+    Revert(&'static str),
+    /// A condition of a VolumeSnapshotSchedule.
+    SnapshotSchedule(&'static str),
     /// A condition of a VolumeMirror.
     Mirror(&'static str),
     /// A condition of a Keyspace.

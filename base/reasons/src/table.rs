@@ -3,7 +3,8 @@
 
 use super::Meaning;
 use super::Place::{
-    Backup, Bucket, Cluster, Disk, Event, Explain, Health, Keyspace, Mirror, Node, Refusal, S3, Schedule, Store, Volume,
+    Backup, Bucket, Cluster, Disk, Event, Explain, Health, Keyspace, Mirror, Node, Refusal, Revert, S3, Schedule,
+    SnapshotSchedule, Store, Volume,
 };
 
 reasons! {
@@ -80,7 +81,7 @@ reasons! {
     }
     InvalidStorage "InvalidStorage" {
         [Cluster("Stalled")]
-            "`spec.storage`, or the storage of a node group, is invalid"
+            "`spec.storage`, `spec.network`, or the storage of a node group, is invalid"
             => "change what the message names";
     }
     InvalidNodeGroups "InvalidNodeGroups" {
@@ -237,7 +238,7 @@ reasons! {
     }
     VolumesAttached "VolumesAttached" {
         [Cluster("DeletionBlocked")]
-            "pods use volumes of the StorageCluster" => "delete these pods";
+            "pods, Keyspaces or S3Stores use volumes of the StorageCluster" => "delete these objects";
     }
     VolumesExist "VolumesExist" {
         [Cluster("DeletionBlocked")]
@@ -307,6 +308,7 @@ reasons! {
         [Volume("DeletionBlocked"), Refusal]
             "the volume is to be deleted, and is attached"
             => "delete the pods that use it; without Kubernetes, detach it with `holdfast detach NAME`";
+        [Revert("Reconciling")] "the claim is in use" => "stop the pods that the message names";
     }
     HasSnapshots "HasSnapshots" {
         [Volume("DeletionBlocked")]
@@ -537,6 +539,17 @@ reasons! {
             "a part of the log was found damaged while the storage node runs, and is written again from memory; \
              replicas and votes are not affected"
             => "nothing now; if this continues, add a disk, and move the replicas with `holdfast disk remove DISK`";
+    }
+    DiskCannotGrow "DiskCannotGrow" {
+        [Explain, Cluster("Degraded")]
+            "a disk does not get the requested size, and keeps the one that it has"
+            => "free or expand the storage below it, or request its present size again";
+    }
+    SubnetUnused "SubnetUnused" {
+        [Explain]
+            "a storage node has no address in the subnet for replication, or does not reach another one there; it \
+             replicates over the network of its advertised address"
+            => "give each storage node an address in the subnet, and let their peer ports pass there";
     }
     LargePacketsLost "LargePacketsLost" {
         [Explain]
@@ -961,6 +974,9 @@ reasons! {
         [Health]
             "the volume was attached elsewhere, and every request from this Kubernetes node fails"
             => "delete the pod, so that it starts again";
+        [Explain]
+            "a mirror has taken the volume from its users, because this site hands over or is no longer the primary"
+            => "see `holdfast mirror status NAME`, or the conditions of the VolumeMirror";
     }
     OtherEpoch "OtherEpoch" {
         [Health]
@@ -1014,9 +1030,10 @@ reasons! {
     }
     Scheduled "Scheduled" {
         [Schedule("Ready")] "backups are made at the times of the schedule" => "nothing";
+        [SnapshotSchedule("Ready")] "snapshots are taken at the times of the schedule" => "nothing";
     }
     Suspended "Suspended" {
-        [Schedule("Ready")] "`spec.suspend` is set" => "remove it to continue";
+        [Schedule("Ready"), SnapshotSchedule("Ready")] "`spec.suspend` is set" => "remove it to continue";
     }
     MoverNotReady "MoverNotReady" {
         [Store("Reconciling"), Backup("Reconciling"), Volume("Reconciling")]
@@ -1086,7 +1103,7 @@ reasons! {
                 the other causes are reported for a day, or until the pod of the mover is deleted";
     }
     SourceNotReady "SourceNotReady" {
-        [Backup("Reconciling")]
+        [Backup("Reconciling"), Revert("Reconciling")]
             "the claim is not bound, the VolumeSnapshot is not ready, or the volume has no quorum"
             => "wait; `kubectl holdfast explain pvc NAMESPACE/CLAIM` says what is missing";
         [Mirror("Reconciling")]
@@ -1097,6 +1114,9 @@ reasons! {
         [Backup("Stalled")]
             "the source does not exist, or is no volume of the StorageCluster of this store"
             => "create the source, or a VolumeBackup of another one";
+        [Revert("Stalled")]
+            "the claim or the VolumeSnapshot does not exist, they do not belong together, or servers hold the volume"
+            => "create a VolumeRevert with other names, or a new claim from the VolumeSnapshot";
     }
     Copying "Copying" {
         [Backup("Reconciling")] "the snapshot is taken, and is copied or waits for other backups" => "wait";
@@ -1145,7 +1165,8 @@ reasons! {
             => "check the pod of the CSI plugin on the Kubernetes node of the volume";
     }
     InvalidSchedule "InvalidSchedule" {
-        [Schedule("Stalled"), Schedule("Protected")] "a cron expression, the time zone or the selector is invalid" => "correct it";
+        [Schedule("Stalled"), Schedule("Protected"), SnapshotSchedule("Stalled")]
+            "a cron expression, the time zone or the selector is invalid" => "correct it";
     }
     BackedUp "BackedUp" {
         [Schedule("Protected")] "every selected claim has a recent backup" => "nothing";
@@ -1154,7 +1175,8 @@ reasons! {
         [Schedule("Protected"), Schedule("RestoreTested")] "the first backup or test of a claim is not complete yet" => "wait";
     }
     NoClaims "NoClaims" {
-        [Schedule("Protected")] "the selector matches no bound claim of Holdfast" => "correct `spec.selector`";
+        [Schedule("Protected"), SnapshotSchedule("Reconciling")]
+            "the selector matches no bound claim of Holdfast" => "correct `spec.selector`";
     }
     BackupOld "BackupOld" {
         [Schedule("Protected")]
@@ -1197,6 +1219,11 @@ reasons! {
             "an import has begun and has not finished, so the keyspace refuses its clients"
             => "if the import still runs, wait; otherwise remove the cause that it has reported, such as a `spec.size` \
                 that is too small, and repeat it";
+    }
+    ClaimTerminating "ClaimTerminating" {
+        [Keyspace("Degraded")]
+            "its claim was deleted, and ends with the Keyspace, whatever `spec.deletionPolicy` says"
+            => "to keep the data beyond that, back up the claim, and create another Keyspace from the backup";
     }
     KeyspaceFull "KeyspaceFull" {
         [Keyspace("Stalled")]
@@ -1295,6 +1322,11 @@ reasons! {
             "this site has writes that the primary lacks; its volumes are fenced, and kept as snapshots and backups"
             => "set `spec.role` to `Standby` and `spec.resyncAfter` to follow the primary, or `spec.takeOverAfter` to continue with this data";
     }
+    SiteSetBack "SiteSetBack" {
+        [Mirror("Stalled")]
+            "the volumes of the primary lack its own last point, as after a restore of its disks; they are fenced"
+            => "set `spec.role` to `Standby` and `spec.resyncAfter`, which fetches that point, and then `spec.role` to `Primary`";
+    }
     MirrorBehind "MirrorBehind" {
         [Mirror("Degraded")]
             "the last point of this site is older than three intervals"
@@ -1317,5 +1349,32 @@ reasons! {
         [Volume("Ready")]
             "a mirror holds the volume, so no pod can use it"
             => "promote the VolumeMirror, or use the copies of a drill";
+    }
+
+    // Reverts, and schedules of snapshots.
+
+    Reverted "Reverted" {
+        [Revert("Ready")] "the claim has got the content of the snapshot" => "start its pods";
+    }
+    Reverting "Reverting" {
+        [Revert("Reconciling"), Volume("Reconciling")] "the slots that differ are being copied" => "wait";
+        [Explain, Refusal]
+            "the volume is being reverted to a snapshot, and nobody can use it meanwhile"
+            => "if no VolumeRevert or command is at work, run `holdfast volume revert` again, or with `--cancel`";
+    }
+    RevertFailed "RevertFailed" {
+        [Revert("Stalled")]
+            "the copy has failed, such as for lack of space, and is repeated; no pod can use the claim"
+            => "remove the cause, or delete the VolumeRevert, which gives the claim its former content";
+    }
+    RevertExpired "RevertExpired" {
+        [Revert("Stalled")]
+            "the revert could not begin within an hour, and never will"
+            => "stop the pods of the claim, and create the VolumeRevert again";
+    }
+    SnapshotRefused "SnapshotRefused" {
+        [SnapshotSchedule("Stalled")]
+            "a VolumeSnapshot cannot be created, or has an error; the earlier ones stay"
+            => "remove the cause that the message gives";
     }
 }

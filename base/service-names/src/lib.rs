@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod hold;
 pub mod s3;
 
 use std::collections::BTreeSet;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 const SIZE_UNITS: [(u64, &str); 4] = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
 const AGE_UNITS: [(u64, &str); 3] = [(86_400, "d"), (3600, "h"), (60, "m")];
+pub const INTERVAL_UNITS: [(&str, u32); 4] = [("d", 86_400), ("h", 3600), ("m", 60), ("s", 1)];
 
 /// A size in the largest unit that fits: `512B`, `4GiB` if it is exact, otherwise the nearest tenth, as in `1.5GiB`.
 pub fn format_size(bytes: u64) -> String {
@@ -30,6 +31,16 @@ pub fn format_age(age: Duration) -> String {
         Some((unit, name)) => format!("{}{name}", seconds / unit),
         None => format!("{seconds}s"),
     }
+}
+
+/// The seconds of a text such as `12h`; zero for `off`. The error says what to write.
+pub fn parse_interval(text: &str) -> Result<u32, &'static str> {
+    let text = text.trim().to_ascii_lowercase();
+    if matches!(text.as_str(), "off" | "none" | "never" | "0") {
+        return Ok(0);
+    }
+    let in_unit = |(name, unit): (&str, u32)| text.strip_suffix(name)?.trim().parse::<u32>().ok()?.checked_mul(unit);
+    INTERVAL_UNITS.into_iter().find_map(in_unit).ok_or("write off, or a whole number with s, m, h or d, such as 12h")
 }
 
 /// `divide` rounds. It has 128 bits, because a size times ten may exceed 64.

@@ -129,6 +129,10 @@ pub fn of_volumes(status: Status, group: &[&Entry], inventory: &Inventory) -> Op
             ("is on full disks", "are on full disks", "writes that need space wait or fail", general(Code::DiskFull))
         }
         Status::NO_SERVER => ("has no server", "have no server", "clients wait", first.reason.as_ref()?.remedy()),
+        Status::FENCED => {
+            ("is fenced by a mirror", "are fenced by a mirror", "reads and writes fail", general(Code::Fenced))
+        }
+        Status::REVERTING => ("is being reverted", "are being reverted", "users wait", general(Code::Reverting)),
         Status::DEGRADED => (
             "is degraded",
             "are degraded",

@@ -108,17 +108,21 @@ impl Status {
     pub const DAMAGED: Status = Status { severity: Severity::Critical, word: "damaged" };
     pub const NO_SPACE: Status = Status { severity: Severity::Critical, word: "no space" };
     pub const NO_SERVER: Status = Status { severity: Severity::Critical, word: "no server" };
+    pub const FENCED: Status = Status { severity: Severity::Critical, word: "fenced" };
+    pub const REVERTING: Status = Status { severity: Severity::Warning, word: "reverting" };
     pub const DEGRADED: Status = Status { severity: Severity::Warning, word: "degraded" };
     pub const CREATING: Status = Status { severity: Severity::Notice, word: "creating" };
     pub const DELETING: Status = Status { severity: Severity::Notice, word: "deleting" };
     pub const HEALTHY: Status = Status { severity: Severity::Good, word: "healthy" };
-    pub const ALL: [Status; 8] = [
+    pub const ALL: [Status; 10] = [
         Status::HEALTHY,
         Status::DEGRADED,
         Status::UNAVAILABLE,
         Status::NO_SPACE,
         Status::NO_SERVER,
         Status::DAMAGED,
+        Status::FENCED,
+        Status::REVERTING,
         Status::CREATING,
         Status::DELETING,
     ];
@@ -175,6 +179,7 @@ impl State {
             volume.replicas.iter().any(|replica| replica.healthy && nodes.contains(&replica.node))
         });
         let is_unserved = |reason: &Reason| Severity::of_code(&reason.code) == Severity::Critical;
+        let has_reason = |code: Code| volume.reason.as_ref().is_some_and(|reason| reason.code == code.code());
         match (volume.state, volume.health) {
             (VolumeState::Creating, _) => Status::CREATING,
             (VolumeState::Deleting, _) => Status::DELETING,
@@ -183,6 +188,8 @@ impl State {
             // As `explain volume` judges it.
             _ if lacks_spare || full > 0 && 2 * full >= volume.replicas.len() => Status::NO_SPACE,
             _ if volume.reason.as_ref().is_some_and(is_unserved) => Status::NO_SERVER,
+            _ if has_reason(Code::Fenced) => Status::FENCED,
+            _ if has_reason(Code::Reverting) => Status::REVERTING,
             (_, VolumeHealth::Degraded) => Status::DEGRADED,
             (_, VolumeHealth::Healthy) => Status::HEALTHY,
         }

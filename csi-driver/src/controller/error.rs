@@ -78,6 +78,12 @@ pub enum ControllerError {
         "a mirror holds volume {0}, because this site is not its primary; see: kubectl get volumemirrors --output wide"
     )]
     HeldByMirror(String),
+    #[error("volume {0} is being reverted to a snapshot; see: kubectl get volumereverts --output wide")]
+    Reverting(String),
+    #[error("volume {0} is kept in the trash; see: kubectl holdfast trash list")]
+    InTrash(String),
+    #[error("the annotation holdfast.dev/trashPeriod of the PersistentVolume {name} is invalid: {expected}")]
+    TrashPeriod { name: String, expected: &'static str },
     #[error("volume {0} is not created yet")]
     NotCreated(String),
     #[error("volume {0} lost its Volume object; it is deleted once the operator has created that object again")]
@@ -148,6 +154,9 @@ impl ControllerError {
             | ControllerError::HoldersUnknown(_)
             | ControllerError::Unserved { .. }
             | ControllerError::HeldByMirror(_)
+            | ControllerError::Reverting(_)
+            | ControllerError::InTrash(_)
+            | ControllerError::TrashPeriod { .. }
             | ControllerError::NotCreated(_)
             | ControllerError::NoObject(_) => Code::Unavailable,
             // The resizer treats this code as final, and reports it in the claim.

@@ -56,8 +56,9 @@ impl Inner {
         let bytes = self.objects.done(&name, outcome::of).await?;
         Ok(csi::ControllerExpandVolumeResponse {
             capacity_bytes: signed(bytes),
-            // A raw device grows automatically, and the server of a share grows its file system.
-            node_expansion_required: !block && volume.spec.service.is_none(),
+            // A raw device grows automatically, and the server of a share grows its file system. No pod mounts a
+            // standby, whose file system is grown at the primary, and the resizer would wait for one.
+            node_expansion_required: !block && volume.spec.service.is_none() && !outcome::is_held_by_mirror(&volume),
         })
     }
 
@@ -70,7 +71,8 @@ impl Inner {
             // A replica on a lost disk, or on one that is being removed, is replaced elsewhere and need not fit here.
             let Some(space) = disk.map(|disk| disk.placeable_bytes) else { continue };
             if space < growth {
-                let (node, disk) = (replica.node_name.clone(), replica.disk_id.clone());
+                let node = replica.node_name.clone();
+                let disk = replica.disk_id.clone();
                 return Err(ControllerError::NoSpace { node, disk, space, growth });
             }
         }

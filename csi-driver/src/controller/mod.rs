@@ -26,6 +26,7 @@ pub mod restores;
 mod service;
 mod snapshots;
 pub mod spec;
+pub mod trash;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -206,9 +207,10 @@ impl Inner {
     /// Deletes the object and waits; returns the same as [`Objects::wait_until_deleted`].
     async fn delete_object(&self, name: &str, volume: &Volume) -> Result<bool, ControllerError> {
         self.check_name_is_own(name, volume).await?;
+        trash::intercept_deletion(&self.objects, volume).await?;
         // The deletion of an object cannot be undone, so the attachment is checked first.
-        // The operator ends that of a mirror.
-        if let Some(cluster_volume) = self.of_cluster(volume).await?.filter(|volume| !volume.is_held_by_mirror()) {
+        // The operator ends that of a mirror or a revert.
+        if let Some(cluster_volume) = self.of_cluster(volume).await?.filter(|volume| volume.hold().is_none()) {
             for attachment in cluster_volume.holders() {
                 let why = holders::why_unneeded(&self.objects, volume, &attachment).await?;
                 self.fence(&cluster_volume, &attachment, &why).await?;

@@ -155,7 +155,7 @@ impl Objects {
         Ok((policy.as_deref(), phase.as_deref()) == (Some("Delete"), Some("Released")))
     }
 
-    async fn persistent_volume(&self, volume: &str) -> Result<Option<PersistentVolume>, ControllerError> {
+    pub async fn persistent_volume(&self, volume: &str) -> Result<Option<PersistentVolume>, ControllerError> {
         let disks: Api<PersistentVolume> = Api::all(self.client.clone());
         // A PersistentVolume of the provisioner has the volume's name, one that was created manually has any.
         let found = match within(disks.get_opt(volume)).await? {

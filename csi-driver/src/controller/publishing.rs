@@ -39,6 +39,9 @@ impl Inner {
         if cluster_volume.is_held_by_mirror() {
             return Err(ControllerError::HeldByMirror(request.volume_id));
         }
+        if cluster_volume.is_being_reverted() {
+            return Err(ControllerError::Reverting(request.volume_id));
+        }
         check_served(&cluster_volume)?;
         if !holders::are_all_known(&volume, &cluster_volume) {
             return Err(ControllerError::HoldersUnknown(request.volume_id));
@@ -130,7 +133,7 @@ impl Inner {
         }
         // Without a node name, the volume is detached from every node.
         for attachment in cluster_volume.holders() {
-            if node.is_empty() && !cluster_volume.is_held_by_mirror() || attachment.holder == node {
+            if node.is_empty() && cluster_volume.hold().is_none() || attachment.holder == node {
                 self.cluster.detach(&cluster_volume, attachment.epoch).await?;
             }
         }

@@ -10,6 +10,7 @@ use holdfast_crds::{
 use holdfast_host::file_system::FileSystem;
 use holdfast_host::trim::TrimEvery;
 use holdfast_service_names::SHARE_BYTES_MIN;
+use holdfast_types::units::parse_interval;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::{foreign, handle};
@@ -34,6 +35,7 @@ const MAX_WRITE_BPS: &str = "holdfast.dev/maxWriteBps";
 const SHARE_CACHE: &str = "holdfast.dev/shareCache";
 const WHEN_FULL: &str = "holdfast.dev/whenFull";
 const TRIM_EVERY: &str = "holdfast.dev/trimEvery";
+pub(super) const TRASH_PERIOD: &str = "holdfast.dev/trashPeriod";
 const MKFS_OPTIONS: &str = "holdfast.dev/mkfsOptions";
 /// The provisioner moves this parameter into the capability; other COs leave it in the class.
 pub(super) const FILE_SYSTEM: &str = "csi.storage.k8s.io/fstype";
@@ -65,8 +67,8 @@ pub enum SpecError {
     Parameter { key: String, value: String, expected: &'static str },
     #[error(
         "the StorageClass parameter {0} is not known; known ones: replicas, logicalBlockSize, spread, diskClass, \
-         locality, cluster, encryption, mkfsOptions, shareCache, whenFull, trimEvery, maxReadIops, maxWriteIops, \
-         maxReadBps and maxWriteBps"
+         locality, cluster, encryption, mkfsOptions, shareCache, whenFull, trimEvery, trashPeriod, maxReadIops, \
+         maxWriteIops, maxReadBps and maxWriteBps"
     )]
     UnknownParameter(String),
     #[error("the StorageClass parameter {key} belongs to {whose} and is not supported; use instead: {ours}")]
@@ -309,6 +311,10 @@ impl Class {
                 TRIM_EVERY => {
                     let every: TrimEvery = value.parse().map_err(refuse)?;
                     class.volume_context.insert(context::TRIM_EVERY.into(), every.to_string());
+                }
+                TRASH_PERIOD => {
+                    parse_interval(value).map_err(refuse)?;
+                    class.volume_context.insert(context::TRASH_PERIOD.into(), value.clone());
                 }
                 FILE_SYSTEM if value.is_empty() => {}
                 FILE_SYSTEM => {

@@ -38,6 +38,12 @@ pub struct StorageNode {
     /// Size of a disk if it is a file that has to be created
     #[arg(long, default_value = "4GiB", value_parser = size)]
     pub disk_size: u64,
+    /// Extend disk files that are smaller to this size
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    pub grow_disk_to: Option<u64>,
+    /// Reach other storage nodes at their addresses in this subnet, such as 10.20.0.0/24
+    #[arg(long, value_name = "SUBNET")]
+    pub replication_subnet: Option<ipnet::IpNet>,
     /// Class of its disks, by which volumes select them (default: hdd if the kernel reports rotation, else ssd)
     #[arg(long, value_name = "CLASS")]
     pub disk_class: Option<String>,

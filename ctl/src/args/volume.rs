@@ -119,6 +119,11 @@ pub enum Volume {
         #[command(flatten)]
         format: Format,
     },
+    /// Give a volume the content of one of its snapshots, in place; it must not be attached
+    ///
+    /// The former content stays as a snapshot before-revert-…, and all other snapshots stay too. If the command is
+    /// interrupted, nobody can use the volume until it is run again, or with --cancel.
+    Revert(Revert),
     /// Copy a volume that has lost its quorum to a new one, from the running replica with the latest log
     ///
     /// Writes that only the lost replicas had are missing. An encrypted volume keeps its key.
@@ -283,6 +288,20 @@ pub struct Detach {
     /// Agent of this host that has the volume attached
     #[arg(long, default_value = "local")]
     pub agent: String,
+    #[command(flatten)]
+    pub format: Format,
+}
+
+#[derive(Args)]
+pub struct Revert {
+    /// Name or identifier of the volume
+    pub name: String,
+    /// Name of the snapshot
+    #[arg(required_unless_present = "cancel")]
+    pub snapshot: Option<String>,
+    /// End an interrupted revert, with the content that the volume had before it
+    #[arg(long)]
+    pub cancel: bool,
     #[command(flatten)]
     pub format: Format,
 }

@@ -44,7 +44,7 @@ pub async fn run(cluster: Cluster, store: &Arc<BackupStore>, options: &CreateBac
         "cannot back up volume {name}, because it has no leader; `holdfast explain volume {name}` says what to do"
     );
     ensure!(!volume.labels.contains_key(RESTORE_LABEL), "cannot back up volume {name}, which is still being restored");
-    volume::ensure_not_mirrored(&volume, "backed up")?;
+    volume::ensure_not_held(&volume, "backed up")?;
     let line = line_of(&volume).parse().with_context(|| format!("invalid label {LINE_LABEL} of volume {name}"))?;
     let (key, prefix) = (keys::unwrap(&options.keys, &volume).await?, format!("backup-{:.8}-", store.id().to_string()));
     let read_limit = options.max_read_bps.and_then(NonZeroU64::new);

@@ -56,12 +56,15 @@ pub async fn verify(store: &Arc<BackupStore>, depth: Depth, format: Format) -> R
     };
     progress::show("checking", &done_bytes, total_bytes, check).await?;
     print_verified(&all, format)?;
+    let journals = store.check_journals().await?;
+    journals.iter().for_each(|problem| print_error(&problem.to_string()));
     ensure!(
         all.damage.is_empty(),
         "the store has lost data; create new backups of these volumes, which will not depend on it; `holdfast backup \
          restore --skip-damaged` restores the rest of an old one"
     );
     ensure!(failures.0 == 0, "the backups of {} volumes could not be checked", failures.0);
+    ensure!(journals.is_empty(), "the journals of {} mirrors cannot be read", journals.len());
     ensure!(keys.iter().all(|problem| problem.is_repaired), "the store has lost the object of a key");
     Ok(())
 }

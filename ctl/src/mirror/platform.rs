@@ -1,6 +1,7 @@
 //! [`Standalone`]: a cluster of `dev up` as a site of a mirror. The command moves the data itself.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -23,6 +24,7 @@ use crate::args::WrappingKeys;
 use crate::client::Cluster;
 use crate::dev::bootstrap;
 use crate::mirror_spec::{Spec, SpecFile};
+use crate::share::mounting;
 use crate::{keys, progress, show, volume};
 
 /// Volumes that are copied at the same time.
@@ -56,6 +58,10 @@ impl<'a> Standalone<'a> {
 
     pub fn spec(&self) -> Spec {
         self.spec.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn directory(&self) -> &Path {
+        self.cluster.home().expect("the commands of mirrors need a cluster of `dev up`").1
     }
 
     fn store(&self) -> Result<&Arc<BackupStore>, Failure> {
@@ -110,8 +116,13 @@ impl Platform for Standalone<'_> {
     }
 
     async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Failure>>, Failure> {
-        let (Spec { volumes, former_volumes, .. }, mut candidates) = (self.spec(), Vec::new());
-        for name in volumes.iter().chain(&former_volumes) {
+        let Spec { mut volumes, former_volumes, .. } = self.spec();
+        let all =
+            show::volumes(self.cluster, false).await.map_err(|error| Failure::new(Reason::SourceNotReady, error))?;
+        volumes.extend(other_parts(&volumes, &all));
+        let former_parts = other_parts(&former_volumes, &all);
+        let mut candidates = Vec::new();
+        for name in volumes.iter().chain(&former_volumes).chain(&former_parts).collect::<BTreeSet<_>>() {
             let volume = calls::volume(self.cluster.client(), name).await.map_err(failed)?;
             let is_selected = volumes.contains(name);
             let is_concerned = |volume: &v1::Volume| {
@@ -136,7 +147,18 @@ impl Platform for Standalone<'_> {
     }
 
     async fn users(&self, _: &str, volume: &v1::Volume) -> Result<Vec<String>, Failure> {
-        Ok(volume.holders().into_iter().map(|attachment| attachment.holder).collect())
+        let mut users: Vec<String> = volume.holders().into_iter().map(|attachment| attachment.holder).collect();
+        // The agents of this host need no admission.
+        if volume.is_share() {
+            users.extend(mounting::agents_with(self.directory(), &volume.volume_id));
+        }
+        Ok(users)
+    }
+
+    async fn end_mounts(&self, share: &v1::Volume) -> Result<(), Failure> {
+        let failed =
+            |error| Failure::new(Reason::SourceNotReady, format!("cannot end the mounts of {}: {error:#}", share.name));
+        mounting::revoke(self.directory(), &share.volume_id).map_err(failed)
     }
 
     async fn snapshot(&self, volumes: &[v1::Volume], name: &str) -> Result<Vec<v1::Snapshot>, Failure> {
@@ -207,6 +229,14 @@ impl Platform for Standalone<'_> {
     async fn knows_job(&self, _: &str) -> Result<bool, Failure> {
         Ok(false)
     }
+}
+
+/// An S3 store adds volumes when it grows, and is useless without any of them.
+fn other_parts(names: &[String], all: &[v1::Volume]) -> Vec<String> {
+    let (named, others): (Vec<_>, Vec<_>) = all.iter().partition(|volume| names.contains(&volume.name));
+    let stores: BTreeSet<_> = named.iter().filter_map(|volume| Some(volume.s3_part()?.0)).collect();
+    let parts = others.iter().filter(|volume| volume.s3_part().is_some_and(|(store, _)| stores.contains(store)));
+    parts.map(|volume| volume.name.clone()).collect()
 }
 
 fn key_unavailable(error: anyhow::Error) -> Failure {

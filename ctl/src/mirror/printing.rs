@@ -161,6 +161,13 @@ fn remedy(Spec { name, .. }: &Spec, report: &Report, reason: Reason) -> String {
         Reason::WaitingForRelease => {
             format!("; run `holdfast mirror demote {name}` there, or if it is lost, here: {force}")
         }
+        Reason::SiteSetBack => format!(
+            "\nto continue from that point:  holdfast mirror resync {name} --after {term}, then: holdfast mirror promote \
+             {name}\nto continue with this data:   {force}"
+        ),
+        _ if Failure::is_store_away(reason) && report.standing == Some(Standing::Fenced) && report.kept.is_empty() => {
+            format!("; to give up a demotion and use the volumes without the store, run: {force}")
+        }
         Reason::MembersInUse => "; detach them first".to_owned(),
         Reason::NameTaken => "; clone it if it is needed, and delete it".to_owned(),
         Reason::BackupGone | Reason::BackupDamaged if !matches!(report.standing, Some(Standing::Primary)) => {

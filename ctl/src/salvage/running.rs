@@ -255,7 +255,7 @@ async fn replace(cluster: &Cluster, source: Source<'_>, to: &str) -> Result<Stri
     match writing::find(cluster, &origin.name).await?.filter(|found| found.state() != v1::VolumeState::Deleting) {
         Some(former) if former.volume_id == origin.id => {
             ensure_no_leader(cluster, &former).await?;
-            volume::ensure_not_mirrored(&former, "replaced")?;
+            volume::ensure_not_held(&former, "replaced")?;
             ensure!(
                 latest(cluster, &former, source).await?.replica.index == origin.index,
                 "volume {to} is not what the replicas of {} have now; salvage to a new name",

@@ -1,6 +1,6 @@
 //! `holdfast attach --share`, and `holdfast detach` for a share.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::dev::layout::ClusterFile;
 use crate::device;
-use crate::volume::local_agent::{call_agent, ensure_agent};
+use crate::volume::local_agent::{agent_dir, call_agent, ensure_agent};
 
 /// Time for the server to notice a new share, and to create its file system.
 const SERVED_WITHIN: Duration = Duration::from_secs(60);
@@ -37,6 +37,7 @@ pub fn mount(dir: &Path, volume: &v1::Volume, directory: &Path, cache_ms: u32, a
         "no server of shares runs: start the cluster with `holdfast dev up --serve share`, as root"
     );
     ensure_agent(dir, agent)?;
+    remove_revoked(dir, &volume.volume_id, agent)?;
     let mounted_at = status(dir, &volume.volume_id, agent)?.and_then(|share| share.spec.directory);
     let is_new = mounted_at.is_none();
     // Inspecting a mounted share waits for its agent and its server.
@@ -75,8 +76,9 @@ pub fn mount(dir: &Path, volume: &v1::Volume, directory: &Path, cache_ms: u32, a
 
 /// Returns the number of writes that were given up.
 pub fn unmount(dir: &Path, share: &ShareStatus, agent: &str, force: bool) -> Result<usize> {
-    let (volume, directory) = (share.spec.volume.to_string(), directory_of(share)?);
-    let is_mounted = mounts::at(directory)?.is_some_and(|mount| mount.source == Path::new(SOURCE));
+    let volume = share.spec.volume.to_string();
+    let directory = directory_of(share)?;
+    let is_mounted = is_mounted(directory)?;
     if let Some(reason) = share.reason.as_ref().filter(|_| !force) {
         bail!("{reason}; to detach it anyway, add --force");
     }
@@ -100,6 +102,30 @@ pub fn unmount(dir: &Path, share: &ShareStatus, agent: &str, force: bool) -> Res
     Ok(if force { share.unanswered_writes } else { 0 })
 }
 
+/// Makes the calls of all mounts on this host fail. They stay until `detach`, or programs would write to the directory below.
+pub fn revoke(dir: &Path, volume: &str) -> Result<()> {
+    for agent in agents_with(dir, volume) {
+        let Some(share) = status(dir, volume, &agent)? else { continue };
+        std::fs::write(revocation_note(dir, volume, &agent), serde_json::to_vec(&share)?)?;
+        call_agent(dir, &agent, json!({ "command": "stop-share", "volume": volume }))?;
+    }
+    Ok(())
+}
+
+/// Removes a mount that [`revoke`] has left, if there is one. Returns the number of writes that were given up.
+pub fn remove_revoked(dir: &Path, volume: &str, agent: &str) -> Result<Option<usize>> {
+    let note = revocation_note(dir, volume, agent);
+    let Ok(content) = std::fs::read(&note) else { return Ok(None) };
+    std::fs::remove_file(&note)?;
+    let share: ShareStatus = serde_json::from_slice(&content)?;
+    let directory = directory_of(&share)?;
+    // A person may have unmounted it, and mounted another share there.
+    if is_mounted(directory)? && std::fs::read_dir(directory).is_err() {
+        share_mount::abort(directory)?;
+    }
+    Ok(Some(share.unanswered_writes))
+}
+
 /// All shares that an agent has mounted.
 pub fn all(dir: &Path, agent: &str) -> Result<Vec<ShareStatus>> {
     let mut status = call_agent(dir, agent, json!({ "command": "status" }))?;
@@ -119,4 +145,12 @@ pub fn agents_with(dir: &Path, volume: &str) -> Vec<String> {
 
 pub fn directory_of(share: &ShareStatus) -> Result<&Path> {
     share.spec.directory.as_deref().context("another program has mounted the share through this agent")
+}
+
+fn is_mounted(directory: &Path) -> Result<bool> {
+    Ok(mounts::at(directory)?.is_some_and(|mount| mount.source == Path::new(SOURCE)))
+}
+
+fn revocation_note(dir: &Path, volume: &str, agent: &str) -> PathBuf {
+    agent_dir(dir, agent).join(format!("{volume}.revoked"))
 }

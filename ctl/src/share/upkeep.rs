@@ -62,7 +62,7 @@ async fn request_repair(cluster: &Cluster, volume_id: &str, again: bool) -> Resu
 async fn find(cluster: &Cluster, name: &str) -> Result<v1::Volume> {
     let share = volume::get_unless_deleting(cluster, name).await?;
     ensure!(share.is_share(), "volume {name} is not a share; see `holdfast attach --help` for other volumes");
-    volume::ensure_not_mirrored(&share, "changed")?;
+    volume::ensure_not_held(&share, "changed")?;
     Ok(share)
 }
 

@@ -48,7 +48,7 @@ pub fn attach(cluster: ClusterOptions, options: Attach) -> Result<()> {
 
 fn attach_share(dir: &Path, directory: &Path, options: &Attach) -> Result<()> {
     let volume = block_on(volume::get_unless_deleting(&Cluster::open(dir)?, &options.volume))?;
-    volume::ensure_not_mirrored(&volume, "mounted")?;
+    volume::ensure_not_held(&volume, "mounted")?;
     let cache_ms = if options.no_cache { 0 } else { holdfast_attach_control::SHARE_CACHE_MS };
     let status = mounting::mount(dir, &volume, directory, cache_ms, &options.agent)?;
     std::fs::write(name_note(dir, &options.agent, &volume.volume_id), &volume.name)
@@ -61,7 +61,7 @@ fn attach_share(dir: &Path, directory: &Path, options: &Attach) -> Result<()> {
 pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
     let cluster = Cluster::open(dir)?;
     let volume = block_on(volume::get_unless_deleting(&cluster, &options.volume))?;
-    volume::ensure_not_mirrored(&volume, "attached")?;
+    volume::ensure_not_held(&volume, "attached")?;
     ensure!(
         !volume.labels.contains_key(RESTORE_LABEL),
         "volume {} is still being restored from a backup; wait until that is complete",
@@ -217,8 +217,11 @@ pub fn detach(cluster: ClusterOptions, options: Detach) -> Result<()> {
         Some(volume) => volume,
         None => block_on(volume::get(&Cluster::open(&dir)?, &options.volume))?.volume_id,
     };
-    if let Some(share) = mounting::status(&dir, &volume, &options.agent)? {
-        let lost = mounting::unmount(&dir, &share, &options.agent, options.force)?;
+    let unmounted = match mounting::status(&dir, &volume, &options.agent)? {
+        Some(share) => Some(mounting::unmount(&dir, &share, &options.agent, options.force)?),
+        None => mounting::remove_revoked(&dir, &volume, &options.agent)?,
+    };
+    if let Some(lost) = unmounted {
         let message =
             if lost == 0 { "detached".to_owned() } else { format!("detached; {lost} writes were not confirmed") };
         return output::print_result(

@@ -6,6 +6,7 @@ mod disks;
 mod network;
 mod nodes;
 mod placement;
+mod reverts;
 mod space;
 
 use std::path::{Path, PathBuf};

@@ -9,6 +9,7 @@ mod disks;
 mod failover;
 mod faults;
 mod growth;
+mod idle_pods;
 mod keyspaces;
 mod monitoring;
 mod node;
@@ -25,6 +26,7 @@ mod smoke;
 mod snapshots;
 mod startup;
 mod strangers;
+mod undo;
 mod upgrade;
 
 use std::cell::RefCell;
@@ -70,6 +72,7 @@ pub async fn run(run: &Run) -> Result<()> {
                 Lane::Postgres => postgres::run(&cases).await,
                 Lane::Scale => scale::run(&cases).await,
                 Lane::Growth => growth::run(&cases).await,
+                Lane::Undo => undo::run(&cases).await,
                 Lane::Disks => disks::run(&cases).await,
                 Lane::Startup => startup::run(&cases).await,
                 Lane::Snapshots => snapshots::run(&cases).await,

@@ -6,12 +6,13 @@ use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::{calls, v1};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::runtime::reflector::ObjectRef;
 
 use crate::conditions::Obstacle;
 use crate::context::Context;
+use crate::pods;
 
 /// The objects of one namespace, and the storage cluster of a store.
 pub struct Sources<'a> {
@@ -37,9 +38,21 @@ pub fn not_ready(error: impl ToString) -> Obstacle {
     Obstacle::new(Reason::SourceNotReady, error)
 }
 
+pub fn snapshot_kind(kind: &str) -> ApiResource {
+    ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", kind))
+}
+
 impl Sources<'_> {
     pub async fn claim(&self, name: &str) -> Result<Option<PersistentVolumeClaim>, Obstacle> {
         Api::namespaced(self.context.client.clone(), self.namespace).get_opt(name).await.map_err(not_ready)
+    }
+
+    /// The pods that use a claim, and have not ended.
+    pub async fn pods(&self, claim: &str) -> Result<Vec<String>, Obstacle> {
+        let pods = Api::<Pod>::namespaced(self.context.client.clone(), self.namespace);
+        let running = ListParams::default().fields("status.phase!=Succeeded,status.phase!=Failed");
+        let pods = pods.list(&running).await.map_err(not_ready)?.items;
+        Ok(pods::by_claim(&pods).remove(claim).unwrap_or_default())
     }
 
     /// The volume of a claim, with a leader.
@@ -84,15 +97,14 @@ impl Sources<'_> {
     }
 
     pub async fn snapshot_of(&self, name: &str) -> Result<Snapshot, Obstacle> {
-        let resource = |kind| ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", kind));
         let client = &self.context.client;
         let snapshots: Api<DynamicObject> =
-            Api::namespaced_with(client.clone(), self.namespace, &resource("VolumeSnapshot"));
+            Api::namespaced_with(client.clone(), self.namespace, &snapshot_kind("VolumeSnapshot"));
         let snapshot = snapshots.get_opt(name).await.map_err(not_ready)?;
         let snapshot = snapshot.ok_or_else(|| invalid(format!("the VolumeSnapshot {name} does not exist")))?;
         let waits = || not_ready(format!("the VolumeSnapshot {name} is not ready yet"));
         let content = snapshot.data["status"]["boundVolumeSnapshotContentName"].as_str().ok_or_else(waits)?;
-        let contents: Api<DynamicObject> = Api::all_with(client.clone(), &resource("VolumeSnapshotContent"));
+        let contents: Api<DynamicObject> = Api::all_with(client.clone(), &snapshot_kind("VolumeSnapshotContent"));
         let content = contents.get(content).await.map_err(not_ready)?.data;
         let is_its = content["spec"]["volumeSnapshotRef"]["uid"].as_str() == snapshot.metadata.uid.as_deref();
         let handle = content["status"]["snapshotHandle"].as_str().filter(|_| is_its).ok_or_else(waits)?;

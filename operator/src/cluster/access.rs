@@ -47,6 +47,7 @@ pub async fn open(
             storage::client(endpoints, tls)
         }
     };
+    context.shared().authorities.insert(name.clone(), own.ca_pem);
     context.shared().admins.insert(name, own.admin);
     Ok(Access { client, fingerprint, authority })
 }

@@ -21,8 +21,8 @@ use serde_json::{Value, json};
 
 use super::keys;
 use super::layout::Layout;
-use super::observed::{Demand, KubeNode, Snapshots};
-use super::validate::ValidCluster;
+use super::observed::{Demand, KubeNode, ServerHost, Snapshots};
+use super::validate::{Disk, Group, ValidCluster};
 pub use csi::HOST_CHECK;
 pub use hosts::TOKEN_AUDIENCE;
 pub use local::COMPONENT as LOCAL_DISK;
@@ -45,6 +45,10 @@ pub struct Inputs<'a> {
     pub replicas: &'a BTreeMap<String, i32>,
     /// Kubernetes nodes for disks of their own; empty if no group uses such disks.
     pub kube_nodes: &'a [KubeNode],
+    /// Empty if they are not known.
+    pub server_hosts: &'a [ServerHost],
+    /// By group, the size in the claim template of a StatefulSet that exists.
+    pub template_bytes: &'a BTreeMap<String, u64>,
     /// The device paths that existing PersistentVolumes have, by name.
     pub local_paths: &'a BTreeMap<String, String>,
     /// Whether the CSI driver serves this cluster.
@@ -72,6 +76,11 @@ impl Inputs<'_> {
 
     fn image(&self) -> &str {
         self.cluster.image.as_deref().unwrap_or(&self.settings.image)
+    }
+
+    /// The disk that a new storage node of the group begins with, before it grows to the size of the spec.
+    fn first_disk(&self, group: &Group) -> Disk {
+        group.disk.with_claim_bytes(self.template_bytes.get(&group.name).copied().unwrap_or(group.disk.claim_bytes()))
     }
 
     fn enrolls(&self) -> bool {

@@ -4,10 +4,10 @@
 //! its volumes again if it is created again. With `Delete` they are deleted, once no volumes exist. The object is
 //! never removed while a volume of the cluster is attached, because that would stop the pods that use it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_crds::names::{CSI_DRIVER, KEYSPACES, LABEL_CLUSTER, S3, S3_CACHE, SHARES};
-use holdfast_crds::{DeletionPolicy, StorageCluster, Volume};
+use holdfast_crds::{DeletionPolicy, Keyspace, S3Store, StorageCluster, Volume};
 use holdfast_reasons::Reason;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret};
@@ -73,6 +73,13 @@ pub async fn finish_deletion(
     if let Some(blocked) = blocked(cluster.spec.deletion_policy, &ours) {
         return Ok(Some(blocked));
     }
+    let services = services_on(context, &ours).await?;
+    if !services.is_empty() {
+        let named = services[..services.len().min(NAMED_MAX)].join(", ");
+        let message =
+            format!("clients may use {named}: delete these objects first; with deletionPolicy Retain their data stays");
+        return Ok(Some((Reason::VolumesAttached, message)));
+    }
     if cluster.spec.deletion_policy == DeletionPolicy::Delete
         && let Some(blocked) = without_objects(context, cluster, layout).await?
     {
@@ -94,7 +101,7 @@ pub async fn finish_deletion(
             apply::delete(context, &object).await?;
         }
     }
-    if !cluster.finalizers().iter().any(|finalizer| finalizer == ORPHAN) {
+    if !apply::has_finalizer(cluster, ORPHAN) {
         delete_workloads(context, layout).await?;
     }
     if cluster.spec.deletion_policy == DeletionPolicy::Delete {
@@ -102,6 +109,32 @@ pub async fn finish_deletion(
     }
     context.shared().running.remove(&own);
     Ok(None)
+}
+
+/// The Keyspaces and S3Stores that have these volumes. Their volumes never count as attached.
+async fn services_on(context: &Context, volumes: &[&Volume]) -> Result<Vec<String>, kube::Error> {
+    let names: BTreeSet<String> =
+        volumes.iter().filter(|it| it.spec.service.is_some()).map(|it| it.name_any()).collect();
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    let of_keyspace = |keyspace: Keyspace| {
+        names.get(keyspace.status.as_ref()?.volume.as_ref()?)?;
+        Some(format!("the Keyspace {}/{}", keyspace.namespace()?, keyspace.name_any()))
+    };
+    let of_store = |store: S3Store| {
+        names.get(store.status.as_ref()?.volumes.first()?)?;
+        Some(format!("the S3Store {}", store.name_any()))
+    };
+    let all = &ListParams::default();
+    let keyspaces = apply::list_in_pages(&Api::all(context.client.clone()), all, of_keyspace).await;
+    let stores = apply::list_in_pages(&Api::all(context.client.clone()), all, of_store).await;
+    let mut services = Vec::new();
+    for listed in [keyspaces, stores] {
+        // The definition of the kind may have been deleted first.
+        ignore_missing(listed.map(|listed| services.extend(listed.into_iter().flatten())))?;
+    }
+    Ok(services)
 }
 
 /// Deletes the pods of the cluster, and what they need. Movers belong to their BackupStores.
@@ -201,6 +234,8 @@ async fn erase(context: &Context, layout: &Layout) -> Result<(), kube::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::build::tests::settings;
+    use crate::cluster::subscription;
     use crate::volume::plan::tests::object;
 
     #[test]
@@ -213,5 +248,18 @@ mod tests {
         let (reason, message) = blocked(DeletionPolicy::Delete, &[&idle; 7]).unwrap();
         assert_eq!(reason, Reason::VolumesExist);
         assert!(message.contains("and 2 more"), "{message}");
+    }
+
+    #[tokio::test]
+    async fn the_volume_of_a_keyspace_is_in_use_until_its_object_is_deleted() {
+        let api = holdfast_testkit_kubernetes::api_server::ApiServer::default();
+        let context = Context::new(api.client(), settings(), subscription::channel().0);
+        let mut volume = object("");
+        volume.spec.service = Some(holdfast_crds::Service::Keyspace);
+        let keyspace = serde_json::json!({ "spec": { "size": "1Mi" }, "status": { "volume": volume.name_any() } });
+        api.apply("keyspaces", "shop/config", keyspace);
+        assert_eq!(services_on(&context, &[&volume]).await.unwrap(), ["the Keyspace shop/config"]);
+        api.delete("keyspaces", "shop/config");
+        assert!(services_on(&context, &[&volume]).await.unwrap().is_empty());
     }
 }

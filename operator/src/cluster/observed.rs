@@ -7,6 +7,7 @@ use holdfast_service_names::pool_of;
 use holdfast_types::id::NodeId;
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
+use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::jiff::Timestamp;
 
 use super::bootstrap::{Record, Reported};
@@ -30,6 +31,10 @@ pub struct Observed {
     pub replicas: BTreeMap<String, i32>,
     /// Kubernetes nodes; read only if a group stores its data on their own disks.
     pub kube_nodes: Vec<KubeNode>,
+    /// All Kubernetes nodes; read at least while a pool has servers.
+    pub server_hosts: Vec<ServerHost>,
+    /// The size in the claim template of each group's StatefulSet. It is immutable.
+    pub template_bytes: BTreeMap<String, u64>,
     /// When a person last requested new pods with `kubectl rollout restart`, by group or component.
     pub restarted: BTreeMap<String, String>,
     /// Claims, by name.
@@ -162,6 +167,7 @@ pub struct Claim {
     /// The PersistentVolume that it is bound to.
     pub disk: Option<String>,
     pub class: Option<String>,
+    pub requested_bytes: Option<u64>,
 }
 
 /// The PersistentVolume of a storage node's claim.
@@ -224,6 +230,16 @@ pub struct KubeNode {
     pub labels: BTreeMap<String, String>,
     /// Paths of devices that PersistentVolumes of others stand for. Observed only if rules select devices.
     pub reserved_devices: BTreeSet<String>,
+}
+
+/// A Kubernetes node as a place for the servers of pools.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ServerHost {
+    pub labels: BTreeMap<String, String>,
+    /// A node that is cordoned or not ready has one too.
+    pub taints: Vec<Taint>,
+    /// The components that have a ready pod there.
+    pub components: BTreeSet<String>,
 }
 
 /// A storage node's pod.

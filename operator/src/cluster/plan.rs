@@ -219,22 +219,7 @@ pub fn plan(cluster: &ValidCluster, settings: &Settings, observed: &Observed, no
     let step = bootstrap::next(&expected, &observed.reported, observed.record.as_ref());
     let mut plan = Plan { objects: Vec::new(), actions: Vec::new(), bootstrap: step, notes: Vec::new() };
     let drain = safety::may(Change::Drain, cluster, observed);
-    plan.objects = build::build(&Inputs {
-        cluster,
-        settings,
-        replicas: &scale.replicas,
-        kube_nodes: &observed.kube_nodes,
-        local_paths: &observed.local_paths,
-        with_csi: observed.csi == Csi::Here,
-        snapshots: observed.snapshots,
-        shares: observed.demand(holdfast_crds::names::SHARES),
-        keyspaces: observed.demand(holdfast_crds::names::KEYSPACES),
-        s3: observed.demand(holdfast_crds::names::S3),
-        has_s3_caches: observed.has_pods_of(holdfast_crds::names::S3_CACHE),
-        trust_pem: &observed.trust_pem,
-        hosts: &observed.hosts(&cluster.layout),
-        may_drain: drain.is_ok(),
-    });
+    plan.objects = desired_objects(cluster, settings, observed, &scale.replicas, drain.is_ok());
     if let Err(why) = drain {
         let message = format!("no Kubernetes node with a storage node can be drained now: {why}");
         plan.notes.push(Note::new(Effect::DrainsBlocked, Reason::NotWhole, message));
@@ -284,6 +269,33 @@ pub fn plan(cluster: &ValidCluster, settings: &Settings, observed: &Observed, no
     let templates = build::templates(&plan.objects, &observed.restarted);
     plan.members(cluster, observed, &scale, &templates);
     plan
+}
+
+pub(super) fn desired_objects(
+    cluster: &ValidCluster,
+    settings: &Settings,
+    observed: &Observed,
+    replicas: &BTreeMap<String, i32>,
+    may_drain: bool,
+) -> Vec<Object> {
+    build::build(&Inputs {
+        cluster,
+        settings,
+        replicas,
+        kube_nodes: &observed.kube_nodes,
+        server_hosts: &observed.server_hosts,
+        template_bytes: &observed.template_bytes,
+        local_paths: &observed.local_paths,
+        with_csi: observed.csi == Csi::Here,
+        snapshots: observed.snapshots,
+        shares: observed.demand(holdfast_crds::names::SHARES),
+        keyspaces: observed.demand(holdfast_crds::names::KEYSPACES),
+        s3: observed.demand(holdfast_crds::names::S3),
+        has_s3_caches: observed.has_pods_of(holdfast_crds::names::S3_CACHE),
+        trust_pem: &observed.trust_pem,
+        hosts: &observed.hosts(&cluster.layout),
+        may_drain,
+    })
 }
 
 impl Plan {

@@ -16,7 +16,9 @@ use crate::conditions::Conditions;
 use holdfast_crds::quantity;
 
 /// Reason codes of problems that do not keep a storage node from accepting replicas.
-const HEALTH: [Reason; 17] = [
+const HEALTH: [Reason; 19] = [
+    Reason::DiskCannotGrow,
+    Reason::SubnetUnused,
     Reason::BlocksLost,
     Reason::SnapshotBlocksLost,
     Reason::NoSpace,

@@ -23,7 +23,7 @@ use super::error::ClusterError;
 use super::observe::observe;
 use super::status::{self, Phase};
 use super::validate::{self, ValidCluster, validate};
-use super::{deletion, plan, projecting};
+use super::{deletion, disk_growth, plan, projecting};
 use crate::apply;
 use crate::conditions::Conditions;
 use crate::context::Context;
@@ -171,7 +171,8 @@ async fn reconcile_valid(
         context.metrics.volumes.store(volumes, Ordering::Relaxed);
     }
     let mut conditions = Conditions::default();
-    let notes = refused.iter().chain(&plan.notes);
+    let growth = disk_growth::grow_claims(context, valid, &observed).await?;
+    let notes = growth.iter().chain(&refused).chain(&plan.notes);
     let status = status::status(valid, &observed, &plan.bootstrap, notes, &mut conditions);
     let delay = match &plan.bootstrap {
         _ if plan.notes.iter().any(|note| note.reason == Reason::ClaimingDisks) => REQUEUE_WHILE_BOOTSTRAPPING,

@@ -45,6 +45,7 @@ pub struct ValidCluster {
     pub require_healthy_volumes: bool,
     pub manage_budget: bool,
     pub prefer_nbd: bool,
+    pub network: Option<holdfast_crds::Network>,
     pub encryption: holdfast_crds::Encryption,
     pub node_loss_timeout: Duration,
     pub deletion_policy: DeletionPolicy,
@@ -114,6 +115,17 @@ impl Disk {
         }
     }
 
+    /// The same disk with another size. A device has its own.
+    pub fn with_claim_bytes(&self, claim_bytes: u64) -> Disk {
+        match self.clone() {
+            Disk::Claim { storage_class, .. } => {
+                Disk::Claim { storage_class, claim_bytes, file_bytes: file_bytes_in(claim_bytes) }
+            }
+            Disk::Directory { path, .. } => Disk::Directory { path, file_bytes: claim_bytes },
+            device @ (Disk::Device { .. } | Disk::Selected { .. }) => device,
+        }
+    }
+
     /// The volume mode of the claim.
     pub fn volume_mode(&self) -> &'static str {
         if self.is_raw() { "Block" } else { "Filesystem" }
@@ -159,6 +171,11 @@ pub fn validate(cluster: &StorageCluster) -> Result<ValidCluster, Vec<Problem>> 
         problems.push(Problem { reason: Reason::InvalidStorage, message: format!("spec.formerMembers: {message}") });
         BTreeMap::new()
     });
+    if let Some(network) = spec.network.as_ref().filter(|network| network.subnet.parse::<ipnet::IpNet>().is_err()) {
+        let message =
+            format!("spec.network.subnet {:?} must be written like 10.20.0.0/24 or fd00:20::/64", network.subnet);
+        problems.push(Problem { reason: Reason::InvalidStorage, message });
+    }
     if !problems.is_empty() {
         return Err(problems);
     }
@@ -175,6 +192,7 @@ pub fn validate(cluster: &StorageCluster) -> Result<ValidCluster, Vec<Problem>> 
         require_healthy_volumes: spec.update.require_healthy_volumes,
         manage_budget: spec.disruption.manage_budget,
         prefer_nbd: spec.prefer_nbd,
+        network: spec.network.clone(),
         encryption: spec.encryption.clone().unwrap_or_default(),
         node_loss_timeout: spec.disruption.node_loss_timeout.into(),
         deletion_policy: spec.deletion_policy,
@@ -186,6 +204,11 @@ pub fn validate(cluster: &StorageCluster) -> Result<ValidCluster, Vec<Problem>> 
         s3_cache: spec.s3_cache.clone().unwrap_or_default(),
         former_members,
     })
+}
+
+/// The rest is for the metadata of the claim's file system, and for a few small files of the storage node.
+fn file_bytes_in(claim_bytes: u64) -> u64 {
+    (claim_bytes - claim_bytes / 16) & !((1 << 20) - 1)
 }
 
 fn former_members(
@@ -289,8 +312,7 @@ fn disk(layout: &Layout, group: &str, storage: &Storage) -> Result<Disk, String>
             if claim_bytes < DISK_BYTES_MIN {
                 return Err(format!("a claim of {} is too small: a storage node needs at least 1Gi", claim.size.0));
             }
-            // The rest is for the metadata of the claim's file system, and for a few small files of the storage node.
-            let file_bytes = (claim_bytes - claim_bytes / 16) & !((1 << 20) - 1);
+            let file_bytes = file_bytes_in(claim_bytes);
             Ok(Disk::Claim { storage_class: claim.storage_class_name.clone(), claim_bytes, file_bytes })
         }
         Storage { volume_claim_template: None, devices: None, host_path: None, .. } => {

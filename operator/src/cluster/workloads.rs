@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_crds::StorageNode;
-use holdfast_crds::names::{HOST_SERVES, LABEL_CLUSTER, LABEL_GROUP, LABEL_WITHOUT_DISK, condition};
+use holdfast_crds::names::{
+    HOST_SERVES, KEYSPACES, LABEL_CLUSTER, LABEL_GROUP, LABEL_WITHOUT_DISK, S3, SHARES, condition,
+};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod as KubePod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -14,10 +16,11 @@ use kube::api::{Api, ListParams};
 use super::build::{HOST_CHECK, LOCAL_DISK, RESTARTED_ANNOTATION, TEMPLATE_LABEL, made_from};
 use super::layout::{GROUP_SNAPSHOT_API, Layout, SNAPSHOT_API};
 use super::observed::RETAIN;
-use super::observed::{Claim, Disk, Kept, KubeNode, Observed, Pod, Shown, Snapshots};
+use super::observed::{Claim, Disk, Kept, KubeNode, Observed, Pod, ServerHost, Shown, Snapshots};
 use super::reserved_devices;
 use super::validate::{self, ValidCluster};
 use crate::apply;
+use crate::claims::requested_bytes;
 use crate::context::Context;
 use crate::object::global_selector;
 
@@ -64,6 +67,8 @@ pub async fn observe(context: &Context, cluster: &ValidCluster) -> Result<Observ
         let group = template.and_then(|metadata| metadata.labels.as_ref()?.get(LABEL_GROUP));
         let replicas = set.spec.replicas.unwrap_or(0);
         observed.replicas.extend(group.map(|group| (group.clone(), replicas)));
+        let template_bytes = set.spec.volume_claim_templates.iter().flatten().find_map(requested_bytes);
+        observed.template_bytes.extend(group.cloned().zip(template_bytes));
         observed.restarted.extend(group.cloned().zip(restarted(template)));
     }
     let daemons = Api::<DaemonSet>::namespaced(context.client.clone(), &layout.namespace).list(&all).await?.items;
@@ -79,6 +84,7 @@ pub async fn observe(context: &Context, cluster: &ValidCluster) -> Result<Observ
             leaving: claim.metadata.deletion_timestamp.is_some(),
             disk: spec.and_then(|spec| spec.volume_name.clone()).filter(|name| !name.is_empty()),
             class: spec.and_then(|spec| spec.storage_class_name.clone()),
+            requested_bytes: requested_bytes(&claim),
         };
         observed.claims.insert(claim.name_any(), seen);
     }
@@ -102,23 +108,34 @@ pub async fn observe(context: &Context, cluster: &ValidCluster) -> Result<Observ
     Ok(observed)
 }
 
-/// Lists the Kubernetes nodes only if the cluster has disks of theirs, or if a pod is not ready.
+/// Lists the Kubernetes nodes only if the cluster has disks of theirs or servers, or if a pod is not ready.
 async fn observe_kube_nodes(
     context: &Context,
     cluster: &ValidCluster,
     observed: &mut Observed,
 ) -> Result<(), kube::Error> {
     let has_local_disks = cluster.groups.iter().any(|group| group.disk.is_local());
-    if !has_local_disks && observed.others.iter().all(|(.., pod)| pod.ready && !pod.terminating) {
+    let has_servers = [SHARES, KEYSPACES, S3].iter().any(|pool| observed.has_pods_of(pool));
+    if !has_local_disks && !has_servers && observed.others.iter().all(|(.., pod)| pod.ready && !pod.terminating) {
         return Ok(());
     }
     let described = |node: Node| {
-        (is_ready(&node), KubeNode { name: node.name_any(), labels: node.labels().clone(), ..KubeNode::default() })
+        let kube_node = KubeNode { name: node.name_any(), labels: node.labels().clone(), ..KubeNode::default() };
+        (is_ready(&node), kube_node, node.spec.and_then(|spec| spec.taints).unwrap_or_default())
     };
+    let mut components: BTreeMap<&String, BTreeSet<String>> = BTreeMap::new();
+    for (component, _, pod) in &observed.others {
+        if let Some(kube_node) = pod.kube_node.as_ref().filter(|_| pod.ready && !pod.terminating) {
+            components.entry(kube_node).or_default().insert(component.clone());
+        }
+    }
     let nodes = apply::list_in_pages(&Api::all(context.client.clone()), &ListParams::default(), described).await?;
-    observed.unready_nodes =
-        nodes.iter().filter(|(is_ready, _)| !is_ready).map(|(_, node)| node.name.clone()).collect();
-    observed.kube_nodes = nodes.into_iter().map(|(_, node)| node).filter(|_| has_local_disks).collect();
+    for (is_ready, node, taints) in nodes {
+        let components = components.remove(&node.name).unwrap_or_default();
+        observed.server_hosts.push(ServerHost { labels: node.labels.clone(), taints, components });
+        observed.unready_nodes.extend((!is_ready).then(|| node.name.clone()));
+        observed.kube_nodes.extend(has_local_disks.then_some(node));
+    }
     observed.kube_nodes.sort_by(|a, b| a.name.cmp(&b.name));
     if cluster.groups.iter().any(|group| matches!(group.disk, validate::Disk::Selected { .. })) {
         reserved_devices::observe(context, &cluster.layout, &mut observed.kube_nodes).await?;

@@ -14,7 +14,7 @@ struct Kind {
     note: &'static str,
 }
 
-const KINDS: [Kind; 11] = [
+const KINDS: [Kind; 13] = [
     Kind {
         name: "StorageCluster",
         place: Place::Cluster,
@@ -106,6 +106,26 @@ const KINDS: [Kind; 11] = [
         note: "",
     },
     Kind {
+        name: "VolumeSnapshotSchedule",
+        place: Place::SnapshotSchedule,
+        conditions: &[
+            (condition::READY, "it takes snapshots"),
+            (condition::RECONCILING, "it waits for claims"),
+            (condition::STALLED, "a claim gets no snapshots until somebody acts"),
+        ],
+        note: "",
+    },
+    Kind {
+        name: "VolumeRevert",
+        place: Place::Revert,
+        conditions: &[
+            (condition::READY, "the revert is complete"),
+            (condition::RECONCILING, "it copies, or waits for the claim"),
+            (condition::STALLED, "it makes no progress until somebody acts"),
+        ],
+        note: "",
+    },
+    Kind {
         name: "VolumeMirror",
         place: Place::Mirror,
         conditions: &[
@@ -124,7 +144,10 @@ const KINDS: [Kind; 11] = [
             (condition::READY, "clients can use it"),
             (condition::RECONCILING, "it waits for its claim or for a server"),
             (condition::STALLED, "it makes no progress until somebody acts"),
-            (condition::DEGRADED, "it works, but a replica of its volume is missing or behind"),
+            (
+                condition::DEGRADED,
+                "it works, but a replica of its volume is missing or behind, or its claim was deleted",
+            ),
         ],
         note: "",
     },

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use holdfast_crds::names::LABEL_CLUSTER;
+use holdfast_crds::names::{KEYSPACES, LABEL_CLUSTER, S3, SHARES};
 use holdfast_crds::{StorageCluster, Volume};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::{Api, ListParams};
@@ -20,8 +20,7 @@ use crate::context::Context;
 
 /// Objects that are read at the same time.
 const AT_ONCE: usize = 16;
-/// Component label of the CSI controller's pod, which attaches the volumes of all pods.
-const CSI_CONTROLLER: (&str, &str) = ("app.kubernetes.io/component", "csi-controller");
+const MOVED_COMPONENTS: [&str; 4] = ["csi-controller", SHARES, KEYSPACES, S3];
 
 /// The StorageCluster whose volumes pods use, and what it has on the silent node.
 pub struct Seen {
@@ -69,19 +68,19 @@ pub async fn observe(context: &Context, kube_node: &str, attached: Vec<String>) 
     Ok(Some(Seen { storage, timeout, agent: answer.agent, volumes, pods: concerned_pods }))
 }
 
-/// Pods that use Holdfast volumes, and the CSI controller: without it, no other node can attach them.
+/// Pods that use Holdfast volumes, and the CSI controller: without it, no other node can attach them. Also the servers of
+/// pools, which get a share of new connections for as long as they count as ready.
 fn concerned(cluster: &StorageCluster, pods: &[Pod], claims: &Claims) -> Vec<PodOnNode> {
     let is_concerned =
-        |pod: &Pod, pod_on_node: &PodOnNode| !pod_on_node.volumes.is_empty() || is_csi_controller(cluster, pod);
+        |pod: &Pod, pod_on_node: &PodOnNode| !pod_on_node.volumes.is_empty() || is_needed_elsewhere(cluster, pod);
     let candidates = pods.iter().filter_map(|pod| Some((pod, pods::on_node(pod, claims)?)));
     candidates.filter(|(pod, pod_on_node)| is_concerned(pod, pod_on_node)).map(|(_, pod_on_node)| pod_on_node).collect()
 }
 
-fn is_csi_controller(cluster: &StorageCluster, pod: &Pod) -> bool {
-    let (key, value) = CSI_CONTROLLER;
+fn is_needed_elsewhere(cluster: &StorageCluster, pod: &Pod) -> bool {
     let label = |key: &str| pod.labels().get(key).map(String::as_str);
     pod.namespace() == cluster.namespace()
-        && label(key) == Some(value)
+        && label("app.kubernetes.io/component").is_some_and(|component| MOVED_COMPONENTS.contains(&component))
         && label(LABEL_CLUSTER) == Some(layout_of(cluster).name.as_str())
 }
 

@@ -1,6 +1,6 @@
 //! Builds the objects of a Keyspace. Pure.
 
-use holdfast_crds::names::{GROUP, KEYSPACES, LABEL_CLUSTER, LABEL_KEYSPACE};
+use holdfast_crds::names::{GROUP, KEYSPACE_FINALIZER, KEYSPACES, LABEL_CLUSTER, LABEL_KEYSPACE, SERVED};
 use holdfast_crds::{Keyspace, KeyspaceSource, KeyspaceSourceKind, KeyspaceTls, Volume};
 use holdfast_reasons::Place;
 use holdfast_wire_api::v1;
@@ -9,6 +9,7 @@ use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 use crate::object::Object;
+use crate::recorded;
 use crate::service::claim::Claim;
 use crate::service::owner::{self, Owner, reference_to};
 
@@ -64,7 +65,9 @@ pub fn claim(keyspace: &Keyspace, volume_bytes: u64) -> Claim<'_, Keyspace> {
         bytes: volume_bytes,
         source,
         former_disk: None,
-        had_volume: keyspace.status.as_ref().is_some_and(|status| status.volume.is_some()),
+        had_volume: keyspace.status.as_ref().is_some_and(|status| status.volume.is_some())
+            || recorded::recover(keyspace, SERVED).is_some(),
+        finalizer: Some(KEYSPACE_FINALIZER),
     }
 }
 

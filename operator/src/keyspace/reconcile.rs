@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use holdfast_crds::names::KEYSPACE_FINALIZER;
+use holdfast_crds::names::{KEYSPACE_FINALIZER, condition};
 use holdfast_crds::{DataPolicy, Keyspace, KeyspaceStatus, quantity};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Meaning, Reason};
 use holdfast_service_names::keyspace_volume_bytes;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::{ByteString, NamespaceResourceScope};
 use kube::api::{Api, DeleteParams, Patch};
-use kube::runtime::controller::{Config, Controller};
+use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::watcher;
 use kube::{Resource, ResourceExt as _};
 
@@ -22,7 +22,9 @@ use crate::context::Context;
 use crate::kind::Kind as _;
 use crate::metrics::Metrics;
 use crate::reconciler::{self, Outcome, Reconciler, Shutdown};
-use crate::service::owner::{CONCURRENT_RECONCILES_MAX, Owner as _, Stop, cluster_domain, reference_to};
+use crate::service::owner::{
+    CONCURRENT_RECONCILES_MAX, Owner as _, REQUEUE_WHILE_CHANGING, Stop, cluster_domain, reference_to,
+};
 use crate::service::volume::ServiceVolume;
 
 struct KeyspaceReconciler {
@@ -58,18 +60,18 @@ impl Reconciler for KeyspaceReconciler {
     }
 
     async fn clean_up(&self, context: &Arc<Context>, keyspace: &Keyspace) -> Result<Outcome<Keyspace>, kube::Error> {
-        if keyspace.spec.deletion_policy == DataPolicy::Delete {
-            let claims = Api::<PersistentVolumeClaim>::namespaced(
-                context.client.clone(),
-                &keyspace.namespace().unwrap_or_default(),
-            );
-            let name = objects::name_for(&keyspace.name_any());
-            // A keyspace that never had a volume has not taken over a claim that it may have found.
-            if keyspace.last_status().volume.is_some()
-                && claims.get_opt(&name).await?.is_some_and(|claim| keyspace.check_label(&claim).is_ok())
-            {
-                apply::ignore_missing(claims.delete(&name, &DeleteParams::default()).await.map(drop))?;
-            }
+        let namespace = keyspace.namespace().unwrap_or_default();
+        let claims = Api::<PersistentVolumeClaim>::namespaced(context.client.clone(), &namespace);
+        let name = objects::name_for(&keyspace.name_any());
+        let Some(claim) = claims.get_opt(&name).await? else { return Ok(Outcome::Release) };
+        if apply::has_finalizer(&claim, KEYSPACE_FINALIZER) {
+            apply::finalize(&claims, &claim, KEYSPACE_FINALIZER, false).await?;
+            return Ok(Outcome::KeepStatus(Action::requeue(REQUEUE_WHILE_CHANGING)));
+        }
+        // A keyspace that never had a volume has not taken over a claim that it may have found.
+        let is_own = keyspace.last_status().volume.is_some() && keyspace.check_label(&claim).is_ok();
+        if is_own && keyspace.spec.deletion_policy == DataPolicy::Delete {
+            apply::ignore_missing(claims.delete(&name, &DeleteParams::default()).await.map(drop))?;
         }
         Ok(Outcome::Release)
     }
@@ -84,9 +86,15 @@ pub fn controller(context: &Arc<Context>, shutdown: Shutdown) -> impl Future<Out
 impl Run<'_> {
     async fn reconcile(&mut self) -> Result<(), Stop> {
         let size = quantity::bytes(&self.keyspace.spec.size).map_err(Obstacle::of(Reason::InvalidSpec))?;
-        let (disk, growth) = objects::claim(self.keyspace, keyspace_volume_bytes(size)).provide(self.context).await?;
-        let found = ServiceVolume::of_disk(self.context, &disk, holdfast_crds::Service::Keyspace).await?;
+        let claim = objects::claim(self.keyspace, keyspace_volume_bytes(size)).provide(self.context).await?;
+        let found =
+            ServiceVolume::of_disk(self.context, &claim.persistent_volume, holdfast_crds::Service::Keyspace).await?;
+        found.record_for(self.context, self.keyspace).await?;
         found.note_health(&mut self.conditions);
+        if claim.is_deleted {
+            let Meaning { text, action, .. } = Reason::ClaimTerminating.meanings()[0];
+            self.conditions.set(condition::DEGRADED, true, Reason::ClaimTerminating, format!("{text}: {action}"));
+        }
         self.status.volume = Some(found.object.name_any());
         let (ServiceVolume { client, volume, .. }, address) = (&found, self.provide_services(&found).await?);
         let mut served = client.keyspace(volume).await.map_err(|error| found.unserved(&error))?;
@@ -99,7 +107,7 @@ impl Run<'_> {
         (self.status.endpoint, self.status.address) = (Some(objects::endpoint(self.keyspace)), address);
         self.status.size = Some(quantity::exact(served.quota_bytes));
         self.status.used_percent = Some((served.used_bytes * 100 / served.quota_bytes.max(1)).min(100) as i32);
-        growth?;
+        claim.growth?;
         plan::obstacle(&served, size).map_or(Ok(()), |obstacle| Err(obstacle.into()))
     }
 

@@ -1,16 +1,17 @@
 //! Finds the claims of a mirror, and creates those of a standby. I/O.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
 use holdfast_backup_mirror::{Claim, Failure, Member, Names};
 use holdfast_backup_site::Candidate;
-use holdfast_crds::names::{CREATED_BY_MIRROR, CSI_DRIVER};
+use holdfast_crds::names::{APART, CREATED_BY_MIRROR, CSI_DRIVER, GROUP};
 use holdfast_crds::{MirrorRole, MirrorStanding, S3Store, Volume, VolumeMirror, quantity};
 use holdfast_reasons::Reason;
 use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SHARE_POOL};
 use holdfast_wire_api::calls;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
@@ -20,11 +21,15 @@ use serde_json::{Value, json};
 
 use super::plan;
 use crate::backup::source::{Sources, not_ready};
+use crate::claims::{bound_disk, is_ending, is_ephemeral};
 use crate::conditions::Obstacle;
 use crate::context::{Context, cached};
 use crate::persistent_volumes::{SELECTED_NODE, some_node};
+use crate::s3;
 use crate::service::owner::Stop;
-use crate::{pods, s3};
+
+/// For each member. A record of the journal has them once for each point.
+const ANNOTATION_BYTES_MAX: usize = 1024;
 
 pub struct Claims<'a> {
     pub sources: Sources<'a>,
@@ -51,7 +56,9 @@ pub async fn is_awaited(context: &Context, claim: Option<(String, String)>) -> R
         let is_standby = expects_data && role != Some(MirrorStanding::Primary)
             || role == Some(MirrorStanding::Standby)
             || claim.annotations().get(CREATED_BY_MIRROR) == Some(&mirror.name_any());
-        is_standby && plan::selector(mirror).is_ok_and(|selector| selector.matches(claim.labels()))
+        is_standby
+            && !is_ephemeral(&claim)
+            && plan::selector(mirror).is_ok_and(|selector| selector.matches(claim.labels()))
     }))
 }
 
@@ -75,15 +82,15 @@ impl Claims<'_> {
     pub async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Failure>>, Obstacle> {
         let mut candidates = Vec::new();
         for claim in self.api().list(&ListParams::default()).await.map_err(not_ready)? {
-            let (name, is_selected) = (claim.name_any(), self.selector.matches(claim.labels()));
+            let name = claim.name_any();
+            let is_selected = self.selector.matches(claim.labels()) && !is_ephemeral(&claim);
             let disk = bound_disk(&claim);
             // The provisioner names a volume before its claim is bound.
             let named = disk.clone().unwrap_or_else(|| format!("pvc-{}", claim.uid().unwrap_or_default()));
             let object = self.volume_object(&named);
             let has_traces = object.as_ref().is_some_and(|object| has_traces(names, object));
             // Kubernetes keeps a deleted claim for its pods, which go on writing.
-            let is_deleted = claim.metadata.deletion_timestamp.is_some();
-            if !(is_selected || has_traces) || is_deleted && self.pods(&name).await?.is_empty() {
+            if !(is_selected || has_traces) || is_ending(&claim) && self.sources.pods(&name).await?.is_empty() {
                 continue;
             }
             if object.as_ref().is_some_and(|object| object.spec.cluster_ref != self.sources.cluster) {
@@ -116,14 +123,6 @@ impl Claims<'_> {
             "the claim {name} is being {verb}; if it stays, run: kubectl holdfast explain pvc {namespace}/{name}"
         );
         self.request(member, has_volume).await.err().unwrap_or(Obstacle::new(Reason::ClaimPending, message))
-    }
-
-    /// The pods that use a claim, and have not ended.
-    pub async fn pods(&self, claim: &str) -> Result<Vec<String>, Obstacle> {
-        let pods = Api::<Pod>::namespaced(self.sources.context.client.clone(), self.sources.namespace);
-        let running = ListParams::default().fields("status.phase!=Succeeded,status.phase!=Failed");
-        let pods = pods.list(&running).await.map_err(not_ready)?.items;
-        Ok(pods::by_claim(&pods).remove(claim).unwrap_or_default())
     }
 
     pub fn volume_object(&self, name: &str) -> Option<Arc<Volume>> {
@@ -171,8 +170,8 @@ impl Claims<'_> {
                 return Ok(());
             }
             let mut claim = self.object(member).await?;
-            claim["metadata"]["annotations"] =
-                json!({ CREATED_BY_MIRROR: self.mirror.name_any(), SELECTED_NODE: node().await? });
+            claim["metadata"]["annotations"][CREATED_BY_MIRROR] = json!(self.mirror.name_any());
+            claim["metadata"]["annotations"][SELECTED_NODE] = json!(node().await?);
             claim["spec"]["resources"] = resources;
             let claim = serde_json::from_value(claim).expect("it is a claim");
             return self.api().create(&PostParams::default(), &claim).await.map(drop).map_err(refused);
@@ -223,7 +222,7 @@ impl Claims<'_> {
         Ok(self.handle(disk.unwrap_or_default()).await?.is_none())
     }
 
-    /// Without its size and its annotations.
+    /// Without its size, and the annotations of this site.
     async fn object(&self, member: &Member) -> Result<Value, Obstacle> {
         let name = &member.name;
         let pool = member.pool();
@@ -239,7 +238,7 @@ impl Claims<'_> {
                 if pool == Some(SHARE_POOL) { ("ReadWriteMany", "Filesystem") } else { ("ReadWriteOnce", "Block") };
             let labels = self.mirror.spec.selector.as_ref().and_then(|selector| selector.match_labels.clone());
             let (access_modes, labels) = (vec![mode.to_owned()], labels.unwrap_or_default());
-            Claim { storage_class: String::new(), access_modes, volume_mode: volume_mode.to_owned(), labels }
+            Claim { access_modes, volume_mode: volume_mode.to_owned(), labels, ..Claim::default() }
         });
         let invalid = |message: String| Obstacle::new(Reason::InvalidMirror, message);
         if !self.selector.matches(&claim.labels) {
@@ -256,16 +255,10 @@ impl Claims<'_> {
             )));
         }
         Ok(json!({
-            "metadata": { "name": name, "labels": claim.labels },
+            "metadata": { "name": name, "labels": claim.labels, "annotations": portable(claim.annotations) },
             "spec": { "accessModes": claim.access_modes, "volumeMode": claim.volume_mode, "storageClassName": class },
         }))
     }
-}
-
-/// Anybody can name the PersistentVolume of another namespace in a claim, but Kubernetes does not bind that one.
-pub fn bound_disk(claim: &PersistentVolumeClaim) -> Option<String> {
-    let phase = claim.status.as_ref()?.phase.as_deref();
-    claim.spec.as_ref()?.volume_name.clone().filter(|_| matches!(phase, Some("Bound" | "Lost")))
 }
 
 fn has_traces(names: &Names, object: &Volume) -> bool {
@@ -276,23 +269,28 @@ fn has_traces(names: &Names, object: &Volume) -> bool {
 }
 
 fn describe(claim: PersistentVolumeClaim) -> Claim {
-    let (labels, spec) = (claim.metadata.labels.unwrap_or_default(), claim.spec.unwrap_or_default());
+    let spec = claim.spec.unwrap_or_default();
     Claim {
         storage_class: spec.storage_class_name.unwrap_or_default(),
         access_modes: spec.access_modes.unwrap_or_default(),
         volume_mode: spec.volume_mode.unwrap_or_else(|| "Filesystem".into()),
-        labels,
+        labels: claim.metadata.labels.unwrap_or_default(),
+        annotations: portable(claim.metadata.annotations.unwrap_or_default()),
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_claim_that_only_names_a_persistent_volume_does_not_have_it() {
-        let claim =
-            |phase| serde_json::from_value(json!({ "spec": { "volumeName": "pv" }, "status": { "phase": phase } }));
-        assert_eq!(["Pending", "Bound"].map(|phase| bound_disk(&claim(phase).unwrap())), [None, Some("pv".into())]);
-    }
+/// Those of programs such as Helm, which recognise their claims by them. The shortest are taken first.
+fn portable(annotations: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let is_of_site = |key: &str| {
+        let domain = key.split_once('/').map_or("", |(domain, _)| domain);
+        key != APART && ["kubernetes.io", "k8s.io", GROUP].iter().any(|own| domain.ends_with(own))
+    };
+    let mut portable: Vec<(String, String)> = annotations.into_iter().filter(|(key, _)| !is_of_site(key)).collect();
+    portable.sort_by_key(|(key, value)| key.len() + value.len());
+    let mut bytes = 0;
+    portable.retain(|(key, value)| {
+        bytes += key.len() + value.len();
+        bytes <= ANNOTATION_BYTES_MAX
+    });
+    portable.into_iter().collect()
 }

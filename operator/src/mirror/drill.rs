@@ -12,9 +12,10 @@ use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use kube::{Resource as _, ResourceExt as _};
 use serde_json::json;
 
-use super::claims::{Claims, bound_disk};
+use super::claims::Claims;
 use crate::apply::{self, fingerprint};
 use crate::backup::plan::volume_of;
+use crate::claims::bound_disk;
 use crate::conditions::Obstacle;
 
 const DISK_PREFIX: &str = "drill-";

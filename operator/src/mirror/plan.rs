@@ -44,13 +44,8 @@ pub fn selector(mirror: &VolumeMirror) -> Result<Selector, Obstacle> {
 
 /// `failing`: why the last reconciles have failed, and for how long.
 pub fn intent(mirror: &VolumeMirror, interval: Duration, failing: Option<(Reason, Duration)>) -> Intent {
-    let has_lasted = |(reason, time): &(Reason, Duration)| match reason {
-        Reason::StoreNotReady
-        | Reason::StoreFailing
-        | Reason::StoreDenied
-        | Reason::OtherStore
-        | Reason::MoverNotReady => *time >= STORE_AWAY_AFTER,
-        _ => *time >= POINT_UNREACHABLE_AFTER,
+    let has_lasted = |(reason, time): &(Reason, Duration)| {
+        *time >= if Failure::is_store_away(*reason) { STORE_AWAY_AFTER } else { POINT_UNREACHABLE_AFTER }
     };
     // The store cannot refuse a term that has not begun while it is away.
     let known_term = mirror.status.as_ref().and_then(|status| status.term);
@@ -58,10 +53,21 @@ pub fn intent(mirror: &VolumeMirror, interval: Duration, failing: Option<(Reason
     Intent {
         role: if mirror.spec.role == MirrorRole::Primary { Role::Primary } else { Role::Standby },
         take_over_after: mirror.spec.take_over_after.map(i64::unsigned_abs),
-        resync_after: mirror.spec.resync_after.map(i64::unsigned_abs),
+        resync_after: mirror.spec.resync_after.filter(|_| !is_resync_spent(mirror)).map(i64::unsigned_abs),
         interval_ms: interval.as_millis() as u64,
         lasting: failing.map_or(Lasting::None, |(reason, _)| Lasting::Reason(reason)),
     }
+}
+
+/// The next `status.resyncedAfter`. `has_succeeded`: the site has the role of its spec, and nothing is due.
+pub fn resynced_after(mirror: &VolumeMirror, status: &VolumeMirrorStatus, has_succeeded: bool) -> Option<i64> {
+    let follows = has_succeeded && status.role == Some(MirrorStanding::Standby);
+    mirror.spec.resync_after.filter(|term| is_resync_spent(mirror) || follows && status.term == Some(*term))
+}
+
+fn is_resync_spent(mirror: &VolumeMirror) -> bool {
+    let resynced_after = mirror.status.as_ref().and_then(|status| status.resynced_after);
+    resynced_after.is_some() && resynced_after == mirror.spec.resync_after
 }
 
 /// Negative if the clock of the primary is ahead.
@@ -160,6 +166,17 @@ fn remedy(mirror: &VolumeMirror, status: &VolumeMirrorStatus, reason: Reason) ->
     let force = format!("set spec.role to Primary and spec.takeOverAfter to {term}");
     let is_forced = mirror.spec.take_over_after >= Some(term) && mirror.spec.role == MirrorRole::Primary;
     match reason {
+        Reason::Diverged if status.resynced_after == Some(term) => format!(
+            "; spec.resyncAfter was for an earlier divergence: to follow the primary, remove it, and set it to {term} again \
+             once this message has changed; to continue with the data of this site, {force}"
+        ),
+        Reason::SiteSetBack => format!(
+            "; to continue from that point, set spec.role to Standby and spec.resyncAfter to {term}, and once the site \
+             follows, spec.role to Primary; to continue with this data, {force}"
+        ),
+        _ if Failure::is_store_away(reason) && status.role == Some(MirrorStanding::Fenced) && status.kept.is_empty() => {
+            format!("; to give up a handover and use the claims without the store, {force}")
+        }
         Reason::Diverged => format!(
             "; to follow the primary, set spec.role to Standby and spec.resyncAfter to {term}; to continue with the data of \
              this site, {force}"
@@ -171,8 +188,11 @@ fn remedy(mirror: &VolumeMirror, status: &VolumeMirrorStatus, reason: Reason) ->
         Reason::OtherPrimary => "; set spec.role to Standby at one site, or use another name".into(),
         Reason::WaitingForRelease => format!("; set spec.role to Standby there, or if that site is lost, {force} here"),
         Reason::MembersInUse => "; stop these pods".into(),
-        Reason::NameTaken => "; save the data of the claim if it is needed, and delete it; a claim of a standby must have no data source".into(),
-        Reason::StandbyUnfit => "; first set spec.storageClassName to a class like that of the primary".into(),
+        Reason::NameTaken => "; save the data of the claim if it is needed, and delete it, with its Keyspace if it \
+                              has one; for the claim of an S3Store, delete that with deletionPolicy Delete, and create it \
+                              again; a claim of a standby must have no data source".into(),
+        Reason::StandbyUnfit => "; if its class is the cause, first set spec.storageClassName to one like that of the \
+                                 primary; delete its Keyspace too, if it has one, and create that again".into(),
         Reason::BackupGone | Reason::BackupDamaged if status.role == Some(MirrorStanding::Standby) && !is_forced => {
             format!("; the next point of the primary repairs that; without a primary, {force}")
         }
@@ -212,6 +232,7 @@ mod tests {
     fn reconcile(mirror: &mut VolumeMirror, report: &Report, reason: Option<Reason>) -> Vec<String> {
         let (mut status, now) = (mirror.last_status(), Timestamp::from_second(NOW_S).unwrap());
         learn(&mut status, report);
+        status.resynced_after = resynced_after(mirror, &status, reason.is_none());
         let result = reason.map_or(Ok(()), |reason| Err(Failure::new(reason, "cause")));
         let conditions = judge(mirror, &status, (report, result), now);
         let status = mirror.status.insert(mirror.complete_status(status, &conditions, now));
@@ -288,5 +309,21 @@ mod tests {
         assert_eq!(former.last_status().term, Some(2));
         former.spec.role = MirrorRole::Standby;
         assert_eq!(reconcile(&mut former, &report(Standing::Standby, 0), None), ["Ready=Following"]);
+    }
+
+    #[test]
+    fn a_resync_approves_no_later_divergence_until_it_is_set_again() {
+        let mut standby = mirror(json!({ "store": "s", "role": "Standby", "resyncAfter": 2 }));
+        let approved = |mirror: &VolumeMirror| intent(mirror, INTERVAL_DEFAULT, None).resync_after;
+        reconcile(&mut standby, &report(Standing::Fenced, 0), Some(Reason::Copying));
+        assert_eq!(approved(&standby), Some(2));
+        reconcile(&mut standby, &report(Standing::Standby, 0), None);
+        reconcile(&mut standby, &report(Standing::Fenced, 0), Some(Reason::Diverged));
+        assert_eq!(approved(&standby), None);
+        assert!(standby.last_status().conditions[0].message.contains("remove it, and set it to 2 again"));
+        standby.spec.resync_after = None;
+        reconcile(&mut standby, &report(Standing::Fenced, 0), Some(Reason::Diverged));
+        standby.spec.resync_after = Some(2);
+        assert_eq!(approved(&standby), Some(2));
     }
 }

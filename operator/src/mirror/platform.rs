@@ -9,9 +9,11 @@ use kube::Resource as _;
 
 use super::claims::Claims;
 use crate::backup::snapshot;
+use crate::backup::source::not_ready;
 use crate::backup_store::{access, mover};
 use crate::conditions::Obstacle;
 use crate::context::{Context, Mover};
+use crate::former_hosts;
 use crate::keys::Wrapping;
 
 pub struct Kubernetes<'a> {
@@ -56,10 +58,17 @@ impl Platform for Kubernetes<'_> {
     }
 
     async fn users(&self, member: &str, volume: &v1::Volume) -> Result<Vec<String>, Failure> {
-        let pods = self.claims.pods(member).await?;
+        let pods = self.claims.sources.pods(member).await?;
         let node =
             |attachment: v1::Attachment| format!("the node {}, which has not detached it yet", attachment.holder);
         Ok(if pods.is_empty() { volume.holders().into_iter().map(node).collect() } else { pods })
+    }
+
+    /// A node that is not reached changes nothing later: the admissions of a share are part of its mirrored data.
+    async fn end_mounts(&self, share: &v1::Volume) -> Result<(), Failure> {
+        let nodes = former_hosts::attached_hosts(self.context(), &share.volume_id).await.map_err(not_ready)?;
+        former_hosts::drop_on(self.context(), &self.claims.sources.cluster, &share.volume_id, &nodes).await;
+        Ok(())
     }
 
     async fn snapshot(&self, volumes: &[v1::Volume], name: &str) -> Result<Vec<v1::Snapshot>, Failure> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use holdfast_backup_mirror::{Failure, Report};
+use holdfast_backup_mirror::{Dissolved, Failure, Report};
 use holdfast_backup_site::ClusterSite;
 use holdfast_crds::names::{MIRROR_FINALIZER, condition};
 use holdfast_crds::{MirrorStanding, VolumeMirror, VolumeMirrorStatus, quantity};
@@ -76,6 +76,7 @@ impl Reconciler for MirrorReconciler {
             context.warn(&mirror.object_ref(&()), Reason::NoPoint, "TakeOver", fallback).await;
         }
         plan::learn(&mut status, &report);
+        status.resynced_after = plan::resynced_after(mirror, &status, result.is_ok());
         let (now, delay) = (context.now(), delay(mirror, &status, &report, &result, context));
         let mut conditions = plan::judge(mirror, &status, (&report, result), now);
         if let Some(obstacle) = drill_obstacle.filter(|_| !conditions.holds(condition::DEGRADED)) {
@@ -90,18 +91,17 @@ impl Reconciler for MirrorReconciler {
         mirror: &VolumeMirror,
     ) -> Result<Outcome<VolumeMirror>, kube::Error> {
         let dissolved = async {
-            // No volume is left without a StorageCluster.
-            if let Some(clusters) = context.clusters.get()
-                && clusters.wait_until_ready().await.is_ok()
-                && clusters.is_empty()
-            {
+            if context.has_no_cluster().await {
                 return Ok(());
             }
             let selector = plan::selector(mirror).unwrap_or_default();
             let site = site(context, mirror, selector).await?;
             drill::end_others(&site.platform.claims, None).await.map_err(not_ready)?;
-            for claim in holdfast_backup_mirror::dissolve(&site).await? {
-                let message = format!("the claim {claim} never got all its data, so no pod can use it; delete it");
+            let Dissolved { incomplete, mut warnings } = holdfast_backup_mirror::dissolve(&site).await?;
+            for claim in incomplete {
+                warnings.push(format!("the claim {claim} never got all its data, so no pod can use it; delete it"));
+            }
+            for message in warnings {
                 context.warn(&mirror.object_ref(&()), Reason::NoPoint, "Delete", &message).await;
             }
             Ok(())

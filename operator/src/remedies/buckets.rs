@@ -91,6 +91,10 @@ fn a_deleted_bucket_is_created_again_and_a_store_without_a_volume_is_restored() 
 
     world.run("s3 bucket delete shop photos --force");
     world.advice_for(Reason::BucketLost, Place::Bucket("Stalled"), CLAIM, "delete the claim and create it again");
+    let former = world.get(CLAIM);
+    world.delete(CLAIM);
+    world.create_again(CLAIM, &former);
+    world.advice_for(Reason::BucketLost, Place::Bucket("Stalled"), CLAIM, "delete the claim and create it again");
     world.delete(CLAIM);
     world.apply_spec(CLAIM, json!({ "store": "shop", "bucketName": "photos" }));
     put(world, &connect(world, "shop"), "photos/new");

@@ -105,3 +105,24 @@ fn a_keyspace_without_its_volume_is_created_again_from_a_backup() {
     world.apply_spec(KEYSPACE, json!({ "size": "1Mi", "tls": "None", "source": source }));
     assert_remedied(world, "config");
 }
+
+#[test]
+fn a_deleted_claim_lasts_as_long_as_its_keyspace_and_a_restored_object_gets_no_empty_one() {
+    let world = &start();
+    world.create_store();
+    world.api.delete("persistentvolumeclaims", "storage/config-etcd");
+    world.advice_for(Reason::ClaimTerminating, Place::Keyspace("Degraded"), KEYSPACE, "back up the claim");
+    world.back_up("config-etcd", "last");
+    let former = world.get(KEYSPACE);
+    world.delete(KEYSPACE);
+    world.wait("persistentvolumeclaims/config-etcd", "is deleted", serde_json::Value::is_null);
+
+    world.create_again(KEYSPACE, &former);
+    world.advice_for(Reason::ClaimLost, Place::Keyspace("Stalled"), KEYSPACE, "delete the Keyspace and its claim");
+    world.delete(KEYSPACE);
+    world.apply_spec(
+        KEYSPACE,
+        json!({ "size": "1Mi", "tls": "None", "source": { "kind": "VolumeBackup", "name": "last" } }),
+    );
+    assert_remedied(world, "config");
+}

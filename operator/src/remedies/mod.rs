@@ -9,6 +9,7 @@ mod buckets;
 mod claims;
 mod keyspaces;
 mod kubelet;
+mod mirrors;
 mod provisioner;
 mod stores;
 mod volumes;

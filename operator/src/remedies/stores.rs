@@ -5,9 +5,9 @@ use std::fs;
 use holdfast_reasons::{Place, Reason};
 use serde_json::json;
 
-use super::claims::{SMALL_DISKS, STORE, STORE_CLAIM};
+use super::claims::{SMALL_DISKS, STORE};
 use super::kubelet::secret_entries;
-use super::world::{World, has_reason};
+use super::world::World;
 
 #[test]
 fn a_store_gets_its_key_back_and_its_files_are_repaired() {
@@ -71,40 +71,4 @@ fn a_store_in_a_bucket_gets_the_right_credentials_and_more_space() {
     world.advice_for(Reason::StoreFailing, Place::Backup("Reconciling"), backup, "give it more space");
     world.apply_spec("bucketclaims/backups", json!({ "quota": "32Mi" }));
     world.assert_restores("second", 2);
-}
-
-#[test]
-fn a_mirror_catches_up_when_the_mover_of_its_primary_runs_again() {
-    const MIRROR: &str = "volumemirrors/data";
-    let primary = World::start(1, SMALL_DISKS);
-    let standby = World::start(1, SMALL_DISKS);
-    let key = primary.create_store();
-    fs::create_dir_all(standby.store_directory().parent().unwrap()).unwrap();
-    std::os::unix::fs::symlink(primary.store_directory(), standby.store_directory()).unwrap();
-    standby.open_store(&key);
-    primary.create_claim("data");
-    for (site, role) in [(&primary, "Primary"), (&standby, "Standby")] {
-        let selector = json!({ "matchLabels": { "app": "data" } });
-        let spec =
-            json!({ "store": "store", "role": role, "selector": selector, "interval": "10s", "consistency": "None" });
-        site.apply_spec(MIRROR, spec);
-        site.wait_healthy(MIRROR);
-    }
-
-    primary.delete(STORE_CLAIM);
-    primary.restart_mover();
-    primary.wait(MIRROR, "names its store", |mirror| has_reason(mirror, Reason::StoreNotReady));
-    primary.write("data", 2);
-    standby.advice_for(Reason::MirrorBehind, Place::Mirror("Degraded"), MIRROR, "Ready here and at the other site");
-    primary.advice_for(Reason::MirrorBehind, Place::Mirror("Degraded"), MIRROR, "the condition Ready says why");
-    primary.wait(STORE, "names the claim", |store| store["status"].to_string().contains("not found"));
-    primary.advice_for(Reason::MoverNotReady, Place::Store("Reconciling"), STORE, "check the pod");
-    primary.open_store(&key);
-    primary.wait_healthy(MIRROR);
-    standby.wait_healthy(MIRROR);
-
-    primary.apply_spec(MIRROR, json!({ "role": "Standby" }));
-    standby.apply_spec(MIRROR, json!({ "role": "Primary" }));
-    standby.wait_healthy(MIRROR);
-    standby.assert_content("data", 2);
 }

@@ -106,6 +106,14 @@ impl World {
         self.wait(object, "is deleted", Value::is_null);
     }
 
+    /// As after a restore of the object by Velero, which drops its status.
+    pub fn create_again(&self, object: &str, former: &Value) {
+        self.apply(
+            object,
+            json!({ "metadata": { "annotations": former["metadata"]["annotations"] }, "spec": former["spec"] }),
+        );
+    }
+
     /// Only the clock of the operator advances.
     pub fn pass_hours(&self, hours: i64) {
         self.hours_ahead.fetch_add(hours, Ordering::Relaxed);

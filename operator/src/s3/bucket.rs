@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use holdfast_crds::names::S3_FINALIZER;
+use holdfast_crds::names::{S3_FINALIZER, SERVED};
 use holdfast_crds::{BucketClaim, BucketClaimStatus, DataPolicy, S3Store};
 use holdfast_reasons::Reason;
 use holdfast_wire_api::v1;
@@ -19,7 +19,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::plan;
-use crate::apply;
 use crate::conditions::{Conditions, Obstacle};
 use crate::context::Context;
 use crate::kind::Kind as _;
@@ -27,6 +26,7 @@ use crate::metrics::Metrics;
 use crate::reconciler::{self, Outcome, Reconciler, Shutdown};
 use crate::service::owner::{CONCURRENT_RECONCILES_MAX, Owner as _, Stop, reference_to};
 use crate::service::volume::ServiceVolume;
+use crate::{apply, recorded};
 
 struct ClaimReconciler {
     claims: Store<BucketClaim>,
@@ -129,15 +129,21 @@ impl<'a> Run<'a> {
         // First, so that no key can keep itself by a change of the bucket that makes the next call fail.
         let keys = plan::keys(self.claim);
         self.delete_keys(|name| keys.iter().all(|(_, key)| key.name != name)).await?;
-        let (name, settings) = (plan::bucket_name(self.claim), Some(plan::bucket_settings(self.claim)?));
+        let name = plan::bucket_name(self.claim);
+        let settings = Some(plan::bucket_settings(self.claim)?);
+        let is_recorded = recorded::recover(self.claim, SERVED) == Some(&name);
         let request = v1::PutBucketRequest {
             volume_id: self.volume_id(),
             name,
             settings,
-            must_exist: status.bucket_name.is_some(),
+            must_exist: status.bucket_name.is_some() || is_recorded,
         };
         let bucket = self.call(|mut server| async move { server.put_bucket(request).await }).await?;
-        (status.bucket_name, status.used) = (Some(bucket.name), Some(plan::rounded_usage(bucket.used_bytes)));
+        if !is_recorded {
+            recorded::set(&self.context.client, self.claim, SERVED, &bucket.name).await?;
+        }
+        status.bucket_name = Some(bucket.name);
+        status.used = Some(plan::rounded_usage(bucket.used_bytes));
         status.endpoint = self.store.last_status().endpoint;
         let secrets =
             Api::<Secret>::namespaced(self.context.client.clone(), &self.claim.namespace().unwrap_or_default());
@@ -166,6 +172,10 @@ impl<'a> Run<'a> {
 
     /// The keys end last, since only they can empty a bucket with Object Lock.
     async fn end(&self) -> Result<(), Stop> {
+        // The bucket is in use at the other site, and must not be deleted when this one is promoted.
+        if self.index.volume.is_held_by_mirror() {
+            return Ok(());
+        }
         if let Some(name) =
             self.claim.last_status().bucket_name.filter(|_| self.claim.spec.deletion_policy == DataPolicy::Delete)
         {

@@ -121,6 +121,7 @@ pub fn claim<'a>(
         source: source.map(|(name, _)| json!({ "apiGroup": GROUP, "kind": "VolumeBackup", "name": name })),
         former_disk: None,
         had_volume: store.status.as_ref().is_some_and(|status| part < status.volumes.len()),
+        finalizer: None,
     }
 }
 

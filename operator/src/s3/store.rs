@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use holdfast_crds::names::S3_FINALIZER;
+use holdfast_crds::names::{S3_FINALIZER, SERVED};
 use holdfast_crds::{BucketClaim, ClusterRef, DataPolicy, S3Store, S3StoreStatus, VolumeBackup, quantity};
 use holdfast_reasons::Reason;
 use holdfast_service_names::s3::{DATA_VOLUMES_MAX, size_of_store};
@@ -17,12 +17,15 @@ use kube::runtime::watcher;
 use super::disks::{self, Unclaimed};
 use super::plan::{self, Source};
 use crate::apply;
+use crate::claims::requested_bytes;
 use crate::cluster::observe;
 use crate::conditions::{Conditions, Obstacle};
 use crate::context::{Context, cached};
 use crate::kind::Kind as _;
 use crate::metrics::Metrics;
 use crate::reconciler::{self, Outcome, Reconciler, Shutdown};
+use crate::recorded;
+use crate::service::claim::BoundClaim;
 use crate::service::owner::{CONCURRENT_RECONCILES_MAX, Owner, Stop, cluster_domain};
 use crate::service::volume::ServiceVolume;
 
@@ -88,6 +91,7 @@ impl Run<'_> {
         let Some(index) = volumes.first().filter(|_| volumes.len() >= needed) else {
             return pending;
         };
+        index.record_for(self.context, self.store).await?;
         self.status.volumes = volumes.iter().map(|found| found.object.name_any()).collect();
         volumes.iter().for_each(|found| found.note_health(&mut self.conditions));
         let served = index.client.s3_store(&index.volume).await.map_err(|error| index.unserved(&error))?;
@@ -123,7 +127,7 @@ impl Run<'_> {
             .source
             .iter()
             .flat_map(|source| &source.volume_backups)
-            .filter(|_| self.status.size.is_none())
+            .filter(|_| self.status.size.is_none() && recorded::recover(self.store, SERVED).is_none())
         {
             let backup =
                 Api::<VolumeBackup>::namespaced(self.context.client.clone(), &cluster.namespace).get_opt(name).await?;
@@ -151,13 +155,14 @@ impl Run<'_> {
         let claims = own_claims(self.context, self.store, cluster).await?;
         let requested = |part: usize| {
             let claim = claims.iter().find(|claim| claim.name_any() == plan::claim_name(self.store, part))?;
-            quantity::bytes(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?).ok()
+            requested_bytes(claim)
         };
         let given = |part: usize| {
             sources.get(part).or(former_disks.get(&plan::claim_name(self.store, part))).map(|(_, bytes)| *bytes)
         };
         let mut present: Vec<_> = (0..=DATA_VOLUMES_MAX).map(|part| requested(part).or(given(part))).collect();
-        while present.len() > self.status.volumes.len() && present.pop_if(|size| size.is_none()).is_some() {}
+        let known_parts = self.status.volumes.len().max(recorded::recover(self.store, SERVED).map_or(0, |_| 1));
+        while present.len() > known_parts && present.pop_if(|size| size.is_none()).is_some() {}
         // Claims are created in the order of their numbers, so a gap is a loss, also in those of a former object.
         if let Some(part) = present.iter().position(Option::is_none) {
             return Err(S3Store::obstacle(
@@ -181,7 +186,7 @@ impl Run<'_> {
             let providing = async {
                 let mut claim = plan::claim(self.store, &cluster.namespace, part, *bytes, sources.get(part));
                 claim.former_disk = former_disks.get(&claim.name).map(|(disk, _)| disk.clone());
-                let (disk, growth) = claim.provide(self.context).await?;
+                let BoundClaim { persistent_volume: disk, growth, .. } = claim.provide(self.context).await?;
                 disks::set_policy(self.context, self.store, &disk, DataPolicy::Retain).await?;
                 Ok::<_, Stop>((ServiceVolume::of_disk(self.context, &disk, holdfast_crds::Service::S3).await?, growth))
             };
@@ -299,6 +304,10 @@ async fn delete_claims(context: &Context, store: &S3Store) -> Result<(), Stop> {
                 Stop::Obstacle(obstacle) => blocked(obstacle.message),
                 stop @ Stop::Kubernetes(_) => stop,
             })?;
+        // Only the primary can say whether it has buckets, so the claims stay with the mirror.
+        if index.volume.is_held_by_mirror() {
+            return Ok(());
+        }
         let buckets = index.client.s3_store(&index.volume).await.map_err(|error| blocked(error.to_string()))?.buckets;
         if buckets > 0 {
             return Err(blocked(format!("the store has {buckets} buckets")));

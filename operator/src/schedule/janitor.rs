@@ -1,4 +1,4 @@
-//! Deletes what backups and mirrors leave behind: the kept snapshots of volumes that are being deleted, and the volumes of restore
+//! Deletes what backups, mirrors and reverts leave behind: the kept snapshots of volumes that are being deleted, and the volumes of restore
 //! tests that have ended.
 
 use std::convert::Infallible;
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use holdfast_backup_mirror::is_passing_snapshot;
 use holdfast_crds::Volume;
+use holdfast_service_names::hold::UNDO_SNAPSHOT_PREFIX;
 use holdfast_wire_api::calls;
 use kube::ResourceExt as _;
 use kube::api::{Api, DeleteParams};
@@ -59,6 +60,7 @@ async fn clean(context: &Context, tests: &Tests, volume: &Volume) -> anyhow::Res
     if blocked.any(|condition| condition.reason == holdfast_reasons::Reason::HasSnapshots.code()) {
         for kept in status.snapshots.iter().filter(|kept| {
             is_passing_snapshot(&kept.name)
+                || kept.name.starts_with(UNDO_SNAPSHOT_PREFIX)
                 || snapshot::is_for_backup(&kept.name) && !snapshot::is_needed(context, &kept.name)
         }) {
             calls::delete_snapshot(&running.client, id, &kept.id).await?;

@@ -1,14 +1,15 @@
 //! Reads the claims and the VolumeBackups of a schedule. I/O.
 
-use holdfast_crds::names::{CSI_DRIVER, LABEL_SCHEDULE};
+use holdfast_crds::names::LABEL_SCHEDULE;
 use holdfast_crds::{VolumeBackup, VolumeBackupSchedule};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
 use kube::core::Selector;
-use kube::runtime::reflector::ObjectRef;
 
+use crate::claims::is_ending;
 use crate::context::Context;
+use crate::persistent_volumes::is_ours;
 
 #[derive(Default)]
 pub struct Objects {
@@ -31,7 +32,7 @@ pub async fn observe(
     objects.backups.retain(|backup| backup.spec.store == schedule.spec.store && backup.spec.claim.is_some());
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &namespace);
     let claims = claims.list(&ListParams::default().labels_from(selector)).await?;
-    for claim in claims.iter().filter(|claim| claim.metadata.deletion_timestamp.is_none()) {
+    for claim in claims.iter().filter(|claim| !is_ending(claim)) {
         let is_bound = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
         match claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref()).filter(|_| is_bound) {
             Some(disk) => objects.claims.extend(is_ours(context, disk).await?.then(|| claim.name_any())),
@@ -40,13 +41,4 @@ pub async fn observe(
     }
     objects.claims.sort();
     Ok(objects)
-}
-
-/// A PersistentVolume of the provisioner has the name of its Volume, one that a person wrote has any.
-async fn is_ours(context: &Context, disk: &str) -> Result<bool, kube::Error> {
-    if context.volumes.get().is_some_and(|volumes| volumes.get(&ObjectRef::new(disk)).is_some()) {
-        return Ok(true);
-    }
-    let disk = Api::<PersistentVolume>::all(context.client.clone()).get_opt(disk).await?;
-    Ok(disk.and_then(|disk| disk.spec?.csi).is_some_and(|source| source.driver == CSI_DRIVER))
 }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::owner::{Owner, Stop, reference_to};
 use crate::apply;
+use crate::claims::{is_ending, requested_bytes};
 use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::object::Object;
@@ -28,6 +29,17 @@ pub struct Claim<'a, K> {
     /// The PersistentVolume that a deleted claim of this name has left.
     pub former_disk: Option<String>,
     pub had_volume: bool,
+    /// Keeps it while its owner exists, as a pod would.
+    pub finalizer: Option<&'static str>,
+}
+
+/// A claim that can be used.
+pub struct BoundClaim {
+    pub persistent_volume: String,
+    /// The outcome of a request to grow, which delays nothing else.
+    pub growth: Result<(), kube::Error>,
+    /// Only its finalizer keeps it.
+    pub is_deleted: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -36,6 +48,7 @@ enum ClaimStep {
     SelectNode,
     Wait,
     SetOwners(Vec<OwnerReference>),
+    AddFinalizer(&'static str),
     /// The claim is bound to this PersistentVolume, and `is_small` if it has to grow.
     Use {
         persistent_volume: String,
@@ -44,10 +57,9 @@ enum ClaimStep {
 }
 
 impl<K: Owner> Claim<'_, K> {
-    /// Returns the name of its PersistentVolume, and the outcome of a request to grow, which delays nothing else.
-    pub async fn provide(&self, context: &Context) -> Result<(String, Result<(), kube::Error>), Stop> {
-        let (claims, name) =
-            (Api::<PersistentVolumeClaim>::namespaced(context.client.clone(), &self.namespace), &self.name);
+    pub async fn provide(&self, context: &Context) -> Result<BoundClaim, Stop> {
+        let claims = Api::<PersistentVolumeClaim>::namespaced(context.client.clone(), &self.namespace);
+        let name = &self.name;
         let claim = claims.get_opt(name).await?;
         let version = claim.as_ref().and_then(PersistentVolumeClaim::resource_version);
         let patch = async |mut patch: Value| {
@@ -68,11 +80,16 @@ impl<K: Owner> Claim<'_, K> {
                     .await?
             }
             ClaimStep::SetOwners(owners) => patch(json!({ "metadata": { "ownerReferences": owners } })).await?,
+            ClaimStep::AddFinalizer(finalizer) => {
+                apply::finalize(&claims, &claim.expect("only a claim that exists gets one"), finalizer, true).await?;
+            }
             ClaimStep::Wait => {}
             ClaimStep::Use { persistent_volume, is_small } => {
                 let larger =
                     json!({ "spec": { "resources": { "requests": { "storage": quantity::exact(self.bytes) } } } });
-                return Ok((persistent_volume, if is_small { patch(larger).await } else { Ok(()) }));
+                let growth = if is_small { patch(larger).await } else { Ok(()) };
+                let is_deleted = claim.is_some_and(|claim| claim.metadata.deletion_timestamp.is_some());
+                return Ok(BoundClaim { persistent_volume, growth, is_deleted });
             }
         }
         let namespace = &self.namespace;
@@ -113,7 +130,7 @@ impl<K: Owner> Claim<'_, K> {
         let is_owned = persistent_volume.is_none();
         let (owner, mut owners) = (reference_to(self.owner), claim.owner_references().to_vec());
         let is_of_predecessor = owners.iter().any(|other| other.kind == owner.kind && other.uid != owner.uid);
-        if is_of_predecessor || claim.metadata.deletion_timestamp.is_some() {
+        if is_of_predecessor || is_ending(claim) {
             // It is being deleted with a former object of this name, whose data must not seem to be kept.
             return Ok(ClaimStep::Wait);
         }
@@ -131,8 +148,10 @@ impl<K: Owner> Claim<'_, K> {
             owners.extend(is_owned.then_some(owner));
             return Ok(ClaimStep::SetOwners(owners));
         }
-        let requests = spec.resources.and_then(|resources| resources.requests).unwrap_or_default();
-        let is_small = requests.get("storage").and_then(|size| quantity::bytes(size).ok()) < Some(self.bytes);
+        if let Some(finalizer) = self.finalizer.filter(|name| !is_owned && !apply::has_finalizer(claim, name)) {
+            return Ok(ClaimStep::AddFinalizer(finalizer));
+        }
+        let is_small = requested_bytes(claim) < Some(self.bytes);
         Ok(match (persistent_volume, phase) {
             (_, Some("Lost")) => return Err(lost()),
             (Some(persistent_volume), Some("Bound")) => ClaimStep::Use { persistent_volume, is_small },
@@ -149,6 +168,7 @@ impl<K: Owner> Claim<'_, K> {
 #[cfg(test)]
 mod tests {
     use holdfast_crds::Keyspace;
+    use holdfast_crds::names::KEYSPACE_FINALIZER;
     use serde_json::Value;
 
     use super::*;
@@ -182,6 +202,8 @@ mod tests {
         assert_eq!(claim(&keyspace, SIZE).next_step(Some(&pending)), Ok(ClaimStep::SelectNode));
         assert_eq!(claim(&keyspace, SIZE).next_step(Some(&bound)), Ok(ClaimStep::SetOwners(Vec::new())));
         bound.metadata.owner_references = None;
+        assert_eq!(claim(&keyspace, SIZE).next_step(Some(&bound)), Ok(ClaimStep::AddFinalizer(KEYSPACE_FINALIZER)));
+        bound.finalizers_mut().push(KEYSPACE_FINALIZER.into());
         assert_eq!(claim(&keyspace, SIZE).next_step(Some(&bound)), using(false));
         assert_eq!(claim(&keyspace, SIZE + 1).next_step(Some(&bound)), using(true));
     }

@@ -21,7 +21,7 @@ use crate::reconciler::{Outcome, RETRY_INTERVAL};
 
 pub const CONCURRENT_RECONCILES_MAX: u16 = 16;
 /// Short, because a client is waiting.
-const REQUEUE_WHILE_CHANGING: Duration = Duration::from_millis(250);
+pub const REQUEUE_WHILE_CHANGING: Duration = Duration::from_millis(250);
 const CHANGE_DURATION_MAX: SignedDuration = SignedDuration::from_secs(30);
 
 /// Why a reconcile has ended early.

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use holdfast_crds::names::{CSI_DRIVER, condition};
+use holdfast_backup_mirror::is_passing_snapshot;
+use holdfast_crds::names::{CSI_DRIVER, SERVED, condition};
 use holdfast_crds::{Service, Volume};
 use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client};
@@ -12,9 +13,10 @@ use kube::Api;
 use kube::runtime::reflector::ObjectRef;
 use tonic::Code;
 
-use super::owner::Stop;
+use super::owner::{Owner, Stop};
 use crate::conditions::{Conditions, Obstacle};
 use crate::context::Context;
+use crate::recorded;
 
 pub struct ServiceVolume {
     pub object: Arc<Volume>,
@@ -52,6 +54,25 @@ impl ServiceVolume {
         let volume = calls::volume(&client, id).await.map_err(|error| not_ready(&error))?;
         let lost = || Obstacle::new(Reason::ClaimLost, format!("the storage cluster no longer has volume {name}"));
         Ok(ServiceVolume { volume: volume.ok_or_else(lost)?, object, client })
+    }
+
+    /// Records that this is the owner's volume. Refuses an empty one in place of the recorded one, which is what a restore of
+    /// objects without their data leaves.
+    pub async fn record_for<K: Owner>(&self, context: &Context, owner: &K) -> Result<(), Stop> {
+        let name = &self.volume.name;
+        let is_mirrored = self.volume.snapshots.iter().any(|snapshot| is_passing_snapshot(&snapshot.name));
+        let has_data = self.object.spec.source.is_some() || is_mirrored || self.volume.is_held_by_mirror();
+        match recorded::recover(owner, SERVED) {
+            Some(former) if former == name => Ok(()),
+            Some(former) if !has_data => {
+                let cause = format_args!(
+                    "it had volume {former}, and its claim has a new one. If that has its data, remove the annotation \
+                     {SERVED}. If it is empty"
+                );
+                Err(K::obstacle(Reason::ClaimLost, cause).into())
+            }
+            _ => Ok(recorded::set(&context.client, owner, SERVED, name).await?),
+        }
     }
 
     pub fn note_health(&self, conditions: &mut Conditions) {

@@ -15,10 +15,10 @@ use super::error::VolumeError;
 use super::observe::get;
 use super::plan::{self, DesiredVolume, Observed, Step, Trouble};
 use super::status::Seen;
-use super::{content, policy, ports, replaced};
-use crate::apply;
+use super::{content, policy, ports};
 use crate::conditions::Obstacle;
 use crate::context::{Context, Running};
+use crate::{apply, former_hosts};
 
 /// Executes a step that concerns the storage cluster. If that deletes the volume completely, the step in the result is
 /// [`Step::Release`].
@@ -78,7 +78,7 @@ async fn change(
         Some(Step::SetReplicas { volume_id, replicas }) => set_replicas(client, &volume_id, replicas).await?,
         Some(Step::SetLimits { volume_id, limits }) => set_limits(client, &volume_id, limits).await?,
         Some(Step::DropReplaced { volume_id, hosts }) => {
-            replaced::drop_on(context, &object.spec.cluster_ref, &volume_id, &hosts).await;
+            former_hosts::drop_on(context, &object.spec.cluster_ref, &volume_id, &hosts).await;
             return Ok(());
         }
         Some(Step::Delete { volume }) => {

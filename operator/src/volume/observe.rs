@@ -10,9 +10,9 @@ use kube::api::{Api, ListParams};
 
 use super::error::VolumeError;
 use super::plan::{self, Cluster, DesiredVolume, Observed};
-use super::replaced;
 use super::status::{self, Seen};
 use crate::context::{Context, Running};
+use crate::former_hosts;
 
 /// The storage cluster is asked only if the object may have a volume there.
 ///
@@ -36,7 +36,7 @@ pub async fn observe(context: &Context, object: &Volume) -> Result<(Observed, Op
         if let Ok(Some(volume)) = &observed.volume
             && let Some(former_id) = plan::replaced_id(&desired, volume)
         {
-            observed.former_hosts = replaced::attached_hosts(context, former_id).await?;
+            observed.former_hosts = former_hosts::attached_hosts(context, former_id).await?;
         }
     }
     Ok((observed, running))

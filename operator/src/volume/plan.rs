@@ -320,7 +320,7 @@ fn next(
             {
                 Step::Keep { volume_id: volume.volume_id.clone(), owner: owner.to_owned() }
             }
-            (Some(volume), _) if volume.attached_to.starts_with(HOLDER_PREFIX) || volume.is_held_by_mirror() => {
+            (Some(volume), _) if volume.attached_to.starts_with(HOLDER_PREFIX) || volume.hold().is_some() => {
                 Step::Detach { volume_id: volume.volume_id.clone(), epoch: volume.epoch }
             }
             (Some(volume), _) => match kept(desired, volume).filter(|_| volume.state() != v1::VolumeState::Deleting) {

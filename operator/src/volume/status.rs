@@ -340,6 +340,7 @@ fn judge(seen: &Seen, (deleting, state): (bool, Option<&str>), conditions: &mut 
         return conditions.reconciling(Reason::Creating, or(why(), "its replicas are being created"));
     }
     match volume.health() {
+        v1::VolumeHealth::Healthy if volume.is_being_reverted() => conditions.reconciling(Reason::Reverting, why()),
         v1::VolumeHealth::Healthy if volume.is_held_by_mirror() => {
             conditions
                 .ready(Reason::Standby, "all replicas are up to date; a mirror holds the volume, so no pod can use it");

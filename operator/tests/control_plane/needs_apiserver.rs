@@ -82,8 +82,8 @@ async fn an_invalid_spec_is_refused_with_advice() {
     refused(&clusters, &"a".repeat(41), spec.clone(), "at most 40 characters").await;
     refused(&clusters, "1st", spec.clone(), "begins with a letter").await;
     clusters.create("main", spec).await;
-    let size = "the size of claims cannot be changed";
-    refused_change(&clusters, "main", json!({"storage": disk("3Gi")}), size).await;
+    let both = json!({"network": {"subnet": "10.20.0.0/24", "hostNetwork": true, "attachment": "storage"}});
+    refused_change(&clusters, "main", both, "either hostNetwork or attachment").await;
     let other = json!({"storage": {"volumeClaimTemplate": null, "hostPath": {"path": "/data", "size": "2Gi"}}});
     refused_change(&clusters, "main", other, "the kind of storage cannot be changed").await;
     let named = json!({"storage": {"volumeClaimTemplate": {"size": "2Gi", "storageClassName": "other"}}});

@@ -360,7 +360,7 @@ fn open_cached(path: &Path) -> io::Result<File> {
 
 /// Reserves space, so that a full file system is noticed now. On a file system that cannot reserve space the file is
 /// sparse.
-fn reserve(file: &File, bytes: u64) -> io::Result<()> {
+pub fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     let length = i64::try_from(bytes).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
     // SAFETY: the descriptor is open for the length of the call; no memory is passed.
     if unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) } == 0 {

@@ -13,6 +13,7 @@ mod explain;
 mod group;
 mod guards;
 mod health;
+mod holds;
 mod inventory;
 mod lookup;
 mod metrics;
@@ -36,6 +37,7 @@ mod services;
 mod silent_peers;
 mod snapshots;
 mod space;
+mod subnet;
 mod volume_health;
 
 use std::sync::Arc;
@@ -111,6 +113,7 @@ async fn serve_calls(
     let mut tasks = vec![
         tokio::spawn(registration::keep(Arc::clone(&services))),
         tokio::spawn(pools::keep(Arc::clone(&services))),
+        tokio::spawn(subnet::keep(Arc::clone(&services))),
         tokio::spawn(scanning::keep(Arc::clone(&services))),
         tokio::spawn(watch_credentials(Arc::clone(&services), tls_changes)),
     ];

@@ -14,6 +14,7 @@ use holdfast_types::id::{ClusterId, NODE_DISKS_MAX, NodeId};
 use holdfast_wire_protocol::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN};
 use holdfast_wire_transport::PeerRole;
 use holdfast_wire_transport::pki::{Identity, PkiError, Roots};
+use ipnet::IpNet;
 
 /// Smallest disk: space for the WAL, the group table and a few volumes.
 pub const DISK_BYTES_MIN: u64 = 256 << 20;
@@ -37,6 +38,10 @@ pub struct Config {
     /// File with the paths of devices that the rules must not select, one on each line.
     pub reserved_devices: Option<PathBuf>,
     pub disk_bytes: u64,
+    /// Files that are smaller are extended to this size, as soon as their file system has the space.
+    pub grow_to_bytes: Option<u64>,
+    /// Connections to other nodes move to this subnet, if both have an address in it.
+    pub replication_subnet: Option<IpNet>,
     /// The class of all its disks; `None`: `hdd` or `ssd`, as the kernel reports.
     pub disk_class: Option<String>,
     /// Most shards for which an empty device is formatted; `None`: one.
@@ -96,6 +101,8 @@ pub enum ConfigError {
         "other nodes cannot reach this one at {address}: give a reachable address with --advertise and --advertise-api"
     )]
     Unspecified { address: SocketAddr },
+    #[error("with --replication-subnet, --listen must be on all interfaces or in that subnet, not at {address}")]
+    ListenOutsideSubnet { address: SocketAddr },
     #[error("a zone has 1 to 253 bytes, not {length}")]
     Zone { length: usize },
     #[error("a node has 1 to {NODE_DISKS_MAX} disks, not {count}")]
@@ -127,6 +134,12 @@ impl Config {
         self.check_devices()?;
         if let Some(class) = self.disk_class.as_ref().filter(|class| *class == "any" || Name::new(class).is_err()) {
             return Err(ConfigError::DiskClass { class: class.clone() });
+        }
+        if self
+            .replication_subnet
+            .is_some_and(|it| !self.listen.ip().is_unspecified() && !it.contains(&self.listen.ip()))
+        {
+            return Err(ConfigError::ListenOutsideSubnet { address: self.listen });
         }
         if self.disk_bytes < DISK_BYTES_MIN {
             return Err(ConfigError::DiskTooSmall { found: self.disk_bytes });
@@ -255,6 +268,8 @@ pub(crate) mod tests {
             advertise_api: None,
             zone: None,
             disk_class: None,
+            grow_to_bytes: None,
+            replication_subnet: None,
             http: None,
             pki: "/pki".into(),
             join: None,

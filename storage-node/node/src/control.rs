@@ -1,6 +1,7 @@
 //! Requests of the control thread to the data thread.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, NodeAddress};
 use holdfast_storage_node_store::superblock::{Part, Superblock};
@@ -36,6 +37,8 @@ pub(crate) enum Call {
     Addresses,
     /// Addresses that nodes reported themselves, while there is no metadata leader that could record them.
     TryAddresses(Vec<NodeAddress>),
+    /// Replaces the connection to a node by one to this address.
+    Reconnect(NodeId, SocketAddr),
     /// Asks for the state of the connections to the other nodes.
     Links,
     /// Asks for the hosts whose agents are connected.

@@ -257,6 +257,10 @@ impl EventLoop {
                     live.sockets.peers.also_try(&addresses, clock::now());
                     Answer::Done
                 }
+                (Call::Reconnect(node, address), Some(live)) => {
+                    live.reconnect(node, address);
+                    Answer::Done
+                }
                 (Call::Links, Some(live)) => Answer::Links(live.sockets.peers.links(clock::now())),
                 (Call::Holders, Some(live)) => Answer::Holders(live.connected_holders()),
                 (Call::Addresses, Some(live)) => Answer::Addresses(live.sockets.peers.addresses()),

@@ -11,6 +11,7 @@ mod config;
 mod control;
 mod devices;
 mod disk;
+mod disk_files;
 mod disk_thread;
 mod disks;
 mod event_loop;
@@ -38,6 +39,8 @@ use tokio::sync::oneshot;
 /// What the operator has to fix before the node can start: certificates, ports, the disk.
 pub fn run(mut config: Config) -> Result<()> {
     config.check()?;
+    // The scans of devices repeat this, and report why it fails.
+    disk_files::grow(&config);
     std::fs::create_dir_all(&config.dir).with_context(|| format!("create {}", config.dir.display()))?;
     if config.has_rules() {
         config.devices = devices::select(&config)?;

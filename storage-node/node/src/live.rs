@@ -4,6 +4,7 @@
 //! The shard of the first disk is on this thread, unless its device has several. All others have threads of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::mpsc::Receiver;
 
 use anyhow::{Context, Result, bail};
@@ -277,6 +278,14 @@ impl Live {
             }
             // Every turn fills the connections that have space.
             TransportEvent::Writable { .. } => {}
+        }
+    }
+
+    /// The present connection ends first, or the peer would take a second host for a copy of this node.
+    pub(crate) fn reconnect(&mut self, node: NodeId, address: SocketAddr) {
+        if let Some(connection) = self.sockets.peers.redirect(node, address, clock::now()) {
+            self.sockets.transport.close(connection);
+            self.router.on_closed(connection);
         }
     }
 

@@ -5,7 +5,7 @@
 //! the first. A copy of the peer is refused; [`Claims`] decides which is which.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +38,8 @@ const _: () = assert!(3 * REFUSED_RETRY_MAX.as_secs() <= REMEMBERED_FOR.as_secs(
 pub(crate) struct Link {
     pub(crate) address: String,
     pub(crate) connected: bool,
+    /// The other end of the connection, while there is one.
+    pub(crate) host: Option<IpAddr>,
     /// How long `connected` has had its value, or how long this process has known the node.
     pub(crate) lasts: Duration,
     /// Why the last connection or attempt to connect ended.
@@ -52,6 +54,10 @@ struct Peer {
     address: String,
     /// The address that the node reported itself; also tried while the catalogue's address does not work.
     reported_address: Option<String>,
+    /// Only the next attempt uses it.
+    next_address: Option<SocketAddr>,
+    /// Of the last connection.
+    host: Option<IpAddr>,
     /// The address with which the node last tried to register here while it was not connected, and when.
     registration: Option<(String, Timestamp)>,
     /// The last list of the metadata leader did not have the node.
@@ -81,6 +87,8 @@ impl Peer {
         Peer {
             address: String::new(),
             reported_address: None,
+            next_address: None,
+            host: None,
             registration: None,
             is_unlisted: false,
             changed_at: clock::now(),
@@ -203,11 +211,24 @@ impl Peers {
         }
     }
 
+    /// Gives up the connection to a node, which the caller has to close, and makes the next attempt at this address.
+    pub(crate) fn redirect(&mut self, node: NodeId, address: SocketAddr, now: Timestamp) -> Option<ConnectionId> {
+        let peer = self.peers.get_mut(&node)?;
+        let connection = peer.connection.take()?;
+        tracing::info!(%node, %address, "moving the connection to the subnet for replication");
+        peer.claims.on_closed(now);
+        peer.next_address = Some(address);
+        peer.changed_at = now;
+        peer.retry_at = now + RETRY_MIN;
+        Some(connection)
+    }
+
     /// The state of the connection to every other known node.
     pub(crate) fn links(&self, now: Timestamp) -> BTreeMap<NodeId, Link> {
         let link = |peer: &Peer| Link {
             address: peer.address.clone(),
             connected: peer.connection.is_some(),
+            host: peer.connection.and(peer.host),
             lasts: now.since(peer.changed_at),
             trouble: peer.trouble.clone().filter(|_| peer.connection.is_none()),
             is_narrow: peer.is_narrow && peer.connection.is_some(),
@@ -272,7 +293,7 @@ impl Peers {
             peer.tries_reported = !peer.tries_reported;
             let target =
                 peer.reported_address.as_ref().filter(|_| peer.tries_reported).unwrap_or(&peer.address).clone();
-            match target.parse() {
+            match peer.next_address.take().map_or_else(|| target.parse(), Ok) {
                 Ok(address) => self.connect(transport, node, &[address], now),
                 // Names are resolved again each time: a pod that moved keeps its name, not its address.
                 Err(_) => self.resolver.ask(node, &target),
@@ -298,6 +319,7 @@ impl Peers {
         let heard_at = peer.connection.and_then(|present| transport.heard_at(present));
         let was_reported = peer.claims.duplicate(now).is_some();
         if peer.claims.on_connected(now, process, heard_at.map(|since_boot| Timestamp::ZERO + since_boot)) {
+            peer.host = process.host;
             return false;
         }
         if let Some(Duplicate { admitted, refused }) = peer.claims.duplicate(now).filter(|_| !was_reported) {

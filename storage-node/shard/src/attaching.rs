@@ -5,6 +5,7 @@
 //! the volume keeps it under the same epoch, without a log entry. That is only correct for a state in which this
 //! replica provably led and no other attachment was in progress; the group ensures both.
 
+use holdfast_service_names::hold::RevertHolder;
 use holdfast_storage_node_volume::{Access, Attachment, Command, Name, Outcome, Volume};
 use holdfast_types::id::NodeId;
 use holdfast_types::log::LogIndex;
@@ -31,6 +32,7 @@ pub(crate) enum Decision {
 impl Attaching {
     pub(crate) fn decide(self, volume: &Volume) -> Decision {
         let Attaching { holder, instance, access, take_over, lead, .. } = self;
+        let take_over = take_over && may_be_taken_over(volume);
         let attachments = volume.attachments();
         let is_same = |attachment: &&Attachment| attachment.holder == holder && attachment.access == access;
         if let Some(attachment) = attachments.iter().find(is_same) {
@@ -52,6 +54,11 @@ impl Attaching {
         let order = Order::Attach { lead: lead.filter(|_| attachments.is_empty()) };
         Decision::Propose(Command::AttachShared { holder, instance, read_only: access == Access::Reader }, order)
     }
+}
+
+/// A volume that is being reverted has a content that never existed.
+pub(crate) fn may_be_taken_over(volume: &Volume) -> bool {
+    volume.attachments().iter().all(|attachment| RevertHolder::parse(attachment.holder.as_str()).is_none())
 }
 
 /// A log entry that the control API requested.

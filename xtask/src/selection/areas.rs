@@ -32,7 +32,7 @@ const AREAS: &[Area] = &[
     area("attach/", ALL, "simulator long-processes long-others file-systems client-crates smoke kills upgrade kernels"),
     area("csi-driver/", "", "long-others apiserver smoke kills sanity shares snapshots conformance"),
     area("crds/", "", "long-others apiserver client-crates smoke upgrade"),
-    area("operator/", "", "long-others apiserver smoke kills upgrade failover recovery salvage faults scale growth"),
+    area("operator/", "", "long-others apiserver smoke kills undo upgrade failover recovery salvage faults scale growth"),
     area("charts/ Dockerfile", "", "apiserver smoke console upgrade monitoring"),
     area("ctl/", ALL, "long-processes s3-server file-systems browser smoke demo"),
     area("base/api/ base/reasons/ base/service-names/", ALL, "apiserver long-others client-crates smoke upgrade"),

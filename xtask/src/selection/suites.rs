@@ -58,6 +58,7 @@ pub const SUITES: &[Suite] = &[
     suite("keyspaces", Lane, 80, 0),
     suite("buckets", Lane, 110, 0),
     suite("mirrors", Lane, 100, 0),
+    suite("undo", Lane, 150, 0),
     suite("console", Lane, 120, 0),
     suite("s3-clients", S3Clients, 90, 30),
     suite("browser", Browser, 90, 0),

@@ -400,11 +400,11 @@ rules:
     resources: [storageclusters/finalizers, volumes/finalizers, storagenodes/finalizers, storagedisks/finalizers]
     verbs: [update]
   - apiGroups: [holdfast.dev]
-    resources: [volumebackupschedules]
+    resources: [volumebackupschedules, volumesnapshotschedules]
     verbs: [get, list, watch]
   # Stores of backups, and backups, get their identifiers as annotations. The others get a finalizer.
   - apiGroups: [holdfast.dev]
-    resources: [backupstores, volumemirrors, keyspaces, s3stores, bucketclaims]
+    resources: [backupstores, volumemirrors, volumereverts, keyspaces, s3stores, bucketclaims]
     verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.dev]
     resources: [volumebackups]
@@ -412,7 +412,10 @@ rules:
   - apiGroups: [holdfast.dev]
     resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, volumemirrors/status, keyspaces/status, s3stores/status, bucketclaims/status]
     verbs: [patch]
-  # To find the snapshot that a VolumeBackup names.
+  - apiGroups: [holdfast.dev]
+    resources: [volumereverts/status, volumesnapshotschedules/status]
+    verbs: [patch]
+  # To find the snapshot that a VolumeBackup or a VolumeRevert names.
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots, volumesnapshotcontents]
     verbs: [get]
@@ -512,6 +515,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, create, patch, delete, deletecollection]
+  # For VolumeSnapshotSchedules.
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots]
+    verbs: [list, create, delete]
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [rolebindings]
     verbs: [get, create, patch, delete]
@@ -555,6 +562,42 @@ rules:
   - apiGroups: [groupsnapshot.storage.k8s.io]
     resources: [volumegroupsnapshots/status, volumegroupsnapshotcontents/status]
     verbs: [update, patch]
+---
+# Source: holdfast/templates/user-rbac.yaml
+# Kubernetes adds these rules to its roles `view`, `edit` and `admin`. No role may create a VolumeMirror, because that can
+# fence the pods of another Kubernetes cluster, or a VolumeBackup, because that can read the backups of one.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-view
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.2.0
+    rbac.authorization.k8s.io/aggregate-to-view: "true"
+rules:
+  - apiGroups: [holdfast.dev]
+    resources: [bucketclaims, keyspaces, volumebackups, volumebackupschedules, volumemirrors, volumereverts, volumesnapshotschedules]
+    verbs: [get, list, watch]
+---
+# Source: holdfast/templates/user-rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-admin
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/instance: holdfast
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: holdfast-0.2.0
+    rbac.authorization.k8s.io/aggregate-to-admin: "true"
+rules:
+  - apiGroups: [holdfast.dev]
+    resources: [bucketclaims, keyspaces, volumebackupschedules, volumereverts, volumesnapshotschedules]
+    verbs: [create, update, patch, delete, deletecollection]
 ---
 # Source: holdfast/templates/console/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -1558,6 +1601,9 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: holdfast
+    # The console has no metrics.
+    matchExpressions:
+      - { key: app.kubernetes.io/component, operator: NotIn, values: [console] }
   endpoints:
     - port: http
       interval: 30s

@@ -4,8 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use holdfast_types::units::{INTERVAL_UNITS, parse_interval};
+
 const DAY: u32 = 24 * 3600;
-const UNITS: [(&str, u32); 4] = [("d", DAY), ("h", 3600), ("m", 60), ("s", 1)];
 /// After the start of a program, but soon enough for a volume that is never mounted for a whole interval.
 const FIRST_DELAY_MAX: Duration = Duration::from_secs(600);
 
@@ -36,20 +37,13 @@ impl FromStr for TrimEvery {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<TrimEvery, &'static str> {
-        let text = text.trim().to_ascii_lowercase();
-        if matches!(text.as_str(), "off" | "none" | "never" | "0") {
-            return Ok(TrimEvery { seconds: 0 });
-        }
-        let in_unit =
-            |(name, unit): (&str, u32)| text.strip_suffix(name)?.trim().parse::<u32>().ok()?.checked_mul(unit);
-        let seconds = UNITS.into_iter().find_map(in_unit);
-        Ok(TrimEvery { seconds: seconds.ok_or("write off, or a whole number with s, m, h or d, such as 12h")? })
+        Ok(TrimEvery { seconds: parse_interval(text)? })
     }
 }
 
 impl fmt::Display for TrimEvery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match UNITS.into_iter().find(|(_, unit)| self.seconds > 0 && self.seconds.is_multiple_of(*unit)) {
+        match INTERVAL_UNITS.into_iter().find(|(_, unit)| self.seconds > 0 && self.seconds.is_multiple_of(*unit)) {
             Some((name, unit)) => write!(f, "{}{name}", self.seconds / unit),
             None => f.write_str("off"),
         }

@@ -83,6 +83,9 @@ impl Checks {
                 Err(error) => note_failure(store, line, error, &mut answer).await?,
             }
         }
+        if let Some(problem) = store.check_journals().await?.pop() {
+            answer.failure.get_or_insert(Failure::new(Reason::CheckFailed, problem).into());
+        }
         answer.damaged_backup_ids = damaged.iter().rev().take(DAMAGED_LISTED_MAX).map(BackupId::to_string).collect();
         Ok(answer)
     }

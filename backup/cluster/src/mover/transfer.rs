@@ -82,7 +82,11 @@ impl Transfer {
         let Some((store, goal)) = store.zip(given(&job.backup_id)) else {
             let base = job.base.as_ref().filter(|_| job.backup_id.is_empty());
             let base = base.ok_or_else(|| Failure::invalid("the job needs a backup and its store, or a snapshot"))?;
-            rewrite.roll_back(&source(base)?, base.size_bytes).await?;
+            if job.discard_only {
+                rewrite.discard_changes().await?;
+            } else {
+                rewrite.roll_back(&source(base)?, base.size_bytes).await?;
+            }
             return Ok(0);
         };
         let line = parse(&job.line)?;

@@ -8,9 +8,16 @@ use super::{Next, Step, Stepped, all, stored};
 use crate::bugs;
 use crate::failure::Failure;
 use crate::local::{Hold, Local, complete_points};
-use crate::names::{PointId, Purpose, WRITER};
+use crate::names::{JobKind, PointId, Purpose, WRITER};
 use crate::record::{Member, Point, State};
 use crate::site::{Download, Site, Snapshot};
+
+/// The volume is attached to the mover.
+struct Grant {
+    epoch: u64,
+    /// The content at the beginning of that epoch.
+    before: Snapshot,
+}
 
 impl<S: Site> Step<'_, S> {
     /// Is done when every member of the point equals it. None of them may be exposed.
@@ -60,12 +67,14 @@ impl<S: Site> Step<'_, S> {
     /// Returns the volume of a member if it is ready for its data.
     async fn provide(&self, member: &Member) -> Result<Option<&Local>, Failure> {
         let Some(local) = self.local(&member.name) else { return self.site.provide(member, None).await.map(|()| None) };
-        let (name, here) = (&member.name, &local.volume.member);
+        let name = &member.name;
+        let here = &local.volume.member;
         let unfit = |why: String| {
             Err(Failure::new(Reason::StandbyUnfit, format!("{name} {why}; delete it, and the mirror creates it again")))
         };
         if here.logical_block_bytes != member.logical_block_bytes {
-            let (here, there) = (here.logical_block_bytes, member.logical_block_bytes);
+            let here = here.logical_block_bytes;
+            let there = member.logical_block_bytes;
             return unfit(format!("has logical blocks of {here} bytes here, and of {there} bytes at the primary"));
         }
         if member.is_encrypted && !here.is_encrypted {
@@ -76,6 +85,15 @@ impl<S: Site> Step<'_, S> {
                 member.pool().map_or("a plain volume".to_owned(), |pool| format!("one of the pool {pool}"))
             };
             return unfit(format!("is {} here, and {} at the primary", kind(here), kind(member)));
+        }
+        // What the user of a raw device has written must never be mounted.
+        if let Some((here, there)) = here.claim.as_ref().zip(member.claim.as_ref())
+            && here.volume_mode != there.volume_mode
+        {
+            return unfit(format!(
+                "has the volume mode {} here, and {} at the primary",
+                here.volume_mode, there.volume_mode
+            ));
         }
         if !local.is_standby() {
             assert!(local.volume.is_new, "volumes that may have data are examined first");
@@ -96,7 +114,10 @@ impl<S: Site> Step<'_, S> {
         let source = source.filter(|_| local.point(target).is_none());
         let base = local.points().rfind(|(id, _)| source.is_some() || *id == target);
         assert!(base.is_some() || source.is_some(), "a volume goes back only to a point that it has");
-        let (epoch, before) = self.grant(local, target).await?;
+        let Grant { epoch, before } = match source {
+            Some(_) => self.grant(local, target, JobKind::Fetch).await?,
+            None => self.grant_rollback(local, target).await?,
+        };
         let job = Download {
             volume: &local.volume,
             epoch,
@@ -104,6 +125,7 @@ impl<S: Site> Step<'_, S> {
             base: base.map(|(_, snapshot)| snapshot),
             base_backup: base.map(|(id, _)| id.backup(local.name())),
             from: source.map(|(state, _)| stored(state, target, local.name())),
+            is_clearing: false,
         };
         self.site.download(job).await?;
         let epoch = self.hold(local, epoch, None).await?;
@@ -121,15 +143,36 @@ impl<S: Site> Step<'_, S> {
         self.site.delete_snapshot(&local.volume, &before).await
     }
 
-    /// Gives the volume to the mover, which fences all earlier jobs. Returns the epoch, and the content at its beginning.
-    async fn grant(&self, local: &Local, target: PointId) -> Result<(u64, Snapshot), Failure> {
-        let (mut epoch, is_rollback) = (local.volume.epoch, local.point(target).is_some());
-        if let Some(before) =
-            local.snapshot(Purpose::Work { epoch, target, is_rollback }).filter(|_| local.hold == Hold::Writing(target))
-            && self.site.is_downloading(&local.volume).await?
-        {
-            return Ok((epoch, before.clone()));
+    /// First discards the half point, so that the rollback can use its space: the disks may be full.
+    async fn grant_rollback(&self, local: &Local, target: PointId) -> Result<Grant, Failure> {
+        if let Some(running) = self.running(local, target, JobKind::Rollback).await? {
+            return Ok(running);
         }
+        let Grant { epoch, before } = self.grant(local, target, JobKind::Clear).await?;
+        let clearing = Download {
+            volume: &local.volume,
+            epoch,
+            before: &before,
+            base: local.point(target),
+            base_backup: None,
+            from: None,
+            is_clearing: true,
+        };
+        if !bugs::ROLLBACK_KEEPS_HALF_POINT.is_planted() {
+            self.site.download(clearing).await?;
+        }
+        let epoch = self.hold(local, epoch, None).await? + 1;
+        let cleared = self.snapshot(local, Purpose::Work { epoch, target, job: JobKind::Rollback }).await?;
+        self.site.delete_snapshot(&local.volume, &before).await?;
+        Ok(Grant { epoch: self.attach(local, WRITER, epoch).await?, before: cleared })
+    }
+
+    /// Gives the volume to the mover, which fences all earlier jobs.
+    async fn grant(&self, local: &Local, target: PointId, job: JobKind) -> Result<Grant, Failure> {
+        if let Some(running) = self.running(local, target, job).await? {
+            return Ok(running);
+        }
+        let mut epoch = local.volume.epoch;
         if local.hold != Hold::Parked {
             if bugs::FORMER_DOWNLOAD_NOT_FENCED.is_planted() {
                 epoch -= 1;
@@ -137,9 +180,21 @@ impl<S: Site> Step<'_, S> {
                 epoch = self.hold(local, epoch, None).await?;
             }
         }
-        let before = self.snapshot(local, Purpose::Work { epoch: epoch + 1, target, is_rollback }).await?;
+        let before = self.snapshot(local, Purpose::Work { epoch: epoch + 1, target, job }).await?;
         let former: Vec<&Snapshot> = local.passing().filter(|snapshot| **snapshot != before).collect();
         self.delete(local, former).await?;
-        Ok((self.attach(local, WRITER, epoch + 1).await?, before))
+        Ok(Grant { epoch: self.attach(local, WRITER, epoch + 1).await?, before })
+    }
+
+    /// The grant of this job, if the mover still knows it.
+    async fn running(&self, local: &Local, target: PointId, job: JobKind) -> Result<Option<Grant>, Failure> {
+        let epoch = local.volume.epoch;
+        if let Some(before) = local.snapshot(Purpose::Work { epoch, target, job })
+            && local.hold == Hold::Writing(target)
+            && self.site.is_downloading(&local.volume).await?
+        {
+            return Ok(Some(Grant { epoch, before: before.clone() }));
+        }
+        Ok(None)
     }
 }

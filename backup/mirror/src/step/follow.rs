@@ -80,7 +80,8 @@ impl<S: Site> Step<'_, S> {
     /// Takes over at once. A site that has writes of its own continues with them, any other from the last point.
     pub(super) async fn force(&self, record: &Record, report: &mut Report) -> Stepped {
         let state = &record.state;
-        let (taken, unexamined) = (state.taken_over(self.site.id(), true), self.unexamined(state));
+        let taken = state.taken_over(self.site.id(), true);
+        let unexamined = self.unexamined(state);
         let is_in_use = unexamined.iter().any(|local| local.hold == Hold::Open && local.has_own_data());
         if !is_in_use || self.is_taken_apart(state) {
             if self.undo_abandoned_downloads(state).await? {
@@ -102,13 +103,11 @@ impl<S: Site> Step<'_, S> {
 
     /// A store that can be read but not written is as good as away.
     async fn take_over(&self, record: &Record, taken: State) -> Stepped {
-        let Err(failure) = self.append(record, taken).await else { return Ok(Next::Again) };
-        let next = self.without_store(failure.clone()).await?;
+        let next = Next::after_takeover(&record.state, taken.point(), "this site has data that the last point lacks");
+        let Err(failure) = self.append(record, taken).await else { return Ok(next) };
+        self.without_store(failure.clone()).await?;
         let own = complete_points(&self.locals).pop().map(|id| self.describe(id, &record.state));
-        Ok(match record.state.point().zip(own).filter(|(last, own)| last.id != own.id) {
-            Some((last, own)) => Next::after_fallback(last, &own, &failure),
-            None => next,
-        })
+        Ok(Next::after_takeover(&record.state, own.as_ref(), &failure))
     }
 
     /// A site can continue with its own data only if all members continue from one point: a standby can go back to it, and only
@@ -130,12 +129,16 @@ impl<S: Site> Step<'_, S> {
         Err(Failure::new(Reason::NoPoint, message))
     }
 
-    /// Lets a standby that is forced serve its last whole point. The takeover is written when the store is back.
+    /// Lets a site that is forced serve its last whole point, or end its own demotion. The takeover is written when the store
+    /// is back.
     pub(super) async fn without_store(&self, failure: Failure) -> Stepped {
         let is_due = self.intent.role == Role::Primary && self.intent.lasting.includes(&failure);
         let Some(term) = self.intent.take_over_after.filter(|_| is_due) else {
             return Err(failure);
         };
+        if let Some(fenced) = self.fenced_by_demotion(term) {
+            return all(fenced.iter().map(|local| self.release(local))).await.map(|_| Next::Again);
+        }
         let is_undecided = |local: &Local| local.is_torn() || matches!(local.hold, Hold::Fenced(_) | Hold::Stale);
         if !self.locals.iter().any(Local::is_standby) || self.locals.iter().any(is_undecided) {
             return Err(failure);
@@ -153,6 +156,20 @@ impl<S: Site> Step<'_, S> {
             all(members.iter().map(|local| self.roll_back(local, point))).await?;
         }
         Ok(Next::Again)
+    }
+
+    /// The fenced members of a site that has not been examined, and has seen no term after this one.
+    fn fenced_by_demotion(&self, term: u64) -> Option<Vec<&Local>> {
+        let point = complete_points(&self.locals).pop().filter(|point| point.term <= term)?;
+        let is_unexamined = |local: &Local| match local.is_standby() {
+            true => local.point(point).is_none(),
+            false => {
+                let continues_from_point = local.newest_point().is_none() || local.point(point).is_some();
+                continues_from_point && !local.is_torn() && local.passing().next().is_none()
+            }
+        };
+        let fenced: Vec<&Local> = self.locals.iter().filter(|local| matches!(local.hold, Hold::Fenced(_))).collect();
+        (!fenced.is_empty() && self.locals.iter().all(is_unexamined)).then_some(fenced)
     }
 
     async fn reach_if_examined(&self, state: &State) -> Stepped {

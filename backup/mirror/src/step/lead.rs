@@ -28,7 +28,8 @@ impl<S: Site> Step<'_, S> {
         if !closed.is_empty() {
             return all(closed.iter().map(|local| self.release(local))).await.map(|_| Next::Again);
         }
-        let (selected, last) = (self.selected()?, state.point().filter(|_| state.has_point_of_term()));
+        let selected = self.selected()?;
+        let last = state.point_of_term();
         let has_all = |id: &PointId| selected.iter().all(|local| local.point(*id).is_some());
         let is_new = |id: &PointId| id.term == state.term && Some(*id) > last.map(|last| last.id);
         if let Some(pending) = complete_points(&self.locals).pop().filter(is_new).filter(has_all) {
@@ -115,16 +116,17 @@ impl<S: Site> Step<'_, S> {
                             && (failure.is_loss() || self.intent.lasting.includes(&failure))
                             && whole.last().is_some_and(|id| *id != point.id) =>
                     {
-                        let state = continue_here();
-                        let next = Next::after_fallback(point, state.point().expect("it has one"), &failure);
-                        return self.append(record, state).await.map(|_| next);
+                        let continued = continue_here();
+                        let next = Next::after_takeover(state, continued.point(), &failure);
+                        return self.append(record, continued).await.map(|_| next);
                     }
                     result => return result,
                 }
             } else if !whole.contains(&point.id) && !bugs::UNREACHED_POINT_CLAIMED.is_planted() {
                 // The store went away after the takeover, and the site has served an older point. Or it has lost snapshots.
                 let earlier = whole.iter().rfind(|id| id.term < state.term).map(|id| self.describe(*id, state));
-                return self.append(record, state.clone().continued_from(earlier)).await;
+                let next = Next::after_takeover(state, earlier.as_ref(), "this site is in use without the last point");
+                return self.append(record, state.clone().continued_from(earlier)).await.map(|_| next);
             }
         }
         let last = state.lineage.last().copied();
@@ -177,8 +179,9 @@ impl<S: Site> Step<'_, S> {
         let needless: Vec<Point> = next.points.extract_if(.., |point| !hinted.contains(&point.id)).collect();
         next.points.extend(recent);
         for point in &needless {
-            all(point.members.iter().map(|member| self.site.delete_backup(stored(state, point.id, &member.name))))
-                .await?;
+            let members: Vec<_> =
+                point.members.iter().filter(|member| !next.has_given_up(&member.name, point.id)).collect();
+            all(members.iter().map(|member| self.site.delete_backup(stored(state, point.id, &member.name)))).await?;
         }
         self.append(record, next).await
     }

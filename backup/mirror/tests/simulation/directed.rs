@@ -8,14 +8,14 @@ use crate::world::{Disk, PAIR, THIRD, World};
 use crate::{People, finish, follow, obstacle, poll, request, start, stop_pods, use_volumes};
 
 /// Site 0 is primary, and site 1 has its point, with a write in each member. Nobody has asked for a resync.
-fn mirrored_pair() -> World {
+pub fn mirrored_pair() -> World {
     let world = World::new(1, 2);
     PAIR.iter().for_each(|member| world.write(0, member));
     assert_eq!([0, 1].map(|site| obstacle(&world, site)), [None, None]);
     world
 }
 
-fn force(world: &World, site: usize) -> Option<Reason> {
+pub fn force(world: &World, site: usize) -> Option<Reason> {
     world.places[site].intent.update(|intent| Intent { role: Role::Primary, take_over_after: Some(1), ..intent });
     obstacle(world, site)
 }

@@ -1,9 +1,11 @@
 //! Runs two or three sites of a mirror in random order of their steps, with users that write, people that change roles and
 //! force takeovers, crashes, pauses, lost replies, a store that is away or loses backups, and clocks that are days apart.
+//! `disasters` adds sites that are set back, full disks and damaged records.
 
 #![allow(clippy::unwrap_used, reason = "a failure of a test's own set-up needs no words")]
 
 mod directed;
+mod disasters;
 mod site;
 #[path = "../../../repository/tests/simulation/store.rs"]
 mod store;
@@ -137,6 +139,7 @@ fn run(world: &World, people: People) {
     world.store.stale_percent.set([0, 20][world.below(2)]);
     let mut processes: Vec<Process<'_>> = (0..world.places.len()).map(|number| start(world, number)).collect();
     let mut paused = None;
+    let mut disasters = disasters::Disasters::new(world, people);
     // Like `writes`, these are events in a thousand steps.
     let losses = [0, 0, 1, 6][world.below(4)];
     let meddling = if people == People::Meddle { [2, 8][world.below(2)] } else { 0 };
@@ -165,6 +168,11 @@ fn run(world: &World, people: People) {
             98..100 => place.is_read_only.set(world.store.percent(20)),
             draw if (100..100 + losses).contains(&draw) => lose_a_backup(world, site),
             draw if (110..110 + meddling).contains(&draw) => meddle(world, site),
+            120..126 => {
+                if disasters.strike(world, site) {
+                    processes[site] = start(world, site);
+                }
+            }
             _ if paused == Some(site) => continue,
             _ => {
                 if let Poll::Ready((_, result)) = poll(processes[site].as_mut()) {
@@ -224,6 +232,7 @@ fn recover(world: &World, people: People) {
     for place in &world.places {
         place.is_cut_off.set(false);
         place.is_read_only.set(false);
+        place.disks.borrow_mut().values_mut().for_each(|disk| disk.slots_max = None);
     }
     let sites = world.places.len();
     let owner =
@@ -271,6 +280,10 @@ fn planted_bugs_are_found() {
     use holdfast_backup_mirror::bugs;
     let wake_late = directed::a_primary_that_wakes_after_its_records_were_deleted_commits_nothing;
     holdfast_testkit_planted::must_find(bugs::RECREATED_RECORD_BELIEVED, wake_late);
+    let set_back = disasters::a_primary_that_was_set_back_is_fenced_and_gets_its_last_point_again;
+    holdfast_testkit_planted::must_find(bugs::SET_BACK_IGNORED, set_back);
+    let fill_up = disasters::a_standby_that_has_filled_up_during_a_point_takes_over_with_the_one_before;
+    holdfast_testkit_planted::must_find(bugs::ROLLBACK_KEEPS_HALF_POINT, fill_up);
     for bug in [
         bugs::OLD_FORCE_REPEATED,
         bugs::DIVERGENCE_OVERWRITTEN,

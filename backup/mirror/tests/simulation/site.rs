@@ -25,7 +25,7 @@ impl Seal for Json {
     }
 
     fn open(&self, _: &str, content: &[u8]) -> Result<Record, Failed> {
-        Ok(serde_json::from_slice(content).unwrap())
+        serde_json::from_slice(content).map_err(|_| Failed)
     }
 }
 
@@ -70,6 +70,10 @@ impl Simulated<'_> {
         let image =
             |snapshot| self.disk(job.volume, |disk| disk.snapshot(snapshot).cloned()).expect("the snapshot exists");
         let (before, base) = (image(job.before), job.base.map(image));
+        if let Some(base) = base.as_ref().filter(|_| job.is_clearing) {
+            let changed = (0..SLOTS).filter(|slot| base.written_at[*slot] != before.written_at[*slot]);
+            return Ok(changed.map(|slot| (slot, Vec::new())).collect());
+        }
         let (goal, known) = match job.from {
             Some(from) => {
                 self.journal()?;
@@ -178,8 +182,8 @@ impl Site for Simulated<'_> {
             if let Some((snapshot, _)) = disk.snapshots.iter().find(|(snapshot, _)| snapshot.name == name) {
                 return snapshot.clone();
             }
-            let is_point =
-                name.starts_with("mirror-") && ["work", "rollback", "probe"].iter().all(|kind| !name.contains(kind));
+            let is_point = name.starts_with("mirror-")
+                && ["work", "clear", "rollback", "probe"].iter().all(|kind| !name.contains(kind));
             // A user may have taken the volume from a standby before this request, which the site then finds out.
             if is_point && (volumes.len() > 1 || self.world.names.has_traces(&disk.holder, std::iter::empty())) {
                 let mut points = self.world.points.borrow_mut();
@@ -297,6 +301,9 @@ impl Site for Simulated<'_> {
             let running = &mut self.world.jobs.borrow_mut()[place];
             if running.writes.is_empty() {
                 return Ok(());
+            }
+            if self.disk(job.volume, |disk| disk.lacks_space_for(running)) {
+                return Err(Failure::new(Reason::RestoreFailed, "the cluster has no space left"));
             }
             if self.world.step_job(running) || self.world.store.percent(5 * self.world.store.failure_percent.get()) {
                 return Err(goes_on());

@@ -27,7 +27,7 @@ pub struct Image {
     pub written_at: [u64; SLOTS],
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Disk {
     pub image: Image,
     pub holder: String,
@@ -36,6 +36,8 @@ pub struct Disk {
     pub lacks_quorum: bool,
     pub size_bytes: u64,
     pub snapshots: Vec<(Snapshot, Image)>,
+    /// How many versions of slots a download may leave in the volume and its snapshots together.
+    pub slots_max: Option<usize>,
 }
 
 /// A download. It goes on when its mover has forgotten it.
@@ -94,6 +96,20 @@ impl Disk {
 
     pub fn snapshot(&self, snapshot: &Snapshot) -> Option<&Image> {
         self.snapshots.iter().find(|(other, _)| other.id == snapshot.id).map(|(_, image)| image)
+    }
+
+    pub fn stored_slots(&self) -> usize {
+        let mut versions = BTreeSet::new();
+        for image in self.snapshots.iter().map(|(_, image)| image).chain([&self.image]) {
+            versions
+                .extend((0..SLOTS).filter(|slot| !image.content[*slot].is_empty()).map(|slot| image.written_at[slot]));
+        }
+        versions.len()
+    }
+
+    pub fn lacks_space_for(&self, job: &Job) -> bool {
+        let needs_space = job.writes.last().is_some_and(|(_, content)| !content.is_empty());
+        needs_space && self.slots_max.is_some_and(|slots_max| self.stored_slots() >= slots_max)
     }
 
     pub fn member(&self, name: &str) -> Member {
@@ -183,27 +199,47 @@ impl World {
         let mut disks = self.places[job.site].disks.borrow_mut();
         let disk = disks.get_mut(&job.member).unwrap();
         let is_fenced = disk.epoch != job.epoch || disk.holder.is_empty();
-        if let Some((slot, content)) = job.writes.pop_if(|_| !is_fenced) {
-            (disk.image.content[slot], disk.image.written_at[slot]) = (content, self.tick());
+        let can_write = !is_fenced && !disk.lacks_space_for(job);
+        if let Some((slot, content)) = job.writes.pop_if(|_| can_write) {
+            disk.image.content[slot] = content;
+            disk.image.written_at[slot] = self.tick();
         }
         is_fenced
     }
 
-    /// Each write is in a volume, or in a snapshot that is kept for a person.
+    /// Each write is in a volume, in the point that a volume is going back to, or in a snapshot that is kept for a person.
     pub fn check_no_write_is_lost(&self) {
+        let lost = self.missing_writes().first().map(|number| self.writes.borrow()[*number as usize].clone());
+        assert_eq!(lost, None, "an acknowledged write is lost");
+    }
+
+    /// Replaces the volumes of a site by an older copy. The writes that only they had are not the mirror's loss.
+    pub fn set_back(&self, site: usize, copy: BTreeMap<String, Disk>) {
+        self.log(site, "is set back".into());
+        self.places[site].disks.replace(copy);
+        self.jobs.borrow_mut().retain(|job| job.site != site);
+        let mut destroyed = Disk::default();
+        destroyed.image.content[0] = self.missing_writes();
+        self.saved.borrow_mut().insert(format!("destroyed at {}", self.tick()), destroyed);
+    }
+
+    fn missing_writes(&self) -> Vec<u32> {
         let mut is_present = vec![false; self.writes.borrow().len()];
         for disks in self.places.iter().map(|place| &place.disks).chain([&self.saved]) {
             for disk in disks.borrow().values() {
-                let kept = disk.snapshots.iter().filter(|(snapshot, _)| snapshot.name.starts_with("diverged-"));
+                let names = || disk.snapshots.iter().map(|(snapshot, _)| snapshot.name.as_str());
+                let is_kept = |name: &str| {
+                    name.starts_with("diverged-")
+                        || names().filter_map(rollback_target).any(|id| name.contains(&format!("{id}-")))
+                };
+                let kept = disk.snapshots.iter().filter(|(snapshot, _)| is_kept(&snapshot.name));
                 let images = kept.map(|(_, image)| image).chain([&disk.image]);
                 let numbers = images.flat_map(|image| image.content.iter().flatten());
                 numbers.for_each(|number| is_present[*number as usize] = true);
-                let own = disk.snapshots.iter().filter(|(snapshot, _)| snapshot.name.starts_with("mirror-"));
-                assert!(own.count() <= 12, "snapshots pile up");
+                assert!(names().filter(|name| name.starts_with("mirror-")).count() <= 12, "snapshots pile up");
             }
         }
-        let lost = is_present.iter().position(|is_present| !is_present).map(|at| self.writes.borrow()[at].clone());
-        assert_eq!(lost, None, "an acknowledged write is lost");
+        (0..).zip(is_present).filter(|(_, is_present)| !is_present).map(|(number, _)| number).collect()
     }
 
     pub fn has_diverged(&self) -> bool {
@@ -220,4 +256,9 @@ impl Drop for World {
             changes.for_each(|line| eprintln!("{line}"));
         }
     }
+}
+
+fn rollback_target(snapshot: &str) -> Option<&str> {
+    let purpose = snapshot.get("mirror-0123456789abcdef-".len()..)?;
+    Some(purpose.strip_prefix("clear-").or(purpose.strip_prefix("rollback-"))?.split_once('-')?.1)
 }

@@ -13,6 +13,8 @@ use crate::{BackupStore, Error, Snapshot};
 
 /// A pack is emptied if less than this part of it is in use.
 const SPARSE_BELOW: u32 = 4;
+/// Less unused data than this in sparse packs waits for the turns of its pages, however small the volume is.
+const WASTE_BYTES_MIN: u64 = 8 << 20;
 
 /// Why a pass ends early.
 #[derive(Debug)]
@@ -39,6 +41,7 @@ pub(super) struct Pass<'a> {
     pub(super) damaged: BTreeSet<PackId>,
     /// The parent's snapshot, if what has not changed since then is skipped.
     pub(super) base: Option<&'a str>,
+    is_wasteful: bool,
 }
 
 /// A page that the backup visits.
@@ -78,7 +81,8 @@ impl<'a> Pass<'a> {
     ) -> Pass<'a> {
         // Only the pages say which slots a pack has.
         let intact = parent.filter(|parent| may_skip && !damaged.iter().any(|pack| parent.packs.contains_key(pack)));
-        Pass { line, summary, parent, damaged, base: intact.map(|parent| parent.summary.snapshot_id.as_str()) }
+        let base = intact.map(|parent| parent.summary.snapshot_id.as_str());
+        Pass { line, summary, parent, damaged, base, is_wasteful: parent.is_some_and(is_wasteful) }
     }
 
     /// Adds what the parent has in this page.
@@ -108,7 +112,9 @@ impl<'a> Pass<'a> {
     }
 
     fn is_due(&self, page: u32) -> bool {
-        self.base.is_none() || self.parent.is_none_or(|parent| has_turn(page, &parent.summary, self.summary))
+        self.base.is_none()
+            || self.is_wasteful
+            || self.parent.is_none_or(|parent| has_turn(page, &parent.summary, self.summary))
     }
 }
 
@@ -160,4 +166,12 @@ impl<'a, S: Snapshot> Planner<'a, S> {
         }
         Ok(None)
     }
+}
+
+/// Whether sparse packs keep more unused data than the backup uses in all. Reading all pages then costs less than has been
+/// written since the last time.
+fn is_wasteful(manifest: &Manifest) -> bool {
+    let used_bytes: u64 = manifest.packs.values().map(|pack| u64::from(pack.used_bytes)).sum();
+    let sparse = manifest.packs.values().filter(|pack| pack.used_bytes < pack.pack_bytes / SPARSE_BELOW);
+    sparse.map(|pack| u64::from(pack.pack_bytes - pack.used_bytes)).sum::<u64>() > used_bytes.max(WASTE_BYTES_MIN)
 }

@@ -1,6 +1,6 @@
 //! The journals of mirrors.
 
-use holdfast_backup_mirror::{Hint, Journal, PointId, Record, Seal, State};
+use holdfast_backup_mirror::{Hint, JOURNALS, Journal, JournalError, PointId, Record, Seal, State};
 use holdfast_backup_repository::BackupId;
 use holdfast_types::id::VolumeId;
 
@@ -18,6 +18,20 @@ impl BackupStore {
     pub async fn append_record(&self, mirror: &str, last: Option<&Record>, state: State) -> Result<(), Error> {
         let objects = &self.impatient();
         self.with_reserve(|| async { self.journal(objects, mirror)?.append(last, state.clone()).await }).await
+    }
+
+    /// An error for each journal whose last record cannot be read.
+    pub async fn check_journals(&self) -> Result<Vec<Error>, Error> {
+        let mut problems = Vec::new();
+        for name in self.objects.directories(JOURNALS).await? {
+            let journal = Journal { store: &self.objects, directory: format!("{JOURNALS}/{name}"), seal: self };
+            match journal.last(None).await {
+                Ok(_) => {}
+                Err(JournalError::Store(error)) => return Err(error),
+                Err(problem) => problems.push(problem.into()),
+            }
+        }
+        Ok(problems)
     }
 
     pub async fn hints(&self, mirror: &str) -> Result<Vec<Hint>, Error> {

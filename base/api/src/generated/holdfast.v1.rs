@@ -418,6 +418,9 @@ pub struct ProbeResponse {
     /// Failure domain of the node; empty if none is configured.
     #[prost(string, tag = "12")]
     pub zone: ::prost::alloc::string::String,
+    /// Address at which other nodes reach it in the subnet for replication; empty if it has none.
+    #[prost(string, tag = "13")]
+    pub replication_address: ::prost::alloc::string::String,
 }
 /// Versions of the program and of the formats that it knows.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6352,6 +6355,9 @@ pub struct ConvergeJob {
     /// The backup that the volume is to equal; empty: it is to equal `base`.
     #[prost(string, tag = "7")]
     pub backup_id: ::prost::alloc::string::String,
+    /// Without a backup: only discard the slots that differ from `base`. A former version copies them instead.
+    #[prost(bool, tag = "8")]
+    pub discard_only: bool,
 }
 /// Writes a backup to a volume that was never written, except by former attempts of this job.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -553,7 +553,9 @@ spec:
                         type: object
                     type: object
                   servers:
-                    description: "Number of servers. Each of their volumes is served by one of them. Default: one for each storage node, up to 3. Allowed: 1 to 32."
+                    description: |-
+                      Number of servers. Each of their volumes is served by one of them. Default: one for each storage node, up to 3, and
+                      no more than there are Kubernetes nodes that can run one. Allowed: 1 to 32.
                     format: int32
                     maximum: 32.0
                     minimum: 1.0
@@ -784,6 +786,32 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              network:
+                description: A network of its own for the traffic between storage nodes.
+                nullable: true
+                properties:
+                  attachment:
+                    description: "A NetworkAttachmentDefinition of Multus that gives these pods a second interface: `NAME` or `NAMESPACE/NAME`. Allowed: at most 317 characters."
+                    maxLength: 317
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  hostNetwork:
+                    description: >-
+                      Whether the pods of storage nodes use the interfaces and the ports of their
+                      Kubernetes nodes.
+                    type: boolean
+                  subnet:
+                    description: "The subnet in which each storage node has an address, such as `10.20.0.0/24`. Allowed: at most 49 characters."
+                    maxLength: 49
+                    pattern: ^[0-9a-fA-F:.]+/[0-9]{1,3}$
+                    type: string
+                required:
+                - subnet
+                type: object
+                x-kubernetes-validations:
+                - message: give either hostNetwork or attachment, not both
+                  rule: "!(has(self.attachment) && has(self.hostNetwork) && self.hostNetwork)"
               nodeGroups:
                 description: "Further groups of storage nodes, on other Kubernetes nodes or with other disks. Allowed: at most 16 entries."
                 items:
@@ -1013,14 +1041,10 @@ spec:
                                   then shrink this one
                                 rule: self == oldSelf
                             size:
-                              description: Size of the file, at least 1Gi; immutable.
+                              description: Size of the file, at least 1Gi. Disks grow with it, and never shrink.
                               maxLength: 32
                               type: string
                               x-kubernetes-validations:
-                              - message: >-
-                                  the size of disks cannot be changed; add a node group with the other size, then
-                                  shrink this one
-                                rule: quantity(self).compareTo(quantity(oldSelf)) == 0
                               - message: a storage node needs at least 1Gi
                                 rule: quantity(self).compareTo(quantity('1Gi')) >= 0
                           required:
@@ -1043,16 +1067,12 @@ spec:
                           nullable: true
                           properties:
                             size:
-                              description: >-
-                                Size of each claim, at least 1Gi; immutable. A sixteenth of it is left to the
-                                file system.
+                              description: |-
+                                Size of each claim, at least 1Gi. A sixteenth of it is left to the file system. Disks grow with it if their storage
+                                class allows expansion, and never shrink.
                               maxLength: 32
                               type: string
                               x-kubernetes-validations:
-                              - message: >-
-                                  the size of claims cannot be changed; add a node group with the other size,
-                                  then shrink this one
-                                rule: quantity(self).compareTo(quantity(oldSelf)) == 0
                               - message: a storage node needs at least 1Gi
                                 rule: quantity(self).compareTo(quantity('1Gi')) >= 0
                             storageClassName:
@@ -1310,7 +1330,9 @@ spec:
                         type: object
                     type: object
                   servers:
-                    description: "Number of servers. Each of their volumes is served by one of them. Default: one for each storage node, up to 3. Allowed: 1 to 32."
+                    description: |-
+                      Number of servers. Each of their volumes is served by one of them. Default: one for each storage node, up to 3, and
+                      no more than there are Kubernetes nodes that can run one. Allowed: 1 to 32.
                     format: int32
                     maximum: 32.0
                     minimum: 1.0
@@ -1522,7 +1544,9 @@ spec:
                         type: object
                     type: object
                   servers:
-                    description: "Number of servers. Each of their volumes is served by one of them. Default: one for each storage node, up to 3. Allowed: 1 to 32."
+                    description: |-
+                      Number of servers. Each of their volumes is served by one of them. Default: one for each storage node, up to 3, and
+                      no more than there are Kubernetes nodes that can run one. Allowed: 1 to 32.
                     format: int32
                     maximum: 32.0
                     minimum: 1.0
@@ -1660,14 +1684,10 @@ spec:
                             then shrink this one
                           rule: self == oldSelf
                       size:
-                        description: Size of the file, at least 1Gi; immutable.
+                        description: Size of the file, at least 1Gi. Disks grow with it, and never shrink.
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
-                        - message: >-
-                            the size of disks cannot be changed; add a node group with the other size, then
-                            shrink this one
-                          rule: quantity(self).compareTo(quantity(oldSelf)) == 0
                         - message: a storage node needs at least 1Gi
                           rule: quantity(self).compareTo(quantity('1Gi')) >= 0
                     required:
@@ -1690,16 +1710,12 @@ spec:
                     nullable: true
                     properties:
                       size:
-                        description: >-
-                          Size of each claim, at least 1Gi; immutable. A sixteenth of it is left to the
-                          file system.
+                        description: |-
+                          Size of each claim, at least 1Gi. A sixteenth of it is left to the file system. Disks grow with it if their storage
+                          class allows expansion, and never shrink.
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
-                        - message: >-
-                            the size of claims cannot be changed; add a node group with the other size,
-                            then shrink this one
-                          rule: quantity(self).compareTo(quantity(oldSelf)) == 0
                         - message: a storage node needs at least 1Gi
                           rule: quantity(self).compareTo(quantity('1Gi')) >= 0
                       storageClassName:

@@ -306,6 +306,13 @@ spec:
                 description: "`status.clusterId` of the StorageCluster that is primary. Absent if there is none, or the store does not answer."
                 nullable: true
                 type: string
+              resyncedAfter:
+                description: |-
+                  `spec.resyncAfter`, once the site has followed with it. It then approves no further divergence, until it is removed
+                  and set again.
+                format: int64
+                nullable: true
+                type: integer
               role:
                 description: What a site is.
                 enum:

@@ -15,6 +15,9 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: holdfast
+    # The console has no metrics.
+    matchExpressions:
+      - { key: app.kubernetes.io/component, operator: NotIn, values: [console] }
   endpoints:
     - port: http
       interval: {{ .Values.monitoring.scrape.interval }}

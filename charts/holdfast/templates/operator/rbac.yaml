@@ -25,11 +25,11 @@ rules:
     resources: [storageclusters/finalizers, volumes/finalizers, storagenodes/finalizers, storagedisks/finalizers]
     verbs: [update]
   - apiGroups: [holdfast.dev]
-    resources: [volumebackupschedules]
+    resources: [volumebackupschedules, volumesnapshotschedules]
     verbs: [get, list, watch]
   # Stores of backups, and backups, get their identifiers as annotations. The others get a finalizer.
   - apiGroups: [holdfast.dev]
-    resources: [backupstores, volumemirrors, keyspaces, s3stores, bucketclaims]
+    resources: [backupstores, volumemirrors, volumereverts, keyspaces, s3stores, bucketclaims]
     verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.dev]
     resources: [volumebackups]
@@ -37,7 +37,10 @@ rules:
   - apiGroups: [holdfast.dev]
     resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, volumemirrors/status, keyspaces/status, s3stores/status, bucketclaims/status]
     verbs: [patch]
-  # To find the snapshot that a VolumeBackup names.
+  - apiGroups: [holdfast.dev]
+    resources: [volumereverts/status, volumesnapshotschedules/status]
+    verbs: [patch]
+  # To find the snapshot that a VolumeBackup or a VolumeRevert names.
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots, volumesnapshotcontents]
     verbs: [get]
@@ -147,6 +150,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, create, patch, delete, deletecollection]
+  # For VolumeSnapshotSchedules.
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots]
+    verbs: [list, create, delete]
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [rolebindings]
     verbs: [get, create, patch, delete]

@@ -1,5 +1,7 @@
 //! Mirrors between two real clusters. The order of their steps is the subject of the simulation in `backup/mirror`.
 
+mod disasters;
+
 use std::fs;
 use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -186,6 +188,7 @@ fn a_standby_that_is_forced_without_the_store_serves_its_point_and_the_primary_k
     at_a.write(0, SLOT);
     assert_eq!(b.json("sync", &[])["term"], 2);
     advice_for(Reason::Diverged, &a.run("sync", &[]), "holdfast mirror resync db --after 2");
+    a.cluster.wait_explained(["volume", "v"], &["Fenced", "a mirror has fenced"]);
     let (mut sender, mut receiver) =
         nbd::connect(&at_a.socket).map_or((None, None), |(to, from)| (Some(to), Some(from)));
     let is_written = sender.as_mut().is_some_and(|sender| sender.send(nbd::WRITE, 0, 0, 0, 512, &[1; 512]).is_ok())
@@ -342,11 +345,13 @@ fn a_keyspace_and_a_store_are_served_only_by_the_primary() {
     let volumes = a.cluster.json(&["volume", "list", "--json"]);
     let names = volumes.as_array().expect("a list").iter().filter_map(|volume| volume["name"].as_str());
     // Each site has a keyspace and a store of its own from `dev up`.
-    a.json("create", &names.filter(|name| !name.starts_with("default")).collect::<Vec<_>>());
+    // The data volume is not named, as one that the store adds later would not be.
+    a.json("create", &names.filter(|name| !name.starts_with("default") && *name != "files-s3-1").collect::<Vec<_>>());
     b.json("create", &["--standby"]);
     a.cluster.must(&["s3", "bucket", "create", "files", "videos"]);
     a.json("demote", &[]);
-    b.json("promote", &[]);
+    let members = b.json("promote", &[])["volumes"].to_string();
+    assert!(members.contains("files-s3-1"), "a volume of the store is not mirrored: {members}");
     assert!(a.cluster.volume("config")["attachedTo"].as_str().is_some_and(|holder| holder.starts_with("mirror/db/")));
     assert!(a.cluster.volume("config")["reason"].is_null(), "a standby is reported as a volume without a server");
     wait_for("the servers of the second site have both", || {

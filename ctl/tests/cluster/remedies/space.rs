@@ -104,3 +104,20 @@ fn snapshots_stop_their_own_volume_at_the_space_that_is_promised_to_another() {
     cluster.wait_remedied([advice]);
     assert!(write(&greedy, 4));
 }
+
+#[test]
+fn a_disk_file_grows_to_a_size_that_its_file_system_has_space_for() {
+    let cluster = start(&["--nodes", "1"]);
+    let volume = Volume::create(&cluster, "v", 1);
+    let node = &cluster.nodes()[0];
+    let arguments = cluster.take_over_node(node);
+    let process = cluster.spawn_node(node, arguments.clone(), &["--grow-disk-to", "4000Ti"]);
+    let advice = cluster.advice_for(Reason::DiskCannotGrow, "explain cluster", "free or expand the storage below it");
+    let create = || cluster.run(&["volume", "create", "large", "--size", "256Mi", "--replicas", "1"]);
+    refused(&create(), "NoPlacement");
+    drop(process);
+    let _process = cluster.spawn_node(node, arguments, &["--grow-disk-to", "512Mi"]);
+    cluster.wait_remedied([advice]);
+    wait_for("the disk takes a volume of its former size", || create().status.success().then_some(()));
+    volume.assert_content();
+}

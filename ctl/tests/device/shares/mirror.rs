@@ -27,11 +27,14 @@ fn a_share_is_taken_over_by_another_site_and_handed_back_needs_root_needs_fuse()
     assert_eq!(fs::read_to_string(&west.paths("file")[0]).unwrap(), "mirrored");
     fs::File::open(&west.paths("file")[0]).unwrap().try_lock().unwrap();
     fs::write(&west.paths("file")[1], "changed").unwrap();
+    let demotion = west.cluster.run(&[&["mirror", "demote", "files"], &store[..]].concat());
+    assert!(demotion.unwrap_err().to_string().contains("MembersInUse"), "the share is still mounted");
+
+    mirror(&east, &["resync", "files", "--after", "2"]);
+    fs::write(&east.paths("file")[0], "stale").unwrap_err();
     for site in [&east, &west] {
         AGENTS.iter().for_each(|agent| _ = site.run(&["detach", "s", "--agent", agent]));
     }
-
-    mirror(&east, &["resync", "files", "--after", "2"]);
     mirror(&west, &["demote", "files"]);
     mirror(&east, &["promote", "files"]);
     east.mount();

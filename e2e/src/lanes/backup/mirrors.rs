@@ -4,16 +4,16 @@
 use anyhow::{Context, Result, ensure};
 use holdfast_crds::{Keyspace, S3Store, VolumeMirror};
 use holdfast_e2e::command::{kubectl, on_node, run as command};
-use k8s_openapi::api::core::v1::Pod;
-use kube::api::{Api, PostParams};
+use kube::api::Api;
 use serde_json::{Value, json};
 
 use super::objects::{apply, new_key, secret};
 use super::world::{World, run_plugin};
 use crate::environment::{Environment, STEP_TIMEOUT};
+use crate::lanes::idle_pods::{in_pod, start_pod};
 use crate::lanes::secret_client::SecretClient;
 use crate::lanes::{Cases, services};
-use crate::objects::{self, Mode, SYSTEM};
+use crate::objects::{Mode, SYSTEM};
 use crate::wait::{Seen, until};
 
 /// The name of the BackupStore, of its claim, its Secret and its PersistentVolume, and of the pod of the second site.
@@ -221,22 +221,6 @@ fn client<'a>(environment: &'a Environment<'a>) -> SecretClient<'a> {
 }
 
 /// The pod is named like its claim.
-async fn start_pod(environment: &Environment<'_>, claim: &str) -> Result<()> {
-    let mut pod = serde_json::to_value(objects::idle(claim, &environment.run.tests_image)?)?;
-    pod["spec"]["securityContext"] = json!({ "runAsUser": 0 });
-    let pods = environment.work::<Pod>();
-    pods.create(&PostParams::default(), &serde_json::from_value(pod)?).await?;
-    let runs = async || {
-        let phase = pods.get(claim).await?.status.and_then(|status| status.phase).unwrap_or_default();
-        Ok(if phase == "Running" { Seen::Done(()) } else { Seen::Not(phase) })
-    };
-    until(&format!("the pod {claim} runs"), STEP_TIMEOUT, runs).await
-}
-
-async fn in_pod(environment: &Environment<'_>, pod: &str, script: &str) -> Result<String> {
-    kubectl(&["exec", "--namespace", environment.namespace, pod, "--", "sh", "-c", script]).await
-}
-
 async fn has_mirrored_file(environment: &Environment<'_>, pod: &str) -> Result<()> {
     let content = in_pod(environment, pod, "cat /volume/file").await?;
     ensure!(content.trim() == "mirrored", "the file of the claim {pod} has {content:?}");

@@ -34,7 +34,7 @@ pub(super) fn build(inputs: &Inputs<'_>, group: &Group) -> Vec<Object> {
     ];
     objects.extend(inputs.kube_nodes.iter().filter(|kube_node| fits(group, kube_node)).map(|kube_node| {
         let mut spec = json!({
-            "capacity": { "storage": holdfast_crds::quantity::exact(group.disk.claim_bytes()).0 },
+            "capacity": { "storage": holdfast_crds::quantity::exact(group.disk.claim_bytes().max(inputs.first_disk(group).claim_bytes())).0 },
             "accessModes": ["ReadWriteOnce"],
             "persistentVolumeReclaimPolicy": "Retain",
             "storageClassName": class,

@@ -90,6 +90,16 @@ fn stateful_set(inputs: &Inputs<'_>, group: &Group) -> Object {
         // Karpenter does not know that the disk would go with the node.
         metadata["annotations"]["karpenter.sh/do-not-disrupt"] = json!("true");
     }
+    let mut pod = pod(inputs, group);
+    if let Some(network) = &inputs.cluster.network {
+        if let Some(attachment) = &network.attachment {
+            metadata["annotations"]["k8s.v1.cni.cncf.io/networks"] = json!(attachment);
+        }
+        if network.host_network {
+            pod["hostNetwork"] = json!(true);
+            pod["dnsPolicy"] = json!("ClusterFirstWithHostNet");
+        }
+    }
     let name = layout.stateful_set(&group.name);
     let replicas = inputs.replicas.get(&group.name).copied().unwrap_or(group.replicas);
     Object::namespaced(layout, None, "apps/v1", "StatefulSet", &name, COMPONENT).with(
@@ -103,7 +113,7 @@ fn stateful_set(inputs: &Inputs<'_>, group: &Group) -> Object {
             "selector": { "matchLabels": matched },
             "template": with_template_label(json!({
                 "metadata": metadata,
-                "spec": pod(inputs, group),
+                "spec": pod,
             })),
             "volumeClaimTemplates": [claim(inputs, group)],
         }),
@@ -163,8 +173,9 @@ fn container(inputs: &Inputs<'_>, group: &Group) -> Value {
     arguments.extend(device_arguments(&group.disk));
     arguments.extend(group.disk_class.as_ref().map(|class| format!("--disk-class={class}")));
     arguments.extend(group.shards.map(|shards| format!("--shards={shards}")));
+    arguments.extend(size_arguments(inputs, group));
+    arguments.extend(inputs.cluster.network.as_ref().map(|network| format!("--replication-subnet={}", network.subnet)));
     arguments.extend([
-        format!("--disk-size={}", group.disk.file_bytes()),
         format!("--listen=[::]:{PEER_PORT}"),
         format!("--advertise={host}:{PEER_PORT}"),
         format!("--api=[::]:{API_PORT}"),
@@ -225,6 +236,15 @@ fn container(inputs: &Inputs<'_>, group: &Group) -> Value {
     container
 }
 
+fn size_arguments(inputs: &Inputs<'_>, group: &Group) -> Vec<String> {
+    let first_bytes = inputs.first_disk(group).file_bytes();
+    let mut arguments = vec![format!("--disk-size={first_bytes}")];
+    if group.disk.file_bytes() > first_bytes {
+        arguments.push(format!("--grow-disk-to={}", group.disk.file_bytes()));
+    }
+    arguments
+}
+
 fn device_arguments(disk: &validate::Disk) -> Vec<String> {
     match disk {
         validate::Disk::Claim { .. } | validate::Disk::Directory { .. } => vec![format!("--device={DATA_DIR}/disk")],
@@ -270,7 +290,7 @@ pub fn claim_of_disk(cluster: &ValidCluster, group: &Group, claim: &str, name: &
 
 /// Builds the claim of one storage node with the storage class that the others of its group have.
 pub fn claim_of_class(cluster: &ValidCluster, group: &Group, claim: &str, class: &str) -> Object {
-    own_claim(cluster, group, claim, claim_spec(group, Some(class)))
+    own_claim(cluster, group, claim, claim_spec(&group.disk, Some(class)))
 }
 
 /// Adds the labels that the StatefulSet controller would set.
@@ -293,16 +313,16 @@ fn claim(inputs: &Inputs<'_>, group: &Group) -> Value {
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
         "metadata": { "name": CLAIM },
-        "spec": claim_spec(group, class.as_deref()),
+        "spec": claim_spec(&inputs.first_disk(group), class.as_deref()),
     })
 }
 
-fn claim_spec(group: &Group, class: Option<&str>) -> Value {
+fn claim_spec(disk: &validate::Disk, class: Option<&str>) -> Value {
     let mut spec = json!({
         "accessModes": ["ReadWriteOnce"],
-        "resources": { "requests": { "storage": holdfast_crds::quantity::exact(group.disk.claim_bytes()).0 } },
+        "resources": { "requests": { "storage": holdfast_crds::quantity::exact(disk.claim_bytes()).0 } },
         // The API server adds this field. Without it, the immutable template would seem to differ.
-        "volumeMode": group.disk.volume_mode(),
+        "volumeMode": disk.volume_mode(),
     });
     if let Some(class) = class {
         spec["storageClassName"] = json!(class);

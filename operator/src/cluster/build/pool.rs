@@ -4,11 +4,12 @@
 //! access to the API server.
 
 use holdfast_crds::PoolServers;
+use k8s_openapi::api::core::v1::Taint;
 use serde_json::{Value, json};
 
 use super::hosts::{trust, with_wrapping_keys};
 use super::{Inputs, merge, probe};
-use crate::cluster::observed::Demand;
+use crate::cluster::observed::{Demand, ServerHost};
 use crate::object::{Object, labels, selector};
 
 /// One may fail while another is updated.
@@ -32,7 +33,9 @@ impl Pool<'_> {
     pub fn deployment(&self, pod: Value) -> Object {
         let (inputs, layout) = (self.inputs, self.inputs.layout());
         let storage_nodes = inputs.cluster.groups.iter().map(|group| group.replicas).sum();
-        let servers = self.spec.servers.unwrap_or(SERVERS_DEFAULT.min(storage_nodes));
+        // A number in the spec is kept, because an autoscaler adds nodes only for pods that wait.
+        let default_servers = SERVERS_DEFAULT.min(storage_nodes).min(servers_max(inputs.server_hosts, self.name, &pod));
+        let servers = self.spec.servers.unwrap_or(default_servers);
         let metadata = inputs.pod_metadata(labels(layout, self.name));
         let deployment = json!({
             "replicas": if self.demand == Demand::Some { servers } else { 0 },
@@ -103,5 +106,51 @@ impl Pool<'_> {
                 "volumeMounts": mounts,
             }),
         )
+    }
+}
+
+/// A server that cannot be placed would use up what drains and updates may take from the pool. A node counts while it has a
+/// ready server, so the Deployment gives up only one that does not work.
+fn servers_max(hosts: &[ServerHost], pool: &str, pod: &Value) -> i32 {
+    if hosts.is_empty() {
+        return i32::MAX;
+    }
+    let tolerations = || pod["tolerations"].as_array().into_iter().flatten();
+    let has_place = |host: &&ServerHost| {
+        let mut selector = pod["nodeSelector"].as_object().into_iter().flatten();
+        let is_selected = selector.all(|(label, value)| host.labels.get(label).is_some_and(|own| value == own));
+        let is_tolerated =
+            |taint: &Taint| taint.effect == "PreferNoSchedule" || tolerations().any(|it| tolerates(it, taint));
+        is_selected && (host.components.contains(pool) || host.taints.iter().all(is_tolerated))
+    };
+    hosts.iter().filter(has_place).count().max(1) as i32
+}
+
+fn tolerates(toleration: &Value, taint: &Taint) -> bool {
+    let field = |name: &str| toleration[name].as_str().unwrap_or_default();
+    ["", &taint.key].contains(&field("key"))
+        && ["", &taint.effect].contains(&field("effect"))
+        && (field("operator") == "Exists" || field("value") == taint.value.as_deref().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pool_has_no_more_servers_than_nodes_that_can_run_one() {
+        let pod =
+            json!({ "nodeSelector": { "role": "storage" }, "tolerations": [{ "key": "own", "operator": "Exists" }] });
+        let host = |role: &str, taint: &str| ServerHost {
+            labels: [("role".into(), role.into())].into(),
+            taints: vec![Taint { key: taint.into(), effect: "NoSchedule".into(), ..Taint::default() }],
+            ..ServerHost::default()
+        };
+        let mut hosts =
+            [host("web", "own"), host("storage", "cordoned"), host("storage", "own"), host("storage", "own")];
+        assert_eq!(servers_max(&hosts, "s3", &pod), 2);
+        assert_eq!(servers_max(&hosts[..2], "s3", &pod), 1);
+        hosts[1].components.insert("s3".into());
+        assert_eq!(servers_max(&hosts, "s3", &pod), 3);
     }
 }

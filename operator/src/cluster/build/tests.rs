@@ -45,6 +45,8 @@ fn built_with(
         settings: &settings,
         replicas: &replicas,
         kube_nodes: &kube_nodes(),
+        server_hosts: &[],
+        template_bytes: &BTreeMap::new(),
         local_paths: &BTreeMap::new(),
         with_csi,
         snapshots,

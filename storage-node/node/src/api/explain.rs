@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 use super::services::Services;
 use super::volume_health::{judge_volume, places};
-use super::{advice, convert, doubts, health, lookup, nodes, quorum, replicas, snapshots};
+use super::{advice, convert, doubts, health, holds, lookup, nodes, quorum, replicas, snapshots};
 
 /// Volumes whose replicas are asked for one answer. The list of volumes has the reason of each.
 const INSPECTED_VOLUMES_MAX: usize = 1000;
@@ -129,7 +129,8 @@ async fn volume(services: &Services, catalogue: &Catalogue, name: &str) -> Resul
         let repair = replica.repair.clone().unwrap_or_default();
         health::repair_reasons(&view.name, &replica.node_name, &repair, &names)
     });
-    let reported = repairs.chain(health::contents_differ(&view)).chain(snapshots::few_left(&view));
+    let reported =
+        repairs.chain(health::contents_differ(&view)).chain(snapshots::few_left(&view)).chain(holds::reason(&view));
     let nodes = nodes::list(services).await?.nodes;
     let members = &view.replicas[..volume.members.len()];
     let reported: Vec<v1::Reason> =

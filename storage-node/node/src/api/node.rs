@@ -22,7 +22,7 @@ use tonic::{Code, Request, Response, Status};
 use super::inventory::{ERASE, Inventory};
 use super::reports::NodeReport;
 use super::services::{Services, WATCHERS_MAX, random_id};
-use super::{convert, doubts, duplicates, health, lookup, promises, quorum, registration, salvage, snapshots};
+use super::{convert, doubts, duplicates, health, lookup, promises, quorum, registration, salvage, snapshots, subnet};
 use crate::change_feed::ChangeFeed;
 use crate::control::{Call, DiskState};
 use crate::disks;
@@ -59,6 +59,7 @@ impl Node for Services {
             peer_address: self.config.peer_address(),
             api_address: self.config.api_address(),
             zone: self.config.zone.clone().unwrap_or_default(),
+            replication_address: subnet::own_address(&self.config).map(|it| it.to_string()).unwrap_or_default(),
         }))
     }
 
@@ -156,6 +157,7 @@ impl Node for Services {
             let slow_nodes: BTreeSet<&NodeId> = volumes.flat_map(|volume| &volume.slow).collect();
             response.slow_node_ids = slow_nodes.into_iter().map(NodeId::to_string).collect();
             let (links, peers) = (self.links().await, report.peers(self.node));
+            response.reasons.extend(subnet::problem(&self.config, &links));
             let narrow = links.values().filter(|link| link.is_narrow);
             response.reasons.extend(narrow.map(|link| large_packets_lost(&self.config.name, link)));
             response

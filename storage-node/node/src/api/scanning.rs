@@ -6,15 +6,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use holdfast_reasons::{Place, Reason};
 use holdfast_types::id::NodeId;
 use tokio::sync::mpsc;
 
+use super::convert;
 use super::inventory::Inventory;
 use super::services::Services;
 use crate::config::Config;
 use crate::control::{Call, DiskState, DiskView};
 use crate::devices::smart::Smart;
 use crate::devices::{self, Scanned};
+use crate::disk_files;
 
 /// Wear changes over months, and some disks pause their queue to answer.
 const SMART_EVERY: Duration = Duration::from_secs(3600);
@@ -25,16 +28,16 @@ pub(super) async fn keep(services: Arc<Services>) {
     // Not a thread of the runtime, which would wait for it at the end: a broken device may never answer.
     let thread = std::thread::Builder::new().name("devices".into()).spawn(move || {
         let mut wear = BTreeMap::new();
-        while sender.blocking_send(scan(&config, node, &mut wear)).is_ok() {
+        while sender.blocking_send((disk_files::grow(&config), scan(&config, node, &mut wear))).is_ok() {
             std::thread::sleep(config.scan_every);
         }
     });
     if let Err(error) = thread {
         tracing::error!(%error, "failed to start the thread that scans devices");
     }
-    while let Some(scanned) = scans.recv().await {
+    while let Some((ungrown_files, scanned)) = scans.recv().await {
         match scanned {
-            Ok(scanned) => publish(&services, scanned).await,
+            Ok(scanned) => publish(&services, scanned, ungrown_files).await,
             Err(error) => tracing::error!("failed to scan the devices: {error:#}"),
         }
     }
@@ -56,14 +59,24 @@ fn scan(
     Ok(devices::scan(config, node)?.into_iter().map(with_wear).collect())
 }
 
-async fn publish(services: &Services, scanned: Vec<(Scanned, Smart)>) {
+async fn publish(services: &Services, scanned: Vec<(Scanned, Smart)>, ungrown_files: Vec<String>) {
     let Ok(views) = services.disks().await else { return };
     let serves = views.iter().any(|view| matches!(view.state, DiskState::Formatted(_) | DiskState::Empty));
     let mut opened: BTreeMap<PathBuf, Vec<DiskView>> = BTreeMap::new();
     for view in views {
         opened.entry(services.config.devices[view.place.device].clone()).or_default().push(view);
     }
-    let inventory = Inventory::new(&services.config.name, &opened, scanned);
+    let name = &services.config.name;
+    let mut inventory = Inventory::new(name, &opened, scanned);
+    let action = Reason::DiskCannotGrow.meaning_at(Place::Explain).action;
+    for why in ungrown_files {
+        inventory.reasons.push(convert::reason(
+            Reason::DiskCannotGrow,
+            format!("on {name}, {why}"),
+            action,
+            format!("node/{name}"),
+        ));
+    }
     let former = services.inventory.send_replace(inventory.clone());
     for reason in inventory.reasons.iter().filter(|reason| !former.reasons.contains(reason)) {
         tracing::warn!(reason = reason.code, "{}: {}", reason.message, reason.action);

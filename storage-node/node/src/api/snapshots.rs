@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use super::origin::unavailable;
 use super::services::{PEER_WITHIN, POLL_INTERVAL, Services, random_id};
 use super::volume_health::leader_of;
-use super::{convert, lookup, replicas};
+use super::{convert, holds, lookup, replicas};
 
 /// The unit in which a volume's map distinguishes changes.
 const SLOT_BYTES: u64 = holdfast_storage_node_store::chunk::SLOT_BYTES as u64;
@@ -37,6 +37,9 @@ pub(super) async fn create(
 ) -> Result<v1::CreateSnapshotResponse, Status> {
     let volume: VolumeId = convert::parse("volume_id", &request.volume_id)?;
     convert::printable("name", &request.name)?;
+    if let Some(report) = services.volume(volume).await? {
+        holds::check_new_snapshot(&report, &request.name)?;
+    }
     let held = !request.held_snapshot.is_empty();
     let minted = if held { convert::parse("held_snapshot", &request.held_snapshot)? } else { mint()? };
     let take = AdminRequest::TakeSnapshot { volume, snapshot: minted, name: request.name.clone(), held };
@@ -86,6 +89,9 @@ pub(super) async fn pause_writes(services: &Services, request: &v1::HoldWritesRe
 /// Deletes a snapshot. Runs at the volume's leader.
 pub(super) async fn delete(services: &Services, id: &str) -> Result<v1::DeleteSnapshotResponse, Status> {
     let (volume, snapshot) = parse("snapshot_id", id)?;
+    if let Some(report) = services.volume(volume).await? {
+        holds::check_deletion(&report, snapshot)?;
+    }
     match services.admin(AdminRequest::DeleteSnapshot { volume, snapshot }).await? {
         AdminReply::SnapshotDeleted => Ok(v1::DeleteSnapshotResponse {}),
         reply => Err(Status::internal(format!("unexpected answer: {reply:?}"))),

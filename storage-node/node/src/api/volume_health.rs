@@ -9,7 +9,7 @@ use holdfast_storage_node_shard::BEHIND_MAX;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::ReplicaCondition as Condition;
 
-use super::{convert, quorum};
+use super::{convert, holds, quorum};
 
 /// What replicas reported, by their identifier. Replicas that did not answer are missing.
 pub(super) type Answers = BTreeMap<String, v1::LocalReplica>;
@@ -73,6 +73,9 @@ pub(super) fn judge_volume(catalogue: &Catalogue, volume: &Volume, view: &mut v1
         view.attached_to.clone_from(&latest.attached_to);
         view.attachments.clone_from(&latest.attachments);
         view.snapshots.clone_from(&latest.snapshots);
+    }
+    if view.reason.is_none() {
+        view.reason = holds::reason(view);
     }
 }
 

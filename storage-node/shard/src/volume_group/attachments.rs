@@ -11,7 +11,7 @@ use holdfast_wire_protocol::session::{self, Claim, Epoch, Reply, Request, Sessio
 
 use crate::access::{self, ClientRole, Denial};
 use crate::admin::{AdminError, AttachVolume};
-use crate::attaching::{Attaching, Decision, Order};
+use crate::attaching::{Attaching, Decision, Order, may_be_taken_over};
 use crate::core::{ClientId, Core};
 use crate::volume_group::io::Requester;
 use crate::volume_group::proposals::Proposal;
@@ -66,7 +66,11 @@ impl VolumeGroup {
         assert!(self.serving.is_some());
         let command = match &request {
             Request::Attach { holder, instance, take_over, .. } => match Name::new(holder.clone()) {
-                Ok(holder) => Command::Attach { holder, instance: *instance, take_over: *take_over },
+                Ok(holder) => Command::Attach {
+                    holder,
+                    instance: *instance,
+                    take_over: *take_over && may_be_taken_over(self.state()),
+                },
                 Err(error) => {
                     let reason = session::Refusal::NotAllowed { reason: error.to_string() };
                     let reply = Reply::Refused { volume: self.volume(), instance: Some(*instance), reason };

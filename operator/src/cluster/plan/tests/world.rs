@@ -253,7 +253,7 @@ impl World {
         let made = Disk { claim: name.to_owned(), created: self.now, class: class.clone(), policy, ..Disk::default() };
         self.seen.disks.insert(disk.clone(), made);
         self.storage.disks.insert(disk.clone(), None);
-        self.seen.claims.insert(name.to_owned(), Claim { leaving: false, disk: Some(disk), class: Some(class) });
+        self.seen.claims.insert(name.to_owned(), Claim { disk: Some(disk), class: Some(class), ..Claim::default() });
     }
 
     /// Deletes the claim. It disappears as soon as no pod uses it.

@@ -1,6 +1,6 @@
-//! Ends the use of a deleted volume whose place a salvaged copy has taken. I/O.
+//! Ends the use of a deleted volume whose place a salvaged copy has taken, or of a share that a mirror has fenced. I/O.
 //!
-//! An agent cannot distinguish a deleted volume from one whose storage nodes are away, so its requests wait, and the pods
+//! An agent cannot distinguish such a volume from one whose storage nodes are away, so its requests wait, and the pods
 //! that made them cannot be killed.
 
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub async fn drop_on(context: &Context, cluster: &ClusterRef, volume_id: &str, n
     let calls: Vec<_> = nodes.iter().map(|node| drop_on_node(context, cluster, volume_id, node)).collect();
     for (node, outcome) in nodes.iter().zip(join_all(calls).await) {
         if let Err(error) = outcome {
-            tracing::warn!(node, volume_id, error, "cannot end the requests to a replaced volume, retrying");
+            tracing::warn!(node, volume_id, error, "cannot end the requests to a volume, retrying");
         }
     }
 }

@@ -39,6 +39,11 @@ fn commands(source: &str) -> Vec<String> {
     starts.map(|start| text[start..].split(['`', ';', ',', '"', '\\']).next().unwrap().to_owned()).collect()
 }
 
+/// The plugin for kubectl has commands of its own.
+fn is_of_plugin(command: &str) -> bool {
+    include_str!("kubectl-holdfast").contains(&format!("usage: kubectl {command} "))
+}
+
 fn is_valid(command: &str, needs_arguments: bool) -> bool {
     // The values of placeholders are not known, so no value is judged.
     let words = command.split_whitespace().map(|word| if word.starts_with('{') { "1" } else { word });
@@ -46,7 +51,7 @@ fn is_valid(command: &str, needs_arguments: bool) -> bool {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::ValueValidation => true,
         ErrorKind::MissingRequiredArgument | ErrorKind::InvalidValue => !needs_arguments,
-        ErrorKind::InvalidSubcommand => command.starts_with("holdfast {"),
+        ErrorKind::InvalidSubcommand => command.starts_with("holdfast {") || is_of_plugin(command),
         _ => false,
     }
 }

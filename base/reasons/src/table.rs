@@ -1360,7 +1360,7 @@ reasons! {
         [Revert("Reconciling"), Volume("Reconciling")] "the slots that differ are being copied" => "wait";
         [Explain, Refusal]
             "the volume is being reverted to a snapshot, and nobody can use it meanwhile"
-            => "if no VolumeRevert or command is at work, run `holdfast volume revert` again, or with `--cancel`";
+            => "if no VolumeRevert or command is at work, run `holdfast volume revert VOLUME SNAPSHOT` again";
     }
     RevertFailed "RevertFailed" {
         [Revert("Stalled")]

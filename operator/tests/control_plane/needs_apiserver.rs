@@ -143,7 +143,8 @@ async fn a_cluster_without_pods_reports_why_and_writes_nothing_meanwhile() {
     clusters.change("second", grouped(json!({"name": "more", "replicas": 1}))).await;
     let sets = kind::<StatefulSet>(&servers.client, Some(NAMESPACE));
     sets.until("second-more", "exists", |_| Some(())).await;
-    clusters.change("second", grouped(json!({"name": "more", "replicas": 1, "storage": disk("3Gi")}))).await;
+    let other_class = json!({"volumeClaimTemplate": {"size": "2Gi", "storageClassName": "other"}});
+    clusters.change("second", grouped(json!({"name": "more", "replicas": 1, "storage": other_class}))).await;
     let message = clusters.until_condition("second", "Stalled", "True", "ObjectRefused").await;
     assert!(message.contains("StatefulSet second-more") && message.contains("revert the last change"), "{message}");
     let elsewhere = kind::<StorageCluster>(&servers.client, Some("default"));

@@ -16,6 +16,11 @@ pub trait Condition {
         Ok(false)
     }
 
+    /// Brings it about again. It may have passed by itself if it needs a remedy and `explain` names no problem.
+    fn renew(&mut self, _world: &mut World) -> Result<()> {
+        Ok(())
+    }
+
     /// Removes what is left of it, once no condition of the episode needs a remedy.
     fn end(&mut self, _world: &mut World) -> Result<()> {
         Ok(())

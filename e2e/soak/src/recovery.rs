@@ -56,6 +56,11 @@ fn follow_advice(world: &mut World, conditions: &mut [Box<dyn Condition>]) -> Re
             }
         }
     }
+    if problems.is_empty() {
+        for condition in conditions.iter_mut().filter(|condition| condition.needs_remedy()) {
+            condition.renew(world)?;
+        }
+    }
     ensure!(!conditions.iter().any(|it| it.needs_remedy()), "no advice helps in {:?}", problem::codes(&problems));
     Ok(())
 }

@@ -18,6 +18,25 @@ const SNAPSHOT_PERCENT: u32 = 75;
 struct FullDisks {
     /// Each is the name of a volume, a space, and the name of the snapshot.
     snapshots: Vec<String>,
+    /// The block device of the volume that fills the disks.
+    device: String,
+}
+
+impl FullDisks {
+    fn fill(&mut self, world: &World) -> Result<()> {
+        let command = format!("dd if=/dev/urandom of={} bs=1M count={SIZE_MIB} oflag=direct", self.device);
+        for round in 0..=(DISK_BYTES >> 20) / SIZE_MIB {
+            let snapshot = format!("{VOLUME} round-{}", self.snapshots.len());
+            match command::run(&command).and_then(|_| take_snapshot(world, snapshot)) {
+                Err(error) if ["No space left", "NoSpace"].iter().any(|mark| error.to_string().contains(mark)) => {
+                    note(&format!("  the disks are full after {round} snapshots of {SIZE_MIB} MiB"));
+                    return Ok(());
+                }
+                outcome => self.snapshots.push(outcome?),
+            }
+        }
+        bail!("the disks have taken more than their size")
+    }
 }
 
 impl Condition for FullDisks {
@@ -39,6 +58,11 @@ impl Condition for FullDisks {
         Ok(true)
     }
 
+    /// The users free space as they go, and so does a new node.
+    fn renew(&mut self, world: &mut World) -> Result<()> {
+        self.fill(world)
+    }
+
     fn end(&mut self, world: &mut World) -> Result<()> {
         world.delete_neighbour(VOLUME)
     }
@@ -46,25 +70,19 @@ impl Condition for FullDisks {
 
 pub fn begin(world: &mut World, random: &mut Prng) -> Result<Box<dyn Condition>> {
     let mut snapshots = Vec::new();
-    let mut take_snapshot = |snapshot: String| {
-        world.home.holdfast(&format!("snapshot create {snapshot}")).map(|_| snapshots.push(snapshot))
-    };
     for volume in world.home.list("volume list")? {
         let name = text(&volume, "name")?;
         if random.split(name, 0).percent(SNAPSHOT_PERCENT) {
-            take_snapshot(format!("{name} before-full"))?;
+            snapshots.push(take_snapshot(world, format!("{name} before-full"))?);
         }
     }
     let device = world.create_neighbour(VOLUME, SIZE_MIB)?;
-    for round in 0..=(DISK_BYTES >> 20) / SIZE_MIB {
-        let filling = command::run(&format!("dd if=/dev/urandom of={device} bs=1M count={SIZE_MIB} oflag=direct"));
-        match filling.and_then(|_| take_snapshot(format!("{VOLUME} round-{round}"))) {
-            Err(error) if ["No space left", "NoSpace"].iter().any(|mark| error.to_string().contains(mark)) => {
-                note(&format!("  the disks are full after {round} snapshots of {SIZE_MIB} MiB"));
-                return Ok(Box::new(FullDisks { snapshots }));
-            }
-            outcome => outcome?,
-        }
-    }
-    bail!("the disks have taken more than their size")
+    let mut condition = FullDisks { snapshots, device };
+    condition.fill(world)?;
+    Ok(Box::new(condition))
+}
+
+fn take_snapshot(world: &World, snapshot: String) -> Result<String> {
+    world.home.holdfast(&format!("snapshot create {snapshot}"))?;
+    Ok(snapshot)
 }

@@ -363,6 +363,11 @@ pub struct RawDevice {
     /// Largest size of a device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_size: Option<Quantity>,
+    /// Class of the devices that this entry selects, in place of `storage.class`. The first entry with a class counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63), regex(pattern = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
+    #[x_kube(validation = Rule::new("self != 'any'").message("the word any stands for all classes; choose another name"))]
+    pub class: Option<String>,
 }
 
 /// A file in a directory of the Kubernetes node.

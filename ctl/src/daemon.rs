@@ -36,6 +36,7 @@ pub fn storage_node(options: StorageNode) -> Result<()> {
         disk_bytes: options.disk_size,
         grow_to_bytes: options.grow_disk_to,
         replication_subnet: options.replication_subnet,
+        device_classes: options.device_class,
         disk_class: options.disk_class.map(|class| class.trim().to_ascii_lowercase()),
         shards: options.shards,
         listen: options.listen,

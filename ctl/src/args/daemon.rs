@@ -6,6 +6,7 @@ use std::num::NonZeroU8;
 use std::path::PathBuf;
 
 use clap::Args;
+use holdfast_storage_node::DeviceClass;
 use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::id::ClusterId;
 use holdfast_views::quantity::size;
@@ -47,6 +48,9 @@ pub struct StorageNode {
     /// Class of its disks, by which volumes select them (default: hdd if the kernel reports rotation, else ssd)
     #[arg(long, value_name = "CLASS")]
     pub disk_class: Option<String>,
+    /// Class of the disks that meet a rule, in place of --disk-class; can be given several times, and the first counts
+    #[arg(long, value_name = "CLASS=JSON", value_parser = device_class)]
+    pub device_class: Vec<DeviceClass>,
     /// Threads that serve an empty device once it is formatted, 1 to 16 (default: 1)
     ///
     /// Each shard has an equal part of the device, and a replica has to fit into one part. A device keeps its number.
@@ -182,4 +186,11 @@ pub struct Supervise {
     /// Arguments of the holdfast process to run
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENT")]
     pub words: Vec<OsString>,
+}
+
+fn device_class(text: &str) -> Result<DeviceClass, String> {
+    let (class, rule) =
+        text.split_once('=').ok_or(r#"must be a class and a rule, such as fast={"path":"/dev/nvme*"}"#)?;
+    let rule = serde_json::from_str(rule).map_err(|error| format!("the rule must be as for --device-rule: {error}"))?;
+    Ok(DeviceClass { class: class.trim().to_ascii_lowercase(), rule })
 }

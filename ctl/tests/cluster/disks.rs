@@ -198,7 +198,8 @@ fn a_node_with_a_rule_follows_disks_that_are_removed_added_and_pulled_needs_root
         arguments.drain(index..index + 2);
     }
     let rule = serde_json::json!({ "path": cluster.dir().join(NODE).join("*.device") }).to_string();
-    let options = ["--device-rule", &rule, "--scan-every", "1", "--missing-after", "5"];
+    let class = format!("Fast={}", rule.replace('*', "new"));
+    let options = ["--device-rule", &rule, "--device-class", &class, "--scan-every", "1", "--missing-after", "5"];
     let start = || cluster.spawn_node(NODE, arguments.clone(), &options);
     let reports = |words: &str| cluster.wait_explained(["node", NODE], &[words]);
     let active = || disks(cluster).iter().filter(|disk| disk["state"] == "active").count();
@@ -215,6 +216,8 @@ fn a_node_with_a_rule_follows_disks_that_are_removed_added_and_pulled_needs_root
     drop(node);
     let node = start();
     wait_for("the new disk is registered", || (active() == 2).then_some(()));
+    let fast_disks = || disks(cluster).iter().filter(|disk| disk["class"] == "fast").count();
+    wait_for("only the new disk has the class", || (fast_disks() == 1).then_some(()));
     let explained = cluster.must(&["explain", "node", NODE]);
     assert!(!explained.contains("DisksChanged"), "{explained}");
 

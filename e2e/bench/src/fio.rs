@@ -21,6 +21,7 @@ pub struct Measurement {
     pub bytes_per_second: f64,
     pub p50_us: f64,
     pub p99_us: f64,
+    pub longest_us: f64,
     /// How often fio itself gave up the processor.
     pub switches: u64,
 }
@@ -79,6 +80,7 @@ pub fn run(target: &dyn Target, job: &Job, dir: &Path, size_mib: u64, length: Du
         bytes_per_second: number(&part["bw_bytes"], "bandwidth")?,
         p50_us: percentile("50.000000")?,
         p99_us: percentile("99.000000")?,
+        longest_us: number(&part["clat_ns"]["max"], "latencies")? / 1000.0,
         switches: report["ctx"].as_u64().unwrap_or(0),
     })
 }

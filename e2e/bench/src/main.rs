@@ -18,6 +18,7 @@ mod gluster;
 mod jobs;
 mod keyspaces;
 mod mirrors;
+mod moves;
 mod pgbench;
 mod processes;
 mod report;
@@ -115,6 +116,9 @@ struct Arguments {
     /// Instead measure single writes while each flush of the leader's disk takes 20 ms longer
     #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
     slow_leader: bool,
+    /// Instead measure single requests while a replica of the volume moves
+    #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
+    moves: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -152,6 +156,9 @@ fn main() -> Result<()> {
     }
     if arguments.slow_leader {
         return slow_leader::run(&options, arguments.size_mib);
+    }
+    if arguments.moves {
+        return moves::run(&options, arguments.size_mib);
     }
     if arguments.backup {
         let stores = builder.tempdir_in(arguments.stores.as_deref().unwrap_or(dir))?;

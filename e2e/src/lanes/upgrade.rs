@@ -108,7 +108,10 @@ async fn upgraded(environment: &Environment<'_>) -> Result<()> {
     }
     let from = now_ms();
     environment.install(&environment.run.image).await?;
-    updated(environment, from).await
+    updated(environment, from).await?;
+    let plan = environment.holdfast(&["balance", "plan"]).await?;
+    ensure!(plan.starts_with("the mode is needed"), "an upgrade must start only the moves that are needed: {plan}");
+    Ok(())
 }
 
 /// Waits until every process is the desired one and every volume is healthy. Then reports the writers since `from`.

@@ -83,7 +83,14 @@ pub enum Disk {
     /// A device of the Kubernetes node.
     Device { path: String },
     /// The devices of the Kubernetes node that the storage node selects itself.
-    Selected { rules: Vec<DeviceRule> },
+    Selected { rules: Vec<ClassedRule> },
+}
+
+/// A rule, with the class of the devices that it selects if that is not the group's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClassedRule {
+    pub rule: DeviceRule,
+    pub class: Option<String>,
 }
 
 impl Disk {
@@ -292,6 +299,10 @@ fn group(
             return None;
         }
     };
+    let class_of_only_device = match storage.devices.as_deref() {
+        Some([RawDevice { path: Some(_), class, .. }]) => class.clone(),
+        _ => None,
+    };
     Some(Group {
         name: name.to_owned(),
         replicas: members.replicas.clamp(1, 64),
@@ -301,7 +312,7 @@ fn group(
         resources: members.resources.clone(),
         disk,
         shards: storage.shards,
-        disk_class: storage.class.clone(),
+        disk_class: class_of_only_device.or_else(|| storage.class.clone()),
     })
 }
 
@@ -337,7 +348,7 @@ fn disk(layout: &Layout, group: &str, storage: &Storage) -> Result<Disk, String>
     }
 }
 
-fn rule(device: &RawDevice) -> Result<DeviceRule, String> {
+fn rule(device: &RawDevice) -> Result<ClassedRule, String> {
     let bytes = |size: &Option<_>| size.as_ref().map(quantity::bytes).transpose().map_err(|error| error.to_string());
     let rule = DeviceRule {
         path: device.path.clone().or_else(|| device.path_pattern.clone()),
@@ -354,7 +365,7 @@ fn rule(device: &RawDevice) -> Result<DeviceRule, String> {
     if rule.min_bytes.zip(rule.max_bytes).is_some_and(|(min, max)| min > max) {
         return Err("minSize is above maxSize, so the rule selects nothing: correct one of them".to_owned());
     }
-    Ok(rule)
+    Ok(ClassedRule { rule, class: device.class.clone() })
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use holdfast_types::id::{GroupId, NodeId, ReplicaId, VolumeId};
 
 use crate::catalogue::{Catalogue, Member, Placement, ReplicaLocation, Volume, VolumeMember, VolumeState};
+use crate::clones;
 use crate::command::{
     Command, NewReplica, ReplicaReplaced, VolumeDescribed, VolumeReplicaCreated, VolumeReplicaDeleted,
     VolumeReplicaRefused, VolumeResized,
@@ -149,7 +150,7 @@ fn replace_replica(catalogue: &Catalogue, id: VolumeId, intents: &mut Vec<Intent
         let cancel = CancelChange { former: present_members(catalogue, &placement), new: new.replica };
         return intents.extend(change_members(catalogue, &placement, &Action::CancelChange(cancel)));
     }
-    let Some(VolumeMember { member, .. }) = replacement.new.as_ref().filter(|new| !new.created) else {
+    let Some(VolumeMember { member, obstacle, .. }) = replacement.new.as_ref().filter(|new| !new.created) else {
         let voters = placement.voters(catalogue).into_iter().collect();
         let action = Action::ChangeMembers(ChangeMembers { group, voters });
         return intents.extend(change_members(catalogue, &placement, &action));
@@ -157,6 +158,9 @@ fn replace_replica(catalogue: &Catalogue, id: VolumeId, intents: &mut Vec<Intent
     let members = placement.members.iter();
     let members = members.map(|location| (location.replica, catalogue.shard(location.node, location.disk))).collect();
     let Member { replica, disk, .. } = *member;
+    // A replica without a predecessor may follow one that was removed from this disk for damage, which the snapshot may
+    // have too. Nodes of former versions refuse an origin whose snapshot is deleted.
+    let may_share = replacement.old.is_some() && obstacle.is_none();
     let create = match catalogue.volumes().get(&id) {
         Some(volume) => Action::CreateReplica(CreateReplica {
             group,
@@ -166,7 +170,7 @@ fn replace_replica(catalogue: &Catalogue, id: VolumeId, intents: &mut Vec<Intent
             name: volume.name.clone(),
             size_bytes: volume.founding_bytes,
             logical_block_bytes: volume.spec.logical_block_bytes,
-            origin: None,
+            origin: clones::origin_on(catalogue, id, disk).filter(|_| may_share),
         }),
         None => {
             let initial_members = catalogue.initial_members().to_vec();

@@ -76,15 +76,14 @@ pub struct CreateReplica {
     pub replica: ReplicaId,
     pub disk: DiskId,
     /// Voters of the group with their nodes, sorted by replica. For an initial member, all initial members, including
-    /// this one. For a replica that is added later, the present voters, without this one; it starts as a learner. Both
-    /// start without data.
+    /// this one. For a replica that is added later, the present voters, without this one; it starts as a learner.
     pub members: Vec<(ReplicaId, NodeId)>,
     pub name: Name,
     /// The size at creation.
     pub size_bytes: u64,
     pub logical_block_bytes: u32,
-    /// The snapshot, on the same disk, with which all initial members start instead of an empty volume. `None` for
-    /// replicas that are added later.
+    /// The snapshot, on the same disk, with which all initial members start instead of an empty volume. A replica that
+    /// is added later starts with it if it can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
 }

@@ -23,6 +23,7 @@ pub mod availability;
 pub mod balance;
 pub mod bugs;
 pub mod catalogue;
+mod clones;
 pub mod command;
 mod error;
 pub mod executor;

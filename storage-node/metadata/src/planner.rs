@@ -17,7 +17,8 @@ use holdfast_types::units::{format_size_down, format_size_up};
 
 use crate::availability::{lacks_replica, takes_part};
 use crate::catalogue::{Catalogue, DiskState, Member, NodeState, Placed, Placement, ReplicaLocation};
-use crate::layout::{LaidDisk, Layout};
+use crate::clones;
+use crate::layout::{Cost, LaidDisk, Layout};
 use crate::load::Loads;
 use crate::spec::{MOVES_MAX, Name, Policy, SIZE_BYTES_MIN, SpecError, Spread, VolumeSpec};
 
@@ -375,7 +376,10 @@ pub(crate) fn choose_replacement(
         let (cost, replicas) = subject.rank_of(disk);
         // A stalled disk reports no free space.
         let is_avoided = disconnected.contains(&disk.node) || catalogue.disks()[&disk.id].free_bytes == 0;
-        (cost.zones > 0, !layout.fits(&subject, disk), is_avoided, cost, replicas)
+        // Blocks that stay shared are worth more than an even fill.
+        let lacks_origin = clones::origin_on(catalogue, placement.volume, disk.id).is_none();
+        let rank = (Cost { fill: 0, ..cost }, lacks_origin, cost.fill, replicas);
+        (cost.zones > 0, !layout.fits(&subject, disk), is_avoided, rank)
     });
     if let Some(disk) = best.filter(|disk| layout.fits(&subject, disk) || is_repair(layout, placement, old)) {
         return Ok((disk.node, disk.id));

@@ -21,6 +21,7 @@ use crate::catalogue::{
     Catalogue, DiskState, LEFT_BEHIND_MAX, Member, NodeState, Obstacle, Placement, ReplicaLocation, Tombstone,
     VOLUMES_MAX_AT_FIRST, Volume, VolumeMember, VolumeState,
 };
+use crate::clones;
 use crate::command::{
     AllowMoreVolumes, Command, ForgetVolume, MORE_VOLUMES_VERSION, MOVES_VERSION, MoveReplica, NewReplica,
     OTHER_REMOVAL_VERSION, ReplaceReplica, SetDiskState, SetNodeState,
@@ -79,6 +80,28 @@ impl Observations {
     /// Whether the disk is not expected back: its node is gone, or runs without it.
     fn is_disk_gone(&self, catalogue: &Catalogue, disk: DiskId) -> bool {
         self.is_gone(catalogue, catalogue.disks()[&disk].node) || is_unused(catalogue, disk)
+    }
+
+    /// Whether the volume has a replacement that can make progress. Moves do not count.
+    fn is_replacing(&self, catalogue: &Catalogue, volume: &Volume) -> bool {
+        let Some(replacement) = volume.replacement.as_ref().filter(|it| it.goal.is_none()) else { return false };
+        let sees = |entry: &VolumeMember| self.sees(catalogue, &ReplicaLocation::from(entry.member));
+        let present_count = volume.members.iter().filter(|entry| sees(entry)).count();
+        replacement.new.as_ref().is_none_or(sees) && present_count > volume.members.len() / 2
+    }
+
+    /// Whether a clone that lacks no replica can wait until its origin has left the same disk.
+    fn awaits_origin(&self, catalogue: &Catalogue, placement: &Placement<'_>, old: &ReplicaLocation) -> bool {
+        let Some(origin) = old.disk.and_then(|disk| clones::origin_on(catalogue, placement.volume, disk)) else {
+            return false;
+        };
+        let origin = &catalogue.volumes()[&origin.volume];
+        let incoming = origin.replacement.as_ref().and_then(|replacement| replacement.new.as_ref());
+        incoming.is_some_and(|new| new.obstacle.is_none())
+            && self.is_replacing(catalogue, origin)
+            && catalogue.is_leaving(old)
+            && placement.replacement.is_none()
+            && self.quorum(catalogue, placement).0 >= placement.desired
     }
 
     /// Members that can take part, and how many of them form a quorum.
@@ -149,7 +172,7 @@ struct ActiveReplacements {
 /// Why a change is not being carried out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Blocked {
-    /// Another change of the same volume must finish first.
+    /// Another change of the same volume, or of its origin, must finish first.
     Busy(&'static str),
     /// Too few replicas are left, or on connected nodes, for a quorum.
     BelowQuorum { left: usize, needed: usize },
@@ -185,7 +208,8 @@ fn start_replacement(catalogue: &Catalogue, observations: &Observations, fresh_r
     changes.sort_by_key(|(volume, member_change)| {
         let placement = catalogue.placement(*volume).expect("listed from the catalogue");
         let is_drain = matches!(member_change, MemberChange::Replace(old) if observations.sees(catalogue, old));
-        (placement.quorum(catalogue).0, *volume, is_drain)
+        let is_clone = catalogue.volumes().get(volume).is_some_and(|found| found.origin.is_some());
+        (placement.quorum(catalogue).0, is_clone, *volume, is_drain)
     });
     let active_replacements = count_active_replacements(catalogue, observations);
     changes.into_iter().find_map(|(volume, member_change)| {
@@ -227,13 +251,7 @@ fn plan_change(
 
 /// A replacement that is blocked does not count.
 fn count_active_replacements(catalogue: &Catalogue, observations: &Observations) -> ActiveReplacements {
-    let sees = |entry: &VolumeMember| observations.sees(catalogue, &ReplicaLocation::from(entry.member));
-    let makes_progress = |volume: &Volume| {
-        let Some(replacement) = volume.replacement.as_ref().filter(|it| it.goal.is_none()) else { return false };
-        let present_count = volume.members.iter().filter(|entry| sees(entry)).count();
-        replacement.new.as_ref().is_none_or(sees) && present_count > volume.members.len() / 2
-    };
-    let active = catalogue.changing_volumes().filter(|(_, volume)| makes_progress(volume));
+    let active = catalogue.changing_volumes().filter(|(_, volume)| observations.is_replacing(catalogue, volume));
     let placements: Vec<_> = active.filter_map(|(id, _)| catalogue.placement(*id)).collect();
     let repairs = placements.iter().filter(|placement| lacks_replica(catalogue, placement)).count();
     ActiveReplacements { all: placements.len(), repairs }
@@ -566,6 +584,9 @@ fn choose_target(
     }
     if let MemberChange::Remove(_) = member_change {
         return Ok(None);
+    }
+    if matches!(&member_change, MemberChange::Replace(old) if observations.awaits_origin(catalogue, placement, old)) {
+        return Err(Blocked::Busy("its origin moves first, so that their blocks stay shared"));
     }
     plan_replacement(catalogue, placement, old).map_err(Blocked::Nowhere)?;
     let layout = Layout::new(catalogue, &observations.loads);

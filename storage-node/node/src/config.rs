@@ -24,6 +24,13 @@ const ZONE_BYTES_MAX: usize = 253;
 /// Longest advertised address: a DNS name, a colon and a port. The session protocol cannot send longer ones.
 const ADDRESS_BYTES_MAX: usize = 261;
 
+/// The class of the block devices that meet a rule.
+#[derive(Clone, Debug)]
+pub struct DeviceClass {
+    pub class: String,
+    pub rule: DeviceRule,
+}
+
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Shown to people; the node's identity is in its certificate.
@@ -42,7 +49,9 @@ pub struct Config {
     pub grow_to_bytes: Option<u64>,
     /// Connections to other nodes move to this subnet, if both have an address in it.
     pub replication_subnet: Option<IpNet>,
-    /// The class of all its disks; `None`: `hdd` or `ssd`, as the kernel reports.
+    /// The first of these whose rule a device meets gives it its class.
+    pub device_classes: Vec<DeviceClass>,
+    /// The class of its other disks; `None`: `hdd` or `ssd`, as the kernel reports.
     pub disk_class: Option<String>,
     /// Most shards for which an empty device is formatted; `None`: one.
     pub shards: Option<NonZeroU8>,
@@ -132,7 +141,8 @@ impl Config {
             return Err(ConfigError::Name { name: self.name.clone() });
         }
         self.check_devices()?;
-        if let Some(class) = self.disk_class.as_ref().filter(|class| *class == "any" || Name::new(class).is_err()) {
+        let mut classes = self.device_classes.iter().map(|it| &it.class).chain(&self.disk_class);
+        if let Some(class) = classes.find(|class| *class == "any" || Name::new(class).is_err()) {
             return Err(ConfigError::DiskClass { class: class.clone() });
         }
         if self
@@ -267,6 +277,7 @@ pub(crate) mod tests {
             advertise: None,
             advertise_api: None,
             zone: None,
+            device_classes: Vec::new(),
             disk_class: None,
             grow_to_bytes: None,
             replication_subnet: None,

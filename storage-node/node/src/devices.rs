@@ -58,6 +58,12 @@ pub(crate) enum Verdict {
     Unusable(String),
 }
 
+pub(crate) struct DiskClass {
+    pub(crate) name: String,
+    /// Nobody has configured it.
+    pub(crate) is_detected: bool,
+}
+
 impl Verdict {
     /// Whether a node that starts now uses the device.
     pub(crate) fn is_used(&self) -> bool {
@@ -112,14 +118,18 @@ pub(crate) fn scan(config: &Config, node: NodeId) -> Result<Vec<Scanned>> {
 }
 
 /// The class of each device of the configuration.
-pub(crate) fn classes(config: &Config) -> Vec<String> {
-    let detected =
-        |path: &Path| if BlockDevice::below(path).is_some_and(|device| device.is_rotational) { "hdd" } else { "ssd" };
-    config
-        .devices
-        .iter()
-        .map(|path| config.disk_class.as_deref().unwrap_or_else(|| detected(path)).to_owned())
-        .collect()
+pub(crate) fn classes(config: &Config) -> Vec<DiskClass> {
+    config.devices.iter().map(|path| class_of(config, path)).collect()
+}
+
+fn class_of(config: &Config, path: &Path) -> DiskClass {
+    let device = BlockDevice::below(path);
+    let of_rule = config.device_classes.iter().find(|it| device.as_ref().is_some_and(|device| device.meets(&it.rule)));
+    if let Some(name) = of_rule.map(|it| &it.class).or(config.disk_class.as_ref()) {
+        return DiskClass { name: name.clone(), is_detected: false };
+    }
+    let name = if device.is_some_and(|device| device.is_rotational) { "hdd" } else { "ssd" };
+    DiskClass { name: name.to_owned(), is_detected: true }
 }
 
 fn named(path: &Path) -> Option<Scanned> {

@@ -25,7 +25,7 @@ mod served;
 mod sharding;
 mod sockets;
 
-pub use config::{Config, ConfigError, Join};
+pub use config::{Config, ConfigError, DeviceClass, Join};
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;

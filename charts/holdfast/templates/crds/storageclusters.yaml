@@ -978,6 +978,17 @@ spec:
                                   as in clouds: a new volume of that driver is an empty disk too.
                                 nullable: true
                                 type: boolean
+                              class:
+                                description: >-
+                                  Class of the devices that this entry selects, in place of `storage.class`. The
+                                  first entry with a class counts.
+                                maxLength: 63
+                                nullable: true
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                type: string
+                                x-kubernetes-validations:
+                                - message: the word any stands for all classes; choose another name
+                                  rule: self != 'any'
                               maxSize:
                                 description: Largest size of a device.
                                 nullable: true
@@ -1621,6 +1632,17 @@ spec:
                             as in clouds: a new volume of that driver is an empty disk too.
                           nullable: true
                           type: boolean
+                        class:
+                          description: >-
+                            Class of the devices that this entry selects, in place of `storage.class`. The
+                            first entry with a class counts.
+                          maxLength: 63
+                          nullable: true
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          type: string
+                          x-kubernetes-validations:
+                          - message: the word any stands for all classes; choose another name
+                            rule: self != 'any'
                         maxSize:
                           description: Largest size of a device.
                           nullable: true

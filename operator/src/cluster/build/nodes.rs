@@ -250,9 +250,14 @@ fn device_arguments(disk: &validate::Disk) -> Vec<String> {
         validate::Disk::Claim { .. } | validate::Disk::Directory { .. } => vec![format!("--device={DATA_DIR}/disk")],
         validate::Disk::Device { .. } => vec![format!("--device={DEVICE}")],
         validate::Disk::Selected { rules } => {
-            let texts = rules.iter().map(|rule| serde_json::to_string(rule).expect("a rule has string keys"));
-            // The kubelet would replace `$(NAME)` by a variable.
-            texts.map(|text| format!("--device-rule={}", text.replace('$', "$$"))).collect()
+            let mut arguments = Vec::new();
+            for validate::ClassedRule { rule, class } in rules {
+                // The kubelet would replace `$(NAME)` by a variable.
+                let text = serde_json::to_string(rule).expect("a rule has string keys").replace('$', "$$");
+                arguments.push(format!("--device-rule={text}"));
+                arguments.extend(class.as_ref().map(|class| format!("--device-class={class}={text}")));
+            }
+            arguments
         }
     }
 }

@@ -308,6 +308,22 @@ fn only_pods_that_select_their_devices_have_those_of_the_host() {
     assert!(objects.iter().any(|object| object.0["data"]["reserved.worker-1"] == ""));
 }
 
+#[test]
+fn the_class_of_a_device_goes_before_that_of_its_group() {
+    let class_arguments = |devices: &str| -> Vec<String> {
+        let cluster = cluster(&format!("  storage: {{class: slow, devices: {devices}}}\n"));
+        let objects = built(&validate(&cluster).unwrap(), false);
+        let stateful_set = objects.iter().find(|object| object.kind() == "StatefulSet").unwrap();
+        let arguments = stateful_set.0["spec"]["template"]["spec"]["containers"][0]["args"].as_array().unwrap();
+        arguments.iter().filter_map(Value::as_str).filter(|it| it.contains("-class=")).map(str::to_owned).collect()
+    };
+    assert_eq!(class_arguments("[{path: /dev/sdb, class: fast}]"), ["--disk-class=fast"]);
+    assert_eq!(
+        class_arguments("[{path: /dev/sdb, class: fast}, {allEmpty: true}]"),
+        [r#"--device-class=fast={"path":"/dev/sdb"}"#, "--disk-class=slow"]
+    );
+}
+
 /// The templates of all pods of a cluster with these further fields, by the name of their workload.
 fn pod_templates(fields: &str) -> BTreeMap<String, Value> {
     let requested = cluster(&format!("  storage: {{volumeClaimTemplate: {{size: 1Gi}}}}\n{fields}"));

@@ -231,8 +231,8 @@ async fn request(services: &Services, index: usize, view: &DiskView) -> Option<v
             let free_bytes = usage.data_total.saturating_sub(taken);
             let promises = usage.promises.filter(|promises| promises.excess_bytes > 0);
             Some(v1::RegisterRequest {
-                disk_class: services.disk_classes[view.place.device].clone(),
-                disk_class_detected: services.config.disk_class.is_none(),
+                disk_class: services.disk_classes[view.place.device].name.clone(),
+                disk_class_detected: services.disk_classes[view.place.device].is_detected,
                 capacity_bytes: usage.data_total,
                 // No replica is placed on a disk that cannot write it.
                 free_bytes: if stall.is_some() { 0 } else { free_bytes },

@@ -61,7 +61,7 @@ pub(super) struct Services {
     pub node: NodeId,
     pub started: Instant,
     /// The class of each device of the configuration.
-    pub disk_classes: Vec<String>,
+    pub disk_classes: Vec<devices::DiskClass>,
     /// The result of the last scan of devices.
     pub inventory: watch::Sender<Inventory>,
     /// Disks that the catalogue counts on and that this process has not found, as of the last registration.

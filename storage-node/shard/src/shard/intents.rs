@@ -142,11 +142,7 @@ impl Shard {
         if self.orders.creating.contains_key(&create.group) {
             return; // Answered when the replica is on the disk.
         }
-        let made = match &create.origin {
-            None => self.begin_empty(&create),
-            Some(origin) => self.begin_with(&create, origin),
-        };
-        match made {
+        match self.begin(&create) {
             Ok(None) => {} // The metadata leader sends the intent again after a second.
             Ok(Some((index, state))) => {
                 let requester = Requester::Intent { from, intent: Box::new(intent) };
@@ -155,6 +151,21 @@ impl Shard {
             }
             Err(obstacle) => self.answer(from, &intent, IntentResult::Refused(obstacle)),
         }
+    }
+
+    fn begin(&mut self, create: &CreateReplica) -> Result<Option<(u64, GroupState)>, Obstacle> {
+        let Some(origin) = &create.origin else { return self.begin_empty(create) };
+        let is_initial_member = create.members.iter().any(|(replica, _)| *replica == create.replica);
+        if is_initial_member {
+            return self.begin_with(create, origin);
+        }
+        let damage = self.repairs.report(GroupId::first(origin.volume), self.core.now);
+        let is_intact = damage.corrupt_slots + damage.pending_slots + damage.lost_snapshot_slots == 0;
+        if is_intact && let Ok(Some(begun)) = self.begin_with(create, origin) {
+            return Ok(Some(begun));
+        }
+        // It gets all blocks from its leader instead.
+        self.begin_empty(create)
     }
 
     fn begin_empty(&mut self, create: &CreateReplica) -> Result<Option<(u64, GroupState)>, Obstacle> {

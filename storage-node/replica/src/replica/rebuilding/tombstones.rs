@@ -1,8 +1,8 @@
 //! How long tombstones of discarded slots are kept: until no rebuild can begin below them.
 //!
 //! Independently of rebuilds, every replica reports its checkpoint to the leader, and the leader sends all of them the
-//! lowest checkpoint. No rebuild starts below it, so older tombstones may be deleted. If a message is lost, the next
-//! checkpoint's replaces it.
+//! lowest checkpoint. Older tombstones may be deleted: only a new replica of a clone starts below it, and compares all
+//! slots if the hash of its map differs. If a message is lost, the next checkpoint's replaces it.
 
 use std::collections::BTreeMap;
 

@@ -45,11 +45,11 @@ async fn end(cluster: &Cluster, volume: &v1::Volume, holder: RevertHolder<'_>, d
     };
     let copy =
         progress::show("copying", &attempt.done_bytes, volume.size_bytes, attempt.run(&volume.volume_id, holder));
+    let alternative = match direction {
+        Direction::Complete => format!(", or go back with: holdfast volume revert {} --cancel", volume.name),
+        Direction::Cancel => String::new(),
+    };
     copy.await.map_err(|Failure { reason, message }| {
-        anyhow!(
-            "{message}; remove the cause and run this command again, or go back with: holdfast volume revert {} --cancel \
-             ({reason})",
-            volume.name
-        )
+        anyhow!("{message}; remove the cause and run this command again{alternative} ({reason})")
     })
 }

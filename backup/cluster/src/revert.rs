@@ -106,7 +106,8 @@ impl Attempt {
         // Earlier attempts are fenced now, and have written only if they had taken their snapshot.
         let snapshots = read_volume().await?.snapshots;
         let undo_name = holder.undo_snapshot();
-        let has_begun = grant.epoch == holder.epoch && snapshots.iter().any(|snapshot| snapshot.name == undo_name);
+        let undo = snapshots.iter().find(|snapshot| snapshot.name == undo_name);
+        let has_begun = grant.epoch == holder.epoch && undo.is_some();
         if !has_begun && self.direction == Direction::Cancel {
             return self.release(destination, volume_id, holder).await;
         }
@@ -119,7 +120,10 @@ impl Attempt {
             destination.detach().await?;
             anyhow::bail!("the volume was used, or the snapshot deleted, while the revert began; nothing was changed");
         };
-        let before = calls::create_snapshots(&self.client, vec![volume_id.into()], &undo_name).await?.remove(0);
+        let before = match undo.filter(|snapshot| snapshot.ready) {
+            Some(snapshot) => snapshot.clone(),
+            None => calls::create_snapshots(&self.client, vec![volume_id.into()], &undo_name).await?.remove(0),
+        };
         let source = |snapshot: &v1::Snapshot| {
             let replicas = grant.replicas.iter().map(|node| (node.api_address.clone(), node.api_address.clone()));
             Source::new(self.client.clone(), replicas, snapshot.snapshot_id.clone(), Vec::new(), None)

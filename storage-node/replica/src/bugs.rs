@@ -13,6 +13,8 @@ holdfast_testkit_planted::bugs! {
     RELEASED_BEFORE_TRUNCATION,
     /// A follower ignores discards, as if they were hints, and keeps the blocks.
     DISCARD_ON_LEADER_ALONE,
+    /// An entry that changes nothing keeps its reservation, for whose end writes on a full disk then wait.
+    UNUSED_RESERVATION_KEPT,
     /// A leader that stops asks one successor once.
     SUCCESSOR_ASKED_ONCE,
     /// The receiver of a rebuild requests its slots again when their answers are late.

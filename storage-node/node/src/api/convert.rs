@@ -1,6 +1,6 @@
 //! Conversions between the types of the API and those of the layers below.
 
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Place, Reason};
 use holdfast_storage_node_consensus::Standing;
 use holdfast_storage_node_metadata::availability::{is_out_of_service, lacks_replica};
 use holdfast_storage_node_metadata::catalogue::{
@@ -61,6 +61,11 @@ pub(crate) fn addresses(nodes: Vec<v1::NodeAddress>) -> Result<Vec<NodeAddress>,
 /// `action`: empty if waiting is enough. `subject`: `kind/name`.
 pub(crate) fn reason(code: Reason, message: String, action: &str, subject: String) -> v1::Reason {
     v1::Reason { code: code.to_string(), message, action: action.to_owned(), subject }
+}
+
+/// A reason whose action is the same in every state, and so comes from the table of reasons.
+pub(crate) fn reason_from_table(code: Reason, message: String, subject: String) -> v1::Reason {
+    reason(code, message, code.meaning_at(Place::Explain).action, subject)
 }
 
 pub(crate) fn explanation(explanation: Explanation) -> v1::Reason {

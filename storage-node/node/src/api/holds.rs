@@ -22,7 +22,7 @@ pub(super) fn reason(volume: &v1::Volume) -> Option<v1::Reason> {
             (Reason::Reverting, format!("volume {name} is being reverted to the snapshot {target}"))
         }
     };
-    Some(convert::reason(code, message, code.meaning_at(Place::Explain).action, format!("volume/{name}")))
+    Some(convert::reason_from_table(code, message, format!("volume/{name}")))
 }
 
 /// A snapshot in the middle of a revert would have a content that never existed.
@@ -38,7 +38,8 @@ pub(super) fn check_new_snapshot(volume: &VolumeReport, name: &str) -> Result<()
 pub(super) fn check_deletion(volume: &VolumeReport, id: SnapshotId) -> Result<(), Status> {
     let Some(revert) = revert_of(volume) else { return Ok(()) };
     let is_undo = volume.snapshots.iter().any(|it| it.snapshot == id && it.name == revert.undo_snapshot());
-    if is_undo || revert.snapshot_id.ends_with(&id.to_string()) { Err(refusal(volume)) } else { Ok(()) }
+    let is_target = revert.snapshot_id == convert::snapshot_id(volume.volume, id);
+    if is_undo || is_target { Err(refusal(volume)) } else { Ok(()) }
 }
 
 /// Only the leader knows the present holder.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use holdfast_reasons::{Place, Reason};
+use holdfast_reasons::Reason;
 use holdfast_types::id::NodeId;
 use tokio::sync::mpsc;
 
@@ -68,14 +68,9 @@ async fn publish(services: &Services, scanned: Vec<(Scanned, Smart)>, ungrown_fi
     }
     let name = &services.config.name;
     let mut inventory = Inventory::new(name, &opened, scanned);
-    let action = Reason::DiskCannotGrow.meaning_at(Place::Explain).action;
     for why in ungrown_files {
-        inventory.reasons.push(convert::reason(
-            Reason::DiskCannotGrow,
-            format!("on {name}, {why}"),
-            action,
-            format!("node/{name}"),
-        ));
+        let message = format!("on {name}, {why}");
+        inventory.reasons.push(convert::reason_from_table(Reason::DiskCannotGrow, message, format!("node/{name}")));
     }
     let former = services.inventory.send_replace(inventory.clone());
     for reason in inventory.reasons.iter().filter(|reason| !former.reasons.contains(reason)) {

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_reasons::{Place, Reason};
+use holdfast_reasons::Reason;
 use holdfast_types::id::NodeId;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::node_client::NodeClient;
@@ -75,8 +75,7 @@ pub(super) fn problem(config: &Config, links: &BTreeMap<NodeId, Link>) -> Option
         let link = links.values().find(|link| is_outside(link, subnet) && link.lasts >= REPORTED_AFTER)?;
         format!("{name} does not reach the node {} in the subnet {subnet}, and uses another network", link.address)
     };
-    let action = Reason::SubnetUnused.meaning_at(Place::Explain).action;
-    Some(convert::reason(Reason::SubnetUnused, message, action, format!("node/{name}")))
+    Some(convert::reason_from_table(Reason::SubnetUnused, message, format!("node/{name}")))
 }
 
 fn is_outside(link: &Link, subnet: IpNet) -> bool {

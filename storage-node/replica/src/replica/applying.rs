@@ -47,7 +47,7 @@ impl<S: StateMachine> Replica<S> {
             let Some(Consequences { mutations, mut keeping }) = self.apply_entry(index, outputs) else { return };
             if !mutations.is_empty() {
                 store.apply(self.group, index.0, mutations);
-            } else if keeping.is_none() {
+            } else if keeping.is_none() && !bugs::UNUSED_RESERVATION_KEPT.is_planted() {
                 store.end_unused_reservation(self.group, index.0);
             }
             self.applied.position = position;

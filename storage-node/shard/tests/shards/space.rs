@@ -122,6 +122,30 @@ fn snapshots_are_deleted_while_only_the_disk_of_the_leader_has_space() {
 }
 
 #[test]
+fn writes_on_full_disks_are_answered_after_a_neighbour_has_repeated_a_snapshot() {
+    let mut cluster = start(3);
+    assert_eq!(write(&mut cluster, LARGE, LARGE_MIB), Ok(()));
+    for (volume, number) in [(LARGE, 1), (SMALL, 2), (SMALL, 3)] {
+        cluster.volume = volume;
+        let request = take(&cluster, number, "repeated");
+        cluster.ask(cluster.leader().unwrap(), request);
+        cluster.pass(Duration::from_secs(1));
+    }
+    let deadline = cluster.now + Duration::from_secs(5);
+    assert_eq!(write(&mut cluster, LARGE, LARGE_MIB), Err(Error::NoSpace));
+    assert!(cluster.now < deadline);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn a_planted_reservation_without_an_end_is_found() {
+    holdfast_testkit_planted::must_find(
+        holdfast_storage_node_replica::bugs::UNUSED_RESERVATION_KEPT,
+        writes_on_full_disks_are_answered_after_a_neighbour_has_repeated_a_snapshot,
+    );
+}
+
+#[test]
 fn a_deletion_passes_a_write_that_waits_because_one_follower_is_full_and_the_other_away() {
     let mut cluster = Cluster::new();
     let mut writer = Writer::attach(&mut cluster, 1);

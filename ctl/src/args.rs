@@ -27,7 +27,7 @@ pub use self::backup::{
     Backup, BackupKey, BackupOptions, BackupStoreVerb, BackupVerb, CreateBackup, Mover, RestoreAll, RestoreBackup,
 };
 pub use self::balance::{Balance, BalanceMode, MoveReplica, PolicyOptions};
-pub use self::cluster::{Cluster, ClusterOptions, Explain, Recover, Subject};
+pub use self::cluster::{Cluster, ClusterOptions, Explain, Recover, Subject, SupportBundle};
 pub use self::daemon::{Agent, Enrollment, Keeper, StorageNode, Supervise};
 pub use self::dev::{Demo, Dev, DevNode, DevUp, Service};
 pub use self::format::Format;
@@ -77,7 +77,7 @@ pub enum Verb {
     /// Create, change and delete volumes
     #[command(subcommand)]
     Volume(Volume),
-    /// Create and delete file systems that several hosts mount at the same time
+    /// Create, change and delete file systems that several hosts mount at the same time
     #[command(subcommand)]
     Share(Share),
     /// Create, change and delete keyspaces, which clients of etcd use
@@ -99,8 +99,12 @@ pub enum Verb {
     Attach(Attach),
     /// Detach a volume from this host
     Detach(Detach),
-    /// Explain what is wrong with the cluster, a volume, a node or a disk, and what to do
+    /// Explain what is wrong with the cluster, a volume, a service, a node or a disk, and what to do
     Explain(Explain),
+    /// Write an archive with the state and the logs of the cluster, for the report of a problem
+    ///
+    /// It has names and addresses, but no keys, and nothing that is stored in volumes.
+    SupportBundle(SupportBundle),
     /// List, remove, replace and revive disks, or read a disk that no node has open
     #[command(subcommand)]
     Disk(Disk),

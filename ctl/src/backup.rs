@@ -2,9 +2,11 @@
 
 mod claims;
 mod create;
+mod delete;
 mod keys;
 mod list;
 mod restore;
+mod set;
 mod upkeep;
 
 use std::sync::Arc;
@@ -13,7 +15,6 @@ use std::time::Duration;
 use anyhow::Result;
 use holdfast_backup_cluster::yield_to_volumes;
 use holdfast_backup_mover::{BackupStore, Depth};
-use holdfast_backup_repository::{BackupId, Deletion};
 use serde_json::json;
 
 use crate::args::{Backup, BackupKey, BackupOptions, BackupStoreVerb, BackupVerb, ClusterOptions, Format};
@@ -35,7 +36,7 @@ pub fn run(cluster: ClusterOptions, Backup { options, verb }: Backup) -> Result<
             }
             BackupVerb::Store(BackupStoreVerb::Create(format)) => create_store(&options, format).await,
             BackupVerb::Store(BackupStoreVerb::Rewind { to, format }) => rewind(&options, to, format).await,
-            BackupVerb::Create(create) => create::run(client::open(cluster)?, &open(&options).await?, &create).await,
+            BackupVerb::Create(create) => create::run(&client::open(cluster)?, &open(&options).await?, &create).await,
             BackupVerb::List { volume, format } => list::run(&*open(&options).await?, volume.as_deref(), format).await,
             BackupVerb::Restore(restore) if restore.claims.all => {
                 claims::run(&*open(&options).await?, &restore.claims).await
@@ -44,7 +45,7 @@ pub fn run(cluster: ClusterOptions, Backup { options, verb }: Backup) -> Result<
             BackupVerb::Verify { quick, format } => {
                 upkeep::verify(&open(&options).await?, if quick { Depth::Lengths } else { Depth::Data }, format).await
             }
-            BackupVerb::Delete { backup, format } => delete(&*open(&options).await?, backup, format).await,
+            BackupVerb::Delete { backup, format } => delete::run(&*open(&options).await?, backup, format).await,
             BackupVerb::Sweep { grace_hours, format } => {
                 upkeep::sweep(&*open(&options).await?, Duration::from_hours(grace_hours.into()), format).await
             }
@@ -75,15 +76,4 @@ async fn rewind(options: &BackupOptions, unix_ms: u64, format: Format) -> Result
          keys that were removed since then open it again; see: holdfast backup key list"
     );
     print_result(format, &message, &json!({ "changedObjects": changed }))
-}
-
-async fn delete(store: &BackupStore, backup: BackupId, format: Format) -> Result<()> {
-    let waits_for = match store.delete(store.find(backup).await?, backup).await? {
-        Deletion::Done => None,
-        Deletion::WaitsFor(run) => Some(run.to_string()),
-    };
-    let when =
-        waits_for.as_ref().map(|run| format!(", once the backup {run} is complete or deleted")).unwrap_or_default();
-    let message = format!("deleted; two runs of `holdfast backup sweep`, a day apart, free its space{when}");
-    print_result(format, &message, &json!({ "deleted": backup.to_string(), "waitsFor": waits_for }))
 }

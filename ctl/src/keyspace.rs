@@ -17,7 +17,7 @@ use holdfast_wire_api::v1;
 use self::server::{get, served};
 use crate::args::{ClusterOptions, Keyspace, KeyspaceSettings, Tls};
 use crate::client::{self, Cluster, block_on};
-use crate::output::print_text;
+use crate::output::print_result;
 use crate::{keys, service, show, volume};
 
 const SIZE_DEFAULT: u64 = 256 << 20;
@@ -25,7 +25,6 @@ const SIZE_MIN: u64 = 16 << 10;
 const FIRST_NAME: &str = "default";
 /// That of etcd.
 const FIRST_PORT: u16 = 2379;
-const ASKED_AT_ONCE: usize = 16;
 
 pub fn run(cluster: ClusterOptions, verb: Keyspace) -> Result<()> {
     let cluster = &client::open(cluster)?;
@@ -63,9 +62,9 @@ pub fn run(cluster: ClusterOptions, verb: Keyspace) -> Result<()> {
             }
             printing::print_one(&block_on(configure(cluster, &name, &settings, revoke_credentials))?, format)
         }
-        Keyspace::Credentials { name, dir, user } => {
-            print_text(format_args!("{}", block_on(credentials::write(cluster, &name, &dir, &user))?));
-            Ok(())
+        Keyspace::Credentials { name, dir, user, format } => {
+            let exports = block_on(credentials::write(cluster, &name, &dir, &user))?;
+            print_result(format, exports.for_shell().trim_end(), &exports.json())
         }
         Keyspace::Import { name, file, format } => {
             printing::print_one(&block_on(import::run(cluster, &name, &file))?, format)
@@ -88,7 +87,7 @@ pub async fn provide_first(cluster: &Cluster, dir: &Path, disk_bytes: u64) -> Re
         served(cluster, FIRST_NAME, async |volume| server::with_servers(cluster, volume, replicas as usize).await)
             .await?;
         let exports = credentials::write(cluster, FIRST_NAME, &dir.join("etcd"), "root").await?;
-        holdfast_wire_transport::pki::write(&path, &exports, 0o644)?;
+        holdfast_wire_transport::pki::write(&path, &exports.for_shell(), 0o644)?;
     }
     Ok(path)
 }
@@ -160,7 +159,7 @@ async fn list(cluster: &Cluster) -> Result<Vec<printing::Listed>> {
         let status = cluster.client().keyspace(&volume).await.map_err(|error| error.to_string());
         (volume, status)
     });
-    Ok(listed.buffered(ASKED_AT_ONCE).collect().await)
+    Ok(listed.buffered(service::ASKED_AT_ONCE).collect().await)
 }
 
 async fn delete(cluster: &Cluster, name: &str, force: bool) -> Result<bool> {

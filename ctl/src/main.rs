@@ -15,12 +15,14 @@ mod demo;
 mod dev;
 mod device;
 mod disk;
+mod explain;
 mod filling;
 mod health;
 mod keys;
 mod keyspace;
 mod mirror;
 mod mirror_spec;
+mod named;
 mod nbd_client;
 mod node;
 mod output;
@@ -35,6 +37,8 @@ mod service;
 mod share;
 mod show;
 mod snapshot;
+mod status;
+mod support_bundle;
 mod ui;
 mod volume;
 
@@ -75,7 +79,7 @@ fn main() -> ExitCode {
         Verb::Node(verb) => node::run(arguments.cluster, verb),
         Verb::StorageNode(options) => daemon::storage_node(*options),
         Verb::Disk(verb) => disk::run(arguments.cluster, verb),
-        Verb::Status(format) => show::status(arguments.cluster, format),
+        Verb::Status(format) => status::run(arguments.cluster, format),
         Verb::Ui(options) => ui::run(arguments.cluster, options),
         Verb::Volume(Volume::Salvage(options)) => salvage::running::run(arguments.cluster, &options),
         Verb::Volume(Volume::Import(options)) => salvage::import::run(arguments.cluster, &options),
@@ -87,7 +91,8 @@ fn main() -> ExitCode {
         Verb::Snapshot(verb) => snapshot::run(arguments.cluster, verb),
         Verb::Backup(backup) => backup::run(arguments.cluster, backup),
         Verb::Mirror(mirror) => mirror::run(arguments.cluster, mirror),
-        Verb::Explain(options) => show::explain(arguments.cluster, options),
+        Verb::Explain(options) => explain::run(arguments.cluster, options),
+        Verb::SupportBundle(options) => support_bundle::run(&arguments.cluster, options),
         Verb::Recover(options) => recover::run(&arguments.cluster, options),
         Verb::KubectlPlugin => {
             output::print_text(format_args!("{}", include_str!("kubectl-holdfast")));

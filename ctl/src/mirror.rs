@@ -20,6 +20,7 @@ use self::printing::Outcome;
 use crate::args::{BackupOptions, ClusterOptions, Mirror, MirrorVerb, NamedMirror};
 use crate::client::{self, Cluster, block_on_two_threads};
 use crate::mirror_spec::{Spec, SpecFile};
+use crate::named::Named;
 use crate::output::{print_error, print_result};
 use crate::{show, volume};
 
@@ -260,8 +261,11 @@ impl Command<'_> {
     /// Returns their names, sorted.
     async fn check_volumes(&self, volumes: &[String]) -> Result<Vec<String>> {
         let mut names = Vec::new();
-        for volume in volumes {
-            names.push(volume::get_unless_deleting(self.cluster, volume.trim()).await?.name);
+        for name in volumes {
+            for volume in Named::find(self.cluster, name).await?.volumes {
+                volume::ensure_not_deleting(&volume)?;
+                names.push(volume.name);
+            }
         }
         names.sort();
         names.dedup();

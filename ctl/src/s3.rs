@@ -14,10 +14,11 @@ use holdfast_service_names::s3::STORE_BYTES;
 use holdfast_wire_api::v1;
 
 use self::store::Store;
+pub use self::volumes::check_name;
 use crate::args::{ClusterOptions, CreateStore, S3, StoreSettings};
 use crate::client::{self, Cluster, block_on};
 use crate::output::print_line;
-use crate::{service, show, volume};
+use crate::{service, show, snapshot, volume};
 
 const SIZE_DEFAULT: u64 = 1 << 30;
 const FIRST_NAME: &str = "default";
@@ -49,11 +50,9 @@ pub fn run(cluster: ClusterOptions, verb: S3) -> Result<()> {
             );
             Ok(())
         }
-        S3::Snapshot { store: name, name: snapshot, delete: false, format } => {
-            snapshots::create(&store(&name), snapshot, format)
-        }
-        S3::Snapshot { store: name, name: snapshot, delete: true, format } => {
-            snapshots::delete(&store(&name), &snapshot, format)
+        S3::Snapshot { store, name, delete: false, format } => snapshots::create(cluster, &store, &name, format),
+        S3::Snapshot { store, name, delete: true, format } => {
+            snapshot::delete(cluster, &block_on(snapshots::find(cluster, &store))?, &name, format)
         }
         S3::Delete { store: name, force, format } => {
             volume::print_deletion(block_on(volumes::delete(&store(&name), force))?, format)
@@ -98,12 +97,16 @@ pub async fn provide_first(cluster: &Cluster, dir: &Path, disk_bytes: u64) -> Re
 async fn create(store: &Store<'_>, options: &CreateStore) -> Result<store::Description> {
     volumes::create(store, options).await?;
     let configured = configure(store, &options.settings).await;
-    configured.with_context(|| {
-        format!(
-            "the store {0} exists, but its settings are not confirmed; give them with `holdfast s3 set {0}`",
-            store.name
-        )
-    })
+    let name = &store.name;
+    let description = configured.with_context(|| {
+        format!("the store {name} exists, but its settings are not confirmed; give them with `holdfast s3 set {name}`")
+    })?;
+    ensure!(
+        !description.lacks_data_volume(),
+        "the store {name} was created, but its source lacks a data volume, so some objects cannot be read; \
+         `holdfast s3 check {name} --data` names them"
+    );
+    Ok(description)
 }
 
 async fn configure(store: &Store<'_>, changes: &StoreSettings) -> Result<store::Description> {

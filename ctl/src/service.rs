@@ -1,15 +1,22 @@
-//! What the commands on keyspaces and on S3 stores have in common.
+//! What the commands on shares, keyspaces and S3 stores have in common.
 
-use std::collections::BTreeSet;
+pub mod problems;
+
+use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use holdfast_reasons::Reason;
-use holdfast_service_names::{free_port, port_of};
+use holdfast_service_names::{PORT_LABEL, Part, free_port, port_of};
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
 use tonic::Code;
 
+use crate::client::Cluster;
+use crate::show;
+
+/// The number of services whose servers are asked at the same time.
+pub const ASKED_AT_ONCE: usize = 16;
 /// It outlasts the start of a cluster, whose nodes wait five seconds for servers that they have not heard yet.
 const SERVED_WITHIN: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -64,6 +71,27 @@ pub fn choose_port(volumes: &[v1::Volume], name: &str, given: Option<u16>) -> Re
     let taken: BTreeSet<u16> = others.iter().filter_map(|other| port_of(&other.labels)).collect();
     let port = given.or_else(|| port_of(&own.first()?.labels)).or_else(|| free_port(name, &taken));
     port.context("all ports from 20000 to 29999 are taken: name another with --port")
+}
+
+/// The labels that make a new volume this part of a service, with data from a mirror or a backup.
+pub async fn labels_of_copy(cluster: &Cluster, part: Part<'_>) -> Result<HashMap<String, String>> {
+    let all = show::volumes(cluster, false).await?;
+    if let Some(other) = all.iter().find(|other| other.part() == Some(part)) {
+        bail!(
+            "volume {} belongs to another {} with the name {}; delete that",
+            other.name,
+            part.kind.noun(),
+            part.service
+        );
+    }
+    let mut labels = HashMap::from([part.label()]);
+    if part.has_port() {
+        // Not the port of the original, whose cluster may run on the same host.
+        let seed = format!("{}{}", cluster.home()?.0.cluster, part.volume_name());
+        let taken = all.iter().filter_map(|other| port_of(&other.labels)).collect();
+        labels.extend(free_port(&seed, &taken).map(|port| (PORT_LABEL.to_owned(), port.to_string())));
+    }
+    Ok(labels)
 }
 
 /// A line for a shell.

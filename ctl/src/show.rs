@@ -2,21 +2,16 @@
 
 pub mod snapshots;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use holdfast_types::units::format_size;
-use holdfast_views::{Access, Attachment, Disk, Limits, Node, Reason, Replica, ReplicaCondition, Volume};
+use holdfast_views::{Access, Attachment, Disk, Limits, Node, Replica, ReplicaCondition, Volume};
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
-use crate::args::{ClusterOptions, Explain, Format, Subject};
+use crate::args::{ClusterOptions, Format};
 use crate::client::{Cluster, block_on, open};
-use crate::health;
 use crate::output::print_line;
 use crate::output::{print_json, print_table};
-
-/// Labels that the operator sets on a volume: the name and the namespace of its PersistentVolumeClaim.
-const LABEL_CLAIM: &str = "holdfast.dev/pvc";
-const LABEL_CLAIM_NAMESPACE: &str = "holdfast.dev/pvc-namespace";
 
 pub fn volume_json(volume: &v1::Volume) -> Value {
     json!(Volume::from(volume))
@@ -129,11 +124,11 @@ pub async fn volumes(cluster: &Cluster, with_replicas: bool) -> Result<Vec<v1::V
     }
 }
 
-fn views_of(nodes: &[v1::ClusterNode]) -> Vec<Node> {
+pub fn views_of(nodes: &[v1::ClusterNode]) -> Vec<Node> {
     nodes.iter().map(Node::from).collect()
 }
 
-fn print_nodes(nodes: &[Node]) {
+pub fn print_nodes(nodes: &[Node]) {
     let row = |node: &Node| {
         let metadata = match (node.metadata_leader, node.metadata_member) {
             (true, _) => "leader",
@@ -225,105 +220,4 @@ pub fn disks(cluster: ClusterOptions, format: Format) -> Result<()> {
 
 pub fn overcommit(percent: u32) -> String {
     format!("volumes may claim {percent}% of each disk (overcommit)")
-}
-
-pub fn status(cluster: ClusterOptions, format: Format) -> Result<()> {
-    let cluster = open(cluster)?;
-    let (nodes, volumes) = block_on(async { Ok((list_nodes(&cluster).await?, all_volumes(&cluster).await?)) })?;
-    // An older node does not report the value, and its ratio is always 100 %.
-    let percent = nodes.overcommit_percent.max(100);
-    if format.json {
-        return print_json(&json!({
-            "cluster": nodes.cluster_id,
-            "revision": nodes.revision,
-            "overcommitPercent": percent,
-            "catalogue": nodes.catalogue.as_ref().map(|reason| &reason.message),
-            "nodes": views_of(&nodes.nodes),
-            "volumes": volumes.iter().map(volume_json).collect::<Vec<_>>(),
-        }));
-    }
-    print_line!("cluster {}", nodes.cluster_id);
-    print_line!("{}", overcommit(percent));
-    if let Some(reason) = &nodes.catalogue {
-        print_line!("{} ({})", reason.message, reason.code);
-    }
-    print_line!();
-    print_nodes(&views_of(&nodes.nodes));
-    print_line!();
-    print_volumes(&volumes);
-    Ok(())
-}
-
-fn volume_of_claim(cluster: &Cluster, claim: &str) -> Result<String> {
-    let parts = claim.split_once('/').filter(|(namespace, name)| !namespace.is_empty() && !name.is_empty());
-    let Some((namespace, name)) = parts else { bail!("{claim} is not NAMESPACE/NAME") };
-    let has = |volume: &v1::Volume, label: &str, value: &str| volume.labels.get(label).is_some_and(|v| v == value);
-    let volumes = block_on(all_volumes(cluster))?;
-    let made = volumes.into_iter().find(|v| has(v, LABEL_CLAIM, name) && has(v, LABEL_CLAIM_NAMESPACE, namespace));
-    let Some(volume) = made else {
-        bail!(
-            "this cluster has no volume for the claim {claim}: see kubectl describe pvc --namespace {namespace} {name}"
-        )
-    };
-    Ok(volume.volume_id)
-}
-
-pub fn explain(cluster: ClusterOptions, options: Explain) -> Result<()> {
-    if let Subject::Host { prefer_nbd } = options.subject {
-        return explain_host(prefer_nbd, options.json);
-    }
-    let cluster = open(cluster)?;
-    let (kind, name) = match options.subject {
-        Subject::Host { .. } => unreachable!("it needs no cluster, and was answered above"),
-        Subject::Cluster => (v1::SubjectKind::Cluster, String::new()),
-        Subject::Volume { name } => (v1::SubjectKind::Volume, name),
-        Subject::Pvc { claim } => (v1::SubjectKind::Volume, volume_of_claim(&cluster, &claim)?),
-        Subject::Node { name } => (v1::SubjectKind::Node, name),
-        Subject::Disk { name } => (v1::SubjectKind::Disk, name),
-    };
-    let request = v1::ExplainRequest { kind: kind.into(), name };
-    let reasons = block_on(async {
-        let explained = cluster.call(|mut client| {
-            let request = request.clone();
-            async move { client.explain(request).await }
-        });
-        match explained.await {
-            Ok(response) => Ok(response.reasons),
-            Err(error) if health::is_refused_by_leader(&error) => Err(error),
-            // Without a leader of the metadata plane, each node can still report its own problems.
-            Err(error) => health::query_each_node(&cluster, error).await,
-        }
-    })?;
-    let reasons: Vec<Reason> = reasons.iter().map(Reason::from).collect();
-    if options.json {
-        return print_json(&json!(reasons));
-    }
-    if reasons.is_empty() {
-        print_line!("no problems found");
-    }
-    for reason in &reasons {
-        print_line!("{}: {}", reason.code, reason.message);
-        if let Some(action) = reason.remedy() {
-            print_line!("  what to do: {action}");
-        }
-    }
-    Ok(())
-}
-
-fn explain_host(prefer_nbd: bool, json: bool) -> Result<()> {
-    let checked = holdfast_attach_kernel::check_host(prefer_nbd);
-    let unprotected = holdfast_attach_kernel::reclaim::check().err().filter(|_| checked.is_ok());
-    let warning = unprotected.map(|unprotected| unprotected.to_string());
-    if json {
-        let (devices, problem) = (checked.as_ref().ok(), checked.as_ref().err());
-        return print_json(&json!({ "devices": devices, "problem": problem, "warning": warning }));
-    }
-    match checked {
-        Ok(way) => print_line!("this host serves volumes as {way}"),
-        Err(why) => print_line!("this host cannot serve volumes as devices: {why}"),
-    }
-    if let Some(warning) = warning {
-        print_line!("warning: {warning}");
-    }
-    Ok(())
 }

@@ -1,12 +1,14 @@
 //! `holdfast snapshot …`.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
 use holdfast_types::units::format_size;
 use holdfast_wire_api::{calls, v1};
 use serde_json::{Value, json};
 
 use crate::args::{ClusterOptions, Format, Snapshot};
 use crate::client::{self, Cluster, block_on};
+use crate::named::Named;
 use crate::show::snapshots::{json_of, print};
 use crate::{output, volume};
 
@@ -17,7 +19,15 @@ pub fn run(cluster: ClusterOptions, verb: Snapshot) -> Result<()> {
     let cluster = client::open(cluster)?;
     match verb {
         Snapshot::Create { volume, name, format } => {
-            let created = block_on(create(&cluster, &volume, name))?;
+            let named = block_on(Named::find(&cluster, &volume))?;
+            named.warn_of_single_part();
+            if !with_name(&named, &name).is_empty() {
+                output::print_error(&format!("warning: the snapshot {name} exists already, and keeps its content"));
+            }
+            if named.has_parts {
+                return print_all(&block_on(named.take_snapshots(&cluster, &name))?, format);
+            }
+            let created = block_on(create(&cluster, &named.volumes[0].volume_id, name))?;
             let snapshot = created.snapshot.context("the answer of the cluster contains no snapshot")?;
             if created.left < LEFT_FEW {
                 eprintln!("holdfast: warning: volume {volume} can have only {} more snapshots", created.left);
@@ -28,14 +38,10 @@ pub fn run(cluster: ClusterOptions, verb: Snapshot) -> Result<()> {
             print(&[snapshot]);
         }
         Snapshot::CreateGroup { name, volumes, format } => {
-            return create_group(&cluster, v1::CreateGroupSnapshotRequest { volumes, name }, format);
+            return print_all(&block_on(create_group(&cluster, &volumes, name))?, format);
         }
         Snapshot::List { volume, format } => {
-            let snapshots = block_on(list(&cluster, &volume.unwrap_or_default()))?;
-            if format.json {
-                return output::print_json(&Value::Array(snapshots.iter().map(json_of).collect()));
-            }
-            print(&snapshots);
+            return print_all(&block_on(list(&cluster, &volume.unwrap_or_default()))?, format);
         }
         Snapshot::Diff { volume, base, name, format } => {
             let (ranges, size_bytes) = block_on(diff(&cluster, &volume, &base, &name))?;
@@ -52,8 +58,7 @@ pub fn run(cluster: ClusterOptions, verb: Snapshot) -> Result<()> {
             eprintln!("{} of {} changed", format_size(changed), format_size(size_bytes));
         }
         Snapshot::Delete { volume, name, format } => {
-            block_on(delete(&cluster, &volume, &name))?;
-            return output::print_result(format, "deleted", &json!({ "deleted": name }));
+            return delete(&cluster, &block_on(Named::find(&cluster, &volume))?, &name, format);
         }
     }
     Ok(())
@@ -70,17 +75,29 @@ pub async fn create(cluster: &Cluster, volume: &str, name: String) -> Result<v1:
     response.await
 }
 
-/// Takes the snapshots, and prints them.
-pub fn create_group(cluster: &Cluster, request: v1::CreateGroupSnapshotRequest, format: Format) -> Result<()> {
-    let response = block_on(cluster.call(|mut client| {
-        let request = request.clone();
-        async move { client.create_group_snapshot(request).await }
-    }))?;
-    if format.json {
-        return output::print_json(&Value::Array(response.snapshots.iter().map(json_of).collect()));
+async fn create_group(cluster: &Cluster, members: &[String], name: String) -> Result<Vec<v1::Snapshot>> {
+    let members = try_join_all(members.iter().map(|member| Named::find(cluster, member))).await?;
+    let request =
+        &v1::CreateGroupSnapshotRequest { volumes: members.iter().flat_map(Named::volume_ids).collect(), name };
+    let response =
+        cluster.call(|mut client| async move { client.create_group_snapshot(request.clone()).await }).await?;
+    for member in &members {
+        member.confirm_snapshots(cluster, &response.snapshots).await?;
     }
-    print(&response.snapshots);
+    Ok(response.snapshots)
+}
+
+pub fn print_all(snapshots: &[v1::Snapshot], format: Format) -> Result<()> {
+    if format.json {
+        return output::print_json(&snapshots.iter().map(json_of).collect());
+    }
+    print(snapshots);
     Ok(())
+}
+
+/// In the order of their volumes.
+pub fn with_name<'a>(named: &'a Named, name: &str) -> Vec<&'a v1::Snapshot> {
+    named.volumes.iter().flat_map(|volume| &volume.snapshots).filter(|snapshot| snapshot.name == name).collect()
 }
 
 /// Returns the ranges that changed, and the size of the newer snapshot.
@@ -95,9 +112,19 @@ pub fn id_of(volume: &v1::Volume, name: &str) -> Result<String> {
     Ok(snapshot.snapshot_id.clone())
 }
 
-async fn delete(cluster: &Cluster, volume: &str, name: &str) -> Result<()> {
-    let found = volume::get(cluster, volume).await?;
-    delete_by_id(cluster, &found.volume_id, id_of(&found, name)?).await
+pub fn delete(cluster: &Cluster, named: &Named, name: &str, format: Format) -> Result<()> {
+    named.ensure_led()?;
+    let snapshots = with_name(named, name);
+    ensure!(
+        !snapshots.is_empty(),
+        "{} has no snapshot {name}; `holdfast snapshot list` shows those that exist",
+        named.title
+    );
+    // The index of an S3 store is first, so that no store can be created from a part of them.
+    for snapshot in snapshots {
+        block_on(delete_by_id(cluster, &snapshot.volume_id, snapshot.snapshot_id.clone()))?;
+    }
+    output::print_result(format, "deleted", &json!({ "deleted": name }))
 }
 
 pub async fn delete_by_id(cluster: &Cluster, volume_id: &str, snapshot_id: String) -> Result<()> {
@@ -109,8 +136,19 @@ pub async fn delete_by_id(cluster: &Cluster, volume_id: &str, snapshot_id: Strin
     response.await.map(|_| ())
 }
 
-/// Lists the snapshots of a volume; or of all volumes, if `volume` is empty.
-async fn list(cluster: &Cluster, volume: &str) -> Result<Vec<v1::Snapshot>> {
+/// Lists the snapshots of a volume or a service; or of all volumes, if `name` is empty.
+async fn list(cluster: &Cluster, name: &str) -> Result<Vec<v1::Snapshot>> {
+    if name.is_empty() {
+        return list_pages(cluster, name).await;
+    }
+    let mut snapshots = Vec::new();
+    for volume_id in Named::find(cluster, name).await?.volume_ids() {
+        snapshots.extend(list_pages(cluster, &volume_id).await?);
+    }
+    Ok(snapshots)
+}
+
+async fn list_pages(cluster: &Cluster, volume: &str) -> Result<Vec<v1::Snapshot>> {
     let mut snapshots = Vec::new();
     let mut request = v1::ListSnapshotsRequest { volume: volume.to_owned(), ..v1::ListSnapshotsRequest::default() };
     loop {

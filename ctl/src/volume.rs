@@ -241,11 +241,16 @@ pub async fn get(cluster: &Cluster, name: &str) -> Result<v1::Volume> {
 /// Like [`get`], but fails if the volume is being deleted.
 pub async fn get_unless_deleting(cluster: &Cluster, name: &str) -> Result<v1::Volume> {
     let volume = get(cluster, name).await?;
+    ensure_not_deleting(&volume)?;
+    Ok(volume)
+}
+
+pub fn ensure_not_deleting(volume: &v1::Volume) -> Result<()> {
     if volume.state() == v1::VolumeState::Deleting {
-        let why = volume.reason.map_or_else(String::new, |reason| format!(": {}", reason.message));
+        let why = volume.reason.as_ref().map_or_else(String::new, |reason| format!(": {}", reason.message));
         bail!("volume {} is being deleted{why} (Deleting)", volume.name);
     }
-    Ok(volume)
+    Ok(())
 }
 
 /// `used`: what cannot be done to a volume that a mirror or a revert holds, as a participle.

@@ -11,6 +11,7 @@ mod attachments;
 pub mod calls;
 pub mod channel;
 pub mod cluster_client;
+mod fill;
 pub mod http;
 mod keyspaces;
 pub mod labels;

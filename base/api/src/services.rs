@@ -1,7 +1,7 @@
 //! The server that holds the volume of a service.
 
 use holdfast_reasons::{Reason, ReasonCode};
-use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, pool_of, server_address};
+use holdfast_service_names::{KEYSPACE_POOL, Part, S3_POOL, pool_of, server_address};
 use tonic::{Code, Response, Status};
 
 use crate::cluster_client::CallError;
@@ -12,6 +12,11 @@ pub(crate) const NOT_TAKEN: &str =
     "no server has taken it yet; if storage nodes are being updated, that has to finish first";
 
 impl v1::Volume {
+    /// Its place in a service, if it belongs to one.
+    pub fn part(&self) -> Option<Part<'_>> {
+        Part::of(&self.labels)
+    }
+
     /// Whether it is a keyspace or a part of an S3 store, whose clients are no hosts of the cluster.
     pub fn is_only_for_servers(&self) -> bool {
         matches!(pool_of(&self.labels), Some(KEYSPACE_POOL | S3_POOL))

@@ -298,6 +298,9 @@ reasons! {
         [Volume("Stalled")]
             "the storage cluster no longer has the volume of this object; no empty volume takes its place"
             => "restore a backup to a new claim, and delete the former claim, or the object if it has none";
+        [Explain]
+            "a volume of an S3 store is missing, so objects cannot be read"
+            => "unless the store is still being created or restored, create another one from a snapshot or a backup";
     }
     Deleted "Deleted" {
         [Volume("Stalled")]
@@ -800,6 +803,9 @@ reasons! {
         [Refusal]
             "no answer within ten seconds: the metadata plane has no quorum, or the disk of the storage node hangs"
             => "start the storage nodes that do not run; if all run, check the disks with `holdfast explain cluster`";
+        [Explain]
+            "a server holds the share, the keyspace or the S3 store, and does not report its state"
+            => "if this lasts, read the log of that server, and restart it";
     }
     NodeRemoved "NodeRemoved" {
         [Refusal]
@@ -888,6 +894,16 @@ reasons! {
         [Explain, Volume("Reconciling"), Keyspace("Reconciling"), S3("Reconciling")]
             "the server of the share, the keyspace or the S3 store has failed to serve it, and tries again"
             => "correct the cause that the message gives";
+    }
+    ShareFull "ShareFull" {
+        [Explain]
+            "the file system of a share is full, so writes that need space fail"
+            => "delete files, or grow it: `holdfast share set NAME --size SIZE`, or its claim on Kubernetes";
+    }
+    ServiceFilling "ServiceFilling" {
+        [Explain]
+            "a share, a keyspace or an S3 store uses at least 85 % of its size"
+            => "delete what is not needed, or raise its size";
     }
     UnsuitableFileSystem "UnsuitableFileSystem" {
         [Explain, Volume("Stalled")]
@@ -1219,6 +1235,9 @@ reasons! {
             "an import has begun and has not finished, so the keyspace refuses its clients"
             => "if the import still runs, wait; otherwise remove the cause that it has reported, such as a `spec.size` \
                 that is too small, and repeat it";
+        [Explain]
+            "an import into a keyspace has not finished"
+            => "if the import still runs, wait; otherwise remove the cause that it has reported, and repeat it";
     }
     ClaimTerminating "ClaimTerminating" {
         [Keyspace("Degraded")]
@@ -1229,6 +1248,9 @@ reasons! {
         [Keyspace("Stalled")]
             "the keyspace refuses puts; it still reads, deletes and compacts"
             => "raise `spec.size`, or compact its history, which `spec.historySeconds` does regularly";
+        [Explain]
+            "a keyspace has reached its size, and refuses puts"
+            => "compact its history, or grow it: `holdfast keyspace set NAME --size SIZE`, or `spec.size` on Kubernetes";
     }
     ClaimLost "ClaimLost" {
         [Keyspace("Stalled")]
@@ -1243,6 +1265,10 @@ reasons! {
         [S3("Stalled")]
             "the store or its index is full, so it refuses uploads; it still reads and deletes"
             => "raise `spec.size` or `spec.maxSize`, or delete objects and their older versions";
+        [Explain]
+            "an S3 store or its index has reached its size, and refuses uploads"
+            => "delete objects and their older versions, or grow it: `holdfast s3 set NAME --size SIZE`, or \
+                `spec.size` on Kubernetes";
     }
     WaitingForStore "WaitingForStore" {
         [Bucket("Reconciling"), Bucket("DeletionBlocked")]

@@ -6,11 +6,14 @@
 #![forbid(unsafe_code)]
 
 pub mod hold;
+mod kind;
 pub mod s3;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::Range;
+
+pub use kind::{Kind, Part};
 
 /// Only the servers of the pool that this label names attach the volume.
 pub const SERVICE_LABEL: &str = "holdfast.dev/service";

@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use futures::future::join_all;
 use holdfast_reasons::Reason;
+use holdfast_service_names::Kind;
 use holdfast_views::outage::{self, KnownNode};
+use holdfast_views::service::in_time;
 use holdfast_views::{Node, NodeState};
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};
 use holdfast_wire_api::v1::node_client::NodeClient;
@@ -41,7 +43,6 @@ const NODES_FIRST_WITHIN: Duration = Duration::from_secs(1);
 const PAGE_VOLUMES: u32 = 500;
 /// The planned moves that are shown.
 const MOVES_MAX: u32 = 50;
-const SERVICE_WITHIN: Duration = Duration::from_secs(3);
 const SERVICES_PARALLEL_MAX: usize = 16;
 /// For the counters of all agents, and for the list of a backup store.
 const PLATFORM_READ_WITHIN: Duration = Duration::from_secs(60);
@@ -218,16 +219,13 @@ impl Collector {
 
     async fn read_services(&self) {
         let client = &self.console.client().await;
-        let volumes: Vec<v1::Volume> = {
+        let volumes: Vec<(Kind, v1::Volume)> = {
             let state = self.console.state.borrow();
             let volumes = state.volumes.values().map(|entry| &entry.volume);
-            volumes.filter(|volume| services::served_pool(volume).is_some()).map(services::held).collect()
+            volumes.filter_map(|volume| Some((services::served_kind(volume)?, services::held(volume)))).collect()
         };
-        let read = |volume: v1::Volume| async move {
-            let service = match timeout(SERVICE_WITHIN, services::read(client, &volume)).await {
-                Ok(service) => service.map_err(|error| error.to_string()),
-                Err(_) => Err("its server did not answer within three seconds".to_owned()),
-            };
+        let read = |(kind, volume): (Kind, v1::Volume)| async move {
+            let service = in_time(services::read(client, kind, &volume)).await;
             (volume.volume_id, service)
         };
         let read = futures::stream::iter(volumes).map(read).buffer_unordered(SERVICES_PARALLEL_MAX).collect().await;

@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use holdfast_reasons::{Place, Reason as Code};
+use holdfast_service_names::Part;
 use holdfast_views::Reason;
+use holdfast_views::service::Subject;
 
 use crate::inventory::{Inventory, Issue};
 use crate::query::{Query, node_path, volume_path};
@@ -14,8 +16,6 @@ use crate::viewer::Viewer;
 
 /// The same problem of many objects names this many of them.
 const EXAMPLES_MAX: usize = 5;
-/// From this share of its quota on, a share, a keyspace or a store needs attention.
-pub const NEARLY_FULL_PERCENT: u64 = 85;
 
 #[derive(Debug)]
 pub struct Problem {
@@ -158,27 +158,22 @@ pub fn of_volumes(status: Status, group: &[&Entry], inventory: &Inventory) -> Op
 }
 
 fn of_service(state: &State, inventory: &Inventory, Entry { volume, .. }: &Entry) -> Option<Problem> {
-    let title = || inventory.title_of(volume);
-    let (severity, message, remedy) = match state.services.get(&volume.id)? {
-        Ok(service) => {
-            let percent = service.used_bytes.saturating_mul(100).checked_div(service.quota_bytes);
-            let percent = percent.filter(|percent| *percent >= NEARLY_FULL_PERCENT)?;
-            (
-                if percent >= 100 { Severity::Critical } else { Severity::Warning },
-                format!("the service on volume {} uses {percent} % of its size", title()),
-                "delete what is not needed, or raise the size of the share, the keyspace or the store",
-            )
-        }
+    let answer = state.services.get(&volume.id)?;
+    let part = Part::of(&volume.labels)?;
+    let title = inventory.title_of(volume);
+    let subject = if part.kind.has_parts() {
+        let parts = state.volumes.values().filter_map(|other| Part::of(&other.volume.labels));
+        Subject::new(part, &volume.name, parts.filter(|other| part.is_sibling(*other)).count())
+    } else {
+        Subject { title: &title, ..Subject::new(part, &volume.name, 1) }
+    };
+    let reason = match answer {
+        Ok(service) => subject.problem(&service.report)?,
+        Err(why) if [Status::HEALTHY, Status::DEGRADED].contains(&state.status(volume)) => subject.silence(why),
         // The other states are problems of their own, or pass.
-        Err(why) if [Status::HEALTHY, Status::DEGRADED].contains(&state.status(volume)) => (
-            Severity::Warning,
-            format!("the server of volume {} does not report its state: {why}", title()),
-            "if this lasts, read the log of that server",
-        ),
         Err(_) => return None,
     };
-    let (remedy, links) = (Some(remedy.to_owned()), vec![(title(), volume_path(&volume.name))]);
-    Some(Problem { severity, message, more: Vec::new(), remedy, code: String::new(), since: None, links })
+    Some(Problem { links: vec![(title, volume_path(&volume.name))], ..Problem::new(&reason, None) })
 }
 
 pub fn of_backups(inventory: &Inventory, viewer: &Viewer) -> Vec<Problem> {

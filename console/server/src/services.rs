@@ -1,17 +1,15 @@
 //! [`Service`]: a share, a keyspace or an S3 store, as its server reports it.
 
-use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SERVICE_LABEL, SHARE_POOL, part_in, pool_of, server_address};
+use holdfast_service_names::{Kind, Part, S3_POOL, SERVICE_LABEL, part_in, pool_of, server_address};
 use holdfast_views::Volume;
+use holdfast_views::service::Report;
 use holdfast_wire_api::cluster_client::{CallError, Client};
 use holdfast_wire_api::v1;
 
 /// It has no setting, certificate or key.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Service {
-    pub used_bytes: u64,
-    pub quota_bytes: u64,
-    /// The hosts of a share, or the connections and watchers of a keyspace.
-    pub clients: String,
+    pub report: Report,
     pub buckets: Vec<Bucket>,
 }
 
@@ -25,9 +23,9 @@ pub struct Bucket {
     pub quota_bytes: u64,
 }
 
-/// The pool of a share, of a keyspace, or of the index of an S3 store.
-pub fn served_pool(volume: &Volume) -> Option<&str> {
-    pool_of(&volume.labels).filter(|pool| *pool != S3_POOL || store_of(volume).is_some())
+/// The kind of the service whose first volume this is.
+pub fn served_kind(volume: &Volume) -> Option<Kind> {
+    Part::of(&volume.labels).filter(|part| part.number == 0).map(|part| part.kind)
 }
 
 /// The name of the S3 store whose index the volume has.
@@ -57,28 +55,14 @@ pub fn held(volume: &Volume) -> v1::Volume {
     }
 }
 
-pub async fn read(client: &Client, volume: &v1::Volume) -> Result<Service, CallError> {
-    match pool_of(&volume.labels) {
-        Some(SHARE_POOL) => {
-            let share = client.share(&volume.server()?, &volume.volume_id).await?;
-            let used_bytes = share.capacity_bytes.saturating_sub(share.available_bytes);
-            let clients = share.connected_hosts.join(", ");
-            Ok(Service { used_bytes, quota_bytes: share.capacity_bytes, clients, buckets: Vec::new() })
-        }
-        Some(KEYSPACE_POOL) => {
-            let v1::KeyspaceStatus { used_bytes, quota_bytes, connections, watchers, .. } =
-                client.keyspace(volume).await?;
-            let clients = format!("connections: {connections}, watchers: {watchers}");
-            Ok(Service { used_bytes, quota_bytes, clients, buckets: Vec::new() })
-        }
-        _ => {
-            let store = client.s3_store(volume).await?;
-            let request = v1::S3StoreRequest { volume_id: volume.volume_id.clone(), name: String::new() };
-            let listed = client.call_s3(volume, |mut server| async move { server.list_buckets(request).await }).await?;
-            let buckets = listed.buckets.into_iter().map(bucket).collect();
-            Ok(Service { used_bytes: store.used_bytes, quota_bytes: store.size_bytes, clients: String::new(), buckets })
-        }
+pub async fn read(client: &Client, kind: Kind, volume: &v1::Volume) -> Result<Service, CallError> {
+    let report = Report::read(client, kind, volume).await?;
+    if kind != Kind::S3Store {
+        return Ok(Service { report, buckets: Vec::new() });
     }
+    let request = v1::S3StoreRequest { volume_id: volume.volume_id.clone(), name: String::new() };
+    let listed = client.call_s3(volume, |mut server| async move { server.list_buckets(request).await }).await?;
+    Ok(Service { report, buckets: listed.buckets.into_iter().map(bucket).collect() })
 }
 
 fn bucket(v1::Bucket { name, settings, used_bytes, objects, .. }: v1::Bucket) -> Bucket {

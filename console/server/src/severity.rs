@@ -21,7 +21,8 @@ impl Severity {
         match code.parse() {
             Ok(
                 DiskFull | NoMetadataLeader | CatalogueDiffers | BelowQuorum | BlocksLost | CopiesDiffer | NoServer
-                | ServerFailed | UnsuitableFileSystem | DuplicateIdentity | QuorumLost,
+                | ServerFailed | UnsuitableFileSystem | DuplicateIdentity | QuorumLost | ShareFull | KeyspaceFull
+                | StoreFull | VolumeLost,
             ) => Severity::Critical,
             Ok(
                 Draining | Removing | DisksChanged | DiskRemoving | DiskRemoved | LogRepaired | WaitingForReplica

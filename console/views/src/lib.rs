@@ -11,6 +11,7 @@ mod node;
 pub mod outage;
 pub mod quantity;
 mod reason;
+pub mod service;
 mod snapshot;
 mod volume;
 mod words;

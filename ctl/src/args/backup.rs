@@ -94,18 +94,18 @@ pub enum BackupVerb {
     /// Create a store, or undo deletions in it
     #[command(subcommand)]
     Store(BackupStoreVerb),
-    /// Take a snapshot of a volume, and copy to the store what is not there yet
+    /// Take a snapshot of a volume or a service, and copy to the store what is not there yet
     ///
     /// If an earlier backup of the volume was interrupted, that one is completed first.
     Create(CreateBackup),
     /// List the backups in the store; needs no cluster
     List {
-        /// List only backups of the volumes with this name or identifier, or of the claim NAMESPACE/NAME
+        /// List only backups of the volumes or services with this name or identifier, or of the claim NAMESPACE/NAME
         volume: Option<String>,
         #[command(flatten)]
         format: Format,
     },
-    /// Restore a backup to a new volume or to a new file, or all claims of a namespace
+    /// Restore a backup to a new volume, service or file, or all claims of a namespace
     Restore(RestoreBackup),
     /// Read all backups, and mark what is damaged, so that the next backup replaces it; needs no cluster
     Verify {
@@ -177,7 +177,7 @@ pub enum BackupStoreVerb {
 
 #[derive(Args)]
 pub struct CreateBackup {
-    /// Name or identifier of the volume
+    /// Name or identifier of the volume, or the name of a service, also as KIND/NAME
     pub volume: String,
     /// Bytes per second from the storage nodes, on average, such as 50MiB
     #[arg(long, value_parser = rate, value_name = "BYTES")]
@@ -197,6 +197,9 @@ pub struct RestoreBackup {
     /// Name of the new volume; it exists only once it is complete
     #[arg(long, group = "target", value_name = "NAME")]
     pub volume: Option<String>,
+    /// Name of the new share, keyspace or S3 store, for the backup of one
+    #[arg(long, group = "target", value_name = "NAME")]
+    pub service: Option<String>,
     /// Path of the new file, a sparse image of the volume; needs no cluster
     #[arg(long, group = "target", value_name = "FILE", value_parser = new_path)]
     pub to: Option<PathBuf>,

@@ -6,23 +6,27 @@ use clap::{Args, Subcommand};
 use holdfast_types::id::NodeId;
 
 use super::format::Format;
+use super::quantity::new_path;
 
 /// The cluster that a command works on.
 #[derive(Args, Clone)]
 pub struct ClusterOptions {
     /// Directory of a cluster that `dev up` created
     #[arg(id = "cluster", long = "cluster", global = true, value_name = "DIR", env = "HOLDFAST_CLUSTER")]
+    #[arg(help_heading = "Cluster")]
     pub dir: Option<PathBuf>,
     /// Control API addresses of storage nodes, HOST:PORT; one reachable node is enough
     ///
     /// Use it with --cluster-pki for a cluster that `dev up` did not create. Separate several addresses with commas.
     #[arg(id = "cluster-api", long = "cluster-api", global = true, value_name = "ADDRESS", env = "HOLDFAST_API")]
+    #[arg(help_heading = "Cluster")]
     #[arg(value_delimiter = ',')]
     pub api: Vec<String>,
     /// Directory with ca.pem, tls.pem and tls.key for --cluster-api
     ///
     /// The certificate in tls.pem must have the role admin.
     #[arg(id = "cluster-pki", long = "cluster-pki", global = true, value_name = "DIR", env = "HOLDFAST_PKI")]
+    #[arg(help_heading = "Cluster")]
     pub pki: Option<PathBuf>,
 }
 
@@ -77,6 +81,21 @@ pub enum Subject {
         #[arg(value_name = "NAMESPACE/NAME")]
         claim: String,
     },
+    /// Explain the state of a share and its volume
+    Share {
+        /// Name or identifier of the share
+        name: String,
+    },
+    /// Explain the state of a keyspace and its volume
+    Keyspace {
+        /// Name or identifier of the keyspace
+        name: String,
+    },
+    /// Explain the state of an S3 store and all its volumes
+    S3 {
+        /// Name of the store
+        store: String,
+    },
     /// Explain the state of a storage node and its disks
     Node {
         /// Name or identifier of the node
@@ -95,6 +114,16 @@ pub enum Subject {
         /// Identifier of the disk, or the name of its node
         name: String,
     },
+}
+
+#[derive(Args)]
+pub struct SupportBundle {
+    /// Path of the new archive (default: holdfast-support-TIME.tar.gz)
+    #[arg(long, value_name = "FILE", value_parser = new_path)]
+    pub to: Option<PathBuf>,
+    /// Print only the state, and write no archive
+    #[arg(long, conflicts_with = "to")]
+    pub json: bool,
 }
 
 #[derive(Args)]

@@ -71,6 +71,7 @@ pub enum Service {
     /// File systems that several hosts mount; needs root
     Share,
     /// Keyspaces for clients of etcd; a first one is created, and its exports are written to etcd.env
+    #[value(alias = "keyspace")]
     Etcd,
     /// S3 stores; a first one is created, and the exports of a key that may create buckets are written to s3.env
     S3,

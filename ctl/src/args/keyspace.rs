@@ -76,6 +76,8 @@ pub enum Keyspace {
         /// The user that the client is once authentication is enabled
         #[arg(long, default_value = "root")]
         user: String,
+        #[command(flatten)]
+        format: Format,
     },
     /// Fill a new keyspace with a snapshot of etcd: keys, history, revisions, leases, users and roles
     Import {

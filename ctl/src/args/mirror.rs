@@ -36,7 +36,7 @@ pub enum MirrorVerb {
     Create {
         #[command(flatten)]
         mirror: Named,
-        /// The volumes, 1 to 64, which are always copied at one instant
+        /// Volumes and services, with up to 64 volumes in all, which are always copied at one instant
         #[arg(required_unless_present = "standby", conflicts_with = "standby", value_name = "VOLUME")]
         volumes: Vec<String>,
         /// Create the volumes of the primary here, and fetch their data

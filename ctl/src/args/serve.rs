@@ -19,6 +19,7 @@ pub enum Serve {
     ///
     /// The operator and `dev up --serve etcd` start it. It also listens on the port of each keyspace, so every server needs
     /// an address of its own.
+    #[command(alias = "keyspace")]
     Etcd(PoolServer),
     /// Be a gateway of all S3 stores of a cluster, stand by for their volumes, and serve those that this process gets
     ///

@@ -15,12 +15,15 @@ pub enum Share {
     Create {
         /// Name of the new share
         name: String,
-        /// Size, such as 4Gi; at least 32Mi (default: size of the snapshot)
-        #[arg(long, value_parser = size, required_unless_present = "from_snapshot")]
+        /// Size, such as 4Gi; at least 32Mi (default: size of the source)
+        #[arg(long, value_parser = size, required_unless_present_any = ["from_snapshot", "from_volume"])]
         size: Option<u64>,
         /// Begin with the files of a snapshot of a share, or of a volume with ext4
         #[arg(long, value_name = "VOLUME@SNAPSHOT")]
         from_snapshot: Option<String>,
+        /// The same with the present files of a share or a volume
+        #[arg(long, value_name = "VOLUME", conflicts_with_all = ["from_snapshot", "encrypt"])]
+        from_volume: Option<String>,
         /// Number of replicas, 1 to 5, each on its own node
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
         replicas: u32,
@@ -32,13 +35,25 @@ pub enum Share {
         #[command(flatten)]
         format: Format,
     },
-    /// Change how often the space of deleted files returns to the cluster
+    /// List the shares
+    List(Format),
+    /// Show a share
+    Get {
+        /// Name or identifier of the share
+        name: String,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Grow a share, or change how often the space of deleted files returns to the cluster
     Set {
         /// Name or identifier of the share
         name: String,
+        /// New size; it can only rise
+        #[arg(long, value_parser = size, required_unless_present = "trim_every")]
+        size: Option<u64>,
         /// Time between two trims, such as 6h; at first 1d. `off` also ends the trims that follow deletions
         #[arg(long, value_name = "TIME")]
-        trim_every: TrimEvery,
+        trim_every: Option<TrimEvery>,
         #[command(flatten)]
         format: Format,
     },
@@ -58,6 +73,9 @@ pub enum Share {
     Delete {
         /// Name or identifier of the share
         name: String,
+        /// Also if hosts have it mounted, or no server can say so
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         format: Format,
     },

@@ -165,11 +165,11 @@ pub struct Changes {
 
 #[derive(Subcommand)]
 pub enum Snapshot {
-    /// Take a snapshot of a volume, also while it is in use
+    /// Take a snapshot of a volume or a service, also while it is in use
     ///
     /// If a snapshot with this name exists, nothing changes.
     Create {
-        /// Name or identifier of the volume
+        /// Name or identifier of the volume, or the name of a service, also as KIND/NAME
         volume: String,
         /// Name of the snapshot
         name: String,
@@ -182,7 +182,7 @@ pub enum Snapshot {
     CreateGroup {
         /// Name of each of the snapshots
         name: String,
-        /// Names or identifiers of the volumes
+        /// Names or identifiers of the volumes, or names of services
         #[arg(required = true)]
         volumes: Vec<String>,
         #[command(flatten)]
@@ -190,7 +190,7 @@ pub enum Snapshot {
     },
     /// List the snapshots of a volume, or of all volumes
     List {
-        /// Name or identifier of the volume
+        /// Name or identifier of the volume, or the name of a service, also as KIND/NAME
         volume: Option<String>,
         #[command(flatten)]
         format: Format,
@@ -210,7 +210,7 @@ pub enum Snapshot {
     },
     /// Delete a snapshot; the volume and its other snapshots do not change
     Delete {
-        /// Name or identifier of the volume
+        /// Name or identifier of the volume, or the name of a service, also as KIND/NAME
         volume: String,
         /// Name of the snapshot
         name: String,

@@ -20,13 +20,15 @@ use holdfast_wire_api::labels::{LINE_LABEL, RESTORE_LABEL, line_of};
 use holdfast_wire_api::v1;
 use serde_json::json;
 
+use super::set::{SIZE_LABEL, Set};
 use crate::args::CreateBackup;
 use crate::client::Cluster;
+use crate::named::Named;
 use crate::output::{print_error, print_result};
 use crate::{keys, progress, snapshot, volume};
 
 struct Job<'a> {
-    cluster: Cluster,
+    cluster: &'a Cluster,
     store: &'a Arc<BackupStore>,
     volume: v1::Volume,
     key: Option<VolumeKey>,
@@ -36,66 +38,51 @@ struct Job<'a> {
     read_limit: Option<NonZeroU64>,
 }
 
-pub async fn run(cluster: Cluster, store: &Arc<BackupStore>, options: &CreateBackup) -> Result<()> {
-    let volume = volume::get_unless_deleting(&cluster, &options.volume).await?;
-    let name = volume.name.clone();
+pub async fn run(cluster: &Cluster, store: &Arc<BackupStore>, options: &CreateBackup) -> Result<()> {
+    let named = Named::find(cluster, &options.volume).await?;
+    named.warn_of_single_part();
     ensure!(
-        !volume.leader_node_id.is_empty(),
-        "cannot back up volume {name}, because it has no leader; `holdfast explain volume {name}` says what to do"
+        !named.lacks_volume(cluster).await,
+        "{} lacks a volume, so its backup could not be restored; to keep the others, back up each by its name",
+        named.title
     );
-    ensure!(!volume.labels.contains_key(RESTORE_LABEL), "cannot back up volume {name}, which is still being restored");
-    volume::ensure_not_held(&volume, "backed up")?;
-    let line = line_of(&volume).parse().with_context(|| format!("invalid label {LINE_LABEL} of volume {name}"))?;
-    let (key, prefix) = (keys::unwrap(&options.keys, &volume).await?, format!("backup-{:.8}-", store.id().to_string()));
-    let read_limit = options.max_read_bps.and_then(NonZeroU64::new);
-    let job = Job { cluster, store, volume, key, line, prefix, read_limit };
-
-    job.cancel_runs_without_snapshot().await?;
-    let former = job.own_snapshots(&job.volume);
-    let mut parent = None;
-    for (backup, snapshot) in &former {
-        match job.state(*backup).await? {
-            State::Gone => continue,
-            State::Committed(_) => {}
-            State::Open => {
-                let hint = || {
-                    format!(
-                        "failed to complete the interrupted backup {backup}, which `holdfast backup delete` cancels"
-                    )
-                };
-                match job.copy(*backup, snapshot, parent, true).await {
-                    Ok((_, copied)) => eprintln!("completed the interrupted backup {backup}: {}", describe(&copied)),
-                    Err(error) if matches!(error.downcast_ref(), Some(Error::SnapshotDamaged(_))) => {
-                        store.cancel(line, *backup).await?;
-                        eprintln!("cancelled the interrupted backup {backup}, because its snapshot has lost data");
-                        continue;
-                    }
-                    Err(error) => return Err(error).with_context(hint),
-                }
-            }
-        }
-        parent = Some(*backup);
+    let mut jobs = Vec::new();
+    let mut newest = None;
+    // The backup of the first volume stands for all, so it is made last.
+    for volume in named.volumes.iter().rev() {
+        let job = Job::new(cluster, store, volume.clone(), options).await?;
+        let parent = job.complete_interrupted_backups().await?;
+        newest = newest.max(store.newest(job.line, None).await?).max(job.own_snapshots(volume).into_keys().last());
+        jobs.push((job, parent));
     }
-    let newest = store.newest(line, None).await?.max(former.keys().last().copied());
-    let backup = BackupId::after(newest, unix_ms(), u64::from_le_bytes(holdfast_encryption_cipher::seal::random()));
-    let created = snapshot::create(&job.cluster, &job.volume.volume_id, format!("{}{backup}", job.prefix)).await?;
-    let snapshot = created.snapshot.context("the answer of the cluster contains no snapshot")?;
-    let (manifest, copied) = job.copy(backup, &snapshot, parent, false).await?;
-    if let Err(error) = job.delete_snapshots_before(backup).await {
-        eprintln!(
-            "holdfast: warning: failed to delete the snapshots of older backups; the next backup tries again: {error:#}"
-        );
+    let first = BackupId::after(newest, unix_ms(), u64::from_le_bytes(holdfast_encryption_cipher::seal::random()));
+    let set = Set { first, size: jobs.len().try_into()? };
+    let snapshots = named.take_snapshots(cluster, &format!("{}{}", jobs[0].0.prefix, set.name())).await?;
+    let mut total = Copied::default();
+    let mut root_hash = None;
+    for ((job, parent), snapshot) in jobs.iter().zip(snapshots.iter().rev()) {
+        let backup = job.backup_in(set);
+        let (manifest, copied) = job.copy(backup, snapshot, *parent, false).await?;
+        if let Err(error) = job.delete_snapshots_before(backup).await {
+            print_error(&format!(
+                "warning: failed to delete the snapshots of older backups; the next backup tries again: {error:#}"
+            ));
+        }
+        total.read_bytes += copied.read_bytes;
+        total.sent_bytes += copied.sent_bytes;
+        total.read_all |= copied.read_all;
+        root_hash = Some(store.root_hash(&manifest));
     }
     let result = json!({
-        "backup": backup.to_string(),
-        "rootHash": store.root_hash(&manifest),
-        "readBytes": copied.read_bytes,
-        "sentBytes": copied.sent_bytes,
-        "incremental": !copied.read_all,
+        "backup": first.to_string(),
+        "rootHash": root_hash,
+        "readBytes": total.read_bytes,
+        "sentBytes": total.sent_bytes,
+        "incremental": !total.read_all,
     });
     print_result(
         options.format,
-        &format!("created the backup {backup} of volume {name}: {}", describe(&copied)),
+        &format!("created the backup {first} of {}: {}", named.title, describe(&total)),
         &result,
     )
 }
@@ -104,10 +91,89 @@ fn describe(copied: &Copied) -> String {
     format!("read {}, sent {}", format_size(copied.read_bytes), format_size(copied.sent_bytes))
 }
 
-impl Job<'_> {
+impl<'a> Job<'a> {
+    async fn new(
+        cluster: &'a Cluster,
+        store: &'a Arc<BackupStore>,
+        volume: v1::Volume,
+        options: &CreateBackup,
+    ) -> Result<Job<'a>> {
+        volume::ensure_not_deleting(&volume)?;
+        let name = &volume.name;
+        ensure!(
+            !volume.leader_node_id.is_empty(),
+            "cannot back up volume {name}, because it has no leader; `holdfast explain volume {name}` says what to do"
+        );
+        ensure!(
+            !volume.labels.contains_key(RESTORE_LABEL),
+            "cannot back up volume {name}, which is still being restored"
+        );
+        volume::ensure_not_held(&volume, "backed up")?;
+        let line = line_of(&volume).parse().with_context(|| format!("invalid label {LINE_LABEL} of volume {name}"))?;
+        let key = keys::unwrap(&options.keys, &volume).await?;
+        let prefix = format!("backup-{:.8}-", store.id().to_string());
+        let read_limit = options.max_read_bps.and_then(NonZeroU64::new);
+        Ok(Job { cluster, store, volume, key, line, prefix, read_limit })
+    }
+
+    /// Returns the last backup of the volume whose snapshot exists.
+    async fn complete_interrupted_backups(&self) -> Result<Option<BackupId>> {
+        self.cancel_runs_without_snapshot().await?;
+        let former = self.own_snapshots(&self.volume);
+        let mut parent = None;
+        for (backup, snapshot) in &former {
+            match self.state(*backup).await? {
+                State::Gone => continue,
+                State::Committed(_) => {}
+                State::Open if self.stands_for_incomplete_set(*backup, snapshot).await? => {
+                    self.store.cancel(self.line, *backup).await?;
+                    eprintln!("cancelled the interrupted backup {backup}, because that of another volume is missing");
+                    continue;
+                }
+                State::Open => {
+                    let hint = || {
+                        format!(
+                            "failed to complete the interrupted backup {backup}, which `holdfast backup delete` cancels"
+                        )
+                    };
+                    match self.copy(*backup, snapshot, parent, true).await {
+                        Ok((_, copied)) => {
+                            eprintln!("completed the interrupted backup {backup}: {}", describe(&copied))
+                        }
+                        Err(error) if matches!(error.downcast_ref(), Some(Error::SnapshotDamaged(_))) => {
+                            self.store.cancel(self.line, *backup).await?;
+                            eprintln!("cancelled the interrupted backup {backup}, because its snapshot has lost data");
+                            continue;
+                        }
+                        Err(error) => return Err(error).with_context(hint),
+                    }
+                }
+            }
+            parent = Some(*backup);
+        }
+        Ok(parent)
+    }
+
+    async fn stands_for_incomplete_set(&self, backup: BackupId, snapshot: &v1::Snapshot) -> Result<bool> {
+        let Some(set) = self.set_of(snapshot).filter(|set| set.first == backup) else { return Ok(false) };
+        for part in 1..set.size {
+            if Set::of_complete(self.store, set.backup_of(part)).await?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn set_of(&self, snapshot: &v1::Snapshot) -> Option<Set> {
+        Set::parse(snapshot.name.strip_prefix(&self.prefix)?)
+    }
+
+    fn backup_in(&self, set: Set) -> BackupId {
+        set.backup_of(self.volume.part().map_or(0, |part| part.number))
+    }
+
     fn own_snapshots(&self, volume: &v1::Volume) -> BTreeMap<BackupId, v1::Snapshot> {
-        let own =
-            |snapshot: &v1::Snapshot| Some((snapshot.name.strip_prefix(&self.prefix)?.parse().ok()?, snapshot.clone()));
+        let own = |snapshot: &v1::Snapshot| Some((self.backup_in(self.set_of(snapshot)?), snapshot.clone()));
         volume.snapshots.iter().filter_map(own).collect()
     }
 
@@ -121,7 +187,7 @@ impl Job<'_> {
 
     /// The volume as it is now, if it has a leader: only that knows the snapshots.
     async fn present_volume(&self) -> Result<Option<v1::Volume>> {
-        let volume = volume::get(&self.cluster, &self.volume.volume_id).await?;
+        let volume = volume::get(self.cluster, &self.volume.volume_id).await?;
         Ok(Some(volume).filter(|volume| !volume.leader_node_id.is_empty()))
     }
 
@@ -149,6 +215,8 @@ impl Job<'_> {
         mut is_resumed: bool,
     ) -> Result<(Manifest, Copied)> {
         let Job { store, volume, line, .. } = self;
+        let set_label =
+            self.set_of(snapshot).filter(|set| set.size > 1).map(|set| (SIZE_LABEL.into(), set.size.to_string()));
         let summary = Summary {
             volume_id: volume.volume_id.parse()?,
             volume_name: volume.name.clone(),
@@ -157,7 +225,7 @@ impl Job<'_> {
             size_bytes: snapshot.size_bytes,
             logical_block_bytes: volume.logical_block_bytes,
             replicas: volume.replicas_wanted,
-            labels: volume.labels.clone().into_iter().collect(),
+            labels: volume.labels.clone().into_iter().chain(set_label).collect(),
             encrypted: self.key.is_some(),
             claim: None,
         };
@@ -218,7 +286,7 @@ impl Job<'_> {
     }
 
     async fn delete_snapshots_before(&self, backup: BackupId) -> Result<()> {
-        let mut older = self.own_snapshots(&volume::get(&self.cluster, &self.volume.volume_id).await?);
+        let mut older = self.own_snapshots(&volume::get(self.cluster, &self.volume.volume_id).await?);
         older.split_off(&backup);
         for other in older.keys() {
             // Another process is at work, and needs its snapshot and the base.
@@ -227,7 +295,7 @@ impl Job<'_> {
             }
         }
         for snapshot in older.into_values() {
-            snapshot::delete_by_id(&self.cluster, &self.volume.volume_id, snapshot.snapshot_id).await?;
+            snapshot::delete_by_id(self.cluster, &self.volume.volume_id, snapshot.snapshot_id).await?;
         }
         Ok(())
     }

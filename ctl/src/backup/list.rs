@@ -7,6 +7,7 @@ use chrono::{DateTime, SecondsFormat};
 use holdfast_backup_format::Summary;
 use holdfast_backup_mover::{BackupState, BackupStore, ListedBackup};
 use holdfast_backup_repository::BackupId;
+use holdfast_service_names::Part;
 use holdfast_types::units::format_size;
 use serde_json::{Value, json};
 
@@ -20,7 +21,10 @@ pub async fn run(store: &BackupStore, volume: Option<&str>, format: Format) -> R
         let is_meant = |backup: &ListedBackup| match (&backup.state, volume) {
             (_, None) => true,
             (BackupState::Complete(of), Some(volume)) => {
-                of.volume_name == volume || name(of) == volume || volume.parse() == Ok(of.volume_id)
+                of.volume_name == volume
+                    || name(of) == volume
+                    || volume.parse() == Ok(of.volume_id)
+                    || is_of_service(of, volume)
             }
             (_, Some(volume)) => volume.parse() == Ok(line),
         };
@@ -44,6 +48,13 @@ pub async fn run(store: &BackupStore, volume: Option<&str>, format: Format) -> R
     }
     print_table(&head, &rows);
     Ok(())
+}
+
+/// Of a service with several volumes, the backup of the first one stands for all.
+fn is_of_service(summary: &Summary, text: &str) -> bool {
+    let first_part = Part::of(&summary.labels).filter(|part| part.number == 0);
+    first_part
+        .is_some_and(|part| text == part.service || text.split_once('/') == Some((part.kind.command(), part.service)))
 }
 
 /// The storage cluster of the backup of a claim.

@@ -1,6 +1,7 @@
 //! `holdfast backup restore`. The data goes to a temporary file or volume, so that the requested name never stands for
 //! a part of it. A volume that does not fit twice is restored in place, with a label that prevents its use meanwhile.
 
+use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -8,26 +9,28 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use holdfast_attach_handle::Volume;
 use holdfast_attach_peers::AttachMode;
 use holdfast_backup_cluster::Destination;
 use holdfast_backup_format::Manifest;
 use holdfast_backup_mover::{BackupStore, OnDamage, Restored, Target};
 use holdfast_encryption_cipher::VolumeKey;
+use holdfast_service_names::Part;
 use holdfast_types::id::VolumeId;
 use holdfast_types::units::format_size;
 use holdfast_wire_api::labels::{LINE_LABEL, RESTORE_LABEL};
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
+use super::set::{Set, Stored};
 use crate::args::{ClusterOptions, RestoreBackup, WrappingKeys};
 use crate::client::{self, Cluster};
 use crate::dev::bootstrap;
-use crate::filling::{ATTACH_TIMEOUT, IN_PLACE, create, create_file, create_in_place, remove};
-use crate::output::print_result;
+use crate::filling::{ATTACH_TIMEOUT, IN_PLACE, create, create_file, create_in_place, is_incomplete, remove};
+use crate::output::{print_error, print_result};
 use crate::volume::local_agent::nodes_of;
-use crate::{keys, progress, show, volume};
+use crate::{keys, named, progress, s3, service, show, volume};
 
 /// The label of a temporary volume. Its value is the name that was requested.
 const RESTORING_LABEL: &str = "holdfast.dev/restoring";
@@ -44,15 +47,20 @@ struct Image(File);
 
 pub async fn run(cluster: ClusterOptions, store: &Arc<BackupStore>, options: &RestoreBackup) -> Result<()> {
     let backup = options.backup.expect("the command line requires it without --all");
-    let line = store.find(backup).await?;
-    let on_damage = if options.skip_damaged { OnDamage::Skip } else { OnDamage::Fail };
-    let job = Job { store, line, manifest: store.manifest(line, backup).await?, on_damage };
-    let (restored, target) = match (&options.to, &options.volume) {
-        (Some(path), _) => (job.restore_file(path).await?, path.display().to_string()),
-        (None, Some(name)) => {
-            (job.restore_volume(&client::open(cluster)?, name, options).await?, format!("volume {name}"))
-        }
-        (None, None) => unreachable!("the command line requires one"),
+    let job = Job::new(store, Stored::read(store, backup).await?, options);
+    let (restored, target) = if let Some(path) = &options.to {
+        (job.restore_file(path).await?, path.display().to_string())
+    } else if let Some(name) = &options.volume {
+        (job.restore_volume(&client::open(cluster)?, name, None, options).await?, format!("volume {name}"))
+    } else {
+        let service = options.service.as_deref().expect("the command line requires one of the three");
+        let summary = &job.manifest.summary;
+        let Part { kind, .. } =
+            Part::of(&summary.labels).context("this is the backup of a plain volume; use --volume")?;
+        let first = Part { kind, service, number: 0 };
+        let restored =
+            restore_service(&client::open(cluster)?, store, Set::of(backup, summary), first, options).await?;
+        (restored, format!("{} {service}", kind.noun()))
     };
     let mut message = format!("restored {} to {target}", format_size(restored.written_bytes));
     for lost in &restored.lost {
@@ -63,7 +71,56 @@ pub async fn run(cluster: ClusterOptions, store: &Arc<BackupStore>, options: &Re
     print_result(options.format, &message, &json!({ "writtenBytes": restored.written_bytes, "lost": lost }))
 }
 
-impl Job<'_> {
+/// The first part is restored last, so that no server has the service before all of it is there.
+async fn restore_service(
+    cluster: &Cluster,
+    store: &Arc<BackupStore>,
+    set: Set,
+    first: Part<'_>,
+    options: &RestoreBackup,
+) -> Result<Restored> {
+    if first.kind.has_parts() {
+        ensure!(
+            set.size > 1,
+            "this is the backup of one volume of an S3 store; restore each with --volume, and give them to \
+             `holdfast s3 create` with --from-volumes"
+        );
+        check_new_store(cluster, first).await?;
+    }
+    let mut total = Restored::default();
+    for (number, stored) in (0..set.size).zip(set.read(store).await?).rev() {
+        let part = Part { number, ..first };
+        let name = part.volume_name();
+        let restored = Job::new(store, stored, options).restore_volume(cluster, &name, Some(part), options).await?;
+        if !restored.lost.is_empty() {
+            print_error(&format!("warning: volume {name} has lost data"));
+        }
+        total.written_bytes += restored.written_bytes;
+        total.lost.extend(restored.lost);
+    }
+    Ok(total)
+}
+
+async fn check_new_store(cluster: &Cluster, first: Part<'_>) -> Result<()> {
+    let name = first.service;
+    s3::check_name(name)?;
+    match named::siblings(cluster, first).await?.first() {
+        None => Ok(()),
+        Some(index) if index.part() == Some(first) && !is_incomplete(index) => {
+            bail!("an S3 store {name} exists, and is not overwritten; name a new one")
+        }
+        Some(_) => bail!(
+            "an S3 store {name} exists without an index, as after an interrupted restore; name a new one, or remove it \
+             with: holdfast s3 delete {name} --force"
+        ),
+    }
+}
+
+impl<'a> Job<'a> {
+    fn new(store: &'a Arc<BackupStore>, Stored { line, manifest }: Stored, options: &RestoreBackup) -> Job<'a> {
+        Job { store, line, manifest, on_damage: if options.skip_damaged { OnDamage::Skip } else { OnDamage::Fail } }
+    }
+
     async fn restore(&self, target: Arc<impl Target>) -> Result<Restored> {
         let (Job { store, line, manifest, on_damage }, done_bytes) = (self, AtomicU64::new(0));
         let restore = holdfast_backup_mover::restore(store, *line, manifest, target, *on_damage, &done_bytes);
@@ -80,7 +137,13 @@ impl Job<'_> {
             .await
     }
 
-    async fn restore_volume(&self, cluster: &Cluster, name: &str, options: &RestoreBackup) -> Result<Restored> {
+    async fn restore_volume(
+        &self,
+        cluster: &Cluster,
+        name: &str,
+        part: Option<Part<'_>>,
+        options: &RestoreBackup,
+    ) -> Result<Restored> {
         // Only a cluster of `dev up` has the authority that issues the certificate for the restore.
         cluster.home()?;
         // A name that the cluster refuses must not be noticed only after the data is copied.
@@ -114,8 +177,11 @@ impl Job<'_> {
             labels: [(RESTORING_LABEL.to_owned(), name.to_owned())].into(),
             ..v1::CreateVolumeRequest::default()
         };
+        let mut labels = HashMap::from([(LINE_LABEL.to_owned(), self.line.to_string())]);
+        if let Some(part) = part {
+            labels.extend(service::labels_of_copy(cluster, part).await?);
+        }
         let temporary = create(cluster, request.clone()).await?;
-        let labels = [(LINE_LABEL.to_owned(), self.line.to_string())].into();
         if !has_room_for_clone(cluster, &temporary).await? {
             remove(cluster, &temporary).await?;
             let request = v1::CreateVolumeRequest { name: name.into(), labels, ..request };

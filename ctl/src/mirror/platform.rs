@@ -1,20 +1,18 @@
 //! [`Standalone`]: a cluster of `dev up` as a site of a mirror. The command moves the data itself.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use holdfast_backup_cluster::mover::{self, Transfer, mirrors};
 use holdfast_backup_mirror::{Failure, Member, Names, Stored};
 use holdfast_backup_mover::BackupStore;
 use holdfast_backup_site::{Candidate, Platform, failed};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_reasons::Reason;
-use holdfast_service_names::{
-    KEYSPACE_POOL, PORT_LABEL, S3_POOL, free_port, part_in, part_label, port_of, service_label,
-};
+use holdfast_service_names::Part;
 use holdfast_wire_api::labels::{RESERVED_FOR_MIRROR, RESTORE_LABEL};
 use holdfast_wire_api::v1::run_job_request::Work;
 use holdfast_wire_api::{calls, v1};
@@ -25,7 +23,7 @@ use crate::client::Cluster;
 use crate::dev::bootstrap;
 use crate::mirror_spec::{Spec, SpecFile};
 use crate::share::mounting;
-use crate::{keys, progress, show, volume};
+use crate::{keys, progress, service, show, volume};
 
 /// Volumes that are copied at the same time.
 const JOBS_MAX: usize = 2;
@@ -117,14 +115,23 @@ impl Platform for Standalone<'_> {
 
     async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Failure>>, Failure> {
         let Spec { mut volumes, former_volumes, .. } = self.spec();
-        let all =
-            show::volumes(self.cluster, false).await.map_err(|error| Failure::new(Reason::SourceNotReady, error))?;
-        volumes.extend(other_parts(&volumes, &all));
-        let former_parts = other_parts(&former_volumes, &all);
+        let read = async |name: &String| calls::volume(self.cluster.client(), name).await.map_err(failed);
+        let mut found = BTreeMap::new();
+        for name in volumes.iter().chain(&former_volumes) {
+            found.insert(name.clone(), read(name).await?);
+        }
+        if found.values().flatten().any(|volume| volume.s3_part().is_some()) {
+            let all = show::volumes(self.cluster, false).await;
+            let all = all.map_err(|error| Failure::new(Reason::SourceNotReady, error))?;
+            let new_parts = other_parts(&volumes, &all);
+            for name in new_parts.iter().chain(&other_parts(&former_volumes, &all)) {
+                found.insert(name.clone(), read(name).await?);
+            }
+            volumes.extend(new_parts);
+        }
         let mut candidates = Vec::new();
-        for name in volumes.iter().chain(&former_volumes).chain(&former_parts).collect::<BTreeSet<_>>() {
-            let volume = calls::volume(self.cluster.client(), name).await.map_err(failed)?;
-            let is_selected = volumes.contains(name);
+        for (name, volume) in found {
+            let is_selected = volumes.contains(&name);
             let is_concerned = |volume: &v1::Volume| {
                 is_selected || names.has_traces(&volume.attached_to, volume.snapshots.iter().map(|of| of.name.as_str()))
             };
@@ -255,22 +262,13 @@ pub async fn service_labels(
     name: &str,
     suffix: Option<&str>,
 ) -> Result<HashMap<String, String>> {
-    let Some((service, pool)) = member.service.as_ref().zip(member.pool()) else {
-        return Ok(HashMap::new());
+    let Some(label) = &member.service else { return Ok(HashMap::new()) };
+    let part =
+        Part::parse(label).with_context(|| format!("this version does not know the service {label}; upgrade it"))?;
+    let service = match suffix {
+        _ if !part.kind.has_parts() => name.to_owned(),
+        Some(suffix) => format!("{}-{suffix}", part.service),
+        None => part.service.to_owned(),
     };
-    let part = part_in(S3_POOL, service);
-    let store = |store: &str| suffix.map_or(store.to_owned(), |suffix| format!("{store}-{suffix}"));
-    let label = part.map_or_else(|| service_label(pool, name), |(name, part)| part_label(S3_POOL, &store(name), part));
-    let all = show::volumes(cluster, false).await?;
-    if let Some(other) = all.iter().find(|other| other.labels.get(&label.0) == Some(&label.1)) {
-        anyhow::bail!("volume {} is that part of an S3 store of the same name; delete that store", other.name);
-    }
-    let mut labels = HashMap::from([label]);
-    if pool == KEYSPACE_POOL || part.is_some_and(|(_, part)| part == 0) {
-        // Not the port of the primary, which may run on the same host.
-        let (seed, taken) =
-            (format!("{}{name}", cluster.home()?.0.cluster), all.iter().filter_map(|other| port_of(&other.labels)));
-        labels.extend(free_port(&seed, &taken.collect()).map(|port| (PORT_LABEL.to_owned(), port.to_string())));
-    }
-    Ok(labels)
+    service::labels_of_copy(cluster, Part { service: &service, ..part }).await
 }

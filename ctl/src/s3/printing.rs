@@ -175,10 +175,8 @@ fn state(store: &Description) -> String {
     match (&store.status, store.volumes.iter().find_map(|volume| volume.server().err())) {
         (Err(error), _) => error.clone(),
         (_, Some(error)) => error.to_string(),
-        (Ok(status), _) if status.data_volumes as usize >= store.volumes.len() => "a data volume is missing".into(),
-        (Ok(status), _) if status.used_bytes >= status.size_bytes || status.index_bytes >= status.index_quota_bytes => {
-            "full".into()
-        }
+        _ if store.lacks_data_volume() => "a data volume is missing".into(),
+        (Ok(status), _) if status.used_percent() == 100 => "full".into(),
         _ => "ready".into(),
     }
 }

@@ -24,6 +24,12 @@ pub struct Description {
     pub status: Result<v1::S3StoreStatus, String>,
 }
 
+impl Description {
+    pub fn lacks_data_volume(&self) -> bool {
+        self.status.as_ref().is_ok_and(|status| status.data_volumes as usize >= self.volumes.len())
+    }
+}
+
 impl Store<'_> {
     /// In the order of their parts. Some may be missing.
     pub fn own(&self, mut volumes: Vec<v1::Volume>) -> Vec<v1::Volume> {

@@ -3,28 +3,21 @@
 use anyhow::{Context, Result, ensure};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_service_names::s3::{DATA_VOLUMES_MAX, STORE_BYTES, STORE_NAME_BYTES_MAX, size_of_store, volume_sizes};
-use holdfast_service_names::{PORT_LABEL, S3_POOL, part_label};
+use holdfast_service_names::{Kind, PORT_LABEL, Part, S3_POOL, part_label};
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 
-use super::SIZE_DEFAULT;
-use super::snapshots::volumes_with_snapshots;
 use super::store::{Store, is_index};
+use super::{SIZE_DEFAULT, snapshots};
 use crate::args::{CreateStore, WrappingKeys};
-use crate::{keys, service, show, volume};
+use crate::{filling, keys, service, show, volume};
 
 const OVERCOMMIT: &str = "if space is lacking, add disks or allow more with `holdfast cluster set --overcommit`";
 
 pub async fn create(store: &Store<'_>, options: &CreateStore) -> Result<()> {
     let name = &store.name;
     let all = show::volumes(store.cluster, false).await?;
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let is_name =
-        (1..=STORE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) && !name.starts_with('-');
-    ensure!(
-        is_name,
-        "the name of a store must have 1 to {STORE_NAME_BYTES_MAX} lower-case letters, digits and hyphens"
-    );
+    check_name(name)?;
     let sources = sources(store, options).await?;
     let present: Vec<_> = sources.iter().map(|source| source.size_bytes).collect();
     let size = options.size.map(checked_size).transpose()?.unwrap_or(if sources.is_empty() { SIZE_DEFAULT } else { 0 });
@@ -53,6 +46,17 @@ pub async fn create(store: &Store<'_>, options: &CreateStore) -> Result<()> {
             return Err(error.context(describe_failed_creation(store, sizes.iter().sum()).await));
         }
     }
+    Ok(())
+}
+
+pub fn check_name(name: &str) -> Result<()> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let is_name =
+        (1..=STORE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) && !name.starts_with('-');
+    ensure!(
+        is_name,
+        "the name of a store must have 1 to {STORE_NAME_BYTES_MAX} lower-case letters, digits and hyphens"
+    );
     Ok(())
 }
 
@@ -125,6 +129,10 @@ pub async fn delete(store: &Store<'_>, force: bool) -> Result<bool> {
     }
     let mut are_gone = true;
     for volume in volumes {
+        // An interrupted restore has left it attached.
+        if force && filling::is_incomplete(&volume) {
+            volume::fence(store.cluster, &volume.volume_id, None).await?;
+        }
         are_gone &= volume::delete(store.cluster, &volume.volume_id, force).await?;
     }
     Ok(are_gone)
@@ -142,7 +150,7 @@ async fn sources(store: &Store<'_>, options: &CreateStore) -> Result<Vec<Source>
     if let Some(from) = &options.from_snapshot {
         let (origin, name) = from.split_once('@').context("--from-snapshot: STORE@SNAPSHOT is expected")?;
         let mut groups = Vec::new();
-        for volume in volumes_with_snapshots(&Store { cluster: store.cluster, name: origin.to_owned() }).await? {
+        for volume in snapshots::find(store.cluster, origin).await?.volumes {
             // Volumes that the store has got later have none.
             let Some(snapshot) = volume.snapshots.iter().find(|snapshot| snapshot.name == name) else { break };
             groups.push(snapshot.snapshot_id.split_once('@').map(|(_, group)| group.to_owned()));
@@ -190,7 +198,7 @@ async fn create_part(store: &Store<'_>, part: usize, mut request: v1::CreateVolu
 }
 
 fn volume_name(store: &Store<'_>, part: usize) -> String {
-    format!("{}-s3-{part}", store.name)
+    Part { kind: Kind::S3Store, service: &store.name, number: part as u8 }.volume_name()
 }
 
 fn checked_size(size: u64) -> Result<u64> {

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::dev::layout::ClusterFile;
 use crate::device;
-use crate::volume::local_agent::{agent_dir, call_agent, ensure_agent};
+use crate::volume::local_agent::{agent_dir, agent_names, call_agent, ensure_agent};
 
 /// Time for the server to notice a new share, and to create its file system.
 const SERVED_WITHIN: Duration = Duration::from_secs(60);
@@ -138,9 +138,7 @@ pub fn status(dir: &Path, volume: &str, agent: &str) -> Result<Option<ShareStatu
 
 /// The agents of this host that have the share mounted.
 pub fn agents_with(dir: &Path, volume: &str) -> Vec<String> {
-    let agents = std::fs::read_dir(dir.join("agents")).into_iter().flatten().flatten();
-    let names = agents.filter_map(|agent| agent.file_name().into_string().ok());
-    names.filter(|agent| matches!(status(dir, volume, agent), Ok(Some(_)))).collect()
+    agent_names(dir).filter(|agent| matches!(status(dir, volume, agent), Ok(Some(_)))).collect()
 }
 
 pub fn directory_of(share: &ShareStatus) -> Result<&Path> {

@@ -14,6 +14,10 @@ use crate::{output, service, snapshot, volume};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+pub async fn grow(cluster: &Cluster, name: &str, size_bytes: u64) -> Result<()> {
+    volume::resize(cluster, find(cluster, name).await?.volume_id, size_bytes).await.map(drop)
+}
+
 pub async fn set_trim(cluster: &Cluster, name: &str, every: TrimEvery, format: Format) -> Result<()> {
     let set = async |share: &v1::Volume| {
         cluster.client().set_share_trim(&share.server()?, &share.volume_id, every.seconds).await

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::dev::{bootstrap, layout::ClusterFile};
 
 /// Time for a new agent to listen on its control socket.
-const AGENT_WITHIN: Duration = Duration::from_secs(10);
+const AGENT_WITHIN: Duration = Duration::from_secs(60);
 /// Timeout for the answer to one command. The agent answers `pending` before that.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -36,6 +36,12 @@ pub fn nodes_of(volume: &v1::Volume) -> Result<Vec<NodeAddress>> {
 /// Directory of the records, the log and the sockets of an agent.
 pub fn agent_dir(cluster_dir: &Path, agent: &str) -> PathBuf {
     cluster_dir.join("agents").join(agent)
+}
+
+/// The agents that have ever run for this cluster.
+pub fn agent_names(cluster_dir: &Path) -> impl Iterator<Item = String> {
+    let agents = std::fs::read_dir(cluster_dir.join("agents")).into_iter().flatten().flatten();
+    agents.filter_map(|agent| agent.file_name().into_string().ok())
 }
 
 fn control_socket(cluster_dir: &Path, agent: &str) -> PathBuf {

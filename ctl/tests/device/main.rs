@@ -14,6 +14,7 @@ mod postgres;
 mod reclaim;
 mod repairs;
 mod requests;
+mod services;
 mod shares;
 mod sharing;
 mod small_disk;

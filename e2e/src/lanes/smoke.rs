@@ -26,6 +26,7 @@ pub async fn run(cases: &Cases<'_>) {
         cases.case(&format!("smoke {name}"), async || volume(environment, &format!("smoke-{name}"), mode).await).await
     };
     tokio::join!(case("ext4", Mode::Ext4), case("xfs", Mode::Xfs), case("block", Mode::Block));
+    cases.case("smoke support bundle", async || support_bundle(environment).await).await;
     cases.case("smoke leftovers", async || environment.no_volume_is_left().await).await;
 }
 
@@ -84,6 +85,21 @@ async fn explained(environment: &Environment<'_>, claim: &str) -> Result<()> {
     .await?;
     let Err(error) = ask(format!("{WORK}/nobody")).await else { bail!("a claim that does not exist was explained") };
     ensure!(format!("{error:#}").contains("NotFound"), "{error:#}");
+    Ok(())
+}
+
+async fn support_bundle(environment: &Environment<'_>) -> Result<()> {
+    let plugin = environment.holdfast(&["kubectl-plugin"]).await?;
+    let directory = tempfile::tempdir()?;
+    let archive = directory.path().join("a bundle.tar.gz").display().to_string();
+    command("sh", &["-c", &plugin, "kubectl-holdfast", "support-bundle", "--to", &archive], STEP_TIMEOUT).await?;
+    let files = command("tar", &["-tzf", &archive], REQUEST_TIMEOUT).await?;
+    ensure!(files.contains(".driver.log"), "the bundle must have the logs: {files}");
+    let content = command("tar", &["-xzOf", &archive], REQUEST_TIMEOUT).await?;
+    for expected in ["kind: StorageCluster", "\"overcommitPercent\"", "ProvisioningSucceeded"] {
+        ensure!(content.contains(expected), "the bundle must contain {expected}");
+    }
+    ensure!(!content.contains("PRIVATE KEY") && !content.contains("kind: Secret"), "the bundle must have no keys");
     Ok(())
 }
 

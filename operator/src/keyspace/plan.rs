@@ -44,7 +44,7 @@ pub fn obstacle(served: &v1::KeyspaceStatus, size: u64) -> Option<Obstacle> {
             Reason::ClaimPending,
             format!("it serves with {quota} while its claim grows; the events of the claim say why if it stays"),
         ))
-    } else if served.used_bytes >= served.quota_bytes {
+    } else if served.used_percent() == 100 {
         Some(Keyspace::obstacle(
             Reason::KeyspaceFull,
             format_args!("its keys, values and history have reached {quota}, so it refuses puts"),

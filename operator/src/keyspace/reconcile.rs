@@ -106,7 +106,7 @@ impl Run<'_> {
         self.provide_secrets(&found, &served.authority).await?;
         (self.status.endpoint, self.status.address) = (Some(objects::endpoint(self.keyspace)), address);
         self.status.size = Some(quantity::exact(served.quota_bytes));
-        self.status.used_percent = Some((served.used_bytes * 100 / served.quota_bytes.max(1)).min(100) as i32);
+        self.status.used_percent = Some(served.used_percent().into());
         claim.growth?;
         plan::obstacle(&served, size).map_or(Ok(()), |obstacle| Err(obstacle.into()))
     }

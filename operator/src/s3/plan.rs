@@ -158,11 +158,6 @@ pub fn settings(store: &S3Store, namespace: &str, cluster_domain: &str, address:
     }
 }
 
-pub fn used_percent(served: &v1::S3StoreStatus) -> i32 {
-    let percent = |used: u64, all: u64| (used * 100 / all.max(1)).min(100) as i32;
-    percent(served.used_bytes, served.size_bytes).max(percent(served.index_bytes, served.index_quota_bytes))
-}
-
 /// What keeps a store that is served from being ready. `size`: what its claims request for objects.
 pub fn obstacle(served: &v1::S3StoreStatus, size: u64) -> Option<Obstacle> {
     let in_force = format_size(served.size_bytes);
@@ -172,7 +167,7 @@ pub fn obstacle(served: &v1::S3StoreStatus, size: u64) -> Option<Obstacle> {
     }
     let part =
         if served.used_bytes >= served.size_bytes { format!("its {in_force} are") } else { "its index is".into() };
-    (used_percent(served) == 100)
+    (served.used_percent() == 100)
         .then(|| S3Store::obstacle(Reason::StoreFull, format_args!("{part} full, so it refuses uploads")))
 }
 

@@ -106,7 +106,7 @@ impl Run<'_> {
         // First, so that it still grows while its settings are refused.
         (self.status.size, self.status.buckets) =
             (Some(quantity::exact(served.size_bytes)), Some(served.buckets as i32));
-        self.status.used_percent = Some(plan::used_percent(&served));
+        self.status.used_percent = Some(served.used_percent().into());
         self.configure(&cluster, index, &served).await?;
         if self.status.endpoint.is_none() {
             self.delete_keys_without_claims(index).await?;

@@ -55,7 +55,8 @@ const LONG_TESTS: &str = "(test(/planted|^chunk::tests::oracle::|the_largest_cat
                           | test(/^balancing::.*(five_hundred_nodes|for_a_day)|^moving::a_cancellation/) \
                           | test(/^(node::)?remedies::/) \
                           | (package(holdfast-ctl) \
-                          & test(/^(stored|mixture|recover|killed_agents|addresses|salvage)::|::small_objects_free/)))";
+                          & (test(/^(stored|mixture|recover|killed_agents|addresses|salvage|services::life)::/) \
+                          | test(/::small_objects_free/))))";
 
 /// One program of each package that creates or inspects file systems.
 const FILE_SYSTEM_TOOLS: [&str; 3] = ["mkfs.ext4", "mkfs.xfs", "blkid"];

@@ -4,10 +4,11 @@ use std::time::{Duration, SystemTime};
 
 use chrono::{DateTime, SecondsFormat};
 use holdfast_types::units::format_size;
+use holdfast_views::service::NEARLY_FULL_PERCENT;
 use maud::{Markup, html};
 
 use crate::action::Kind;
-use crate::problems::{NEARLY_FULL_PERCENT, Problem};
+use crate::problems::Problem;
 use crate::query::Query;
 use crate::severity::Severity;
 use crate::state::Since;
@@ -83,7 +84,7 @@ pub fn usage(used_bytes: u64, total_bytes: u64) -> Markup {
     let percent = (u128::from(used_bytes) * 100).checked_div(total_bytes.into()).unwrap_or(0).min(100) as u64;
     let class = match percent {
         97.. => "critical",
-        NEARLY_FULL_PERCENT.. => "warning",
+        percent if percent >= u64::from(NEARLY_FULL_PERCENT) => "warning",
         _ => "",
     };
     html! {

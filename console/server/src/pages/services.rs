@@ -9,7 +9,7 @@ use crate::html::layout::Page;
 use crate::html::parts::count;
 use crate::html::table::{Cell, Table, major, minor};
 use crate::query::volume_path;
-use crate::services::{Bucket, load_key, served_pool, server_of, store_of};
+use crate::services::{Bucket, load_key, served_kind, server_of, store_of};
 use crate::severity::Severity;
 
 pub struct Pool {
@@ -74,7 +74,7 @@ fn is_store(context: &Context<'_>, id: &str) -> bool {
 
 pub fn table(context: &Context<'_>, pool: &Pool) -> Table {
     let mut volumes: Vec<&Volume> = context.volumes().map(|entry| &entry.volume).collect();
-    volumes.retain(|volume| served_pool(volume) == Some(pool.pool));
+    volumes.retain(|volume| served_kind(volume).is_some_and(|kind| kind.pool() == pool.pool));
     volumes.sort_by_cached_key(|volume| context.inventory.title_of(volume));
     let row = |volume: &Volume| {
         let (read, status) = (context.state.services.get(&volume.id), context.state.status(volume));
@@ -85,16 +85,17 @@ pub fn table(context: &Context<'_>, pool: &Pool) -> Table {
                 .map_or_else(|| context.volume_link(volume), |it| Cell::Link(it.into(), volume_path(&volume.name))),
             match read {
                 Some(Err(_)) if status.severity < Severity::Critical => Cell::Badge(Severity::Warning, "no answer"),
+                Some(Ok(service)) if service.report.used_percent == 100 => Cell::Badge(Severity::Critical, "full"),
                 _ => context.status_cell(volume),
             },
-            service.map_or(Cell::Empty, |service| Cell::Usage(service.used_bytes, service.quota_bytes)),
+            service.map_or(Cell::Empty, |service| Cell::Usage(service.report.used_bytes, service.report.size_bytes)),
             rates.map_or(Cell::Empty, |rates| Cell::Number(rates.requests.round() as u64)),
             match service {
                 Some(service) if pool.pool == S3_POOL => Cell::Number(service.buckets.len() as u64),
-                Some(service) => Cell::text(&service.clients),
+                Some(service) => Cell::text(&service.report.clients),
                 None => Cell::Empty,
             },
-            service.map_or(Cell::Empty, |service| Cell::Size(service.quota_bytes)),
+            service.map_or(Cell::Empty, |service| Cell::Size(service.report.size_bytes)),
             Cell::text(server_of(volume).unwrap_or_default()),
         ]
     };

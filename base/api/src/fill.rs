@@ -1,0 +1,33 @@
+//! How full a service is. Conditions, `explain` and the console all judge by this. At 100 it refuses what needs space.
+
+use crate::v1;
+
+/// ext4 refuses writes before its last blocks are taken.
+const SHARE_FULL_BELOW_BYTES: u64 = 1 << 20;
+
+impl v1::ShareStatus {
+    pub fn used_bytes(&self) -> u64 {
+        self.capacity_bytes.saturating_sub(self.available_bytes)
+    }
+
+    pub fn used_percent(&self) -> u8 {
+        percent(self.used_bytes(), self.capacity_bytes.saturating_sub(SHARE_FULL_BELOW_BYTES))
+    }
+}
+
+impl v1::KeyspaceStatus {
+    pub fn used_percent(&self) -> u8 {
+        percent(self.used_bytes, self.quota_bytes)
+    }
+}
+
+impl v1::S3StoreStatus {
+    /// Of its data volumes or of its index, whichever is fuller.
+    pub fn used_percent(&self) -> u8 {
+        percent(self.used_bytes, self.size_bytes).max(percent(self.index_bytes, self.index_quota_bytes))
+    }
+}
+
+fn percent(used_bytes: u64, size_bytes: u64) -> u8 {
+    (used_bytes.saturating_mul(100) / size_bytes.max(1)).min(100) as u8
+}

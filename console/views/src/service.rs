@@ -1,0 +1,150 @@
+//! [`Report`]: a share, a keyspace or an S3 store as its server sees it, and the problem that follows from that.
+
+use std::time::Duration;
+
+use holdfast_reasons::{Place, Reason as Code};
+use holdfast_service_names::{Kind, Part};
+use holdfast_wire_api::cluster_client::{CallError, Client};
+use holdfast_wire_api::v1;
+
+use crate::Reason;
+
+/// From this share of its size on, a service needs attention.
+pub const NEARLY_FULL_PERCENT: u8 = 85;
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// It has no setting, certificate or key.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Report {
+    pub used_bytes: u64,
+    pub size_bytes: u64,
+    pub used_percent: u8,
+    /// The hosts of a share, or the connections and watchers of a keyspace.
+    pub clients: String,
+    pub is_importing: bool,
+    /// The number of volumes that it uses besides the first one.
+    pub further_volumes: usize,
+}
+
+/// A service that is judged.
+#[derive(Clone, Copy, Debug)]
+pub struct Subject<'a> {
+    pub kind: Kind,
+    /// By which commands find it.
+    pub name: &'a str,
+    /// By which people know it, such as the name of its claim.
+    pub title: &'a str,
+    /// How many of its volumes exist.
+    pub volume_count: usize,
+}
+
+impl Report {
+    /// `volume` is the first one of the service, with its holder.
+    pub async fn read(client: &Client, kind: Kind, volume: &v1::Volume) -> Result<Report, CallError> {
+        let mut report = Report::default();
+        match kind {
+            Kind::Share => {
+                let share = client.share(&volume.server()?, &volume.volume_id).await?;
+                report.used_bytes = share.used_bytes();
+                report.size_bytes = share.capacity_bytes;
+                report.used_percent = share.used_percent();
+                report.clients = share.connected_hosts.join(", ");
+            }
+            Kind::Keyspace => {
+                let keyspace = client.keyspace(volume).await?;
+                report.used_bytes = keyspace.used_bytes;
+                report.size_bytes = keyspace.quota_bytes;
+                report.used_percent = keyspace.used_percent();
+                report.clients = format!("connections: {}, watchers: {}", keyspace.connections, keyspace.watchers);
+                report.is_importing = keyspace.is_importing;
+            }
+            Kind::S3Store => {
+                let store = client.s3_store(volume).await?;
+                report.used_bytes = store.used_bytes;
+                report.size_bytes = store.size_bytes;
+                report.used_percent = store.used_percent();
+                report.further_volumes = store.data_volumes as usize;
+            }
+        }
+        Ok(report)
+    }
+}
+
+/// Awaits calls to a server for as long as a person would.
+pub async fn in_time<T>(calls: impl Future<Output = Result<T, CallError>>) -> Result<T, String> {
+    match tokio::time::timeout(ANSWER_WITHIN, calls).await {
+        Ok(answer) => answer.map_err(|error| error.to_string()),
+        Err(_) => Err("its server did not answer within three seconds".to_owned()),
+    }
+}
+
+impl<'a> Subject<'a> {
+    pub fn new(part: Part<'a>, volume_name: &'a str, volume_count: usize) -> Subject<'a> {
+        let name = if part.kind.has_parts() { part.service } else { volume_name };
+        Subject { kind: part.kind, name, title: name, volume_count }
+    }
+
+    /// What its clients notice, or soon will, although its volumes are healthy.
+    pub fn problem(&self, report: &Report) -> Option<Reason> {
+        if self.volume_count <= report.further_volumes {
+            return Some(self.missing_volume());
+        }
+        if report.is_importing {
+            return Some(self.reason(Code::Importing, "refuses its clients until an import has finished"));
+        }
+        let (code, effect) = match self.kind {
+            Kind::Share => (Code::ShareFull, "writes that need space fail"),
+            Kind::Keyspace => (Code::KeyspaceFull, "it refuses puts"),
+            Kind::S3Store => (Code::StoreFull, "it refuses uploads"),
+        };
+        match report.used_percent {
+            100.. => Some(self.reason(code, &format!("is full, so {effect}"))),
+            percent @ NEARLY_FULL_PERCENT.. => {
+                let filling = self.reason(Code::ServiceFilling, &format!("uses {percent} % of its size"));
+                Some(Reason { action: self.action(code), ..filling })
+            }
+            _ => None,
+        }
+    }
+
+    pub fn missing_volume(&self) -> Reason {
+        self.reason(Code::VolumeLost, "lacks one of its volumes")
+    }
+
+    /// Its server has given no report.
+    pub fn silence(&self, why: &str) -> Reason {
+        self.reason(Code::NoAnswer, &format!("does not report its state: {why}"))
+    }
+
+    fn reason(&self, code: Code, predicate: &str) -> Reason {
+        Reason {
+            code: code.to_string(),
+            message: format!("{} {} {predicate}", self.kind.noun(), self.title),
+            action: self.action(code),
+            subject: format!("{}/{}", self.kind.command(), self.name),
+        }
+    }
+
+    fn action(&self, code: Code) -> String {
+        code.meaning_at(Place::Explain).action.replace("NAME", self.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_most_serious_problem_of_a_service_is_reported() {
+        let store = Subject::new(Part::parse("s3/files/0").unwrap(), "pvc-1", 3);
+        let problem = |used_percent, further_volumes| {
+            store.problem(&Report { used_percent, further_volumes, ..Report::default() }).unwrap_or_default()
+        };
+        assert_eq!(
+            [84, 85, 99, 100].map(|it| problem(it, 2).code),
+            ["", "ServiceFilling", "ServiceFilling", "StoreFull"]
+        );
+        assert_eq!(problem(100, 3).message, "S3 store files lacks one of its volumes");
+        assert!(problem(85, 2).action.contains("s3 set files --size"));
+    }
+}

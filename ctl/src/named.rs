@@ -1,0 +1,147 @@
+//! [`Named`]: the volumes that a name on the command line stands for.
+//!
+//! `NAME` is a volume, which may be a share or a keyspace, or else an S3 store. `KIND/NAME` is only a service of that kind.
+
+use anyhow::{Context, Result, bail};
+use holdfast_reasons::Reason;
+use holdfast_service_names::{Kind, Part};
+use holdfast_wire_api::cluster_client::CallError;
+use holdfast_wire_api::{calls, v1};
+
+use crate::client::Cluster;
+use crate::output::print_error;
+use crate::{service, show, volume};
+
+pub struct Named {
+    /// Such as `volume data` or `S3 store files`.
+    pub title: String,
+    /// With their holders and snapshots, in the order of their parts. There is at least one.
+    pub volumes: Vec<v1::Volume>,
+    /// It is a service of a kind that has several volumes.
+    pub has_parts: bool,
+}
+
+impl Named {
+    pub async fn find(cluster: &Cluster, text: &str) -> Result<Named> {
+        let text = text.trim();
+        if let Some((word, name)) = text.split_once('/') {
+            let kind = Kind::ALL.into_iter().find(|kind| kind.command().eq_ignore_ascii_case(word));
+            let kinds = Kind::ALL.map(Kind::command).join(", ");
+            let kind =
+                kind.with_context(|| format!("{text:?} must be NAME or KIND/NAME, where KIND is one of {kinds}"))?;
+            return Named::service(cluster, kind, name).await;
+        }
+        match volume::get(cluster, text).await {
+            Ok(volume) => {
+                warn_of_store_with_same_name(cluster, text).await;
+                Ok(Named::single(volume))
+            }
+            Err(error) if error.downcast_ref().and_then(CallError::reason) == Some(Reason::UnknownVolume) => {
+                Named::parts(cluster, Kind::S3Store, text).await?.ok_or(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    pub async fn service(cluster: &Cluster, kind: Kind, name: &str) -> Result<Named> {
+        let found = if kind.has_parts() {
+            Named::parts(cluster, kind, name).await?
+        } else {
+            let volume = cluster.explained(calls::volume(cluster.client(), name)).await?;
+            volume.filter(|volume| volume.part().is_some_and(|part| part.kind == kind)).map(Named::single)
+        };
+        found.with_context(|| {
+            format!("there is no {} {name}; `holdfast {} list` shows those that exist", kind.noun(), kind.command())
+        })
+    }
+
+    pub fn volume_ids(&self) -> Vec<String> {
+        self.volumes.iter().map(|volume| volume.volume_id.clone()).collect()
+    }
+
+    /// Only the leader of a volume knows its snapshots.
+    pub fn ensure_led(&self) -> Result<()> {
+        if let Some(volume) = self.volumes.iter().find(|volume| volume.leader_node_id.is_empty()) {
+            bail!("volume {0} has no leader; `holdfast explain volume {0}` says what to do", volume.name);
+        }
+        Ok(())
+    }
+
+    /// For commands that make a copy, which is of no use without the other parts.
+    pub fn warn_of_single_part(&self) {
+        if let Some(part) = self.volumes[0].part().filter(|part| part.kind.has_parts() && !self.has_parts) {
+            print_error(&format!(
+                "warning: {} is only a part of an {}; for all parts, name {}/{}",
+                self.title,
+                part.kind.noun(),
+                part.kind.command(),
+                part.service
+            ));
+        }
+    }
+
+    /// Takes a snapshot of each volume at one instant, or returns those with this name.
+    pub async fn take_snapshots(&self, cluster: &Cluster, name: &str) -> Result<Vec<v1::Snapshot>> {
+        let snapshots = cluster.explained(calls::create_snapshots(cluster.client(), self.volume_ids(), name)).await?;
+        self.confirm_snapshots(cluster, &snapshots).await?;
+        Ok(snapshots)
+    }
+
+    /// Deletes new snapshots again if a volume was added since the search, because the index could name data in that.
+    pub async fn confirm_snapshots(&self, cluster: &Cluster, snapshots: &[v1::Snapshot]) -> Result<()> {
+        let Some(first) = self.volumes[0].part().filter(|_| self.has_parts) else { return Ok(()) };
+        let mut former = self.volumes.iter().flat_map(|volume| &volume.snapshots);
+        let is_repetition = former.any(|old| snapshots.iter().any(|new| new.snapshot_id == old.snapshot_id));
+        if is_repetition || siblings(cluster, first).await?.len() <= self.volumes.len() {
+            return Ok(());
+        }
+        for snapshot in snapshots {
+            calls::delete_snapshot(cluster.client(), &snapshot.volume_id, &snapshot.snapshot_id).await?;
+        }
+        bail!("{} has got another volume meanwhile; try again", self.title)
+    }
+
+    /// Only its server knows of a missing last volume.
+    pub async fn lacks_volume(&self, cluster: &Cluster) -> bool {
+        if !self.has_parts {
+            return false;
+        }
+        let has_gap = self.volumes.iter().filter_map(v1::Volume::part).zip(0..).any(|(part, due)| part.number != due);
+        let problems = service::problems::of(cluster, &self.volumes).await;
+        has_gap || self.volumes.len() == 1 || problems.iter().any(|problem| problem.code == Reason::VolumeLost.code())
+    }
+
+    fn single(volume: v1::Volume) -> Named {
+        Named { title: format!("volume {}", volume.name), volumes: vec![volume], has_parts: false }
+    }
+
+    async fn parts(cluster: &Cluster, kind: Kind, service: &str) -> Result<Option<Named>> {
+        let listed = siblings(cluster, Part { kind, service, number: 0 }).await?;
+        if listed.is_empty() {
+            return Ok(None);
+        }
+        let volumes =
+            futures::future::try_join_all(listed.iter().map(|it| volume::get(cluster, &it.volume_id))).await?;
+        Ok(Some(Named { title: format!("{} {service}", kind.noun()), volumes, has_parts: true }))
+    }
+}
+
+/// All volumes of the service of this part, in their order, without holders and snapshots.
+pub async fn siblings(cluster: &Cluster, part: Part<'_>) -> Result<Vec<v1::Volume>> {
+    let mut volumes = show::volumes(cluster, false).await?;
+    volumes.retain(|volume| volume.part().is_some_and(|other| part.is_sibling(other)));
+    volumes.sort_by_key(|volume| volume.part().map(|part| part.number));
+    Ok(volumes)
+}
+
+/// It asks only for the usual name of the index, because a list of all volumes would slow every command.
+async fn warn_of_store_with_same_name(cluster: &Cluster, name: &str) {
+    let index = Part { kind: Kind::S3Store, service: name, number: 0 };
+    if let Ok(Some(volume)) = calls::volume(cluster.client(), &index.volume_name()).await
+        && volume.part() == Some(index)
+    {
+        print_error(&format!(
+            "warning: this concerns the volume {name}; for the S3 store of that name, write s3/{name}"
+        ));
+    }
+}

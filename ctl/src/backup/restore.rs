@@ -91,7 +91,13 @@ async fn restore_service(
     for (number, stored) in (0..set.size).zip(set.read(store).await?).rev() {
         let part = Part { number, ..first };
         let name = part.volume_name();
-        let restored = Job::new(store, stored, options).restore_volume(cluster, &name, Some(part), options).await?;
+        let restored = Job::new(store, stored, options).restore_volume(cluster, &name, Some(part), options).await;
+        let restored = match restored {
+            Err(error) if number + 1 < set.size => {
+                bail!("{error:#}; the volumes that were restored stay, and the next attempt says how to remove them")
+            }
+            restored => restored?,
+        };
         if !restored.lost.is_empty() {
             print_error(&format!("warning: volume {name} has lost data"));
         }

@@ -47,7 +47,7 @@ impl Set {
         }
     }
 
-    /// Of a first backup that is not complete, the second one tells the set.
+    /// Of a first backup that is not complete, the second one names the set.
     pub async fn find(store: &BackupStore, backup: BackupId) -> Result<Set, Error> {
         if let Some(set) = Set::of_complete(store, backup).await? {
             return Ok(set);

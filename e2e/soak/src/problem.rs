@@ -7,8 +7,8 @@ use serde::Deserialize;
 
 use crate::home::Home;
 
-/// A forecast, which neither explains a stall nor ends with a remedy.
-const FORECAST: &str = "DiskFilling";
+/// These neither explain a stall nor end with a remedy.
+const FORECASTS: [&str; 2] = ["DiskFilling", "ServiceFilling"];
 
 #[derive(Debug, Default, Deserialize)]
 pub struct Problem {
@@ -37,7 +37,7 @@ impl Problem {
 /// `subject`: such as `cluster` or `volume raw`.
 pub fn explain(home: &Home, subject: &str) -> Result<Vec<Problem>> {
     let mut problems: Vec<Problem> = serde_json::from_value(home.json(&format!("explain {subject}"))?)?;
-    problems.retain(|problem| problem.code != FORECAST);
+    problems.retain(|problem| !FORECASTS.contains(&problem.code.as_str()));
     Ok(problems)
 }
 

@@ -92,13 +92,11 @@ impl Observations {
 
     /// Whether a clone that lacks no replica can wait until its origin has left the same disk.
     fn awaits_origin(&self, catalogue: &Catalogue, placement: &Placement<'_>, old: &ReplicaLocation) -> bool {
-        let Some(origin) = old.disk.and_then(|disk| clones::origin_on(catalogue, placement.volume, disk)) else {
-            return false;
+        let is_copied = |origin: &Volume| {
+            let incoming = origin.replacement.as_ref().and_then(|replacement| replacement.new.as_ref());
+            incoming.is_some_and(|new| new.obstacle.is_none()) && self.is_replacing(catalogue, origin)
         };
-        let origin = &catalogue.volumes()[&origin.volume];
-        let incoming = origin.replacement.as_ref().and_then(|replacement| replacement.new.as_ref());
-        incoming.is_some_and(|new| new.obstacle.is_none())
-            && self.is_replacing(catalogue, origin)
+        old.disk.is_some_and(|disk| clones::ancestors_on(catalogue, placement.volume, disk).any(is_copied))
             && catalogue.is_leaving(old)
             && placement.replacement.is_none()
             && self.quorum(catalogue, placement).0 >= placement.desired
@@ -204,12 +202,17 @@ fn allow_more_volumes(catalogue: &Catalogue, observations: &Observations) -> Opt
 /// Starts the first change that can be carried out.
 fn start_replacement(catalogue: &Catalogue, observations: &Observations, fresh_replica: ReplicaId) -> Option<Command> {
     let mut changes = waiting_changes(catalogue, observations);
-    // Volumes with the fewest usable replicas come first: they are closest to losing data.
+    // Volumes with the fewest usable replicas come first: they are closest to losing data. Origins precede clones.
     changes.sort_by_key(|(volume, member_change)| {
         let placement = catalogue.placement(*volume).expect("listed from the catalogue");
         let is_drain = matches!(member_change, MemberChange::Replace(old) if observations.sees(catalogue, old));
-        let is_clone = catalogue.volumes().get(volume).is_some_and(|found| found.origin.is_some());
-        (placement.quorum(catalogue).0, is_clone, *volume, is_drain)
+        let ancestor_count = match member_change {
+            MemberChange::Replace(ReplicaLocation { disk: Some(disk), .. }) => {
+                clones::ancestors_on(catalogue, *volume, *disk).count()
+            }
+            _ => 0,
+        };
+        (placement.quorum(catalogue).0, ancestor_count, *volume, is_drain)
     });
     let active_replacements = count_active_replacements(catalogue, observations);
     changes.into_iter().find_map(|(volume, member_change)| {

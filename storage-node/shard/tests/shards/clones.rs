@@ -114,7 +114,7 @@ fn copies_after_a_removal(replicas: u8, before_removal: impl FnOnce(&mut Cluster
     const SIZE_BYTES: u64 = 4 << 20;
     const WRITE_BYTES: usize = 1 << 20;
     // Volumes with lower identifiers would move first.
-    const CLONES: [u8; 3] = [1, 2, 3];
+    const CLONES: [u8; 3] = [3, 2, 1];
     let origin = Origin { volume: volume(9), snapshot: id(1), size_bytes: SIZE_BYTES, temporary: false };
     let mut cluster = Cluster::without_volumes(&[PROTOCOL_VERSION; 7]);
     let leaving = 4..4 + usize::from(replicas);
@@ -134,6 +134,8 @@ fn copies_after_a_removal(replicas: u8, before_removal: impl FnOnce(&mut Cluster
     cluster.ask_leader(request);
     write(&mut cluster, &mut writer, 0..10, 8);
     for number in CLONES {
+        // The last one is a clone of a clone.
+        let origin = if number == 1 { Origin { volume: volume(3), snapshot: id(13), ..origin } } else { origin };
         let mut writer = create(&mut cluster, number, Some(NewOrigin { origin, holders: holders.clone() }));
         write(&mut cluster, &mut writer, 0..10, number);
         writer.perform(&mut cluster, Operation::Discard { offset: 16 << 12, length: 16 << 12 }).unwrap();
@@ -183,7 +185,7 @@ fn clones_of_a_deleted_snapshot_move_as_full_copies() {
     let copies = copies_after_a_removal(3, |cluster, volume| {
         cluster.ask_leader(AdminRequest::DeleteSnapshot { volume, snapshot: id(1) });
     });
-    assert_eq!(copies, 4);
+    assert_eq!(copies, 3, "only the clone of a clone can share");
 }
 
 #[test]

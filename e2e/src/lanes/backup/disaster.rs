@@ -59,6 +59,9 @@ pub async fn run(world: &World<'_>, key: &str) -> Result<()> {
     // The claims of the other cases are in the store too.
     let restore = ["backup", "restore", "--all", "--namespace", WORK, "--storage-class", "holdfast"];
     println!("{}", run_plugin(&restore).await?.trim());
+    // The new installation has no wrapping key, and an encrypted claim is restored in the clear only on request.
+    let decrypt = ["annotate", "pvc", "--all", "--namespace", WORK, "holdfast.dev/decrypt=true"];
+    command("kubectl", &decrypt, ROLLOUT_TIMEOUT).await?;
     postgres::start(&world.environment).await?;
     postgres::checked().await?;
     let restored = transactions().await?;

@@ -9,7 +9,7 @@ use crate::fio::{self, Measurement};
 use crate::jobs::{JOBS, Job};
 use crate::report::{Must, verdict};
 use crate::turns::{Options, in_turn};
-use crate::volume::{Access, NAME, Volume};
+use crate::volume::{Access, NAME, Volume, disk_mib_for, start_cluster};
 
 /// The rates of the moves, in MiB/s. The first run has no move.
 const PACES: [Option<u64>; 3] = [None, Some(16), Some(64)];
@@ -18,7 +18,9 @@ const MUST: Must = Must::AtMost(1.25);
 const STALL_MAX_US: f64 = 500_000.0;
 
 pub fn run(options: &Options<'_>, size_mib: u64) -> Result<()> {
-    let volume = Volume::start("moving", Access::Socket, options.dir, options.holdfast, size_mib)?;
+    // The leader keeps the blocks that are overwritten during a move, and cancels it if they fill its disk.
+    let cluster = start_cluster(options.dir, options.holdfast, disk_mib_for(3 * size_mib), &[])?;
+    let volume = Volume::create("moving", Access::Socket, cluster, size_mib, &[])?;
     fio::fill(&volume, options.dir, size_mib)?;
     volume.cluster.run(&["balance", "set", "--mode", "off"])?;
     volume.cluster.run(&["node", "add", "node-3"])?;

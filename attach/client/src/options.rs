@@ -72,4 +72,11 @@ impl ClientOptions {
             seed,
         }
     }
+
+    /// The nodes that come with a granted epoch may be of any age: Kubernetes keeps them as long as the attachment, also over
+    /// a reboot, and would repeat a refused command with the same ones.
+    #[must_use]
+    pub fn for_agent(self) -> ClientOptions {
+        ClientOptions { searches_moved_volume: matches!(self.mode, Mode::Resume { .. }), ..self }
+    }
 }

@@ -166,7 +166,8 @@ fn attach_shared(
 }
 
 /// The catalogue learns some seconds late that nodes have moved, and an agent that reaches none of them cannot learn it. So
-/// the command is repeated if their addresses change while the agent works on it.
+/// the command is repeated if their addresses change while the agent works on it, or if it is refused by nodes that the
+/// replicas have just left.
 fn attach_at_present_addresses(
     cluster: &Cluster,
     spec: VolumeSpec,
@@ -177,14 +178,19 @@ fn attach_at_present_addresses(
     thread::scope(|scope| {
         scope.spawn(move || sender.send(call_agent(command)).is_ok());
         loop {
-            match answers.recv_timeout(ADDRESS_POLL_INTERVAL) {
-                Err(mpsc::RecvTimeoutError::Timeout) => {}
+            let refusal = match answers.recv_timeout(ADDRESS_POLL_INTERVAL) {
+                Err(mpsc::RecvTimeoutError::Timeout) => None,
+                Ok(Err(error)) if error.to_string().ends_with("(refused)") => Some(error),
                 answer => return answer?,
+            };
+            if let Ok(volume) = block_on(volume::get(cluster, &spec.volume.to_string())) {
+                let nodes = nodes_of(&volume)?;
+                if nodes.iter().any(|node| !spec.nodes.contains(node)) {
+                    return attach_at_present_addresses(cluster, VolumeSpec { nodes, ..spec }, call_agent);
+                }
             }
-            let Ok(volume) = block_on(volume::get(cluster, &spec.volume.to_string())) else { continue };
-            let nodes = nodes_of(&volume)?;
-            if nodes.iter().any(|node| !spec.nodes.contains(node)) {
-                return attach_at_present_addresses(cluster, VolumeSpec { nodes, ..spec }, call_agent);
+            if let Some(refusal) = refusal {
+                return Err(refusal);
             }
         }
     })

@@ -165,6 +165,23 @@ fn storage_nodes_report_which_hosts_are_connected() {
     wait_for("no node reports it", || api.holders(&cluster).iter().all(Vec::is_empty).then_some(()));
 }
 
+/// Kubernetes keeps the nodes of an attachment however the replicas move. One of four nodes lacks the catalogue.
+#[test]
+fn an_agent_that_is_given_only_a_former_node_finds_the_volume() {
+    let cluster = Cluster::start(&["--nodes", "4"]);
+    cluster.must(&["volume", "create", "everywhere", "--size", "16Mi", "--replicas", "4"]);
+    cluster.must(&["node", "cordon", "node-3"]);
+    cluster.must(&["volume", "create", "v", "--size", "16Mi", "--replicas", "1"]);
+    let api = Api::new(&cluster);
+    let hosts = (1..).zip(["host-1", "host-2", "host-3", "host-4"]);
+    for ((id, name), replica) in hosts.zip(api.volume("everywhere").replicas) {
+        let outdated = v1::Volume { replicas: vec![replica], ..api.volume("v") };
+        let (epoch, _) = api.attach(&outdated, name, true).expect("attached");
+        let answer = Host::start(&cluster, name, id).resume(&outdated, epoch);
+        assert_eq!(answer["result"]["state"], "attached", "{answer:#}");
+    }
+}
+
 #[test]
 fn an_agent_serves_only_volumes_that_were_attached_to_its_host() {
     let cluster = Cluster::start(&[]);

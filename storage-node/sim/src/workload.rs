@@ -184,7 +184,7 @@ pub struct Agent {
     pub former_session: Option<Session>,
     /// Its epoch had ended before it submitted the request with this number.
     fenced_from: u64,
-    attaches: bool,
+    pub mode: Mode,
     pending: BTreeMap<RequestId, Pending>,
     next: u64,
 }
@@ -192,7 +192,7 @@ pub struct Agent {
 impl Agent {
     /// An agent that gets an attach command.
     pub fn new(now: Timestamp, target: usize, of: &Target, holder: String, mode: Mode, prng: &mut Prng) -> Agent {
-        let options = ClientOptions::new(of.volume, of.replicas.clone(), holder, instance(prng), mode);
+        let options = ClientOptions::new(of.volume, of.replicas.clone(), holder, instance(prng), mode).for_agent();
         Agent::start(now, target, options, None)
     }
 
@@ -224,7 +224,7 @@ impl Agent {
             is_shared: false,
             former_session: None,
             fenced_from: u64::MAX,
-            attaches: matches!(mode, Mode::Attach { .. }),
+            mode,
             pending: BTreeMap::new(),
             next: 0,
         }
@@ -232,7 +232,10 @@ impl Agent {
 
     /// An agent that serves an attachment which was made for its host may do nothing else.
     pub fn role(&self) -> ClientRole {
-        if self.attaches { ClientRole::Agent } else { ClientRole::NodeAgent(self.holder.as_str().into()) }
+        match self.mode {
+            Mode::Attach { .. } => ClientRole::Agent,
+            Mode::Resume { .. } => ClientRole::NodeAgent(self.holder.as_str().into()),
+        }
     }
 
     pub fn outstanding(&self) -> usize {

@@ -105,7 +105,8 @@ impl Attachment {
     /// Starts to ask the cluster for a new epoch, or for a session of the recorded or requested one.
     pub fn open(&mut self, instance: Instance, context: &mut Context<'_>) {
         let (nodes, mode) = (self.nodes.ids(), self.spec.mode.into());
-        let mut options = ClientOptions::new(self.spec.volume, nodes, context.holder.to_owned(), instance, mode);
+        let mut options =
+            ClientOptions::new(self.spec.volume, nodes, context.holder.to_owned(), instance, mode).for_agent();
         options.unavailable_after = self.spec.unavailable_after_ms.map(Duration::from_millis);
         self.opening_due_at = options.unavailable_after.map(|limit| context.now + limit);
         if let Some(record) = self.record {

@@ -88,7 +88,7 @@ impl World {
             ClientEffect::Refused(reason) => {
                 self.log(|| format!("{end:?} refused: {reason}"));
                 check_refusal(end, &reason)?;
-                self.stop_agent(number);
+                self.stop_refused_agent(number);
             }
             ClientEffect::Detached => {
                 self.log(|| format!("{end:?} detached"));
@@ -127,6 +127,21 @@ impl World {
                 }
                 NodeChange::InvalidAddress(..) => unreachable!("simulated nodes need no address"),
             }
+        }
+    }
+
+    /// Like `holdfast attach`, repeats the command if the catalogue names other nodes by now.
+    fn stop_refused_agent(&mut self, number: u32) {
+        let agent = &self.agents[&number];
+        let Agent { target, mode, .. } = *agent;
+        let holder = agent.holder.clone();
+        let asked = agent.nodes.ids();
+        let has_moved = self.recorded_nodes(target).is_some_and(|nodes| nodes.iter().any(|node| !asked.contains(node)));
+        let is_latest = self.targets[target].agent == Some(number);
+        self.stop_agent(number);
+        if has_moved && is_latest && matches!(mode, Mode::Attach { .. }) {
+            self.marks.insert("an attach at the end of a move");
+            self.attach(target, holder, mode);
         }
     }
 

@@ -176,6 +176,8 @@ monitoring:
     # URL of the directory `docs` of this version, where the people on call can read it. Each alert then has a
     # `runbook_url`. Without it, the annotation `runbook` has the path of the page only.
     docsUrl: ""
+    # Whether an alert that was renamed also fires under its former name. Turn it off once no route needs that.
+    formerAlertNames: true
   dashboard:
     # Whether the chart creates a ConfigMap with a dashboard for Grafana. This needs no CRDs.
     enabled: false

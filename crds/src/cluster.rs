@@ -177,6 +177,9 @@ pub struct PoolServers {
     /// Resource requests and limits (CPU, memory) of each server. A limit of its CPU can cause needless take-overs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourceRequirements>,
+    /// Whether each server logs a line for each request of a client. A change restarts the servers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub access_log: bool,
 }
 
 /// Memory for objects that were read lately.

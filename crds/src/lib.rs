@@ -20,6 +20,7 @@ mod backup_store;
 mod balance;
 mod bucket_claim;
 mod cluster;
+mod cluster_ref;
 mod data_policy;
 pub mod describe;
 mod keyspace;
@@ -32,6 +33,7 @@ pub mod quantity;
 mod revert;
 mod s3_store;
 mod schedule;
+mod service;
 mod snapshot_schedule;
 mod volume;
 mod yaml;
@@ -48,6 +50,7 @@ pub use cluster::{
     Members, NodeGroup, PodFailover, PodMetadata, PoolServers, RawDevice, S3Cache, Security, Storage, StorageCluster,
     StorageClusterSpec, StorageClusterStatus, Update, UpdateType, VolumeClaimDisk, VolumeCounts,
 };
+pub use cluster_ref::ClusterRef;
 pub use data_policy::DataPolicy;
 pub use keyspace::{Keyspace, KeyspaceSource, KeyspaceSourceKind, KeyspaceSpec, KeyspaceStatus, KeyspaceTls};
 pub use mirror::{
@@ -61,10 +64,10 @@ pub use schedule::{
     ClaimProtection, Keep, RestoreTest, RestoreTestResult, RestoreTestSchedule, VolumeBackupSchedule,
     VolumeBackupScheduleSpec, VolumeBackupScheduleStatus,
 };
+pub use service::{Service, ServiceObject};
 pub use snapshot_schedule::{VolumeSnapshotSchedule, VolumeSnapshotScheduleSpec, VolumeSnapshotScheduleStatus};
 pub use volume::{
-    Attachment, BackupSource, ClusterRef, KeyProvider, KubernetesUse, LastError, Locality, Placement, Qos, Service,
-    Spread, Volume, VolumeEncryption, VolumeReplica, VolumeSnapshot, VolumeSource, VolumeSpec, VolumeStatus,
-    VolumeUsage,
+    Attachment, BackupSource, KeyProvider, KubernetesUse, LastError, Locality, Placement, Qos, Spread, Volume,
+    VolumeEncryption, VolumeReplica, VolumeSnapshot, VolumeSource, VolumeSpec, VolumeStatus, VolumeUsage,
 };
 pub use yaml::{Document, documents};

@@ -42,6 +42,11 @@ pub struct VolumeMirrorSpec {
     /// Holdfast.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<LabelSelector>,
+    /// `keyspace/NAME`, or in the namespace of the StorageCluster `s3/NAME`: selects only the claims of that Keyspace or
+    /// S3Store, also those that it gets later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 80))]
+    pub service: Option<String>,
     /// Time between two points, from `10s` to `24h`; the same at both sites. Default: `5m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32))]

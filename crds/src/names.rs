@@ -5,23 +5,23 @@ pub const GROUP: &str = "holdfast.dev";
 pub const CSI_DRIVER: &str = "csi.holdfast.dev";
 
 /// Port of the API of a server of shares.
-pub const SHARES_API_PORT: u16 = 7773;
+pub const SHARES_API_PORT: u16 = holdfast_service_names::SHARES_API_PORT;
 
 /// Port at which a server of shares gives agents the address of a share.
 pub const SHARES_DIRECTORY_PORT: u16 = SHARES_API_PORT + 1;
 
 /// Component of the servers of shares. Their Deployment and their Service have the name of the StorageCluster, a hyphen and this.
-pub const SHARES: &str = "shares";
+pub const SHARES: &str = holdfast_service_names::SHARE_POOL;
 
 /// As [`SHARES`], for the servers of keyspaces.
-pub const KEYSPACES: &str = "keyspaces";
+pub const KEYSPACES: &str = holdfast_service_names::KEYSPACE_POOL;
 
 /// Label of the claim, the Service and the Secrets of a Keyspace; its value is the name of the Keyspace. The volume of a
 /// claim that has it is created for the servers of keyspaces.
 pub const LABEL_KEYSPACE: &str = "holdfast.dev/keyspace";
 
 /// As [`SHARES`], for the servers of S3.
-pub const S3: &str = "s3";
+pub const S3: &str = holdfast_service_names::S3_POOL;
 /// Component of the gateways of S3 on every Kubernetes node.
 pub const S3_CACHE: &str = "s3-cache";
 /// Label of the pods of both, with the value `true`.

@@ -54,9 +54,10 @@ pub struct S3StoreSpec {
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new("self == oldSelf").message("the StorageClass of a store cannot be changed"))]
     pub index_storage_class_name: Option<String>,
-    /// The backups that it begins with, with their buckets and keys; immutable. Default: it begins empty.
+    /// The backups or the drill that it begins with, with their buckets and keys; immutable. Default: it begins empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self == oldSelf").message("the source of a store cannot be changed"))]
+    #[x_kube(validation = Rule::new("has(self.volumeBackups) != has(self.drill)").message("give either volumeBackups or drill"))]
     pub source: Option<S3StoreSource>,
     /// The namespaces whose BucketClaims get buckets in it. Default: all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -91,7 +92,12 @@ pub struct S3StoreSpec {
 pub struct S3StoreSource {
     /// The VolumeBackups of all claims of a store, from one group, in the namespace of the StorageCluster.
     #[schemars(length(min = 2, max = 64), inner(length(min = 1, max = 253)))]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volume_backups: Vec<String>,
+    /// `STORE/DRILL`: the name of a mirrored S3Store, and `spec.drill` of its VolumeMirror.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 128), regex(pattern = r"^[-a-z0-9]+/[-a-z0-9]+$"))]
+    pub drill: Option<String>,
 }
 
 /// Observed state of the store.

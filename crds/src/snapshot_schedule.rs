@@ -28,6 +28,10 @@ pub struct VolumeSnapshotScheduleSpec {
     /// Selects claims of this namespace by their labels. Default: all that are volumes of Holdfast, except ephemeral ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<LabelSelector>,
+    /// `keyspace/NAME`: selects only the claim of that Keyspace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 80))]
+    pub service: Option<String>,
     /// When to take snapshots: five fields as for a CronJob, or `@hourly`, `@daily`, `@weekly` or `@monthly`. The first
     /// snapshot of a claim is taken at once, and so is one that was missed.
     #[schemars(length(min = 1, max = 200))]

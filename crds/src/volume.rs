@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::names::{ADOPTED, VOLUME_ID};
+use crate::{ClusterRef, Service};
 
 /// A replicated block volume. Deleting it deletes its data.
 #[derive(CustomResource, Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
@@ -95,18 +96,6 @@ impl Volume {
     }
 }
 
-/// What servers make of a volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Service {
-    /// A file system that several Kubernetes nodes mount.
-    Share,
-    /// What clients of etcd use as their cluster.
-    Keyspace,
-    /// The index or a data volume of an S3 store.
-    S3,
-}
-
 /// What wraps the key of a volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -144,32 +133,6 @@ pub struct VolumeEncryption {
     pub provider: KeyProvider,
     /// Name of the present wrapping key. The volume needs no earlier wrapping key.
     pub wrapping_key: String,
-}
-
-/// Namespace and name of a StorageCluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct ClusterRef {
-    /// Namespace of the StorageCluster.
-    #[schemars(length(min = 1, max = 63))]
-    pub namespace: String,
-    /// Name of the StorageCluster.
-    #[schemars(length(min = 1, max = 63))]
-    pub name: String,
-}
-
-/// From `NAMESPACE/NAME`.
-impl std::str::FromStr for ClusterRef {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<ClusterRef, String> {
-        match text.split_once('/') {
-            Some((namespace, name)) if !namespace.is_empty() && !name.is_empty() && !name.contains('/') => {
-                Ok(ClusterRef { namespace: namespace.to_owned(), name: name.to_owned() })
-            }
-            _ => Err(format!("{text:?} is not NAMESPACE/NAME")),
-        }
-    }
 }
 
 /// Rules for the placement of a volume's replicas.

@@ -1,9 +1,10 @@
 //! Allows one RPC per volume at a time.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 /// Far less than the time after which a caller gives up and could send the opposite request.
@@ -40,7 +41,7 @@ impl Locks {
     }
 
     pub fn lock(&self, name: &str) -> Result<Guard, Locked> {
-        let mut locked = self.locked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locked = self.locked.lock();
         if !locked.insert(name.to_owned()) {
             return Err(Locked(name.to_owned()));
         }
@@ -50,7 +51,7 @@ impl Locks {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        self.locked.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.name);
+        self.locked.lock().remove(&self.name);
     }
 }
 

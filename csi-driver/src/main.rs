@@ -13,12 +13,12 @@ use holdfast_csi_driver::controller::{AlwaysReady, Controller, Inner, attachment
 use holdfast_csi_driver::identity::Identity;
 use holdfast_csi_driver::metrics::Metrics;
 use holdfast_csi_driver::node::host::Host;
-use holdfast_csi_driver::node::keys::WrappingKeys;
 use holdfast_csi_driver::node::volumes::Paths;
 use holdfast_csi_driver::node::{self, AgentReady, Node};
 use holdfast_csi_driver::registration;
 use holdfast_csi_driver::server;
 use holdfast_daemon_process::logging::{self, Format};
+use holdfast_encryption_keyring::KeySources;
 
 #[derive(Parser)]
 #[command(name = "holdfast-csi", version, about = "The CSI driver of Holdfast")]
@@ -176,7 +176,7 @@ async fn serve_node(options: NodeOptions) -> Result<()> {
     let metrics = Arc::new(Metrics::default());
     serve_metrics(options.http, &metrics).await?;
     let paths = Paths::below(&options.kubelet_dir);
-    let keys = WrappingKeys { directory: options.wrapping_keys, kms_sockets: options.kms_socket };
+    let keys = KeySources { paths: options.wrapping_keys.into_iter().collect(), kms_sockets: options.kms_socket };
     let volumes = node::open(&options.agent_socket, &paths, keys)?;
     volumes.start_trims().context("start the thread that trims staged volumes")?;
     let host =

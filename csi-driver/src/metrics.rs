@@ -1,10 +1,10 @@
 //! The driver's metrics.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use holdfast_wire_api::http::{Distribution, Labels, Page, Source};
+use parking_lot::Mutex;
 use tonic::Code;
 
 /// Upper bounds of the buckets in seconds: from an answer out of memory to the longest timeout of a sidecar.
@@ -18,7 +18,7 @@ pub struct Metrics {
 
 impl Metrics {
     pub fn on_call(&self, method: &'static str, code: Code, took: Duration) {
-        let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut calls = self.calls.lock();
         let none = || Distribution { sum: 0.0, buckets: BOUNDS.map(|bound| (bound, 0)).into() };
         let calls = calls.entry((method, code_name(code))).or_insert_with(none);
         let seconds = took.as_secs_f64();
@@ -45,7 +45,7 @@ impl Source for Metrics {
             "Commands such as mkfs that were killed after a timeout, but hang in the kernel",
             stuck,
         );
-        let calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let calls = self.calls.lock();
         let calls = calls.iter().map(|((method, code), calls)| {
             (vec![("method", (*method).to_owned()), ("code", (*code).to_owned())], calls.clone())
         });

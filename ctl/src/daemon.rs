@@ -1,7 +1,7 @@
 //! `holdfast storage-node`, `agent`, `keeper`, `mover` and `serve`: from their arguments to their configurations.
 
 use std::num::NonZeroU64;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -9,12 +9,13 @@ use holdfast_attach_agent::{AgentConfig, KeeperConfig};
 use holdfast_attach_peers::{IdentityPaths, PeersConfig};
 use holdfast_backup_cluster::mover;
 use holdfast_daemon_enrollment::{Bearer, Enrolment};
-use holdfast_service_names::{KEYSPACE_POOL, KEYSPACES_API_PORT, S3_API_PORT, S3_POOL, SHARES_API_PORT};
+use holdfast_service_names::Kind;
 use holdfast_wire_api::channel;
 
 use crate::args::{Agent, Enrollment, Keeper, Mover, PoolServer, Serve, StorageNode};
-use crate::keys;
+use crate::client::Cluster;
 use crate::volume::mount_notes;
+use crate::{keys, keyspace, s3};
 
 pub fn storage_node(options: StorageNode) -> Result<()> {
     // Pods get an empty string if their Kubernetes node has no zone, or if Kubernetes does not give the zone to pods.
@@ -107,7 +108,7 @@ pub fn mover(arguments: Mover) -> Result<()> {
 pub fn serve(verb: Serve) -> Result<()> {
     match verb {
         Serve::Share(options) => holdfast_share_pool::run(holdfast_share_pool::Config {
-            listen: (options.server.address, options.server.port.unwrap_or(SHARES_API_PORT)).into(),
+            listen: (options.server.address, options.server.port.unwrap_or(Kind::Share.api_port())).into(),
             http: options.server.http,
             api: options.server.api,
             pki: options.server.pki,
@@ -115,14 +116,15 @@ pub fn serve(verb: Serve) -> Result<()> {
             sockets: options.sockets,
             keys: keys::sources(&options.server.keys),
         }),
-        Serve::Etcd(options) => holdfast_keyspace_server::run(pool_server(options, KEYSPACE_POOL, KEYSPACES_API_PORT)),
+        Serve::Etcd(options) => holdfast_keyspace_server::run(pool_server(options, Kind::Keyspace)),
         Serve::S3(options) => {
-            let mut config = pool_server(options.server, S3_POOL, S3_API_PORT);
+            let mut config = pool_server(options.server, Kind::S3Store);
             config.takes_volumes = !options.gateway_only;
             holdfast_s3_server::run(config, options.cache)
         }
         Serve::ShareFiles(options) => holdfast_share_pool::serve_files(&holdfast_share_pool::Files {
             volume: options.volume,
+            name: options.name,
             dir: options.dir,
             pki: options.pki,
             repair: options.repair,
@@ -131,15 +133,29 @@ pub fn serve(verb: Serve) -> Result<()> {
     }
 }
 
-fn pool_server(options: PoolServer, pool: &'static str, default_port: u16) -> holdfast_service_server::Config {
-    let (listen, keys) = ((options.address, options.port.unwrap_or(default_port)).into(), keys::sources(&options.keys));
+/// For `dev up`: creates a first service for new servers, if the kind gets one. Returns what its clients are, and the file with
+/// their exports.
+pub async fn provide_first(
+    kind: Kind,
+    cluster: &Cluster,
+    dir: &Path,
+    disk_bytes: u64,
+) -> Result<Option<(&'static str, PathBuf)>> {
+    Ok(match kind {
+        Kind::Share => None,
+        Kind::Keyspace => Some(("etcdctl", keyspace::provide_first(cluster, dir, disk_bytes).await?)),
+        Kind::S3Store => Some(("clients of S3", s3::provide_first(cluster, dir, disk_bytes).await?)),
+    })
+}
+
+fn pool_server(options: PoolServer, kind: Kind) -> holdfast_service_server::Config {
     holdfast_service_server::Config {
-        pool,
-        listen,
+        pool: kind.pool(),
+        listen: (options.address, options.port.unwrap_or(kind.api_port())).into(),
         http: options.http,
         api: options.api,
         pki: options.pki,
-        keys,
+        keys: keys::sources(&options.keys),
         takes_volumes: true,
     }
 }

@@ -10,7 +10,7 @@ use crate::args::{ClusterOptions, Explain, Subject};
 use crate::client::{Cluster, block_on, open};
 use crate::named::{self, Named};
 use crate::output::{print_error, print_json, print_line};
-use crate::{health, service, show, volume};
+use crate::{health, mirror, service, show, volume};
 
 /// Labels that the operator sets on a volume: the name and the namespace of its PersistentVolumeClaim.
 const LABEL_CLAIM: &str = "holdfast.dev/pvc";
@@ -31,9 +31,8 @@ pub fn run(cluster: ClusterOptions, options: Explain) -> Result<()> {
             }
             Subject::Node { name } => of_subject(cluster, v1::SubjectKind::Node, &name).await,
             Subject::Disk { name } => of_subject(cluster, v1::SubjectKind::Disk, &name).await,
-            Subject::Share { name } => of_service(cluster, Kind::Share, &name).await,
-            Subject::Keyspace { name } => of_service(cluster, Kind::Keyspace, &name).await,
-            Subject::S3 { store } => of_service(cluster, Kind::S3Store, &store).await,
+            Subject::Service(service) => of_service(cluster, service.kind, &service.name).await,
+            Subject::Mirror { name, store } => Ok(Vec::from_iter(mirror::view(cluster, &store, &name).await?.problem)),
         }
     })?;
     if options.json {
@@ -124,8 +123,9 @@ fn explain_host(prefer_nbd: bool, json: bool) -> Result<()> {
     let unprotected = holdfast_attach_kernel::reclaim::check().err().filter(|_| checked.is_ok());
     let warning = unprotected.map(|unprotected| unprotected.to_string());
     if json {
-        let (devices, problem) = (checked.as_ref().ok(), checked.as_ref().err());
-        return print_json(&json!({ "devices": devices, "problem": problem, "warning": warning }));
+        return print_json(
+            &json!({ "devices": checked.as_ref().ok(), "problem": checked.as_ref().err(), "warning": warning }),
+        );
     }
     match checked {
         Ok(way) => print_line!("this host serves volumes as {way}"),

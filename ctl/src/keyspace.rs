@@ -69,6 +69,16 @@ pub fn run(cluster: ClusterOptions, verb: Keyspace) -> Result<()> {
         Keyspace::Import { name, file, format } => {
             printing::print_one(&block_on(import::run(cluster, &name, &file))?, format)
         }
+        Keyspace::Check { name, format } => {
+            let (volume, _) = block_on(server::status(cluster, &name))?;
+            let check = block_on(cluster.explained(cluster.client().check_keyspace(&volume)))?;
+            printing::print_check(&check, format)?;
+            ensure!(
+                check.problems.is_empty(),
+                "keyspace {name} is damaged: create another one from a snapshot or a backup"
+            );
+            Ok(())
+        }
         Keyspace::Delete { name, force, format } => {
             volume::print_deletion(block_on(delete(cluster, &name, force))?, format)
         }

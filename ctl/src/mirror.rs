@@ -60,6 +60,14 @@ pub fn run(cluster: ClusterOptions, Mirror { store, verb }: Mirror) -> Result<()
     })
 }
 
+/// For `explain` and the console. It changes nothing.
+pub async fn view(cluster: &Cluster, store: &BackupOptions, name: &str) -> Result<holdfast_views::Mirror> {
+    let (_, dir) = cluster.home().context("on Kubernetes, run: kubectl holdfast explain mirror NAMESPACE/NAME")?;
+    let mirror = &NamedMirror { name: name.to_owned(), keys: Default::default(), format: Default::default() };
+    let command = Command { cluster, store, mirror, file: SpecFile::of(dir, name) };
+    Ok(command.inspect().await?.view(&command.file.read()?))
+}
+
 impl Command<'_> {
     async fn create(&self, volumes: &[String], is_standby: bool) -> Result<()> {
         let (name, volumes) = (self.mirror.name.clone(), self.check_volumes(volumes).await?);

@@ -25,7 +25,7 @@ impl Named {
     pub async fn find(cluster: &Cluster, text: &str) -> Result<Named> {
         let text = text.trim();
         if let Some((word, name)) = text.split_once('/') {
-            let kind = Kind::ALL.into_iter().find(|kind| kind.command().eq_ignore_ascii_case(word));
+            let kind = Kind::of_command(word);
             let kinds = Kind::ALL.map(Kind::command).join(", ");
             let kind =
                 kind.with_context(|| format!("{text:?} must be NAME or KIND/NAME, where KIND is one of {kinds}"))?;
@@ -37,7 +37,12 @@ impl Named {
                 Ok(Named::single(volume))
             }
             Err(error) if error.downcast_ref().and_then(CallError::reason) == Some(Reason::UnknownVolume) => {
-                Named::parts(cluster, Kind::S3Store, text).await?.ok_or(error)
+                for kind in Kind::ALL.into_iter().filter(|kind| kind.has_parts()) {
+                    if let Some(named) = Named::parts(cluster, kind, text).await? {
+                        return Ok(named);
+                    }
+                }
+                Err(error)
             }
             Err(error) => Err(error),
         }
@@ -128,10 +133,13 @@ impl Named {
 
 /// All volumes of the service of this part, in their order, without holders and snapshots.
 pub async fn siblings(cluster: &Cluster, part: Part<'_>) -> Result<Vec<v1::Volume>> {
-    let mut volumes = show::volumes(cluster, false).await?;
+    Ok(siblings_among(show::volumes(cluster, false).await?, part))
+}
+
+pub fn siblings_among(mut volumes: Vec<v1::Volume>, part: Part<'_>) -> Vec<v1::Volume> {
     volumes.retain(|volume| volume.part().is_some_and(|other| part.is_sibling(other)));
     volumes.sort_by_key(|volume| volume.part().map(|part| part.number));
-    Ok(volumes)
+    volumes
 }
 
 /// It asks only for the usual name of the index, because a list of all volumes would slow every command.

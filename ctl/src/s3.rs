@@ -15,7 +15,7 @@ use holdfast_wire_api::v1;
 
 use self::store::Store;
 pub use self::volumes::check_name;
-use crate::args::{ClusterOptions, CreateStore, S3, StoreSettings};
+use crate::args::{ClusterOptions, CreateStore, S3, StoreSettings, StoreTls};
 use crate::client::{self, Cluster, block_on};
 use crate::output::print_line;
 use crate::{service, show, snapshot, volume};
@@ -112,7 +112,11 @@ async fn create(store: &Store<'_>, options: &CreateStore) -> Result<store::Descr
 async fn configure(store: &Store<'_>, changes: &StoreSettings) -> Result<store::Description> {
     let former = store.status().await?.settings.unwrap_or_default();
     let settings = v1::S3Settings {
-        plain_http: changes.plain_http.unwrap_or(former.plain_http),
+        plain_http: changes
+            .tls
+            .map(|tls| tls == StoreTls::Optional)
+            .or(changes.plain_http)
+            .unwrap_or(former.plain_http),
         names: changes.server_name.as_deref().map_or_else(|| former.names.clone(), service::server_names),
         domain: changes.domain.as_deref().unwrap_or(&former.domain).trim().to_owned(),
         day_seconds: changes.day_seconds.unwrap_or(former.day_seconds),

@@ -13,6 +13,7 @@ use holdfast_wire_api::v1;
 use tonic::Code;
 
 use crate::client::Cluster;
+use crate::output::print_line;
 use crate::show;
 
 /// The number of services whose servers are asked at the same time.
@@ -102,4 +103,12 @@ pub fn export(variable: &str, value: &str) -> String {
 /// Without the empty ones, so that `--server-name ''` removes all.
 pub fn server_names(given: &[String]) -> Vec<String> {
     given.iter().map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect()
+}
+
+/// The last lines of a check.
+pub fn print_check_problems(problems: &[String]) {
+    print_line!(
+        "problems:   {}",
+        if problems.is_empty() { "none".to_owned() } else { problems.join("\n            ") }
+    );
 }

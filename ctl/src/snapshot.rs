@@ -27,7 +27,7 @@ pub fn run(cluster: ClusterOptions, verb: Snapshot) -> Result<()> {
             if named.has_parts {
                 return print_all(&block_on(named.take_snapshots(&cluster, &name))?, format);
             }
-            let created = block_on(create(&cluster, &named.volumes[0].volume_id, name))?;
+            let created = block_on(create(&cluster, &named.volumes[0], name))?;
             let snapshot = created.snapshot.context("the answer of the cluster contains no snapshot")?;
             if created.left < LEFT_FEW {
                 eprintln!("holdfast: warning: volume {volume} can have only {} more snapshots", created.left);
@@ -64,11 +64,11 @@ pub fn run(cluster: ClusterOptions, verb: Snapshot) -> Result<()> {
     Ok(())
 }
 
-pub async fn create(cluster: &Cluster, volume: &str, name: String) -> Result<v1::CreateSnapshotResponse> {
-    let volume_id = volume::get_unless_deleting(cluster, volume).await?.volume_id;
-    let volume = volume_id.clone();
-    let request = v1::CreateSnapshotRequest { volume_id: volume, name, ..v1::CreateSnapshotRequest::default() };
-    let response = cluster.call_volume(&volume_id, |mut node| {
+pub async fn create(cluster: &Cluster, volume: &v1::Volume, name: String) -> Result<v1::CreateSnapshotResponse> {
+    volume::ensure_not_deleting(volume)?;
+    let request =
+        v1::CreateSnapshotRequest { volume_id: volume.volume_id.clone(), name, ..v1::CreateSnapshotRequest::default() };
+    let response = cluster.call_volume(&volume.volume_id, |mut node| {
         let request = request.clone();
         async move { node.create_snapshot(request).await }
     });

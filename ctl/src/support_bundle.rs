@@ -7,6 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use chrono::{DateTime, Utc};
+use holdfast_service_metrics::ACCESS_LOG;
+use holdfast_service_names::Kind;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -16,9 +18,8 @@ use crate::filling::create_file;
 use crate::output::{print_error, print_json, print_line};
 use crate::volume::local_agent::{agent_dir, agent_names};
 
-/// None of these prints a key.
-const QUERIES: [&str; 7] =
-    ["status", "explain cluster", "balance plan", "snapshot list", "share list", "keyspace list", "s3 list"];
+/// Besides the list of each kind of service. None of these prints a key.
+const QUERIES: [&str; 4] = ["status", "explain cluster", "balance plan", "snapshot list"];
 const QUERY_WITHIN: Duration = Duration::from_secs(60);
 /// The one directory in the archive.
 const TOP: &str = "holdfast-support";
@@ -58,8 +59,10 @@ async fn write(cluster: &ClusterOptions, archive: File) -> Result<()> {
 
 async fn state(cluster: &ClusterOptions) -> Value {
     let mut state = json!({ "version": env!("CARGO_PKG_VERSION"), "time": now().to_rfc3339() });
-    let answers = futures::future::join_all(QUERIES.map(|words| query(cluster, words))).await;
-    for (words, answer) in QUERIES.into_iter().zip(answers) {
+    let lists = Kind::ALL.map(|kind| format!("{} list", kind.command()));
+    let queries = QUERIES.into_iter().chain(lists.iter().map(String::as_str));
+    let answers = futures::future::join_all(queries.clone().map(|words| query(cluster, words))).await;
+    for (words, answer) in queries.zip(answers) {
         state[words] = answer.unwrap_or_else(|error| json!({ "error": format!("{error:#}") }));
     }
     state
@@ -90,10 +93,15 @@ fn copy_logs(cluster_dir: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Without the access log, which has the names of users' objects. Nor is the rest of a line copied, which may be one of those.
 fn copy_end(from: &Path, to: &Path) -> io::Result<()> {
     let mut log = File::open(from)?;
-    log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(LOG_BYTES_MAX)))?;
-    io::copy(&mut log.take(LOG_BYTES_MAX), &mut File::create(to)?).map(drop)
+    let start = log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(LOG_BYTES_MAX)))?;
+    let mut end = Vec::new();
+    log.take(LOG_BYTES_MAX).read_to_end(&mut end)?;
+    let end = String::from_utf8_lossy(&end);
+    let lines = end.split_inclusive('\n').skip(usize::from(start > 0)).filter(|line| !line.contains(ACCESS_LOG));
+    fs::write(to, lines.collect::<String>())
 }
 
 fn now() -> DateTime<Utc> {

@@ -2,6 +2,7 @@
 
 mod backups;
 mod commands;
+mod mirrors;
 mod platform;
 
 use std::fs;

@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use holdfast_backup_mirror::is_passing_snapshot;
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_reasons::{Place, Reason};
+use holdfast_service_names::Part;
 use holdfast_types::units::format_size;
 use holdfast_wire_api::{calls, v1};
 use serde_json::{Value, json};
@@ -95,11 +96,14 @@ pub fn run(cluster: ClusterOptions, verb: Volume) -> Result<()> {
 /// Like [`delete`], but refuses the volumes of services and mirrors unless it is forced.
 async fn delete_checked(cluster: &Cluster, name: &str, force: bool) -> Result<bool> {
     let volume = get(cluster, name).await.unwrap_or_default();
-    for (is_service, kind) in [(volume.is_share(), "share"), (volume.is_keyspace(), "keyspace")] {
-        ensure!(force || !is_service, "volume {name} is a {kind}: delete it with: holdfast {kind} delete {name}");
-    }
-    if let Some((store, _)) = volume.s3_part().filter(|_| !force) {
-        bail!("volume {name} is a part of an S3 store: delete that with: holdfast s3 delete {store}");
+    if let Some(Part { kind, service, .. }) = volume.part().filter(|_| !force) {
+        let command = kind.command();
+        ensure!(
+            kind.has_parts(),
+            "volume {name} is a {}: delete it with: holdfast {command} delete {name}",
+            kind.noun()
+        );
+        bail!("volume {name} is a part of an {}: delete that with: holdfast {command} delete {service}", kind.noun());
     }
     if volume.is_held_by_mirror() {
         ensure!(force, "a mirror holds volume {name}: see `holdfast mirror status`, or delete it with --force");

@@ -125,6 +125,14 @@ test("the load appears, and a backup is made and restored", async () => {
   assert.equal((await cluster.volume("restored")).sizeBytes, 80 << 20);
 });
 
+test("a mirror is listed with its role and its members", async () => {
+  await cluster.run("mirror", "create", "offsite", "restored", ...cluster.store);
+  await user.page.goto("/mirrors");
+  await user.sees(/offsite.*mirrored.*primary/, "#mirrors tr");
+  await cluster.run("mirror", "delete", "offsite", ...cluster.store);
+  await user.sees("There are none");
+});
+
 test("what destroys data asks for the name, and the API refuses what is unsafe", async () => {
   await user.page.goto("/volumes/data");
   await user.act("Delete volume", null, "dat");

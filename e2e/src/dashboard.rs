@@ -16,6 +16,15 @@ const RATE_INTERVAL: &str = "$__rate_interval";
 /// Panels that are empty while nothing is wrong.
 const EMPTY_WITHOUT_FAULT: [&str; 4] =
     ["Volumes that are not healthy", "Stalled requests", "Data left to rebuild", "Failed CSI calls"];
+/// Panels that are empty in a cluster that has only volumes.
+const EMPTY_WITHOUT_SERVICES: [&str; 6] = [
+    "Requests of clients",
+    "Latency of services (p99)",
+    "Errors of services",
+    "Fullest services",
+    "Lag of mirrors",
+    "Size of the last point",
+];
 
 #[derive(Args)]
 pub struct Options {
@@ -95,8 +104,8 @@ pub fn write(path: &Path, dashboard: &Value) -> Result<()> {
     fs::write(path, serde_json::to_string(dashboard)?).with_context(|| path.display().to_string())
 }
 
-/// Returns the queries without data, except for those that have data only after a fault, and the legends without a
-/// name.
+/// Returns the queries without data, except for those that have data only after a fault or with services, and the
+/// legends without a name.
 pub fn problems(dashboard: &Value) -> Result<Vec<String>> {
     let panels = dashboard["panels"].as_array().context("the dashboard has no panels")?;
     let mut problems = Vec::new();
@@ -105,7 +114,7 @@ pub fn problems(dashboard: &Value) -> Result<Vec<String>> {
         for target in panel["targets"].as_array().into_iter().flatten() {
             let (query, legend) = (&target["expr"], target["legendFormat"].as_str().unwrap_or_default());
             let answer = target["answer"].as_array().with_context(|| format!("{title}: {query} was not asked"))?;
-            if !answer.iter().any(has_number) && !EMPTY_WITHOUT_FAULT.contains(&title) {
+            if !answer.iter().any(has_number) && !optional_panels().any(|optional| optional == title) {
                 problems.push(format!("{title}: no data for {query}"));
             }
             let nameless = answer.iter().find(|series| !is_named(series, legend));
@@ -113,6 +122,10 @@ pub fn problems(dashboard: &Value) -> Result<Vec<String>> {
         }
     }
     Ok(problems)
+}
+
+fn optional_panels() -> impl Iterator<Item = &'static str> {
+    EMPTY_WITHOUT_FAULT.into_iter().chain(EMPTY_WITHOUT_SERVICES)
 }
 
 /// Quantiles of nothing are NaN.
@@ -161,6 +174,6 @@ mod tests {
         let dashboard = read(&chart).unwrap();
         let titles: Vec<&str> =
             dashboard["panels"].as_array().unwrap().iter().filter_map(|panel| panel["title"].as_str()).collect();
-        assert!(EMPTY_WITHOUT_FAULT.iter().all(|title| titles.contains(title)), "{titles:?}");
+        assert!(optional_panels().all(|title| titles.contains(&title)), "{titles:?}");
     }
 }

@@ -10,7 +10,7 @@ use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
 use kube::core::DynamicObject;
 use kube::{Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::cluster::layout::Layout;
@@ -88,7 +88,7 @@ fn key(object: &Object) -> String {
     format!("{}/{}/{}", object.kind(), object.namespace().unwrap_or_default(), object.name())
 }
 
-fn api(context: &Context, object: &Object) -> Api<DynamicObject> {
+pub fn api(context: &Context, object: &Object) -> Api<DynamicObject> {
     match object.namespace() {
         Some(namespace) => Api::namespaced_with(context.client.clone(), namespace, &object.resource()),
         None => Api::all_with(context.client.clone(), &object.resource()),
@@ -130,17 +130,21 @@ pub async fn finalize<K>(api: &Api<K>, object: &K, finalizer: &str, add: bool) -
 where
     K: Resource + Clone + DeserializeOwned + Debug,
 {
+    let patch = finalizer_patch(object, finalizer, add);
+    match api.patch(&object.name_any(), &PatchParams::default(), &Patch::Merge(&patch)).await {
+        Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+pub fn finalizer_patch(object: &impl Resource, finalizer: &str, add: bool) -> Value {
     let mut finalizers: Vec<String> = object.finalizers().to_vec();
     finalizers.retain(|known| known != finalizer);
     if add {
         finalizers.push(finalizer.to_owned());
     }
     // With the version, the API server rejects the patch if somebody changed the list since it was read.
-    let patch = json!({ "metadata": { "finalizers": finalizers, "resourceVersion": object.resource_version() } });
-    match api.patch(&object.name_any(), &PatchParams::default(), &Patch::Merge(&patch)).await {
-        Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
-        _ => Ok(()),
-    }
+    json!({ "metadata": { "finalizers": finalizers, "resourceVersion": object.resource_version() } })
 }
 
 /// Applies the status of an object with its UID, if the object still exists. Then records the events of the conditions

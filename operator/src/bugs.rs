@@ -23,4 +23,10 @@ holdfast_testkit_planted::bugs! {
     UNBOUND_CLAIM_IS_FORMER,
     /// Of the former disks of a storage node, the one that was created last is claimed, not the one that was used last.
     NEWEST_DISK_CLAIMED,
+    /// The claim of a keyspace can be deleted while that is served.
+    SERVED_CLAIM_UNPROTECTED,
+    /// The deletion of a BucketClaim at a standby waits until the site is primary.
+    STANDBY_AWAITS_STORE,
+    /// Each reconcile applies its Services and Secrets again.
+    ALWAYS_APPLIED,
 }

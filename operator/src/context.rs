@@ -1,26 +1,33 @@
 //! What all controllers share: the API client, cached observations, and clients of the running storage clusters.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::fmt::Debug;
+use std::sync::{Arc, OnceLock};
 
 use holdfast_crds::names::condition;
 use holdfast_crds::{
-    BackupStore, ClusterRef, KeyProvider, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule, VolumeMirror,
+    BackupStore, BucketClaim, ClusterRef, KeyProvider, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule,
+    VolumeMirror,
 };
 use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::Client as ClusterClient;
 use holdfast_wire_api::v1::mover_client::MoverClient;
 use holdfast_wire_transport::pki::Identity;
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use kube::runtime::reflector::{Lookup, ObjectRef, Store};
+use kube::{Api, Resource};
+use parking_lot::{Mutex, MutexGuard};
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use crate::cluster::subscription::{Subscription, Triggers};
 use crate::metrics::Metrics;
+use crate::service::owner::cluster_domain;
 use crate::settings::Settings;
 
 /// Field manager of everything that it applies.
@@ -32,6 +39,10 @@ pub struct Context {
     pub started: Timestamp,
     /// The time for backups and their schedules, which a simulation sets.
     pub clock: Box<dyn Fn() -> Timestamp + Send + Sync>,
+    /// For the names of the points of mirrors, which a simulation sets too.
+    pub random: Box<dyn Fn() -> u64 + Send + Sync>,
+    /// The domain of Services.
+    pub cluster_domain: String,
     pub client: kube::Client,
     pub settings: Settings,
     pub metrics: Metrics,
@@ -43,6 +54,7 @@ pub struct Context {
     pub backups: OnceLock<Store<VolumeBackup>>,
     pub schedules: OnceLock<Store<VolumeBackupSchedule>>,
     pub mirrors: OnceLock<Store<VolumeMirror>>,
+    pub bucket_claims: OnceLock<Store<BucketClaim>>,
     /// Receives the hints of storage nodes, which trigger reconciles.
     pub triggers: Triggers,
     recorder: Recorder,
@@ -125,6 +137,8 @@ impl Context {
         Context {
             started,
             clock: Box::new(Timestamp::now),
+            random: Box::new(|| u64::from_le_bytes(holdfast_encryption_cipher::seal::random())),
+            cluster_domain: cluster_domain(),
             client,
             settings,
             metrics: Metrics::default(),
@@ -134,6 +148,7 @@ impl Context {
             backups: OnceLock::new(),
             schedules: OnceLock::new(),
             mirrors: OnceLock::new(),
+            bucket_claims: OnceLock::new(),
             triggers,
             recorder,
             shared: Mutex::default(),
@@ -142,7 +157,7 @@ impl Context {
 
     /// Lock this only for short accesses, never across an await.
     pub fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock()
     }
 
     pub fn now(&self) -> Timestamp {
@@ -155,6 +170,14 @@ impl Context {
 
     pub fn cluster(&self, cluster: &ClusterRef) -> Option<Arc<StorageCluster>> {
         self.clusters.get()?.get(&ObjectRef::new(&cluster.name).within(&cluster.namespace))
+    }
+
+    /// Reads an object from the API server.
+    pub async fn get<K>(&self, namespace: &str, name: &str) -> Result<Option<K>, kube::Error>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
+    {
+        Api::namespaced(self.client.clone(), namespace).get_opt(name).await
     }
 
     /// Then no volume is left that a finalizer could wait for.

@@ -8,7 +8,7 @@
 mod caller;
 mod signers;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use holdfast_wire_api::channel;
@@ -19,6 +19,7 @@ use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 use kube::api::{Api, PostParams};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -98,7 +99,7 @@ impl Service {
             .await
             .map_err(|_| Status::unavailable("the API server does not answer"))?
             .map_err(|error| Status::unavailable(format!("the API server cannot verify the token: {error}")))?;
-        let signers = self.signers.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let signers = self.signers.lock().clone();
         let clusters: Vec<_> = signers.values().map(|signer| &signer.cluster).collect();
         let identified = caller::identify(&review.status.unwrap_or_default(), &clusters);
         let (cluster, caller) = identified.map_err(Status::permission_denied)?;

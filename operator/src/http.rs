@@ -28,25 +28,15 @@ impl Source for Context {
 fn page<V: AsRef<Volume>>(metrics: &Metrics, known: Option<&[V]>) -> Page {
     let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let labels = |name: &'static str, value: &str| -> Labels { vec![(name, value.to_owned())] };
-    let by_kind = |clusters: &AtomicU64, volumes: &AtomicU64| {
-        [(labels("kind", "StorageCluster"), read(clusters)), (labels("kind", "Volume"), read(volumes))]
-    };
     let mut page = Page::new();
     let build = [(labels("version", env!("CARGO_PKG_VERSION")), 1.0)];
     page.gauge("holdfast_operator_build_info", "Version of the operator; the value is always 1", build);
     let leading = f64::from(u8::from(read(&metrics.leading) > 0));
     let help = "Whether this operator is active; the others are on standby";
     page.gauge("holdfast_operator_leading", help, [(Labels::new(), leading)]);
-    let reconciles = by_kind(&metrics.cluster_reconciles, &metrics.volume_reconciles);
-    page.counter("holdfast_operator_reconciles", "Reconciles of objects, by kind", reconciles);
-    let errors = by_kind(&metrics.cluster_errors, &metrics.volume_errors);
-    let errors = errors.into_iter().chain([
-        (labels("kind", "VolumeBackup"), read(&metrics.backup_errors)),
-        (labels("kind", "Keyspace"), read(&metrics.keyspace_errors)),
-        (labels("kind", "S3Store"), read(&metrics.s3_errors)),
-    ]);
+    page.counter("holdfast_operator_reconciles", "Reconciles of objects, by kind", metrics.reconciles.series());
     let help = "Reconciles that failed and are retried, by kind";
-    page.counter("holdfast_operator_reconcile_errors", help, errors);
+    page.counter("holdfast_operator_reconcile_errors", help, metrics.errors.series());
     let enrolments = [
         (labels("result", "issued"), read(&metrics.enrolments)),
         (labels("result", "refused"), read(&metrics.enrolments_refused)),
@@ -106,7 +96,10 @@ status: {volumeId: 7a, health: Healthy, readyReplicas: 3/3}
     #[test]
     fn the_reference_describes_every_metric() {
         let volume: Volume = serde_saphyr::from_str(VOLUME).unwrap();
-        let text = page(&Metrics::default(), Some(&[Box::new(volume)])).text();
+        let metrics = Metrics::default();
+        metrics.reconciles.add("Volume", 1);
+        metrics.errors.add("Volume", 1);
+        let text = page(&metrics, Some(&[Box::new(volume)])).text();
         let metrics = holdfast_testkit_released::reference::metrics(&text, include_str!("http.rs"));
         holdfast_testkit_released::reference::check("metrics.md", "operator", &metrics);
     }

@@ -3,10 +3,10 @@
 use std::fmt::Debug;
 
 use holdfast_crds::{
-    BackupStore, BucketClaim, Keyspace, S3Store, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule,
-    VolumeMirror, VolumeRevert, VolumeSnapshotSchedule,
+    BackupStore, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule, VolumeMirror, VolumeRevert,
+    VolumeSnapshotSchedule,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
 use kube::core::object::HasStatus;
@@ -47,18 +47,19 @@ pub trait Kind:
     }
 }
 
+/// The second argument is `namespaced_api` or `cluster_api`.
 macro_rules! impl_kind {
     ($kind:ty, $api:ident) => {
-        impl Kind for $kind {
-            fn api(&self, client: &Client) -> Api<Self> {
-                $api(self, client)
+        impl $crate::kind::Kind for $kind {
+            fn api(&self, client: &kube::Client) -> kube::Api<Self> {
+                $crate::kind::$api(self, client)
             }
 
-            fn conditions(status: &Self::Status) -> &[Condition] {
+            fn conditions(status: &Self::Status) -> &[$crate::kind::Condition] {
                 &status.conditions
             }
 
-            fn set_conditions(status: &mut Self::Status, conditions: Vec<Condition>) {
+            fn set_conditions(status: &mut Self::Status, conditions: Vec<$crate::kind::Condition>) {
                 status.conditions = conditions;
             }
 
@@ -68,26 +69,24 @@ macro_rules! impl_kind {
         }
     };
 }
+pub(crate) use impl_kind;
 
 impl_kind!(StorageCluster, namespaced_api);
 impl_kind!(Volume, cluster_api);
 impl_kind!(BackupStore, cluster_api);
-impl_kind!(Keyspace, namespaced_api);
-impl_kind!(S3Store, cluster_api);
-impl_kind!(BucketClaim, namespaced_api);
 impl_kind!(VolumeBackup, namespaced_api);
 impl_kind!(VolumeBackupSchedule, namespaced_api);
 impl_kind!(VolumeMirror, namespaced_api);
 impl_kind!(VolumeRevert, namespaced_api);
 impl_kind!(VolumeSnapshotSchedule, namespaced_api);
 
-fn namespaced_api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(
+pub fn namespaced_api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(
     object: &K,
     client: &Client,
 ) -> Api<K> {
     Api::namespaced(client.clone(), &object.namespace().unwrap_or_default())
 }
 
-fn cluster_api<K: Resource<DynamicType = (), Scope = ClusterResourceScope>>(_: &K, client: &Client) -> Api<K> {
+pub fn cluster_api<K: Resource<DynamicType = (), Scope = ClusterResourceScope>>(_: &K, client: &Client) -> Api<K> {
     Api::all(client.clone())
 }

@@ -60,6 +60,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::Context as _;
 use futures::FutureExt as _;
+use holdfast_crds::{Keyspace, S3Store};
 use tokio::sync::oneshot;
 
 use crate::cluster::subscription::{self, TriggerReceivers};
@@ -115,8 +116,8 @@ async fn run_controllers(context: Arc<Context>, receivers: TriggerReceivers, shu
     let clusters = cluster::reconcile::controller(&context, receivers.clusters, shutdown.clone());
     let stores = backup_store::reconcile::controller(&context, shutdown.clone());
     let backups = backup::reconcile::controller(&context, shutdown.clone());
-    let keyspaces = keyspace::reconcile::controller(&context, shutdown.clone());
-    let s3_stores = s3::store::controller(&context, shutdown.clone());
+    let keyspaces = service::reconcile::run_with_claims::<Keyspace>(&context, shutdown.clone());
+    let s3_stores = service::reconcile::run_with_claims::<S3Store>(&context, shutdown.clone());
     let buckets = s3::bucket::controller(&context, shutdown.clone());
     let reverts = revert::reconcile::controller(&context, shutdown.clone());
     let snapshots = snapshot_schedule::reconcile::controller(&context, shutdown.clone());

@@ -10,3 +10,4 @@ mod drill;
 pub mod plan;
 mod platform;
 pub mod reconcile;
+mod standby_claim;

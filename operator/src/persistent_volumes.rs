@@ -30,13 +30,9 @@ pub async fn patch_disk(context: &Context, disk: &str, patch: Value) -> Result<(
     ignore_missing(volumes.patch(disk, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop))
 }
 
-/// Lets a new claim with the name of its former one bind it. `version`: it is refused if the object has another one.
-pub async fn free_disk(context: &Context, disk: &str, version: Option<String>) -> Result<(), kube::Error> {
-    let mut patch = json!({ "spec": { "claimRef": { "uid": null, "resourceVersion": null } } });
-    if let Some(version) = version {
-        patch["metadata"] = json!({ "resourceVersion": version });
-    }
-    patch_disk(context, disk, patch).await
+/// Lets a new claim with the name of its former one bind a PersistentVolume.
+pub fn freeing_patch() -> Value {
+    json!({ "spec": { "claimRef": { "uid": null, "resourceVersion": null } } })
 }
 
 /// A PersistentVolume of the provisioner has the name of its Volume, one that a person wrote has any.

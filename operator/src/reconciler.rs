@@ -10,7 +10,6 @@
 //! 3. A status is written only if it changed, and events are recorded only after it was written.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -19,10 +18,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::object::HasStatus;
 use kube::runtime::controller::{self, Action, Controller};
 use kube::{Resource, ResourceExt as _};
+use tracing::Instrument as _;
 
 use crate::context::Context;
 use crate::kind::Kind;
-use crate::metrics::Metrics;
 use crate::{apply, conditions};
 
 /// Delay after a reconcile that failed, and of an object that waits for something that is not reported.
@@ -44,12 +43,6 @@ pub trait Reconciler: Send + Sync + 'static {
     const BYPASSES_CACHE: bool = false;
     /// Whether a status counts as unchanged if only numbers in its messages differ: see [`conditions::is_outdated`].
     const IGNORES_NUMBERS_IN_MESSAGES: bool = false;
-
-    fn reconcile_counter(_: &Metrics) -> Option<&AtomicU64> {
-        None
-    }
-
-    fn error_counter(metrics: &Metrics) -> &AtomicU64;
 
     fn is_paused(&self, _: &Context, _: &Self::Object) -> bool {
         false
@@ -124,10 +117,15 @@ pub async fn run<R: Reconciler>(
     context: Arc<Context>,
     shutdown: Shutdown,
 ) {
+    let kind = <R::Object as Resource>::kind(&());
+    // A rate needs the series before its first event.
+    context.metrics.reconciles.add(&kind, 0);
+    context.metrics.errors.add(&kind, 0);
     let reconciler = Arc::new(reconciler);
     let reconcile_object = move |object: Arc<R::Object>, context: Arc<Context>| {
         let reconciler = Arc::clone(&reconciler);
-        async move { reconcile(&*reconciler, &context, &*object).await }
+        let span = tracing::error_span!("reconcile", %kind, namespace = object.namespace(), name = object.name_any());
+        async move { reconcile(&*reconciler, &context, &*object).await }.instrument(span)
     };
     let results = controller.graceful_shutdown_on(shutdown).run(reconcile_object, retry::<R>, context);
     let log = |result| async move {
@@ -141,8 +139,8 @@ pub async fn run<R: Reconciler>(
 }
 
 fn retry<R: Reconciler>(object: Arc<R::Object>, error: &R::Error, context: Arc<Context>) -> Action {
-    Metrics::count(R::error_counter(&context.metrics));
     let kind = <R::Object as Resource>::kind(&());
+    context.metrics.errors.add(&kind, 1);
     tracing::warn!(%error, name = object.name_any(), "failed to reconcile the {kind}, retrying");
     Action::requeue(RETRY_INTERVAL)
 }
@@ -156,9 +154,7 @@ pub async fn reconcile<R: Reconciler>(
     context: &Arc<Context>,
     cached_object: &R::Object,
 ) -> Result<Action, R::Error> {
-    if let Some(counter) = R::reconcile_counter(&context.metrics) {
-        Metrics::count(counter);
-    }
+    context.metrics.reconciles.add(&<R::Object as Resource>::kind(&()), 1);
     let mut current_object = None;
     if R::BYPASSES_CACHE {
         current_object = cached_object.api(&context.client).get_opt(&cached_object.name_any()).await?;

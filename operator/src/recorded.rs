@@ -3,7 +3,7 @@
 
 use kube::ResourceExt as _;
 use kube::api::{Patch, PatchParams};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::bugs;
 use crate::kind::Kind;
@@ -20,7 +20,11 @@ pub fn recover<'a>(object: &'a impl Kind, annotation: &str) -> Option<&'a str> {
 }
 
 pub async fn set(client: &kube::Client, object: &impl Kind, annotation: &str, fact: &str) -> Result<(), kube::Error> {
-    let name = object.name_any();
-    let patch = json!({ "metadata": { "uid": object.uid(), "annotations": { annotation: format!("{name}/{fact}") } } });
-    object.api(client).patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
+    let patch = Patch::Merge(patch(object, annotation, fact));
+    object.api(client).patch(&object.name_any(), &PatchParams::default(), &patch).await.map(drop)
+}
+
+pub fn patch(object: &impl Kind, annotation: &str, fact: &str) -> Value {
+    let value = format!("{}/{fact}", object.name_any());
+    json!({ "metadata": { "uid": object.uid(), "annotations": { annotation: value } } })
 }

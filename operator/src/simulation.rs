@@ -5,6 +5,7 @@
 mod backups;
 mod controllers;
 mod remedies;
+mod services;
 
 use std::fmt::Write as _;
 

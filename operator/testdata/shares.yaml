@@ -11,6 +11,24 @@ metadata:
   name: main-shares
   namespace: storage
 ---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  labels:
+    app.kubernetes.io/component: shares
+    app.kubernetes.io/managed-by: holdfast-operator
+    app.kubernetes.io/name: holdfast
+    holdfast.dev/cluster: main
+  name: main-shares
+  namespace: storage
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/component: shares
+      holdfast.dev/cluster: main
+  unhealthyPodEvictionPolicy: AlwaysAllow
+---
 apiVersion: v1
 kind: Service
 metadata:

@@ -57,6 +57,32 @@ tests:
               runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastshareunserved
               summary: No server serves the share, keyspace or S3 volume 7a
               description: Its clients wait. Run holdfast explain volume to see the cause.
+      - {eval_time: 3m30s, alertname: HoldfastServiceUnserved, exp_alerts: []}
+      - eval_time: 4m
+        alertname: HoldfastServiceUnserved
+        exp_alerts:
+          - exp_labels: {severity: critical, volume: 7a}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfastserviceunserved
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastserviceunserved
+              summary: No server serves the share, keyspace or S3 volume 7a
+              description: Its clients wait. Run holdfast explain volume to see the cause.
+
+  - name: a keyspace refuses its clients for a moment, and then for long
+    interval: 30s
+    input_series:
+      - {series: 'holdfast_service_refusing{kind="keyspace", name="app", instance="a"}', values: "1 0x2 1x20"}
+    alert_rule_test:
+      - {eval_time: 3m30s, alertname: HoldfastServiceRefusing, exp_alerts: []}
+      - eval_time: 4m
+        alertname: HoldfastServiceRefusing
+        exp_alerts:
+          - exp_labels: {severity: critical, kind: keyspace, name: app}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfastservicerefusing
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastservicerefusing
+              summary: The service keyspace/app refuses requests of its clients
+              description: Run holdfast explain keyspace app to see the cause.
 
   - name: a share fills up
     interval: 1m

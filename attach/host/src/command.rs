@@ -4,8 +4,9 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum length of a command's stderr in an error. The end of the text is kept.
@@ -71,7 +72,7 @@ pub(crate) fn run_with_input(
             // Do not wait for the end of the command: if it is blocked inside the kernel, it ends only when the device
             // answers.
             let _ = child.kill();
-            STUCK.lock().unwrap_or_else(PoisonError::into_inner).push(child);
+            STUCK.lock().push(child);
             return Err(CommandError::TimedOut { command: name, within, stderr: tail(&mut err) });
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -88,7 +89,7 @@ pub(crate) fn run_with_input(
 
 /// Returns the number of killed commands that have not ended yet.
 pub fn stuck() -> usize {
-    let mut stuck = STUCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut stuck = STUCK.lock();
     stuck.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
     stuck.len()
 }

@@ -11,8 +11,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use holdfast_wire_transport::PeerRole;
 use holdfast_wire_transport::pki::{Identity, PkiError, Roots};
+use holdfast_wire_transport::{PeerRole, Transport};
 use mio::Waker;
 
 use crate::config::IdentityPaths;
@@ -21,7 +21,7 @@ use crate::config::IdentityPaths;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Receives reloaded certificates from the thread. The thread ends when this is dropped.
-pub(crate) struct Credentials {
+pub struct Credentials {
     replaced: Receiver<(Identity, Roots)>,
     _stop: Sender<()>,
 }
@@ -57,11 +57,42 @@ fn check(identity: &Identity, roots: &Roots, holder: &str, now: SystemTime) -> R
 }
 
 impl Credentials {
+    /// For a transport whose peers judge the role and the holder of the certificate.
+    ///
+    /// # Errors
+    /// The thread cannot start.
+    pub fn watch(paths: IdentityPaths) -> io::Result<Credentials> {
+        let load = |paths: &IdentityPaths| {
+            let (identity, roots) = paths.load()?;
+            identity.check(identity.peer().role, &roots, SystemTime::now())?;
+            Ok((identity, roots))
+        };
+        Credentials::start(paths, load, None)
+    }
+
     /// `waker` triggers the event loop when there are new certificates.
-    pub(crate) fn watch(paths: IdentityPaths, holder: String, waker: Arc<Waker>) -> io::Result<Credentials> {
+    pub(crate) fn watch_for_holder(paths: IdentityPaths, holder: String, waker: Arc<Waker>) -> io::Result<Credentials> {
+        Credentials::start(paths, move |paths| load(paths, &holder), Some(waker))
+    }
+
+    /// Gives the transport the certificates that have changed since the last call.
+    pub fn maybe_replace(&self, transport: &mut Transport) {
+        let Some((identity, roots)) = self.replaced.try_iter().last() else { return };
+        match transport.set_identity(identity, roots) {
+            Ok(()) => tracing::info!("the certificates were replaced: new connections use them"),
+            Err(error) => tracing::error!(%error, "cannot use the changed certificates; keeping the previous ones"),
+        }
+    }
+
+    fn start(
+        paths: IdentityPaths,
+        load: impl Fn(&IdentityPaths) -> Result<(Identity, Roots), CredentialsError> + Send + 'static,
+        waker: Option<Arc<Waker>>,
+    ) -> io::Result<Credentials> {
         let (sender, replaced) = channel();
         let (stop, stopped) = channel::<()>();
-        let (mut last_contents, mut is_refused) = (contents(&paths), false);
+        let mut last_contents = contents(&paths);
+        let mut is_refused = false;
         thread::Builder::new().name("certificates".into()).spawn(move || {
             while stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let now = contents(&paths);
@@ -70,7 +101,7 @@ impl Credentials {
                     continue;
                 }
                 last_contents = now;
-                let loaded = load(&paths, &holder);
+                let loaded = load(&paths);
                 is_refused = loaded.is_err();
                 match loaded {
                     Ok(credentials) => {
@@ -78,7 +109,7 @@ impl Credentials {
                             return;
                         }
                         // This fails only if the event loop has ended.
-                        let _ = waker.wake();
+                        let _ = waker.as_deref().map(Waker::wake);
                     }
                     Err(_) if !has_changed => {}
                     Err(error) => tracing::error!(
@@ -89,10 +120,6 @@ impl Credentials {
             }
         })?;
         Ok(Credentials { replaced, _stop: stop })
-    }
-
-    pub(crate) fn take(&self) -> Option<(Identity, Roots)> {
-        self.replaced.try_iter().last()
     }
 }
 

@@ -17,7 +17,7 @@ mod request_queue;
 
 pub use address::{Address, NodeAddress, ParseAddressError};
 pub use config::{IdentityPaths, PeersConfig};
-pub use credentials::CredentialsError;
+pub use credentials::{Credentials, CredentialsError};
 pub use mode::AttachMode;
 pub use peers::{NodeStatus, PeerEvent, Peers, PeersError};
 pub use replicas::Replicas;

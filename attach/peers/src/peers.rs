@@ -140,8 +140,8 @@ impl Peers {
             return Err(PeersError::Holder(config.holder.len()));
         }
         let (identity, roots) = credentials::load(&config.identity, &config.holder)?;
-        let credentials =
-            Credentials::watch(config.identity, config.holder, Arc::clone(&waker)).map_err(PeersError::Thread)?;
+        let credentials = Credentials::watch_for_holder(config.identity, config.holder, Arc::clone(&waker))
+            .map_err(PeersError::Thread)?;
         let versions = Versions { min: PROTOCOL_VERSION_MIN, max: PROTOCOL_VERSION };
         let mut options = Options::new(identity, roots, getrandom::u64().map_err(PeersError::Random)?, versions);
         options.cluster = config.cluster;
@@ -302,11 +302,7 @@ impl Peers {
 
     /// New connections use the replaced certificate and roots.
     fn reload_certificates(&mut self) {
-        let Some((identity, roots)) = self.credentials.take() else { return };
-        match self.transport.set_identity(identity, roots) {
-            Ok(()) => tracing::info!("the certificates were replaced: new connections use them"),
-            Err(error) => tracing::error!(%error, "cannot use the changed certificates; keeping the previous ones"),
-        }
+        self.credentials.maybe_replace(&mut self.transport);
     }
 
     fn nodes_due(&self, now: Timestamp, due_at: impl Fn(&Peer) -> Option<Timestamp>) -> Vec<NodeId> {

@@ -7,8 +7,8 @@
 
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use holdfast_attach_peers::{IdentityPaths, PeersConfig};
 use holdfast_backup_format::SLOT_BYTES;
@@ -19,6 +19,7 @@ use holdfast_service_names::pool_of;
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::{calls, v1};
+use parking_lot::Mutex;
 
 use crate::destination::Destination;
 use crate::mover::Failure;
@@ -161,7 +162,7 @@ impl Attempt {
 
 impl<T: Rewritable, R> Sparing<T, R> {
     fn finish(&self) -> io::Result<()> {
-        let discards = self.discards.lock().unwrap_or_else(PoisonError::into_inner);
+        let discards = self.discards.lock();
         discards.iter().try_for_each(|(offset, length)| self.target.discard(*offset, *length))
     }
 }
@@ -183,7 +184,7 @@ impl<T: Rewritable, R: Fn(Range<u64>) -> io::Result<Vec<u8>> + Send + Sync + 'st
 
 impl<T: Rewritable, R: Fn(Range<u64>) -> io::Result<Vec<u8>> + Send + Sync + 'static> Rewritable for Sparing<T, R> {
     fn discard(&self, offset: u64, length: u64) -> io::Result<()> {
-        self.discards.lock().unwrap_or_else(PoisonError::into_inner).push((offset, length));
+        self.discards.lock().push((offset, length));
         Ok(())
     }
 }

@@ -1,7 +1,6 @@
 //! Reads a snapshot from its replicas: from a follower if one answers, so that the leader serves only the volume's user.
 
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -9,6 +8,7 @@ use holdfast_backup_mover::{Error, Ranges, Snapshot};
 use holdfast_encryption_cipher::Cipher;
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_api::v1::{self, node_client::NodeClient};
+use parking_lot::{Mutex, MutexGuard};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
@@ -112,7 +112,7 @@ impl Source {
 
 impl Replica {
     fn rest(&self) -> MutexGuard<'_, Instant> {
-        self.rests_until.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rests_until.lock()
     }
 
     /// A channel that was connected once connects again by itself.
@@ -176,7 +176,7 @@ mod tests {
             let source = Source::new(client, replicas, "snapshot".into(), Vec::new(), None);
             let codes = Mutex::new(codes.into_iter());
             let answer = source.call(|_| {
-                let status = Status::new(codes.lock().unwrap().next().unwrap(), "refused");
+                let status = Status::new(codes.lock().next().unwrap(), "refused");
                 std::future::ready(Err::<Response<()>, Status>(status))
             });
             assert_eq!(matches!(answer.await, Err(Error::SnapshotDamaged(_))), is_damaged);

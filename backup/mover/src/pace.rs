@@ -1,9 +1,9 @@
 //! Limits the average rate of transfers.
 
 use std::num::NonZeroU64;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(crate) struct Pace {
@@ -32,7 +32,7 @@ impl Pace {
     /// Returns when the transfer may begin, if there is a limit.
     fn reserve(&self, now: Instant, bytes: u64) -> Option<Instant> {
         let duration = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second?.get() as f64);
-        let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free_at = self.free_at.lock();
         let begin = now.max(*free_at);
         *free_at = begin + duration;
         Some(begin)

@@ -1,7 +1,6 @@
 //! [`ClusterSite`]: the operations of a site, as calls of its storage cluster and its platform.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use holdfast_backup_mirror::{
     Claim, Download, Failure, Hint, Member, Names, PointId, Record, Site, Snapshot, State, Stored, Upload, Volume,
@@ -14,6 +13,7 @@ use holdfast_wire_api::cluster_client::{CallError, Client};
 use holdfast_wire_api::labels::{RESERVED_FOR_MIRROR, RESTORE_LABEL};
 use holdfast_wire_api::v1::run_job_request::Work;
 use holdfast_wire_api::{calls, v1};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::platform::{Candidate, Platform};
 
@@ -52,7 +52,7 @@ impl<P: Platform> ClusterSite<P> {
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock()
     }
 
     fn observed(&self, volume: &Volume) -> v1::Volume {

@@ -22,6 +22,11 @@ impl v1::KeyspaceStatus {
 }
 
 impl v1::S3StoreStatus {
+    /// Whether it uses more volumes than this, with that of its index.
+    pub fn lacks_volume(&self, volume_count: usize) -> bool {
+        self.data_volumes as usize >= volume_count
+    }
+
     /// Of its data volumes or of its index, whichever is fuller.
     pub fn used_percent(&self) -> u8 {
         percent(self.used_bytes, self.size_bytes).max(percent(self.index_bytes, self.index_quota_bytes))

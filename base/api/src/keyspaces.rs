@@ -9,10 +9,12 @@ use tonic::transport::Channel;
 use crate::cluster_client::{CallError, Client};
 use crate::services::answer;
 use crate::v1;
+use crate::v1::keyspace_checks_client::KeyspaceChecksClient;
 use crate::v1::keyspaces_client::KeyspacesClient;
 
 /// Longer than a server waits for a keyspace that is being opened, and then for its volume.
 const ANSWER_WITHIN: Duration = Duration::from_secs(12);
+const CHECKED_WITHIN: Duration = Duration::from_secs(60 * 60);
 
 impl v1::Volume {
     pub fn is_keyspace(&self) -> bool {
@@ -48,6 +50,12 @@ impl Client {
         within: Duration,
     ) -> Result<v1::KeyspaceStatus, CallError> {
         answer(self.keyspaces_at(volume, within).await?.import_snapshot(parts).await)
+    }
+
+    pub async fn check_keyspace(&self, volume: &v1::Volume) -> Result<v1::KeyspaceCheck, CallError> {
+        let channel = self.process(&volume.server()?, PeerRole::Service, CHECKED_WITHIN).await?;
+        let request = v1::GetKeyspaceRequest { volume_id: volume.volume_id.clone() };
+        answer(KeyspaceChecksClient::new(channel).check_keyspace(request).await)
     }
 
     async fn keyspaces_at(&self, volume: &v1::Volume, within: Duration) -> Result<KeyspacesClient<Channel>, CallError> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_service_names::{S3_POOL, SERVICE_LABEL, part_in};
+use holdfast_service_names::Kind;
 use holdfast_wire_transport::PeerRole;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -21,7 +21,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 impl v1::Volume {
     /// The name of its S3 store, and its number in that. Part 0 has the index.
     pub fn s3_part(&self) -> Option<(&str, u8)> {
-        part_in(S3_POOL, self.labels.get(SERVICE_LABEL)?)
+        self.part().filter(|part| part.kind == Kind::S3Store).map(|part| (part.service, part.number))
     }
 }
 

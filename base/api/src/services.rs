@@ -1,7 +1,7 @@
 //! The server that holds the volume of a service.
 
 use holdfast_reasons::{Reason, ReasonCode};
-use holdfast_service_names::{KEYSPACE_POOL, Part, S3_POOL, pool_of, server_address};
+use holdfast_service_names::{Kind, Part, pool_of, server_address};
 use tonic::{Code, Response, Status};
 
 use crate::cluster_client::CallError;
@@ -17,9 +17,13 @@ impl v1::Volume {
         Part::of(&self.labels)
     }
 
+    pub fn service_kind(&self) -> Option<Kind> {
+        Kind::of_pool(pool_of(&self.labels)?)
+    }
+
     /// Whether it is a keyspace or a part of an S3 store, whose clients are no hosts of the cluster.
     pub fn is_only_for_servers(&self) -> bool {
-        matches!(pool_of(&self.labels), Some(KEYSPACE_POOL | S3_POOL))
+        self.service_kind().is_some_and(|kind| !kind.is_mounted())
     }
 
     /// The address of its API.

@@ -54,6 +54,14 @@ impl RevertHolder<'_> {
     }
 }
 
+/// The term of the point that a snapshot with this name has, if it is one of a mirror: `mirror-HASH-TERM-STAMP-COUNT`.
+pub fn term_of_point(snapshot: &str) -> Option<u64> {
+    match snapshot.split('-').collect::<Vec<_>>()[..] {
+        ["mirror", _, term, stamp, _] if stamp.len() == STAMP_DIGITS => term.parse().ok(),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,12 +1,27 @@
 //! [`Kind`]: what distinguishes shares, keyspaces and S3 stores where they are otherwise treated alike.
 
-use crate::{KEYSPACE_POOL, S3_POOL, SERVICE_LABEL, SHARE_POOL, part_in, part_label};
+use crate::{
+    KEYSPACE_POOL, KEYSPACES_API_PORT, S3_API_PORT, S3_POOL, SERVICE_LABEL, SHARE_POOL, SHARES_API_PORT, part_in,
+    part_label,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Share,
     Keyspace,
     S3Store,
+}
+
+/// One row of the table of kinds. The methods of [`Kind`] explain its fields.
+struct Description {
+    pool: &'static str,
+    noun: &'static str,
+    command: &'static str,
+    server_command: &'static str,
+    api_port: u16,
+    http_port: u16,
+    has_parts: bool,
+    is_mounted: bool,
 }
 
 /// The place of a volume in its service.
@@ -21,35 +36,88 @@ pub struct Part<'a> {
 impl Kind {
     pub const ALL: [Kind; 3] = [Kind::Share, Kind::Keyspace, Kind::S3Store];
 
+    pub fn of_pool(pool: &str) -> Option<Kind> {
+        Kind::ALL.into_iter().find(|kind| kind.pool() == pool)
+    }
+
+    /// The kind with this [command](Kind::command), in any case.
+    pub fn of_command(word: &str) -> Option<Kind> {
+        Kind::ALL.into_iter().find(|kind| kind.command().eq_ignore_ascii_case(word))
+    }
+
+    /// Also the component of its servers in Kubernetes.
     pub fn pool(self) -> &'static str {
-        match self {
-            Kind::Share => SHARE_POOL,
-            Kind::Keyspace => KEYSPACE_POOL,
-            Kind::S3Store => S3_POOL,
-        }
+        self.description().pool
     }
 
     /// For messages.
     pub fn noun(self) -> &'static str {
-        match self {
-            Kind::Share => "share",
-            Kind::Keyspace => "keyspace",
-            Kind::S3Store => "S3 store",
-        }
+        self.description().noun
     }
 
-    /// Its command in the command line, and `KIND` in `KIND/NAME`.
+    /// Its command in the command line, `KIND` in `KIND/NAME`, and the label `kind` of metrics.
     pub fn command(self) -> &'static str {
-        match self {
-            Kind::Share => "share",
-            Kind::Keyspace => "keyspace",
-            Kind::S3Store => "s3",
-        }
+        self.description().command
+    }
+
+    /// The word after `holdfast serve`.
+    pub fn server_command(self) -> &'static str {
+        self.description().server_command
+    }
+
+    /// The default port of the API of its servers.
+    pub fn api_port(self) -> u16 {
+        self.description().api_port
+    }
+
+    /// The port of the probes and metrics of its servers.
+    pub fn http_port(self) -> u16 {
+        self.description().http_port
     }
 
     /// Otherwise a service is one volume, and has the name of that.
     pub fn has_parts(self) -> bool {
-        self == Kind::S3Store
+        self.description().has_parts
+    }
+
+    /// Whether its clients are hosts of the cluster. Otherwise they connect to a port, and its first volume has an index.
+    pub fn is_mounted(self) -> bool {
+        self.description().is_mounted
+    }
+
+    fn description(self) -> Description {
+        match self {
+            Kind::Share => Description {
+                pool: SHARE_POOL,
+                noun: "share",
+                command: "share",
+                server_command: "share",
+                api_port: SHARES_API_PORT,
+                http_port: 7772,
+                has_parts: false,
+                is_mounted: true,
+            },
+            Kind::Keyspace => Description {
+                pool: KEYSPACE_POOL,
+                noun: "keyspace",
+                command: "keyspace",
+                server_command: "etcd",
+                api_port: KEYSPACES_API_PORT,
+                http_port: 7776,
+                has_parts: false,
+                is_mounted: false,
+            },
+            Kind::S3Store => Description {
+                pool: S3_POOL,
+                noun: "S3 store",
+                command: "s3",
+                server_command: "s3",
+                api_port: S3_API_PORT,
+                http_port: 7778,
+                has_parts: true,
+                is_mounted: false,
+            },
+        }
     }
 }
 
@@ -81,7 +149,7 @@ impl<'a> Part<'a> {
 
     /// Whether its volume needs a [`PORT_LABEL`](crate::PORT_LABEL).
     pub fn has_port(self) -> bool {
-        self.kind != Kind::Share && self.number == 0
+        !self.kind.is_mounted() && self.number == 0
     }
 
     /// Whether both belong to one service of several volumes.

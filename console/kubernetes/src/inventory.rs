@@ -7,9 +7,10 @@ use holdfast_console_server::{
 };
 use holdfast_crds::names::{CSI_DRIVER, condition};
 use holdfast_crds::{
-    BackupStore, ClusterRef, RestoreTestResult, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule, quantity,
+    BackupStore, ClusterRef, MirrorStanding, RestoreTestResult, StorageCluster, Volume, VolumeBackup,
+    VolumeBackupSchedule, VolumeMirror, quantity,
 };
-use holdfast_views::Reason;
+use holdfast_views::{Mirror, Reason};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -17,7 +18,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{Api, Client, ResourceExt as _};
 use tokio::sync::watch;
 
-use crate::mirror::{self, Part};
+use crate::reflector::{self, Part};
 
 /// The key of the cluster's own work.
 const CLUSTER_WORK: &str = "cluster";
@@ -30,6 +31,7 @@ enum Entry {
     Store(String, Store),
     Schedule(String, Schedule),
     Backup(String, Backup),
+    Mirror(String, Mirror),
 }
 
 pub fn watch(client: &Client, cluster: &ClusterRef) -> watch::Receiver<Inventory> {
@@ -39,13 +41,14 @@ pub fn watch(client: &Client, cluster: &ClusterRef) -> watch::Receiver<Inventory
     let of_volume = move |volume: Volume| (volume.spec.cluster_ref == own).then(|| of_volume(volume)).flatten();
     let of_cluster = move |cluster: StorageCluster| (cluster.name_any() == name).then(|| of_cluster(cluster));
     let of_class = |class: StorageClass| (class.provisioner == CSI_DRIVER).then(|| Entry::Class(class.name_any()));
-    mirror::spawn(&inventory, "PersistentVolumes", Api::all(all()), of_persistent_volume);
-    mirror::spawn(&inventory, "Volumes", Api::all(all()), of_volume);
-    mirror::spawn(&inventory, "StorageClasses", Api::all(all()), of_class);
-    mirror::spawn(&inventory, "StorageClusters", Api::namespaced(all(), &cluster.namespace), of_cluster);
-    mirror::spawn(&inventory, "BackupStores", Api::all(all()), of_store);
-    mirror::spawn(&inventory, "VolumeBackupSchedules", Api::all(all()), of_schedule);
-    mirror::spawn(&inventory, "VolumeBackups", Api::all(all()), of_backup);
+    reflector::spawn(&inventory, "PersistentVolumes", Api::all(all()), of_persistent_volume);
+    reflector::spawn(&inventory, "Volumes", Api::all(all()), of_volume);
+    reflector::spawn(&inventory, "StorageClasses", Api::all(all()), of_class);
+    reflector::spawn(&inventory, "StorageClusters", Api::namespaced(all(), &cluster.namespace), of_cluster);
+    reflector::spawn(&inventory, "BackupStores", Api::all(all()), of_store);
+    reflector::spawn(&inventory, "VolumeBackupSchedules", Api::all(all()), of_schedule);
+    reflector::spawn(&inventory, "VolumeBackups", Api::all(all()), of_backup);
+    reflector::spawn(&inventory, "VolumeMirrors", Api::all(all()), of_mirror);
     receiver
 }
 
@@ -64,6 +67,7 @@ impl Part for Entry {
             }
             Entry::Store(name, store) => drop(inventory.stores.insert(name.clone(), store.clone())),
             Entry::Schedule(key, schedule) => drop(inventory.schedules.insert(key.clone(), schedule.clone())),
+            Entry::Mirror(name, mirror) => drop(inventory.mirrors.insert(name.clone(), mirror.clone())),
             Entry::Backup(key, backup) => drop(inventory.backups.insert(key.clone(), backup.clone())),
         }
     }
@@ -86,6 +90,7 @@ impl Part for Entry {
             }
             Entry::Store(name, _) => drop(inventory.stores.remove(name)),
             Entry::Schedule(key, _) => drop(inventory.schedules.remove(key)),
+            Entry::Mirror(name, _) => drop(inventory.mirrors.remove(name)),
             Entry::Backup(key, _) => drop(inventory.backups.remove(key)),
         }
     }
@@ -197,6 +202,28 @@ fn of_backup(object: VolumeBackup) -> Option<Entry> {
         state,
     };
     Some(Entry::Backup(format!("{namespace}/{name}"), backup))
+}
+
+fn of_mirror(object: VolumeMirror) -> Option<Entry> {
+    let name = format!("{}/{}", object.namespace()?, object.name_any());
+    let status = object.status.unwrap_or_default();
+    let is_copying = |condition: &Condition| condition.reason == holdfast_reasons::Reason::Copying.code();
+    let problem = status
+        .conditions
+        .iter()
+        .find(|it| is(it, condition::READY, false) && !is_copying(it) || is(it, condition::DEGRADED, true));
+    let mirror = Mirror {
+        role: status.role.map_or("", |role| match role {
+            MirrorStanding::Primary => "primary",
+            MirrorStanding::Standby => "standby",
+            MirrorStanding::Fenced => "fenced",
+        }),
+        term: status.term.map(i64::unsigned_abs),
+        point_time: status.point_time.as_ref().map(time),
+        members: status.claims,
+        problem: problem.map(|condition| issue(&format!("the mirror {name}"), condition).reason),
+    };
+    Some(Entry::Mirror(name, mirror))
 }
 
 fn is(condition: &Condition, kind: &str, holds: bool) -> bool {

@@ -7,9 +7,9 @@
 #![forbid(unsafe_code)]
 
 mod inventory;
-mod mirror;
 mod plan;
 mod platform;
+mod reflector;
 mod request;
 mod rights;
 mod sessions;

@@ -12,7 +12,7 @@ use holdfast_console_server::{
     scrape, shell,
 };
 use holdfast_crds::ClusterRef;
-use holdfast_crds::names::{KEYSPACES, LABEL_CLUSTER, S3, S3_CACHE, SHARES};
+use holdfast_crds::names::{LABEL_CLUSTER, S3_CACHE};
 use holdfast_wire_api::cluster_client::{self, tls_from_pem};
 use holdfast_wire_api::v1::{self, DiskLife};
 use k8s_openapi::api::core::v1 as core;
@@ -81,8 +81,9 @@ impl Kubernetes {
     }
 
     async fn list_metrics_addresses(&self) -> Result<Vec<SocketAddr>, kube::Error> {
-        let components = ["agent", SHARES, KEYSPACES, S3, S3_CACHE].join(",");
-        let selector = format!("{LABEL_CLUSTER}={},app.kubernetes.io/component in ({components})", self.cluster.name);
+        let pools = holdfast_service_names::Kind::ALL.map(|kind| kind.pool()).join(",");
+        let selector =
+            format!("{LABEL_CLUSTER}={},app.kubernetes.io/component in (agent,{S3_CACHE},{pools})", self.cluster.name);
         let pods: Api<core::Pod> = Api::namespaced(self.client.clone(), &self.cluster.namespace);
         let address = |pod: core::Pod| {
             let mut ports = pod.spec?.containers.into_iter().flat_map(|container| container.ports.unwrap_or_default());
@@ -142,11 +143,12 @@ impl Platform for Kubernetes {
 
     async fn viewer(&self, cookie: &str, namespaces: BTreeSet<String>) -> Result<Viewer, Denial> {
         let session = self.sessions.get(cookie).await?;
-        let (sees_cluster, volumes, buckets, backups) = tokio::try_join!(
+        let (sees_cluster, volumes, buckets, backups, mirrors) = tokio::try_join!(
             self.sessions.has(&session, Right::to_list(rights::NODES, Some(&self.cluster.namespace))),
             self.scope(&session, rights::CLAIMS, &namespaces),
             self.scope(&session, rights::BUCKETS, &namespaces),
             self.scope(&session, rights::BACKUPS, &namespaces),
+            self.scope(&session, rights::MIRRORS, &namespaces),
         )?;
         Ok(Viewer {
             user: Some(session.name.clone()),
@@ -155,6 +157,7 @@ impl Platform for Kubernetes {
             volumes,
             buckets,
             backups,
+            mirrors,
         })
     }
 

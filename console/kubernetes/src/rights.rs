@@ -15,6 +15,7 @@ pub const CLAIMS: Resource = ("", "persistentvolumeclaims");
 pub const SNAPSHOTS: Resource = ("snapshot.storage.k8s.io", "volumesnapshots");
 pub const VOLUMES: Resource = (GROUP, "volumes");
 pub const BACKUPS: Resource = (GROUP, "volumebackups");
+pub const MIRRORS: Resource = (GROUP, "volumemirrors");
 pub const BUCKETS: Resource = (GROUP, "bucketclaims");
 pub const NODES: Resource = (GROUP, "storagenodes");
 const CLUSTERS: Resource = (GROUP, "storageclusters");

@@ -1,7 +1,7 @@
 //! [`Sessions`]: the users who are logged in. A cookie has a random number, and the token stays in this process.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use holdfast_console_server::Denial;
@@ -9,6 +9,7 @@ use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, UserInf
 use kube::api::PostParams;
 use kube::config::AuthInfo;
 use kube::{Api, Client, Config};
+use parking_lot::Mutex;
 
 use crate::rights::Right;
 
@@ -53,7 +54,7 @@ impl Sessions {
         let (name, now) = (user.username.clone().unwrap_or_default(), Instant::now());
         let mut number = [0; 32];
         getrandom::fill(&mut number).map_err(unchecked)?;
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         let own = open.values().filter(|(_, session)| session.name == name).count();
         if own >= OF_USER_MAX || open.len() >= SESSIONS_MAX {
             let candidates = open.iter().filter(|(_, (_, session))| own < OF_USER_MAX || session.name == name);
@@ -73,20 +74,20 @@ impl Sessions {
     }
 
     pub fn close(&self, cookie: &str) {
-        lock(&self.open).remove(cookie);
+        self.open.lock().remove(cookie);
     }
 
     /// Checks the token again if that was not done lately.
     pub async fn get(&self, cookie: &str) -> Result<Arc<Session>, Denial> {
         let session = {
-            let mut open = lock(&self.open);
+            let mut open = self.open.lock();
             open.retain(|_, (used_at, _)| used_at.elapsed() < IDLE_MAX);
             let (used_at, session) =
                 open.get_mut(cookie).ok_or_else(|| Denial::Unknown("your session has ended".to_owned()))?;
             *used_at = Instant::now();
             Arc::clone(session)
         };
-        if lock(&session.reviewed).0.elapsed() > ANSWER_AGE_MAX {
+        if session.reviewed.lock().0.elapsed() > ANSWER_AGE_MAX {
             self.review_again(cookie, &session).await?;
         }
         Ok(session)
@@ -94,7 +95,7 @@ impl Sessions {
 
     /// The answer may be some seconds old.
     pub async fn has(&self, session: &Session, right: Right) -> Result<bool, Denial> {
-        let known = lock(&session.rights).get(&right).copied();
+        let known = session.rights.lock().get(&right).copied();
         match known.filter(|(until, _)| Instant::now() < *until) {
             Some((_, is_granted)) => Ok(is_granted),
             None => self.ask(session, right).await,
@@ -109,9 +110,9 @@ impl Sessions {
     }
 
     async fn ask(&self, session: &Session, right: Right) -> Result<bool, Denial> {
-        let user = lock(&session.reviewed).1.clone();
+        let user = session.reviewed.lock().1.clone();
         let is_granted = right.is_granted(self.client.clone(), &user).await.map_err(unchecked)?;
-        let (now, mut rights) = (Instant::now(), lock(&session.rights));
+        let (now, mut rights) = (Instant::now(), session.rights.lock());
         rights.retain(|_, (until, _)| now < *until);
         rights.insert(right, (now + if is_granted { ANSWER_AGE_MAX } else { REFUSAL_AGE_MAX }, is_granted));
         Ok(is_granted)
@@ -122,7 +123,7 @@ impl Sessions {
         if matches!(reviewed, Err(Denial::Unknown(_))) {
             self.close(cookie);
         }
-        *lock(&session.reviewed) = (Instant::now(), reviewed?);
+        *session.reviewed.lock() = (Instant::now(), reviewed?);
         Ok(())
     }
 
@@ -144,8 +145,4 @@ impl Sessions {
 
 fn unchecked(error: impl std::fmt::Display) -> Denial {
     Denial::Unchecked(format!("the console cannot ask the API server of Kubernetes: {error}"))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
@@ -19,6 +19,7 @@ use holdfast_views::{Node, NodeState};
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};
 use holdfast_wire_api::v1::node_client::NodeClient;
 use holdfast_wire_api::{calls, v1};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -201,7 +202,7 @@ impl Collector {
 
     async fn read_changed_volumes(&self) {
         let client = &self.console.client().await;
-        let ids = std::mem::take(&mut *self.changed_volumes.lock().unwrap_or_else(PoisonError::into_inner));
+        let ids = std::mem::take(&mut *self.changed_volumes.lock());
         let read = |id: String| async move {
             let (requested_at, request) = (Instant::now(), &v1::GetVolumeRequest { volume: id });
             match client.call(|mut it| async move { it.get_volume(request.clone()).await }).await {
@@ -313,7 +314,7 @@ impl Collector {
         if change.cluster {
             self.nodes_changed.notify_one();
         }
-        let mut changed = self.changed_volumes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changed = self.changed_volumes.lock();
         changed.extend(change.volume_ids);
         if change.all || changed.len() > HINTS_MAX {
             changed.clear();

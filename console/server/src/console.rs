@@ -1,12 +1,13 @@
 //! [`Console`]: what the collector and the handlers of requests have in common.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use holdfast_views::{Reason, Snapshot};
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_api::v1;
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
@@ -108,7 +109,7 @@ impl Console {
     /// The caller has checked that the viewer may see the volume.
     pub async fn detail(&self, viewer: &Viewer, volume_id: &str, claim: Option<&Claim>) -> Arc<Detail> {
         let (key, began) = ((viewer.session.clone(), volume_id.to_owned()), Instant::now());
-        let details = || self.details.lock().unwrap_or_else(PoisonError::into_inner);
+        let details = || self.details.lock();
         details().retain(|_, (until, _)| began < *until);
         if let Some((_, detail)) = details().get(&key) {
             return Arc::clone(detail);
@@ -140,7 +141,7 @@ impl Console {
             let progress = |text| console.change_job(number, |job| job.progress = text);
             let result = console.platform.execute(&viewer, &action, &progress).await;
             tracing::info!(user = viewer.user, ?action, ?result, "an action has ended");
-            console.details.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            console.details.lock().clear();
             console.change_job(number, |job| job.result = Some(result.clone().map_err(|refusal| refusal.message)));
             // The request may have ended.
             let _ = sender.send(result);

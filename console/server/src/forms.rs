@@ -146,7 +146,7 @@ mod tests {
         let (mut state, mut inventory) = (State::default(), Inventory::default());
         state.on_volume(Instant::now(), volume("v", &["a"]));
         let [volumes, buckets, backups] = [Scope::All, Scope::All, Scope::All];
-        let viewer = Viewer { user: None, session: String::new(), sees_cluster: true, volumes, buckets, backups };
+        let viewer = Viewer { volumes, buckets, backups, ..Viewer::unrestricted() };
         let mut is_found = |uids: &[&str]| {
             let claim = |uid: &&str| Claim { namespace: uid.to_string(), name: "data".into(), uid: uid.to_string() };
             inventory.claims.insert("v".into(), uids.iter().map(claim).collect());

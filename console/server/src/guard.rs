@@ -2,6 +2,7 @@
 
 use axum::http::header::{COOKIE, HOST, ORIGIN};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method};
+use cookie::{Cookie, SameSite};
 
 /// A page loads nothing from another origin, runs no script or style that is in its text, and is in no frame.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -42,16 +43,24 @@ pub fn protect(headers: &mut HeaderMap) {
 /// The value of the request's cookie.
 pub fn session(headers: &HeaderMap) -> Option<&str> {
     let name = cookie_name(headers);
-    let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(|it| it.split(';'));
-    cookies.filter_map(|cookie| cookie.trim().split_once('=')).find(|(found, _)| *found == name).map(|(_, value)| value)
+    let lines = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
+    lines.flat_map(Cookie::split_parse).flatten().find(|cookie| cookie.name() == name)?.value_raw()
 }
 
 /// The value of `Set-Cookie` in the response to a request with these headers. An empty session removes the cookie.
 pub fn cookie(headers: &HeaderMap, session: &str) -> String {
     let is_secure = header(headers, "x-forwarded-proto") == Some("https")
         || header(headers, ORIGIN.as_str()).is_some_and(|origin| origin.starts_with("https://"));
-    let (secure, end) = (if is_secure { "; Secure" } else { "" }, if session.is_empty() { "; Max-Age=0" } else { "" });
-    format!("{}={session}; Path=/; HttpOnly; SameSite=Lax{secure}{end}", cookie_name(headers))
+    let mut cookie = Cookie::build((cookie_name(headers), session))
+        .path("/")
+        .http_only(true)
+        .same_site(SameSite::Lax)
+        .secure(is_secure)
+        .build();
+    if session.is_empty() {
+        cookie.make_removal();
+    }
+    cookie.to_string()
 }
 
 pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use holdfast_views::{Reason, Volume};
+use holdfast_views::{Mirror, Reason, Volume};
+
+use crate::viewer::Scope;
 
 #[derive(Debug, Default)]
 pub struct Inventory {
@@ -20,6 +22,8 @@ pub struct Inventory {
     pub schedules: BTreeMap<String, Schedule>,
     /// By the key with which a form names them.
     pub backups: BTreeMap<String, Backup>,
+    /// By their names, which on Kubernetes are `NAMESPACE/NAME`.
+    pub mirrors: BTreeMap<String, Mirror>,
     /// Problems and work of the cluster that only the platform knows.
     pub issues: Vec<Issue>,
     pub work: BTreeMap<String, Work>,
@@ -136,10 +140,23 @@ impl Inventory {
         self.pods.get(&volume.name).map_or(&[], Vec::as_slice)
     }
 
+    pub fn mirrors_in(&self, scope: &Scope) -> impl Iterator<Item = (&String, &Mirror)> {
+        self.mirrors.iter().filter(|(name, _)| scope.includes(namespace_in(name)))
+    }
+
     /// The namespaces that have anything to show.
     pub fn namespaces(&self) -> BTreeSet<&str> {
         let of_claims = self.claims.values().flatten().map(|claim| &*claim.namespace);
         let of_schedules = self.schedules.values().map(|schedule| &*schedule.namespace);
-        of_claims.chain(of_schedules).chain(self.backups.values().filter_map(|it| it.namespace.as_deref())).collect()
+        let of_mirrors = self.mirrors.keys().filter_map(|name| namespace_in(name));
+        of_claims
+            .chain(of_schedules)
+            .chain(of_mirrors)
+            .chain(self.backups.values().filter_map(|it| it.namespace.as_deref()))
+            .collect()
     }
+}
+
+fn namespace_in(name: &str) -> Option<&str> {
+    name.split_once('/').map(|(namespace, _)| namespace)
 }

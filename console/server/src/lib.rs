@@ -23,6 +23,7 @@ mod inventory;
 mod load;
 mod pages;
 mod platform;
+mod pools;
 mod problems;
 mod query;
 mod routes;

@@ -2,6 +2,7 @@
 
 pub mod backups;
 mod balance;
+pub mod mirrors;
 pub mod nodes;
 pub mod overview;
 pub mod services;
@@ -17,6 +18,7 @@ use crate::action::Kind;
 use crate::html::parts::{self, action_link, icon, sentence};
 use crate::html::table::{Cell, Table};
 use crate::inventory::Inventory;
+use crate::pools::POOLS;
 use crate::problems;
 use crate::query::{Query, volume_path};
 use crate::severity::Severity;
@@ -91,14 +93,12 @@ impl<'a> Context<'a> {
             "volumes" => volumes::table(self, &volumes::find(self)),
             "nodes" if self.viewer.sees_cluster => nodes::table(self),
             "disks" if self.viewer.sees_cluster => nodes::disks(self, None),
-            "shares" | "keyspaces" | "stores" => {
-                services::table(self, services::POOLS.iter().find(|it| it.name == name)?)
-            }
+            "mirrors" => mirrors::table(self),
             "buckets" => services::buckets(self),
             "backups" => backups::table(self, &backups::visible(self)),
             "schedules" => backups::schedules(self),
             "backup-stores" => backups::stores(self),
-            _ => return None,
+            _ => services::table(self, POOLS.iter().find(|pool| pool.name == name)?),
         })
     }
 }

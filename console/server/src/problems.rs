@@ -65,6 +65,7 @@ pub fn all(state: &State, inventory: &Inventory, viewer: &Viewer) -> Vec<Problem
     let entries: Vec<&Entry> = state.volumes.values().filter(is_visible).collect();
     problems.extend(of_entries(state, inventory, &entries));
     problems.extend(of_backups(inventory, viewer));
+    problems.extend(of_mirrors(inventory, viewer));
     problems.sort_by_key(|problem| Reverse(problem.severity));
     problems
 }
@@ -183,6 +184,11 @@ pub fn of_backups(inventory: &Inventory, viewer: &Viewer) -> Vec<Problem> {
     issues.map(|issue| Problem::of_issue(issue, Some(("Backups", "/backups")))).collect()
 }
 
+pub fn of_mirrors(inventory: &Inventory, viewer: &Viewer) -> Vec<Problem> {
+    let reasons = inventory.mirrors_in(&viewer.mirrors).filter_map(|(_, mirror)| mirror.problem.clone());
+    reasons.map(|reason| Problem::of_issue(&Issue { reason, since: None }, Some(("Mirrors", "/mirrors")))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Instant;
@@ -202,12 +208,16 @@ mod tests {
             let claim = |namespace: &str| Claim { namespace: namespace.into(), name: name.into(), uid: String::new() };
             inventory.claims.extend(namespace.map(|namespace| (name.to_owned(), vec![claim(namespace)])));
         }
+        let problem = Some(Reason { message: "diverged".into(), ..Reason::default() });
+        inventory.mirrors.insert("bank/db".into(), holdfast_views::Mirror { problem, ..Default::default() });
         let messages = |sees_cluster, scope: Scope| {
-            let (volumes, buckets) = (scope.clone(), scope.clone());
-            let viewer = Viewer { user: None, session: String::new(), sees_cluster, volumes, buckets, backups: scope };
+            let viewer = Viewer { sees_cluster, volumes: scope.clone(), mirrors: scope, ..Viewer::unrestricted() };
             all(&state, &inventory, &viewer).into_iter().map(|problem| problem.message).collect::<Vec<_>>()
         };
-        assert_eq!(messages(true, Scope::All), ["3 volumes are unavailable: reads and writes wait", "a is down"]);
+        assert_eq!(
+            messages(true, Scope::All),
+            ["3 volumes are unavailable: reads and writes wait", "a is down", "diverged"]
+        );
         let own = messages(false, Scope::Namespaces(["shop".to_owned()].into()));
         assert_eq!(own, ["volume shop/own is unavailable: reads and writes wait"]);
     }

@@ -20,7 +20,7 @@ use self::views::{View, show};
 use crate::console::{Console, PLATFORM_WITHIN};
 use crate::guard;
 use crate::html::layout::{self, Frame, Page};
-use crate::pages::services::POOLS;
+use crate::pools::POOLS;
 use crate::query::Query;
 use crate::viewer::{Denial, Viewer};
 
@@ -43,15 +43,17 @@ struct Visit {
 
 pub fn router(console: Arc<Console>) -> Router {
     let asset = |kind: &'static str, text: &'static str| get(move || async move { ([(CONTENT_TYPE, kind)], text) });
-    Router::new()
+    POOLS
+        .iter()
+        .fold(Router::new(), |router, pool| {
+            router.route(pool.address, get(move |visit| show(visit, View::Services(pool))))
+        })
         .route("/", get(|visit| show(visit, View::Overview)))
         .route("/volumes", get(|visit| show(visit, View::Volumes)))
         .route("/volumes/{name}", get(|visit, Path(name)| show(visit, View::Volume(name))))
         .route("/nodes", get(|visit| show(visit, View::Nodes)))
         .route("/nodes/{name}", get(|visit, Path(name)| show(visit, View::Node(name))))
-        .route("/shares", get(|visit| show(visit, View::Services(&POOLS[0]))))
-        .route("/keyspaces", get(|visit| show(visit, View::Services(&POOLS[1]))))
-        .route("/buckets", get(|visit| show(visit, View::Services(&POOLS[2]))))
+        .route("/mirrors", get(|visit| show(visit, View::Mirrors)))
         .route("/backups", get(|visit| show(visit, View::Backups)))
         .route("/export/{file}", get(views::export))
         .route("/actions/{kind}", get(actions::open).post(actions::submit))

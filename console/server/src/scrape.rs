@@ -1,19 +1,21 @@
 //! Reads the counters of requests from `/metrics` of agents and servers.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use axum::BoxError;
 use futures::StreamExt as _;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpStream;
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::body::Bytes;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
 
 use crate::load::{Counters, Readings};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// An agent with the most volumes writes about 5 MiB.
-const PAGE_BYTES_MAX: u64 = 16 << 20;
+const PAGE_BYTES_MAX: usize = 16 << 20;
 const PARALLEL_MAX: usize = 32;
 
 /// Reads the pages at these addresses.
@@ -30,20 +32,24 @@ pub async fn read(addresses: Vec<SocketAddr>) -> Readings {
     readings
 }
 
-/// With HTTP/1.0 the body is not chunked, so its lines are read one at a time and none is kept.
-async fn read_page(address: SocketAddr) -> io::Result<BTreeMap<String, Counters>> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-    let (mut page, mut line, mut counters) =
-        (BufReader::new(stream.take(PAGE_BYTES_MAX)), String::new(), BTreeMap::new());
-    while page.read_line(&mut line).await? > 0 {
-        if line.trim_end() == "# EOF" {
-            return Ok(counters);
+async fn read_page(address: SocketAddr) -> Result<BTreeMap<String, Counters>, BoxError> {
+    let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
+    let mut body = Limited::new(client.get(format!("http://{address}/metrics").parse()?).await?, PAGE_BYTES_MAX);
+    let mut counters = BTreeMap::new();
+    // Only the last, incomplete line is kept.
+    let mut line = String::new();
+    while let Some(frame) = body.frame().await {
+        for part in String::from_utf8_lossy(&frame?.into_data().unwrap_or_default()).split_inclusive('\n') {
+            line.push_str(part);
+            match line.strip_suffix('\n') {
+                Some("# EOF") => return Ok(counters),
+                Some(whole) => _ = add_line(&mut counters, whole),
+                None => continue,
+            }
+            line.clear();
         }
-        add_line(&mut counters, line.trim_end());
-        line.clear();
     }
-    Err(io::ErrorKind::UnexpectedEof.into())
+    Err("the page has no end".into())
 }
 
 fn add_line(counters: &mut BTreeMap<String, Counters>, line: &str) -> Option<()> {

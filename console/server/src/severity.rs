@@ -1,6 +1,8 @@
 //! [`Severity`]: how much attention something needs.
 
 use holdfast_reasons::Reason;
+use holdfast_service_names::Kind;
+use holdfast_views::service::when_full;
 
 /// In rising order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,14 +23,14 @@ impl Severity {
         match code.parse() {
             Ok(
                 DiskFull | NoMetadataLeader | CatalogueDiffers | BelowQuorum | BlocksLost | CopiesDiffer | NoServer
-                | ServerFailed | UnsuitableFileSystem | DuplicateIdentity | QuorumLost | ShareFull | KeyspaceFull
-                | StoreFull | VolumeLost,
+                | ServerFailed | UnsuitableFileSystem | DuplicateIdentity | QuorumLost | VolumeLost,
             ) => Severity::Critical,
             Ok(
                 Draining | Removing | DisksChanged | DiskRemoving | DiskRemoved | LogRepaired | WaitingForReplica
                 | Resizing | WaitingForDeletion | AddingReplica | RemovingReplica | ReplacingReplica | ReplacementDue
                 | ReplacementWaits | Moving | ReplicaLearning | Repaired,
             ) => Severity::Notice,
+            Ok(reason) if Kind::ALL.into_iter().any(|kind| when_full(kind).0 == reason) => Severity::Critical,
             _ => Severity::Warning,
         }
     }

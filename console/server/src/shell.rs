@@ -6,11 +6,12 @@ pub fn join<S: AsRef<str>>(words: impl IntoIterator<Item = S>) -> String {
 }
 
 fn quote(word: &str) -> String {
+    // The library would also quote options such as `--type=merge`.
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:@=,".contains(&byte);
     if !word.is_empty() && word.bytes().all(is_plain) {
         return word.to_owned();
     }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    shlex::Quoter::new().allow_nul(true).quote(word).expect("only a zero byte is ever refused").into_owned()
 }
 
 #[cfg(test)]

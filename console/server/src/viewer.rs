@@ -13,6 +13,7 @@ pub struct Viewer {
     pub volumes: Scope,
     pub buckets: Scope,
     pub backups: Scope,
+    pub mirrors: Scope,
 }
 
 /// The objects of one kind that a viewer may see.
@@ -30,6 +31,21 @@ pub enum Denial {
     Unknown(String),
     /// The credential or the rights could not be checked.
     Unchecked(String),
+}
+
+impl Viewer {
+    /// Has no name, and sees everything.
+    pub fn unrestricted() -> Viewer {
+        Viewer {
+            user: None,
+            session: String::new(),
+            sees_cluster: true,
+            volumes: Scope::All,
+            buckets: Scope::All,
+            backups: Scope::All,
+            mirrors: Scope::All,
+        }
+    }
 }
 
 impl Scope {

@@ -7,6 +7,7 @@
 
 mod balance;
 mod health;
+mod mirror;
 mod node;
 pub mod outage;
 pub mod quantity;
@@ -18,6 +19,7 @@ mod words;
 
 pub use balance::{BalancePlan, BalanceSettings, DiskFill, Move};
 pub use health::{DiskHealth, Repair};
+pub use mirror::Mirror;
 pub use node::{Device, Disk, Node};
 pub use reason::Reason;
 pub use snapshot::Snapshot;

@@ -41,32 +41,71 @@ pub struct Subject<'a> {
 impl Report {
     /// `volume` is the first one of the service, with its holder.
     pub async fn read(client: &Client, kind: Kind, volume: &v1::Volume) -> Result<Report, CallError> {
-        let mut report = Report::default();
-        match kind {
-            Kind::Share => {
-                let share = client.share(&volume.server()?, &volume.volume_id).await?;
-                report.used_bytes = share.used_bytes();
-                report.size_bytes = share.capacity_bytes;
-                report.used_percent = share.used_percent();
-                report.clients = share.connected_hosts.join(", ");
-            }
-            Kind::Keyspace => {
-                let keyspace = client.keyspace(volume).await?;
-                report.used_bytes = keyspace.used_bytes;
-                report.size_bytes = keyspace.quota_bytes;
-                report.used_percent = keyspace.used_percent();
-                report.clients = format!("connections: {}, watchers: {}", keyspace.connections, keyspace.watchers);
-                report.is_importing = keyspace.is_importing;
-            }
-            Kind::S3Store => {
-                let store = client.s3_store(volume).await?;
-                report.used_bytes = store.used_bytes;
-                report.size_bytes = store.size_bytes;
-                report.used_percent = store.used_percent();
-                report.further_volumes = store.data_volumes as usize;
-            }
+        Ok(match kind {
+            Kind::Share => Report::from(&client.share(&volume.server()?, &volume.volume_id).await?),
+            Kind::Keyspace => Report::from(&client.keyspace(volume).await?),
+            Kind::S3Store => Report::from(&client.s3_store(volume).await?),
+        })
+    }
+}
+
+impl From<&v1::ShareStatus> for Report {
+    fn from(share: &v1::ShareStatus) -> Report {
+        Report {
+            used_bytes: share.used_bytes(),
+            size_bytes: share.capacity_bytes,
+            used_percent: share.used_percent(),
+            clients: share.connected_hosts.join(", "),
+            ..Report::default()
         }
-        Ok(report)
+    }
+}
+
+impl From<&v1::KeyspaceStatus> for Report {
+    fn from(keyspace: &v1::KeyspaceStatus) -> Report {
+        Report {
+            used_bytes: keyspace.used_bytes,
+            size_bytes: keyspace.quota_bytes,
+            used_percent: keyspace.used_percent(),
+            clients: format!("connections: {}, watchers: {}", keyspace.connections, keyspace.watchers),
+            is_importing: keyspace.is_importing,
+            further_volumes: 0,
+        }
+    }
+}
+
+impl From<&v1::S3StoreStatus> for Report {
+    fn from(store: &v1::S3StoreStatus) -> Report {
+        Report {
+            used_bytes: store.used_bytes,
+            size_bytes: store.size_bytes,
+            used_percent: store.used_percent(),
+            further_volumes: store.data_volumes as usize,
+            ..Report::default()
+        }
+    }
+}
+
+/// The field `reason` of a listed service, as a volume has one. `volumes`: all of it, in their order, with their holders.
+pub fn reason_of(volumes: &[v1::Volume], report: Result<impl Into<Report>, &String>) -> Option<Reason> {
+    let first = volumes.first()?;
+    let part = first.part()?;
+    let subject = Subject::new(part, &first.name, volumes.len());
+    let unserved = volumes.iter().find_map(|volume| volume.unserved.as_ref()).map(Reason::from);
+    match report {
+        _ if part.number > 0 => Some(subject.missing_volume()),
+        _ if unserved.is_some() => unserved,
+        Ok(report) => subject.problem(&report.into()),
+        Err(why) => Some(subject.silence(why)),
+    }
+}
+
+/// The reason of a full service of this kind, and what its clients notice.
+pub fn when_full(kind: Kind) -> (Code, &'static str) {
+    match kind {
+        Kind::Share => (Code::ShareFull, "writes that need space fail"),
+        Kind::Keyspace => (Code::KeyspaceFull, "it refuses puts"),
+        Kind::S3Store => (Code::StoreFull, "it refuses uploads"),
     }
 }
 
@@ -92,11 +131,7 @@ impl<'a> Subject<'a> {
         if report.is_importing {
             return Some(self.reason(Code::Importing, "refuses its clients until an import has finished"));
         }
-        let (code, effect) = match self.kind {
-            Kind::Share => (Code::ShareFull, "writes that need space fail"),
-            Kind::Keyspace => (Code::KeyspaceFull, "it refuses puts"),
-            Kind::S3Store => (Code::StoreFull, "it refuses uploads"),
-        };
+        let (code, effect) = when_full(self.kind);
         match report.used_percent {
             100.. => Some(self.reason(code, &format!("is full, so {effect}"))),
             percent @ NEARLY_FULL_PERCENT.. => {

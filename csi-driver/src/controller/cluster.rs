@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use futures::{StreamExt as _, stream};
 use holdfast_host::trim::TrimEvery;
 use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client, CredentialsError};
 use holdfast_wire_api::{calls, v1};
+use parking_lot::Mutex;
 
 /// A certificate, its key and the trusted authorities have a few thousand bytes; a Secret has at most one mebibyte.
 const PEM_BYTES_MAX: u64 = 1 << 20;
@@ -247,7 +247,7 @@ impl Cluster {
             key: read(&pki.join("tls.key"))?,
             roots: read(&pki.join("ca.pem"))?,
         };
-        let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = current.lock();
         if let Some((_, client)) = current.as_ref().filter(|(used, _)| *used == pem) {
             return Ok(client.clone());
         }

@@ -146,8 +146,8 @@ pub(super) fn check_kind(volume: &Volume, access: &Access) -> Result<(), Control
     match volume.spec.service {
         None if access.needs_share() => Err(ControllerError::NoShare(volume.name_any())),
         Some(Service::Share) if access.is_block() => Err(ControllerError::NoDevice(volume.name_any())),
-        Some(Service::Keyspace | Service::S3) => Err(ControllerError::OnlyForServers(volume.name_any())),
-        None | Some(Service::Share) => Ok(()),
+        Some(service) if !service.kind().is_mounted() => Err(ControllerError::OnlyForServers(volume.name_any())),
+        None | Some(_) => Ok(()),
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -18,6 +18,7 @@ use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::watcher;
 use kube::{Api, Resource as _, ResourceExt as _};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::error::ControllerError;
@@ -69,7 +70,7 @@ async fn reconcile(claim: Arc<Claim>, restores: Arc<Restores>) -> Result<Action,
         Some(backup) => restores.restore(&claim, backup).await,
         None => Ok(()),
     };
-    let reported = || restores.reported.lock().unwrap_or_else(PoisonError::into_inner);
+    let reported = || restores.reported.lock();
     let (reason, message) = match result {
         Ok(()) => {
             reported().remove(&uid);
@@ -159,7 +160,7 @@ impl Restores {
                     "deleting a volume whose claim no longer waits for its restore"
                 );
                 self.inner.objects.delete(&volume).await?;
-                self.reported.lock().unwrap_or_else(PoisonError::into_inner).remove(&volume.labels()[LABEL]);
+                self.reported.lock().remove(&volume.labels()[LABEL]);
             }
         }
         Ok(())

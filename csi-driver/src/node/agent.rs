@@ -2,7 +2,6 @@
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use holdfast_attach_control::{
@@ -11,6 +10,7 @@ use holdfast_attach_control::{
 use holdfast_attach_peers::{AttachMode, NodeAddress};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_types::id::VolumeId;
+use parking_lot::{Condvar, Mutex};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -129,11 +129,8 @@ impl Agent {
     }
 
     fn slot(&self) -> Result<Slot<'_>, AgentError> {
-        let taken = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
-        let full = |taken: &mut usize| *taken >= CONNECTIONS_MAX;
-        let waited = self.freed.wait_timeout_while(taken, CONNECTION_WITHIN, full);
-        let (mut taken, result) = waited.unwrap_or_else(PoisonError::into_inner);
-        if result.timed_out() {
+        let mut taken = self.connections.lock();
+        if self.freed.wait_while_for(&mut taken, |taken| *taken >= CONNECTIONS_MAX, CONNECTION_WITHIN).timed_out() {
             return Err(AgentError::Busy);
         }
         *taken += 1;
@@ -145,7 +142,7 @@ struct Slot<'a>(&'a Agent);
 
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
-        *self.0.connections.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
+        *self.0.connections.lock() -= 1;
         self.0.freed.notify_one();
     }
 }

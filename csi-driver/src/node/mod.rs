@@ -4,7 +4,6 @@ pub mod agent;
 mod error;
 mod health;
 pub mod host;
-pub mod keys;
 mod plan;
 pub mod record;
 mod request;
@@ -15,6 +14,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_encryption_keyring::KeySources;
 use holdfast_host::trim::Trims;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
@@ -303,7 +303,7 @@ fn signed(bytes: u64) -> i64 {
 pub fn open(
     agent_socket: &Path,
     paths: &volumes::Paths,
-    keys: keys::WrappingKeys,
+    keys: KeySources,
 ) -> Result<Arc<Volumes>, record::RecordError> {
     let agent = agent::Agent::new(agent_socket.to_owned());
     let records = record::Records::open(paths.records.clone())?;

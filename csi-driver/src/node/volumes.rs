@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use holdfast_attach_control::{CallError, Code as AgentCode, FormattedState, ShareSpec, VolumeStatus, WhenFull};
 use holdfast_attach_kernel::share_mount;
 use holdfast_encryption_cipher::VolumeKey;
+use holdfast_encryption_keyring::KeySources;
 use holdfast_host::content::{Content, Note};
 use holdfast_host::file_system::{self, FileSystem, FileSystemError, Usage};
 use holdfast_host::growth::grow_mounted;
@@ -25,7 +26,6 @@ use tokio::runtime::Handle;
 
 use super::agent::{Agent, AgentError};
 use super::error::NodeError;
-use super::keys::WrappingKeys;
 use super::plan::{self, Served, Step};
 use super::record::{Record, Records};
 use super::request::{Grant, Publish, Stage};
@@ -44,7 +44,7 @@ pub struct Volumes {
     pub agent: Agent,
     pub records: Records,
     pub trims: Trims,
-    pub keys: WrappingKeys,
+    pub keys: KeySources,
     /// Of the volumes that a request is changing.
     pub locks: Locks,
 }

@@ -25,7 +25,7 @@ pub struct Backup {
     pub verb: BackupVerb,
 }
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 #[command(next_help_heading = "Backup store")]
 pub struct BackupOptions {
     /// The backup store: a directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX

@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use holdfast_types::id::NodeId;
 
+use super::backup::BackupOptions;
 use super::format::Format;
 use super::quantity::new_path;
+use super::service::ExplainedService;
 
 /// The cluster that a command works on.
 #[derive(Args, Clone)]
@@ -81,20 +83,15 @@ pub enum Subject {
         #[arg(value_name = "NAMESPACE/NAME")]
         claim: String,
     },
-    /// Explain the state of a share and its volume
-    Share {
-        /// Name or identifier of the share
+    #[command(flatten)]
+    Service(ExplainedService),
+    /// Explain what a mirror waits for, and what to do
+    Mirror {
+        /// Name of the mirror; NAMESPACE/NAME for a VolumeMirror of Kubernetes
+        #[arg(value_parser = super::mirror::name)]
         name: String,
-    },
-    /// Explain the state of a keyspace and its volume
-    Keyspace {
-        /// Name or identifier of the keyspace
-        name: String,
-    },
-    /// Explain the state of an S3 store and all its volumes
-    S3 {
-        /// Name of the store
-        store: String,
+        #[command(flatten)]
+        store: Box<BackupOptions>,
     },
     /// Explain the state of a storage node and its disks
     Node {

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
+use holdfast_service_names::Kind;
 use holdfast_views::quantity::size;
 
 use super::balance::BalanceMode;
@@ -56,25 +57,16 @@ pub struct DevUp {
     #[arg(long, value_name = "MODE", env = "HOLDFAST_BALANCE", default_value = "full", ignore_case = true)]
     pub balance: BalanceMode,
     /// Also run the servers of these services
-    #[arg(long, value_name = "KIND", value_delimiter = ',', ignore_case = true)]
-    pub serve: Vec<Service>,
+    ///
+    /// Those of shares need root. Each other kind gets a first service, whose exports for clients are written to KIND.env.
+    #[arg(long, value_name = "KIND", value_delimiter = ',', ignore_case = true, value_parser = super::service::kind())]
+    pub serve: Vec<Kind>,
     /// Do not restart nodes that die
     #[arg(long)]
     pub no_restart: bool,
     /// Faults to inject into every disk, such as lose-unflushed
     #[arg(long)]
     pub device_fault: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Service {
-    /// File systems that several hosts mount; needs root
-    Share,
-    /// Keyspaces for clients of etcd; a first one is created, and its exports are written to etcd.env
-    #[value(alias = "keyspace")]
-    Etcd,
-    /// S3 stores; a first one is created, and the exports of a key that may create buckets are written to s3.env
-    S3,
 }
 
 #[derive(Subcommand)]

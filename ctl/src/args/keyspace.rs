@@ -88,6 +88,13 @@ pub enum Keyspace {
         #[command(flatten)]
         format: Format,
     },
+    /// Read all keys, their history and their leases, and compare them with each other; clients can go on
+    Check {
+        /// Name or identifier of the keyspace
+        name: String,
+        #[command(flatten)]
+        format: Format,
+    },
     /// Delete a keyspace and its keys
     Delete {
         /// Name or identifier of the keyspace

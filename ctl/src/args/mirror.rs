@@ -52,6 +52,7 @@ pub enum MirrorVerb {
         every: Option<u64>,
     },
     /// Show the role of this cluster, its last point, and what has diverged
+    #[command(visible_alias = "get")]
     Status(Named),
     /// List the mirrors of this cluster
     List(Format),
@@ -93,7 +94,7 @@ pub enum MirrorVerb {
     Delete(Named),
 }
 
-fn name(text: &str) -> Result<String, String> {
+pub fn name(text: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.');
     let is_part = |part: &str| (1..=NAME_PART_BYTES_MAX).contains(&part.len()) && part.bytes().all(is_allowed);
     let text = text.trim();

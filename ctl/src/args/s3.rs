@@ -129,9 +129,22 @@ pub struct CreateStore {
     pub format: Format,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum StoreTls {
+    /// Only with TLS
+    #[value(alias = "server")]
+    Required,
+    /// Also without TLS
+    #[value(alias = "none")]
+    Optional,
+}
+
 #[derive(Args, Default)]
 pub struct StoreSettings {
-    /// Whether clients may also connect without TLS (default: false)
+    /// How clients connect (default: required)
+    #[arg(long, ignore_case = true, conflicts_with = "plain_http")]
+    pub tls: Option<StoreTls>,
+    /// The same as --tls optional, or with =false as --tls required
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", ignore_case = true)]
     pub plain_http: Option<bool>,
     /// Further names or addresses under which clients reach the servers, for their certificate

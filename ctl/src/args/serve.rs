@@ -84,6 +84,9 @@ pub struct ShareFiles {
     /// Identifier of the volume
     #[arg(long)]
     pub volume: VolumeId,
+    /// Its name, for the log
+    #[arg(long, default_value = "")]
+    pub name: String,
     /// The certificates of the server
     #[arg(long)]
     pub pki: PathBuf,

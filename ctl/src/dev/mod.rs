@@ -10,11 +10,12 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result};
+use holdfast_service_names::Kind;
 
-use crate::args::{ClusterOptions, Dev, DevNode, DevUp, Service};
+use crate::args::{ClusterOptions, Dev, DevNode, DevUp};
 use crate::client::{Cluster, block_on};
+use crate::daemon;
 use crate::output::print_line;
-use crate::{keyspace, s3};
 use layout::ClusterFile;
 use supervisor::{Options, Supervisor};
 
@@ -35,9 +36,8 @@ pub fn directory(cluster: ClusterOptions) -> Result<PathBuf> {
 }
 
 async fn up(options: DevUp) -> Result<()> {
-    let services: Vec<Service> =
-        [Service::Share, Service::Etcd, Service::S3].into_iter().filter(|it| options.serve.contains(it)).collect();
-    if services.contains(&Service::Share) {
+    let services: Vec<Kind> = Kind::ALL.into_iter().filter(|kind| options.serve.contains(kind)).collect();
+    if services.contains(&Kind::Share) {
         holdfast_share_pool::check_user()?;
     }
     std::fs::create_dir_all(&options.dir).with_context(|| format!("create {}", options.dir.display()))?;
@@ -58,7 +58,7 @@ async fn up(options: DevUp) -> Result<()> {
             disk_bytes: options.disk_size,
             shards: options.shards,
             device_fault: options.device_fault,
-            services,
+            services: services.clone(),
         },
         file,
     )
@@ -78,17 +78,15 @@ async fn up(options: DevUp) -> Result<()> {
         }
         is_bootstrapped.store(true, Ordering::Relaxed);
         let mut firsts = Vec::new();
-        if options.serve.contains(&Service::Etcd) {
-            firsts.push(("etcdctl", "keyspace", keyspace::provide_first(&cluster, &dir, options.disk_size).await));
-        }
-        if options.serve.contains(&Service::S3) {
-            firsts.push(("clients of S3", "S3 store", s3::provide_first(&cluster, &dir, options.disk_size).await));
+        for kind in services {
+            firsts.push((kind, daemon::provide_first(kind, &cluster, &dir, options.disk_size).await));
         }
         print_line!("cluster of {} nodes is up: holdfast --cluster {} status", cluster.api().len(), dir.display());
-        for (clients, service, exports) in firsts {
-            match exports {
-                Ok(exports) => print_line!("for {clients}: . {}", exports.display()),
-                Err(error) => eprintln!("holdfast: the cluster has no first {service}: {error:#}"),
+        for (kind, first) in firsts {
+            match first {
+                Ok(Some((clients, exports))) => print_line!("for {clients}: . {}", exports.display()),
+                Ok(None) => {}
+                Err(error) => eprintln!("holdfast: the cluster has no first {}: {error:#}", kind.noun()),
             }
         }
     };

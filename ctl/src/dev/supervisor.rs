@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use holdfast_daemon_process::supervisor::end_with_this_thread;
+use holdfast_service_names::Kind;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::process::{Child, Command};
@@ -21,7 +22,6 @@ use tokio::time::Instant;
 use super::control::{self, Answer};
 use super::layout::ClusterFile;
 use super::servers;
-use crate::args::Service;
 
 /// Time from the death of a node to its restart. It is long enough to observe how the other nodes continue without it.
 const RESTART_AFTER: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ pub struct Options {
     pub disk_bytes: u64,
     pub shards: Option<u8>,
     pub device_fault: Option<String>,
-    pub services: Vec<Service>,
+    pub services: Vec<Kind>,
 }
 
 enum Running {

@@ -5,12 +5,14 @@ use std::time::Duration;
 use anyhow::Result;
 use holdfast_service_names::{keyspace_quota_bytes, port_of};
 use holdfast_types::units::{format_age, format_size};
+use holdfast_views::service::reason_of;
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
 use super::server::Served;
 use crate::args::Format;
 use crate::output::{print_json, print_line, print_table};
+use crate::service;
 
 /// With its status, or why there is none.
 pub type Listed = (v1::Volume, Result<v1::KeyspaceStatus, String>);
@@ -28,7 +30,7 @@ pub fn print_all(keyspaces: &[Listed], format: Format) -> Result<()> {
             known(|status| status.revision.to_string()),
             known(|status| status.connections.to_string()),
             port_of(&volume.labels).map_or("-".to_owned(), |port| port.to_string()),
-            status.as_ref().map_or_else(String::clone, |status| state(volume, status).to_owned()),
+            status.as_ref().map_or_else(String::clone, |status| state(status).to_owned()),
         ]
     };
     let head = ["NAME", "SIZE", "USED", "REVISION", "CONNECTIONS", "PORT", "STATE"];
@@ -56,11 +58,24 @@ pub fn print_one((volume, status): &Served, format: Format) -> Result<()> {
     Ok(())
 }
 
+pub fn print_check(
+    v1::KeyspaceCheck { problems, keys, versions, leases }: &v1::KeyspaceCheck,
+    format: Format,
+) -> Result<()> {
+    if format.json {
+        return print_json(&json!({ "problems": problems, "keys": keys, "versions": versions, "leases": leases }));
+    }
+    print_line!("keys:       {keys}, in {versions} versions");
+    print_line!("leases:     {leases}");
+    service::print_check_problems(problems);
+    Ok(())
+}
+
 fn as_json((volume, status): &Listed) -> Value {
     let details = status.as_ref().ok().map(|status| {
         let settings = status.settings.clone().unwrap_or_default();
         json!({
-            "state": state(volume, status),
+            "state": state(status),
             "endpoints": status.urls,
             "server": volume.server().ok(),
             "usedBytes": status.used_bytes,
@@ -81,14 +96,15 @@ fn as_json((volume, status): &Listed) -> Value {
         "sizeBytes": keyspace_quota_bytes(volume.size_bytes),
         "port": port_of(&volume.labels),
         "status": details,
+        "reason": reason_of(std::slice::from_ref(volume), status.as_ref()),
         "error": status.as_ref().err(),
     })
 }
 
-fn state(volume: &v1::Volume, status: &v1::KeyspaceStatus) -> &'static str {
+fn state(status: &v1::KeyspaceStatus) -> &'static str {
     match status {
         _ if status.is_importing => "importing",
-        _ if status.used_bytes >= keyspace_quota_bytes(volume.size_bytes) => "full",
+        _ if status.used_percent() == 100 => "full",
         _ => "ready",
     }
 }

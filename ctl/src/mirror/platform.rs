@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_backup_cluster::mover::{self, Transfer, mirrors};
@@ -16,6 +16,7 @@ use holdfast_service_names::Part;
 use holdfast_wire_api::labels::{RESERVED_FOR_MIRROR, RESTORE_LABEL};
 use holdfast_wire_api::v1::run_job_request::Work;
 use holdfast_wire_api::{calls, v1};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::args::WrappingKeys;
@@ -55,7 +56,7 @@ impl<'a> Standalone<'a> {
     }
 
     pub fn spec(&self) -> Spec {
-        self.spec.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.spec.lock().clone()
     }
 
     fn directory(&self) -> &Path {
@@ -77,7 +78,7 @@ impl<'a> Standalone<'a> {
             volumes.sort();
             spec.set_volumes(volumes);
             self.file.write(&spec)?;
-            *self.spec.lock().unwrap_or_else(PoisonError::into_inner) = spec;
+            *self.spec.lock() = spec;
         }
         if calls::volume(self.cluster.client(), name).await?.is_some() {
             ensure!(is_added, "it is being created, restored or deleted; see: holdfast explain volume {name}");

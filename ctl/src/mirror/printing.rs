@@ -1,6 +1,6 @@
 //! Prints the state of a mirror, and what to do about it.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail};
 use chrono::{DateTime, SecondsFormat};
@@ -8,6 +8,7 @@ use holdfast_backup_mirror::{Failure, Held, Report, Site as _, Standing};
 use holdfast_backup_site::{ClusterSite, Platform};
 use holdfast_reasons::Reason;
 use holdfast_types::units::{format_age, format_size};
+use holdfast_views::Mirror;
 use serde_json::{Value, json};
 
 use crate::args::Format;
@@ -27,6 +28,59 @@ impl Outcome {
     pub fn of(site: &ClusterSite<impl Platform>, report: Report, result: Result<(), Failure>) -> Outcome {
         let ((sent_bytes, fetched_bytes), is_owner) = (site.moved_bytes(), report.owner.as_deref() == Some(site.id()));
         Outcome { report, result, unix_ms: site.unix_ms(), is_owner, sent_bytes, fetched_bytes }
+    }
+
+    pub fn view(&self, spec: &Spec) -> Mirror {
+        let report = &self.report;
+        let problem = self.problem(spec).map(|Failure { reason, message }| {
+            let remedy = remedy(spec, report, reason);
+            let action = match remedy.trim_start_matches([';', ' ', '\n']) {
+                "" => format!("remove that cause, and run: holdfast mirror sync {}", spec.name),
+                remedy => remedy.replace('\n', "; ").split_whitespace().collect::<Vec<_>>().join(" "),
+            };
+            holdfast_views::Reason {
+                code: reason.to_string(),
+                message: format!("mirror {}: {message}", spec.name),
+                action,
+                subject: format!("mirror/{}", spec.name),
+            }
+        });
+        Mirror {
+            role: report.standing.map_or("", role),
+            term: report.term,
+            point_time: report.point.map(|point| SystemTime::UNIX_EPOCH + Duration::from_millis(point.unix_ms)),
+            members: report.members.clone(),
+            problem,
+        }
+    }
+
+    /// Of a site that was only inspected.
+    fn problem(&self, spec: &Spec) -> Option<Failure> {
+        if let Err(failure) = &self.result {
+            return Some(failure.clone());
+        }
+        let Report { diverged, standing, .. } = &self.report;
+        if !diverged.is_empty() {
+            let bytes = format_size(diverged.iter().map(|of| of.bytes).sum());
+            return Some(Failure::new(
+                Reason::Diverged,
+                format!("up to {bytes} are at this site and not at the primary"),
+            ));
+        }
+        match standing {
+            Some(Standing::Primary) if !self.is_owner => {
+                Some(Failure::new(Reason::Fenced, "the store does not have this cluster as the primary"))
+            }
+            Some(Standing::Fenced) if spec.is_primary && !self.is_owner => Some(Failure::new(
+                Reason::OtherPrimary,
+                "another cluster has taken over, so the volumes here are fenced",
+            )),
+            Some(Standing::Fenced) => Some(Failure::new(
+                Reason::Fenced,
+                "a change of the role has not finished, so the volumes here are fenced",
+            )),
+            _ => None,
+        }
     }
 
     fn point(&self) -> Option<String> {
@@ -125,20 +179,9 @@ pub fn status(spec: &Spec, outcome: &Outcome, format: Format) -> Result<()> {
     for kept in &report.kept {
         print_line!("kept:     {}@{}, and the backup {}", kept.member, kept.snapshot, kept.backup);
     }
-    let is_superseded = report.standing == Some(Standing::Primary) && !outcome.is_owner;
-    if let Err(failure) = result {
-        print_line!("problem:  {failure}");
-    } else if !report.diverged.is_empty() {
-        let bytes = format_size(report.diverged.iter().map(|of| of.bytes).sum());
-        print_line!(
-            "problem:  up to {bytes} are at this site and not at the primary{}",
-            remedy(spec, report, Reason::Diverged)
-        );
-    } else if is_superseded {
-        print_line!(
-            "problem:  the store does not have this cluster as the primary; run: holdfast mirror sync {}",
-            spec.name
-        );
+    if let Some(failure) = outcome.problem(spec) {
+        let advice = if result.is_ok() { remedy(spec, report, failure.reason) } else { String::new() };
+        print_line!("problem:  {failure}{advice}");
     }
     Ok(())
 }
@@ -168,6 +211,7 @@ fn remedy(Spec { name, .. }: &Spec, report: &Report, reason: Reason) -> String {
         _ if Failure::is_store_away(reason) && report.standing == Some(Standing::Fenced) && report.kept.is_empty() => {
             format!("; to give up a demotion and use the volumes without the store, run: {force}")
         }
+        Reason::Fenced => format!("; run: holdfast mirror sync {name}"),
         Reason::MembersInUse => "; detach them first".to_owned(),
         Reason::NameTaken => "; clone it if it is needed, and delete it".to_owned(),
         Reason::BackupGone | Reason::BackupDamaged if !matches!(report.standing, Some(Standing::Primary)) => {

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use holdfast_service_names::port_of;
 use holdfast_types::units::format_size;
+use holdfast_views::service::reason_of;
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
 use super::store::{Description, is_index};
 use crate::args::Format;
 use crate::output::{print_json, print_line, print_table};
+use crate::service;
 
 pub fn print_stores(stores: &[Description], format: Format) -> Result<()> {
     if format.json {
@@ -80,10 +82,7 @@ pub fn print_check(check: &v1::S3Check, format: Format) -> Result<()> {
     if check.read_bytes > 0 {
         print_line!("read:       {}", format_size(check.read_bytes));
     }
-    print_line!(
-        "problems:   {}",
-        if check.problems.is_empty() { "none".to_owned() } else { check.problems.join("\n            ") }
-    );
+    service::print_check_problems(&check.problems);
     Ok(())
 }
 
@@ -164,7 +163,16 @@ fn store_json(store: &Description) -> Value {
     });
     let volume = |it: &v1::Volume| json!({ "name": it.name, "id": it.volume_id, "sizeBytes": it.size_bytes, "server": it.server().ok() });
     let volumes: Vec<_> = store.volumes.iter().map(volume).collect();
-    json!({ "name": store.name, "port": port(store), "volumes": volumes, "status": details, "error": store.status.as_ref().err() })
+    json!({
+        "name": store.name,
+        "id": store.volumes.iter().find(|volume| is_index(volume)).map(|index| &index.volume_id),
+        "sizeBytes": store.status.as_ref().ok().map(|status| status.size_bytes),
+        "port": port(store),
+        "volumes": volumes,
+        "status": details,
+        "reason": reason_of(&store.volumes, store.status.as_ref()),
+        "error": store.status.as_ref().err(),
+    })
 }
 
 fn port(store: &Description) -> Option<u16> {

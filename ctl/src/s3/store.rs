@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use holdfast_service_names::s3::size_of_store;
+use holdfast_service_names::{Kind, Part};
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::s3_stores_client::S3StoresClient;
@@ -9,7 +10,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::client::Cluster;
-use crate::{service, show, volume};
+use crate::{named, service, show, volume};
 
 pub struct Store<'a> {
     pub cluster: &'a Cluster,
@@ -26,16 +27,14 @@ pub struct Description {
 
 impl Description {
     pub fn lacks_data_volume(&self) -> bool {
-        self.status.as_ref().is_ok_and(|status| status.data_volumes as usize >= self.volumes.len())
+        self.status.as_ref().is_ok_and(|status| status.lacks_volume(self.volumes.len()))
     }
 }
 
 impl Store<'_> {
     /// In the order of their parts. Some may be missing.
-    pub fn own(&self, mut volumes: Vec<v1::Volume>) -> Vec<v1::Volume> {
-        volumes.retain(|volume| volume.s3_part().is_some_and(|(store, _)| store == self.name));
-        volumes.sort_by_key(|volume| volume.s3_part().map(|(_, part)| part));
-        volumes
+    pub fn own(&self, volumes: Vec<v1::Volume>) -> Vec<v1::Volume> {
+        named::siblings_among(volumes, Part { kind: Kind::S3Store, service: &self.name, number: 0 })
     }
 
     pub async fn volumes(&self) -> Result<Vec<v1::Volume>> {
@@ -48,7 +47,7 @@ impl Store<'_> {
     pub async fn served<T>(&self, call: impl AsyncFn(&v1::Volume) -> Result<T, CallError>) -> Result<T> {
         let index = self.volumes().await?.into_iter().find(is_index);
         let index = index.with_context(|| {
-            format!("the store {} has no index: create it again, or delete it with --force", self.name)
+            format!("the store {0} has no index; unless it is being created or restored now, delete it with `holdfast s3 delete {0} --force`, and create or restore it again", self.name)
         })?;
         Ok(service::served("s3", async || volume::get(self.cluster, &index.volume_id).await, call).await?.1)
     }

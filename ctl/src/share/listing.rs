@@ -4,7 +4,8 @@ use anyhow::Result;
 use futures::StreamExt as _;
 use holdfast_service_names::Kind;
 use holdfast_types::units::format_size;
-use holdfast_views::service::in_time;
+use holdfast_views::Reason;
+use holdfast_views::service::{in_time, reason_of};
 use holdfast_wire_api::v1;
 use serde::Serialize;
 use serde_json::json;
@@ -23,6 +24,7 @@ struct Share {
     id: String,
     size_bytes: u64,
     status: Option<Status>,
+    reason: Option<Reason>,
     /// Why it has no status.
     error: Option<String>,
 }
@@ -58,20 +60,17 @@ pub async fn print_one(cluster: &Cluster, name: &str, format: Format) -> Result<
 }
 
 async fn read(cluster: &Cluster, volume: v1::Volume) -> Share {
-    let status = in_time(async {
-        let server = volume.server()?;
-        let status = cluster.client().share(&server, &volume.volume_id).await?;
-        Ok(Status {
-            state: if status.used_percent() == 100 { "full" } else { "ready" },
-            server,
-            used_bytes: status.used_bytes(),
-            available_bytes: status.available_bytes,
-            hosts: status.connected_hosts,
-        })
+    let answer = in_time(async { cluster.client().share(&volume.server()?, &volume.volume_id).await }).await;
+    let reason = reason_of(std::slice::from_ref(&volume), answer.as_ref());
+    let error = answer.as_ref().err().cloned();
+    let status = answer.ok().map(|status| Status {
+        state: if status.used_percent() == 100 { "full" } else { "ready" },
+        server: volume.server().unwrap_or_default(),
+        used_bytes: status.used_bytes(),
+        available_bytes: status.available_bytes,
+        hosts: status.connected_hosts,
     });
-    let status = status.await;
-    let error = status.as_ref().err().cloned();
-    Share { name: volume.name, id: volume.volume_id, size_bytes: volume.size_bytes, status: status.ok(), error }
+    Share { name: volume.name, id: volume.volume_id, size_bytes: volume.size_bytes, status, reason, error }
 }
 
 fn print(shares: &[Share]) {

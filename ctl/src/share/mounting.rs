@@ -8,7 +8,7 @@ use holdfast_attach_control::{ShareSpec, ShareStatus};
 use holdfast_attach_kernel::share_mount::{self, SOURCE};
 use holdfast_host::mounts;
 use holdfast_reasons::Reason;
-use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SHARE_POOL};
+use holdfast_service_names::Kind;
 use holdfast_wire_api::v1;
 use holdfast_wire_share::message;
 use serde_json::json;
@@ -27,10 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub fn mount(dir: &Path, volume: &v1::Volume, directory: &Path, cache_ms: u32, agent: &str) -> Result<ShareStatus> {
     let name = &volume.name;
     ensure!(volume.is_share(), "volume {name} is not a share: use --mount, or create one with: holdfast share create");
-    ensure!(
-        ![SHARE_POOL, KEYSPACE_POOL, S3_POOL].contains(&agent),
-        "the name {agent} belongs to a pool of servers: choose another agent"
-    );
+    ensure!(Kind::of_pool(agent).is_none(), "the name {agent} belongs to a pool of servers: choose another agent");
     let servers: Vec<_> = ClusterFile::load(dir)?.share_servers().map(message::directory_of).collect();
     ensure!(
         servers.iter().any(|server| std::net::TcpStream::connect(server).is_ok()),

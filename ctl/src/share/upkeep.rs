@@ -34,7 +34,7 @@ pub async fn repair(cluster: &Cluster, name: &str, takes_snapshot: bool, format:
     let seconds = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let snapshot = takes_snapshot.then(|| format!("before-repair-{seconds}"));
     if let Some(snapshot) = &snapshot {
-        let taken = snapshot::create(cluster, &share.volume_id, snapshot.clone()).await;
+        let taken = snapshot::create(cluster, &share, snapshot.clone()).await;
         taken.context("cannot take a snapshot first; to repair the share without one, add --no-snapshot")?;
         eprintln!("took a snapshot; when you have checked the files, run: holdfast snapshot delete {name} {snapshot}");
     }

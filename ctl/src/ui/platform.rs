@@ -10,17 +10,17 @@ use async_trait::async_trait;
 use holdfast_attach_control::{AgentStatus, CallError, VolumeStatus};
 use holdfast_backup_mover::BackupStore;
 use holdfast_console_server::{
-    Action, Connection, Counters, Denial, Inventory, Issue, Kind, Platform, Readings, Refusal, Scope, Store, Viewer,
-    scrape, shell,
+    Action, Connection, Counters, Denial, Inventory, Issue, Kind, Platform, Readings, Refusal, Store, Viewer, scrape,
+    shell,
 };
-use holdfast_service_names::{KEYSPACES_API_PORT, S3_API_PORT, SHARE_POOL};
+use holdfast_service_names::{Kind as ServiceKind, SHARE_POOL};
 use holdfast_views::Reason;
 use serde_json::json;
 use tokio::sync::{OnceCell, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::{backups, commands};
+use super::{backups, commands, mirrors};
 use crate::args::{BackupOptions, ClusterOptions};
 use crate::client;
 use crate::dev::layout::ClusterFile;
@@ -46,6 +46,41 @@ impl Standalone {
         // The comparison of two such hashes takes the same time wherever they differ.
         let is_right = blake3::hash(secret.as_bytes()) == blake3::hash(self.secret.as_bytes());
         is_right.then_some(()).ok_or_else(|| Denial::Unknown("this is not the secret of this console".to_owned()))
+    }
+
+    async fn refresh_backups(&self) {
+        let Some(location) = self.backups.store.as_ref().map(ToString::to_string) else { return };
+        let list = async { backups::list(self.store.get_or_try_init(|| self.open_store()).await?, &location).await };
+        let listed = timeout(STORE_WITHIN, list).await.context("it does not answer").flatten();
+        let mut store = Store { location: location.clone(), ..Store::default() };
+        self.inventory.send_modify(|inventory| {
+            match listed {
+                Ok((backups, bytes)) => {
+                    (store.backups, store.stored_bytes) = (Some(backups.len() as u64), Some(bytes));
+                    (store.is_ready, inventory.backups) = (true, backups);
+                }
+                Err(error) => {
+                    let message = format!("the backup store cannot be read: {error:#}");
+                    let action = "check the store and its key with: holdfast backup list".to_owned();
+                    store.issue = Some(Issue { reason: Reason { message, action, ..Reason::default() }, since: None });
+                    inventory.backups.clear();
+                }
+            }
+            inventory.stores.insert(location, store);
+        });
+    }
+
+    async fn refresh_mirrors(&self) {
+        let cluster = self.cluster.clone();
+        let store = self.backups.clone();
+        let listed = spawn_blocking(move || mirrors::list(cluster, &store, STORE_WITHIN)).await;
+        self.inventory.send_modify(|inventory| match listed.context("read them").flatten() {
+            Ok(mirrors) => {
+                inventory.mirrors = mirrors;
+                inventory.failures.remove("mirrors");
+            }
+            Err(error) => drop(inventory.failures.insert("mirrors", (None, format!("{error:#}")))),
+        });
     }
 
     async fn open_store(&self) -> Result<BackupStore> {
@@ -76,25 +111,7 @@ impl Platform for Standalone {
     }
 
     async fn refresh_inventory(&self) {
-        let Some(location) = self.backups.store.as_ref().map(ToString::to_string) else { return };
-        let list = async { backups::list(self.store.get_or_try_init(|| self.open_store()).await?, &location).await };
-        let listed = timeout(STORE_WITHIN, list).await.context("it does not answer").flatten();
-        let mut store = Store { location: location.clone(), ..Store::default() };
-        self.inventory.send_modify(|inventory| {
-            match listed {
-                Ok((backups, bytes)) => {
-                    (store.backups, store.stored_bytes) = (Some(backups.len() as u64), Some(bytes));
-                    (store.is_ready, inventory.backups) = (true, backups);
-                }
-                Err(error) => {
-                    let message = format!("the backup store cannot be read: {error:#}");
-                    let action = "check the store and its key with: holdfast backup list".to_owned();
-                    store.issue = Some(Issue { reason: Reason { message, action, ..Reason::default() }, since: None });
-                    inventory.backups.clear();
-                }
-            }
-            inventory.stores.insert(location, store);
-        });
+        tokio::join!(self.refresh_backups(), self.refresh_mirrors());
     }
 
     async fn read_counters(&self, servers: &BTreeSet<String>) -> Readings {
@@ -103,9 +120,10 @@ impl Platform for Standalone {
         let file = ClusterFile::load(&dir).ok();
         let ports: BTreeSet<u16> =
             servers.iter().filter_map(|it| Some(it.parse::<SocketAddr>().ok()?.port())).collect();
-        let pools = [KEYSPACES_API_PORT, S3_API_PORT].into_iter().filter(|port| ports.contains(port));
-        let pages =
-            pools.flat_map(|port| file.iter().flat_map(move |file| file.servers_with_ports(port + 1))).collect();
+        let pools = ServiceKind::ALL.into_iter().filter(|kind| !kind.is_mounted() && ports.contains(&kind.api_port()));
+        let pages = pools
+            .flat_map(|kind| file.iter().flat_map(move |file| file.servers_with_ports(kind.http_port())))
+            .collect();
         let mut readings = scrape::read(pages).await;
         spawn_blocking(move || {
             read_agents(&dir, &mut readings);
@@ -121,8 +139,7 @@ impl Platform for Standalone {
 
     async fn viewer(&self, session: &str, _: BTreeSet<String>) -> Result<Viewer, Denial> {
         self.check(session)?;
-        let (volumes, buckets, backups) = (Scope::All, Scope::All, Scope::All);
-        Ok(Viewer { user: None, session: String::new(), sees_cluster: true, volumes, buckets, backups })
+        Ok(Viewer::unrestricted())
     }
 
     async fn permits(&self, _: &Viewer, kind: Kind, _: Option<&str>) -> bool {

@@ -3,6 +3,7 @@
 mod coordination;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -77,6 +78,27 @@ async fn the_history_is_linearizable_while_holders_and_storage_nodes_are_killed_
     });
     let summary = summary.await?;
     assert!(summary.puts > 1000 && summary.gets > 500, "{summary:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_pool_spreads_its_keyspaces_again_when_its_servers_return() -> Result<()> {
+    let cluster = start();
+    let targets = [credentials(&cluster, "default")?, create(&cluster, "a", &[])?, create(&cluster, "b", &[])?];
+    for target in &targets {
+        target.client(0)?.put("key", "kept").await?;
+    }
+    let holders = || BTreeSet::from(["default", "a", "b"].map(|name| block_in_place(|| cluster.keyspace(name).1)));
+    let absent: Vec<u32> = holders().into_iter().skip(1).collect();
+    absent.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
+    until("one server has all", async || holders().len() == 1).await?;
+    absent.iter().for_each(|pid| signal(*pid, libc::SIGCONT));
+    // The servers must stay the same for this long first, which `until` would not wait for.
+    sleep(Duration::from_secs(60)).await;
+    until("each server has one", async || holders().len() == 3).await?;
+    for target in &targets {
+        assert_eq!(value(&target.client(0)?, "key").await?, Some(b"kept".to_vec()));
+    }
     Ok(())
 }
 

@@ -32,10 +32,10 @@ impl Home {
         self.directory.join(name).display().to_string()
     }
 
-    /// The files and directories of the cluster.
+    /// The files and directories of the cluster and of its standby.
     pub fn cluster_paths(&self) -> Vec<PathBuf> {
         let mut paths = Vec::new();
-        let mut directories = vec![self.directory.join("cluster")];
+        let mut directories = vec![self.directory.join("cluster"), self.directory.join("standby")];
         while let Some(directory) = directories.pop() {
             for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
                 if entry.file_type().is_ok_and(|kind| kind.is_dir()) {

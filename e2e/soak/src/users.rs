@@ -7,6 +7,7 @@ mod endpoints;
 mod ext4;
 mod files;
 mod keyspace;
+mod mirror;
 mod raw;
 mod share;
 mod xfs;
@@ -15,7 +16,8 @@ use anyhow::{Context, Result};
 
 use crate::store::User;
 
-pub const ALL: &[User] = &[ext4::USER, xfs::USER, raw::USER, share::USER, keyspace::USER, bucket::USER, backup::USER];
+pub const ALL: &[User] =
+    &[ext4::USER, xfs::USER, raw::USER, share::USER, keyspace::USER, bucket::USER, backup::USER, mirror::USER];
 
 pub fn named(name: &str) -> Result<&'static User> {
     ALL.iter().find(|user| user.name == name).with_context(|| format!("there is no user {name}"))

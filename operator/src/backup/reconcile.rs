@@ -1,7 +1,6 @@
 //! The controller of VolumeBackups, and one reconcile: observe, plan, act, status.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use holdfast_crds::VolumeBackup;
 use kube::Api;
@@ -15,7 +14,6 @@ use super::snapshot::Locks;
 use super::status;
 use crate::context::{Context, cached};
 use crate::kind::Kind as _;
-use crate::metrics::Metrics;
 use crate::reconciler::{self, Outcome, Reconciler, Shutdown};
 
 /// A reconcile waits up to two seconds for its job.
@@ -33,10 +31,6 @@ impl Reconciler for BackupReconciler {
     /// The cache may lack the identifier that the last reconcile has written.
     const BYPASSES_CACHE: bool = true;
     const IGNORES_NUMBERS_IN_MESSAGES: bool = true;
-
-    fn error_counter(metrics: &Metrics) -> &AtomicU64 {
-        &metrics.backup_errors
-    }
 
     async fn apply(&self, context: &Arc<Context>, backup: &VolumeBackup) -> Result<Outcome<VolumeBackup>, kube::Error> {
         let mut status = backup.last_status();

@@ -3,7 +3,7 @@
 //! The snapshot of the last backup of a volume is kept for each store, so that the next one reads only what has changed.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -12,6 +12,7 @@ use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::{calls, v1};
 use kube::{Resource as _, ResourceExt as _};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::source::{Sources, not_ready};
 use crate::cluster::build::fingerprint;
@@ -39,7 +40,7 @@ struct Taking {
 
 impl Locks {
     fn taking(&self) -> MutexGuard<'_, Taking> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

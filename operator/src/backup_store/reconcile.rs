@@ -1,7 +1,6 @@
 //! Reconciles one BackupStore: runs its mover, asks it whether the store answers, and has the store checked.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use holdfast_crds::names::{LABEL_STORE, STORE_ID, condition};
 use holdfast_crds::{BackupStore, BackupStoreStatus};
@@ -21,7 +20,6 @@ use super::{access, mover, plan, workload};
 use crate::conditions::{Conditions, Obstacle};
 use crate::context::{Context, Mover, cached};
 use crate::kind::Kind as _;
-use crate::metrics::Metrics;
 use crate::reconciler::{self, Outcome, RETRY_INTERVAL, Reconciler, Shutdown};
 use crate::recorded;
 
@@ -34,10 +32,6 @@ impl<M: Movers> Reconciler for StoreReconciler<M> {
     type Error = kube::Error;
 
     const IGNORES_NUMBERS_IN_MESSAGES: bool = true;
-
-    fn error_counter(metrics: &Metrics) -> &AtomicU64 {
-        &metrics.backup_errors
-    }
 
     async fn apply(&self, context: &Arc<Context>, store: &BackupStore) -> Result<Outcome<BackupStore>, kube::Error> {
         let location = workload::location(&store.spec);

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use holdfast_crds::names::{KEYSPACES, S3, SHARES};
+use holdfast_service_names::Kind;
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_transport::TlsConfigs;
 
@@ -107,7 +107,7 @@ impl Access {
         if issued.csi_controller != stored.csi_controller || context.running(&layout.cluster_ref()).is_none() {
             files::apply_secret(context, layout, &layout.csi_controller_tls(), &issued.csi_controller).await?;
         }
-        for pool in [SHARES, KEYSPACES, S3].into_iter().filter(|pool| observed.demand(pool) == Demand::Some) {
+        for pool in Kind::ALL.map(Kind::pool).into_iter().filter(|pool| observed.demand(pool) == Demand::Some) {
             let former = read(layout.pool_tls(pool)).await?.unwrap_or_default();
             let (days, now) = (valid.certificate_days, SystemTime::now());
             let present = certificates::of_pool(pool, &stored.authority, &former, &issued.ca_pem, days, now)?;

@@ -19,7 +19,7 @@ use super::{observed, record, storage, update};
 use crate::apply::{self, ignore_missing};
 use crate::context::Context;
 use crate::object::{LABEL_CLUSTER_NAMESPACE, Object};
-use crate::persistent_volumes::{free_disk, patch_disk};
+use crate::persistent_volumes::{freeing_patch, patch_disk};
 
 /// Executes the plan of one reconcile.
 pub struct Actor<'a> {
@@ -62,7 +62,7 @@ impl Actor<'_> {
         match action {
             Action::Claim { claim } => create_claim(&claims, claim).await?,
             Action::ClaimAgain { claim, .. } => create_claim(&claims, claim).await?,
-            Action::FreeDisk { disk, .. } => free_disk(context, disk, None).await?,
+            Action::FreeDisk { disk, .. } => patch_disk(context, disk, freeing_patch()).await?,
             Action::KeepDisk { disk, node, policy, .. } => {
                 let labels = json!({ LABEL_CLUSTER: layout.name, LABEL_CLUSTER_NAMESPACE: layout.namespace });
                 let annotations = json!({ NODE_ANNOTATION: node.to_string(), POLICY_ANNOTATION: policy });

@@ -17,6 +17,7 @@ mod unprivileged;
 use std::collections::BTreeMap;
 
 use holdfast_crds::names::LABEL_GROUP;
+use holdfast_service_names::Kind;
 use serde_json::{Value, json};
 
 use super::keys;
@@ -55,9 +56,7 @@ pub struct Inputs<'a> {
     pub with_csi: bool,
     /// The snapshot sidecar is omitted if its CRDs are missing, because it ends without them.
     pub snapshots: Snapshots,
-    pub shares: Demand,
-    pub keyspaces: Demand,
-    pub s3: Demand,
+    pub demands: BTreeMap<Kind, Demand>,
     /// Whether gateways of S3 run on the Kubernetes nodes now.
     pub has_s3_caches: bool,
     /// Certificates of the trusted authorities. Processes that read them only at their start are restarted when this
@@ -137,9 +136,14 @@ pub fn build(inputs: &Inputs<'_>) -> Vec<Object> {
         objects.extend(hosts::build(inputs));
         objects.extend(csi::build(inputs));
     }
-    objects.extend(shares::build(inputs));
-    objects.extend(unprivileged::keyspaces(inputs));
-    objects.extend(unprivileged::s3(inputs));
+    for kind in Kind::ALL {
+        let pool = &pool::Pool::new(inputs, kind);
+        objects.extend(match kind {
+            Kind::Share => shares::build(pool),
+            Kind::S3Store => unprivileged::s3(pool),
+            _ => unprivileged::build(pool),
+        });
+    }
     objects
 }
 

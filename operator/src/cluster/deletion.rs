@@ -6,13 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_crds::names::{CSI_DRIVER, KEYSPACES, LABEL_CLUSTER, S3, S3_CACHE, SHARES};
-use holdfast_crds::{DeletionPolicy, Keyspace, S3Store, StorageCluster, Volume};
+use holdfast_crds::names::{CSI_DRIVER, LABEL_CLUSTER, S3_CACHE, SHARES};
+use holdfast_crds::{DeletionPolicy, Service, ServiceObject, StorageCluster, Volume};
 use holdfast_reasons::Reason;
+use holdfast_service_names::Kind;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret};
 use kube::ResourceExt as _;
 use kube::api::{Api, DeleteParams, ListParams};
+use kube::core::DynamicObject;
 
 use super::build::LOCAL_DISK;
 use super::error::ClusterError;
@@ -118,19 +120,16 @@ async fn services_on(context: &Context, volumes: &[&Volume]) -> Result<Vec<Strin
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    let of_keyspace = |keyspace: Keyspace| {
-        names.get(keyspace.status.as_ref()?.volume.as_ref()?)?;
-        Some(format!("the Keyspace {}/{}", keyspace.namespace()?, keyspace.name_any()))
-    };
-    let of_store = |store: S3Store| {
-        names.get(store.status.as_ref()?.volumes.first()?)?;
-        Some(format!("the S3Store {}", store.name_any()))
-    };
-    let all = &ListParams::default();
-    let keyspaces = apply::list_in_pages(&Api::all(context.client.clone()), all, of_keyspace).await;
-    let stores = apply::list_in_pages(&Api::all(context.client.clone()), all, of_store).await;
     let mut services = Vec::new();
-    for listed in [keyspaces, stores] {
+    for ServiceObject { resource, .. } in Kind::ALL.into_iter().filter_map(|kind| Service::from(kind).object()) {
+        let title = |object: DynamicObject| {
+            let status = &object.data["status"];
+            names.get(status["volume"].as_str().or(status["volumes"][0].as_str())?)?;
+            let namespace = object.namespace().map(|namespace| namespace + "/").unwrap_or_default();
+            Some(format!("the {} {namespace}{}", resource.kind, object.name_any()))
+        };
+        let api = Api::all_with(context.client.clone(), &resource);
+        let listed = apply::list_in_pages(&api, &ListParams::default(), title).await;
         // The definition of the kind may have been deleted first.
         ignore_missing(listed.map(|listed| services.extend(listed.into_iter().flatten())))?;
     }
@@ -150,23 +149,23 @@ async fn delete_workloads(context: &Context, layout: &Layout) -> Result<(), kube
     objects.extend(
         ["keeper", "agent", "csi-node", S3_CACHE].map(|part| object("apps/v1", "DaemonSet", &layout.part(part))),
     );
+    objects.push(object("apps/v1", "Deployment", &layout.part("csi-controller")));
+    for pool in Kind::ALL.map(Kind::pool) {
+        objects.extend([
+            object("apps/v1", "Deployment", &layout.part(pool)),
+            object("v1", "ServiceAccount", &layout.part(pool)),
+            object("v1", "Secret", &layout.pool_tls(pool)),
+            object("policy/v1", "PodDisruptionBudget", &layout.part(pool)),
+        ]);
+    }
     objects.extend(
-        ["csi-controller", SHARES, KEYSPACES, S3].map(|part| object("apps/v1", "Deployment", &layout.part(part))),
-    );
-    objects.extend(
-        ["nodes", "agent", "csi-node", "csi-controller", SHARES, KEYSPACES, S3]
-            .map(|part| object("v1", "ServiceAccount", &layout.part(part))),
+        ["nodes", "agent", "csi-node", "csi-controller"].map(|part| object("v1", "ServiceAccount", &layout.part(part))),
     );
     objects.extend([
         object("rbac.authorization.k8s.io/v1", "RoleBinding", &layout.part("csi-controller")),
         object("policy/v1", "PodDisruptionBudget", &layout.nodes_service()),
         object("v1", "Service", &layout.nodes_service()),
         object("v1", "Service", &layout.part(SHARES)),
-        object("v1", "Secret", &layout.pool_tls(SHARES)),
-        object("v1", "Secret", &layout.pool_tls(KEYSPACES)),
-        object("policy/v1", "PodDisruptionBudget", &layout.part(KEYSPACES)),
-        object("v1", "Secret", &layout.pool_tls(S3)),
-        object("policy/v1", "PodDisruptionBudget", &layout.part(S3)),
         object("v1", "ConfigMap", &layout.trust()),
         object("v1", "Secret", &layout.csi_controller_tls()),
         object("v1", "ResourceQuota", &layout.part("critical-pods")),
@@ -255,7 +254,7 @@ mod tests {
         let api = holdfast_testkit_kubernetes::api_server::ApiServer::default();
         let context = Context::new(api.client(), settings(), subscription::channel().0);
         let mut volume = object("");
-        volume.spec.service = Some(holdfast_crds::Service::Keyspace);
+        volume.spec.service = Some(Service::Keyspace);
         let keyspace = serde_json::json!({ "spec": { "size": "1Mi" }, "status": { "volume": volume.name_any() } });
         api.apply("keyspaces", "shop/config", keyspace);
         assert_eq!(services_on(&context, &[&volume]).await.unwrap(), ["the Keyspace shop/config"]);

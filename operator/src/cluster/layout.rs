@@ -20,9 +20,6 @@ pub const HOST_API_PORT: u16 = 7743;
 pub const KEEPER_HTTP_PORT: u16 = 7752;
 pub const MOVER_HTTP_PORT: u16 = 7762;
 pub const MOVER_API_PORT: u16 = 7763;
-pub const SHARES_HTTP_PORT: u16 = 7772;
-pub const KEYSPACES_HTTP_PORT: u16 = 7776;
-pub const S3_HTTP_PORT: u16 = 7778;
 
 pub const SNAPSHOT_API: &str = "snapshot.storage.k8s.io/v1";
 pub const GROUP_SNAPSHOT_API: &str = "groupsnapshot.storage.k8s.io/v1";

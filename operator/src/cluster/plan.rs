@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use holdfast_reasons::Reason;
+use holdfast_service_names::Kind;
 use holdfast_types::id::NodeId;
 use holdfast_wire_api::v1::{BalanceSettings, NodeState};
 use k8s_openapi::jiff::Timestamp;
@@ -288,9 +289,7 @@ pub(super) fn desired_objects(
         local_paths: &observed.local_paths,
         with_csi: observed.csi == Csi::Here,
         snapshots: observed.snapshots,
-        shares: observed.demand(holdfast_crds::names::SHARES),
-        keyspaces: observed.demand(holdfast_crds::names::KEYSPACES),
-        s3: observed.demand(holdfast_crds::names::S3),
+        demands: Kind::ALL.map(|kind| (kind, observed.demand(kind.pool()))).into(),
         has_s3_caches: observed.has_pods_of(holdfast_crds::names::S3_CACHE),
         trust_pem: &observed.trust_pem,
         hosts: &observed.hosts(&cluster.layout),

@@ -1,7 +1,7 @@
 //! The controller of StorageClusters, and one reconcile: validate, observe, plan, act, status.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::stream;
@@ -28,7 +28,6 @@ use crate::apply;
 use crate::conditions::Conditions;
 use crate::context::Context;
 use crate::kind::Kind as _;
-use crate::metrics::Metrics;
 use crate::reconciler::{self, Outcome, RETRY_INTERVAL, Reconciler, Shutdown};
 use crate::volume::adopt;
 
@@ -46,14 +45,6 @@ impl Reconciler for ClusterContext {
 
     const FINALIZER: Option<&'static str> = Some(CLUSTER_FINALIZER);
     const REQUEUE_AFTER_RELEASE: Option<Duration> = Some(RETRY_INTERVAL);
-
-    fn reconcile_counter(metrics: &Metrics) -> Option<&AtomicU64> {
-        Some(&metrics.cluster_reconciles)
-    }
-
-    fn error_counter(metrics: &Metrics) -> &AtomicU64 {
-        &metrics.cluster_errors
-    }
 
     fn is_paused(&self, _: &Context, cluster: &StorageCluster) -> bool {
         cluster.spec.paused

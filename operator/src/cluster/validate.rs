@@ -10,6 +10,7 @@ use holdfast_crds::{
     DeletionPolicy, FormerMember, Members, RawDevice, Storage, StorageCluster, StorageClusterSpec, UpdateType,
 };
 use holdfast_reasons::Reason;
+use holdfast_service_names::Kind;
 use holdfast_types::device_rule::DeviceRule;
 use holdfast_types::id::NodeId;
 use holdfast_wire_api::v1;
@@ -51,9 +52,7 @@ pub struct ValidCluster {
     pub deletion_policy: DeletionPolicy,
     pub pods: holdfast_crds::PodMetadata,
     pub csi: holdfast_crds::CsiPlacement,
-    pub shares: holdfast_crds::PoolServers,
-    pub keyspaces: holdfast_crds::PoolServers,
-    pub s3: holdfast_crds::PoolServers,
+    pub pools: BTreeMap<Kind, holdfast_crds::PoolServers>,
     pub s3_cache: holdfast_crds::S3Cache,
     /// By name: the identifier, and the PersistentVolume with the disk.
     pub former_members: BTreeMap<String, (NodeId, String)>,
@@ -205,9 +204,7 @@ pub fn validate(cluster: &StorageCluster) -> Result<ValidCluster, Vec<Problem>> 
         deletion_policy: spec.deletion_policy,
         pods: spec.pods.clone().unwrap_or_default(),
         csi: spec.csi.clone().unwrap_or_default(),
-        shares: spec.shares.clone().unwrap_or_default(),
-        keyspaces: spec.keyspaces.clone().unwrap_or_default(),
-        s3: spec.s3.clone().unwrap_or_default(),
+        pools: Kind::ALL.map(|kind| (kind, holdfast_crds::Service::from(kind).servers(spec))).into(),
         s3_cache: spec.s3_cache.clone().unwrap_or_default(),
         former_members,
     })

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_crds::StorageNode;
-use holdfast_crds::names::{
-    HOST_SERVES, KEYSPACES, LABEL_CLUSTER, LABEL_GROUP, LABEL_WITHOUT_DISK, S3, SHARES, condition,
-};
+use holdfast_crds::names::{HOST_SERVES, LABEL_CLUSTER, LABEL_GROUP, LABEL_WITHOUT_DISK, condition};
+use holdfast_service_names::Kind;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod as KubePod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -115,7 +114,7 @@ async fn observe_kube_nodes(
     observed: &mut Observed,
 ) -> Result<(), kube::Error> {
     let has_local_disks = cluster.groups.iter().any(|group| group.disk.is_local());
-    let has_servers = [SHARES, KEYSPACES, S3].iter().any(|pool| observed.has_pods_of(pool));
+    let has_servers = Kind::ALL.iter().any(|kind| observed.has_pods_of(kind.pool()));
     if !has_local_disks && !has_servers && observed.others.iter().all(|(.., pod)| pod.ready && !pod.terminating) {
         return Ok(());
     }

@@ -330,7 +330,8 @@ pub fn check(kind: &'static str, reason: &ReasonCode) {
     let ReasonCode::Known(reason) = reason else { return };
     let is_listed = |kind| KINDS.iter().any(|of| is_at(*reason, (of.place)(kind)));
     // `Ready` has the reason of the condition that is true, and other processes may report any of their codes.
-    let implied = kind == condition::READY && (is_listed(condition::RECONCILING) || is_listed(condition::STALLED));
+    let implied = kind == condition::READY
+        && [condition::RECONCILING, condition::STALLED, condition::DELETION_BLOCKED].into_iter().any(is_listed);
     let passed_on = is_at(*reason, Place::Refusal) || is_at(*reason, Place::Explain);
     assert!(is_listed(kind) || implied || passed_on, "{kind} has the reason {reason}: add it to the table of reasons");
 }

@@ -2,7 +2,7 @@
 //! them, and that may be another process.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use holdfast_crds::{ClusterRef, StorageCluster};
@@ -10,6 +10,7 @@ use holdfast_wire_api::channel;
 use holdfast_wire_transport::pki::{Authority, Identity};
 use holdfast_wire_transport::{PeerIdentity, PeerRole, enrollment};
 use kube::api::{Api, ListParams};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -55,7 +56,7 @@ pub async fn follow(context: &Context, signers: &Mutex<Signers>, tls: &watch::Se
     loop {
         match list(context).await {
             Ok(requested) if requested != known || read_at.elapsed() >= READ_EVERY => {
-                let former = signers.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let former = signers.lock().clone();
                 let current_signers = read(context, &requested, &former).await;
                 // The authority of a new cluster may be created a moment later, so its list counts as unread until
                 // then.
@@ -80,7 +81,7 @@ pub async fn follow(context: &Context, signers: &Mutex<Signers>, tls: &watch::Se
                         }
                     }
                 }
-                *signers.lock().unwrap_or_else(PoisonError::into_inner) = current_signers;
+                *signers.lock() = current_signers;
             }
             Ok(_) => {}
             Err(error) => tracing::warn!(%error, "failed to list StorageClusters for enrollment"),

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use holdfast_crds::names::{KEYSPACES, LABEL_CLUSTER, S3, SHARES};
+use holdfast_crds::names::LABEL_CLUSTER;
 use holdfast_crds::{StorageCluster, Volume};
+use holdfast_service_names::Kind;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt as _};
@@ -20,7 +21,6 @@ use crate::context::Context;
 
 /// Objects that are read at the same time.
 const AT_ONCE: usize = 16;
-const MOVED_COMPONENTS: [&str; 4] = ["csi-controller", SHARES, KEYSPACES, S3];
 
 /// The StorageCluster whose volumes pods use, and what it has on the silent node.
 pub struct Seen {
@@ -80,7 +80,8 @@ fn concerned(cluster: &StorageCluster, pods: &[Pod], claims: &Claims) -> Vec<Pod
 fn is_needed_elsewhere(cluster: &StorageCluster, pod: &Pod) -> bool {
     let label = |key: &str| pod.labels().get(key).map(String::as_str);
     pod.namespace() == cluster.namespace()
-        && label("app.kubernetes.io/component").is_some_and(|component| MOVED_COMPONENTS.contains(&component))
+        && label("app.kubernetes.io/component")
+            .is_some_and(|component| component == "csi-controller" || Kind::of_pool(component).is_some())
         && label(LABEL_CLUSTER) == Some(layout_of(cluster).name.as_str())
 }
 

@@ -9,9 +9,9 @@ use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 use crate::object::Object;
-use crate::recorded;
 use crate::service::claim::Claim;
 use crate::service::owner::{self, Owner, reference_to};
+use crate::{bugs, recorded};
 
 /// That of etcd.
 const CLIENT_PORT: u16 = 2379;
@@ -67,8 +67,12 @@ pub fn claim(keyspace: &Keyspace, volume_bytes: u64) -> Claim<'_, Keyspace> {
         former_disk: None,
         had_volume: keyspace.status.as_ref().is_some_and(|status| status.volume.is_some())
             || recorded::recover(keyspace, SERVED).is_some(),
-        finalizer: Some(KEYSPACE_FINALIZER),
+        finalizer: Some(KEYSPACE_FINALIZER).filter(|_| !bugs::SERVED_CLAIM_UNPROTECTED.is_planted()),
     }
+}
+
+pub fn target_name(volume_id: &str) -> String {
+    format!("keyspace-{volume_id}")
 }
 
 /// The Service that selects the servers, in their namespace. It ends with the Volume, since a later keyspace may get the port.
@@ -78,7 +82,7 @@ pub fn target(volume: &Volume, volume_id: &str, port: u16) -> Object {
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": {
-            "name": format!("keyspace-{volume_id}"),
+            "name": target_name(volume_id),
             "namespace": cluster.namespace,
             "labels": { "app.kubernetes.io/managed-by": "holdfast-operator" },
             "ownerReferences": [reference_to(volume)],

@@ -1,24 +1,45 @@
-//! Creates and deletes the claims of a drill. I/O.
+//! Creates and deletes the claims of a drill: observe, a pure plan, act.
 //!
 //! The status records the snapshots first, so that all clones are of one point however often this is interrupted. A claim
 //! is created before its PersistentVolume, and that before its Volume, so that deleting the claim always deletes the rest.
 
+use anyhow::{Context as _, bail, ensure};
 use holdfast_backup_mirror::{Snapshot, Volume as Member};
 use holdfast_crds::names::{CSI_DRIVER, LABEL_DRILL_OF, condition};
-use holdfast_crds::{Drill, DrillClaim, Service, Volume, VolumeSource, VolumeSpec};
+use holdfast_crds::{Drill, DrillClaim, Volume, VolumeMirror, VolumeSource, VolumeSpec};
 use holdfast_reasons::Reason;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::api::{Api, DeleteParams, ListParams, PostParams};
+use k8s_openapi::api::core::v1::{
+    ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeSpec,
+};
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{Api, DeleteParams, ListParams};
 use kube::{Resource as _, ResourceExt as _};
-use serde_json::json;
 
 use super::claims::Claims;
 use crate::apply::{self, fingerprint};
 use crate::backup::plan::volume_of;
 use crate::claims::bound_disk;
 use crate::conditions::Obstacle;
+use crate::service::change::Change;
 
 const DISK_PREFIX: &str = "drill-";
+
+/// What exists of a member and of its clone.
+struct Observed {
+    member: PersistentVolumeClaimSpec,
+    /// The PersistentVolume and the Volume of the member.
+    original: PersistentVolumeSpec,
+    origin: Volume,
+    claim: Option<PersistentVolumeClaim>,
+    has_persistent_volume: bool,
+    volume: Option<Volume>,
+}
+
+enum Next {
+    Create(Vec<Change>),
+    Wait,
+    Ready,
+}
 
 pub fn begin(name: &str, held: Vec<(Member, Snapshot)>) -> Drill {
     let claim = |(volume, snapshot): (Member, Snapshot)| {
@@ -50,70 +71,123 @@ pub async fn create(claims: &Claims<'_>, drill: &Drill) -> Result<bool, Obstacle
     Ok(is_ready)
 }
 
-async fn create_one(
-    claims: &Claims<'_>,
-    drill: &str,
-    DrillClaim { name, member, snapshot }: &DrillClaim,
-) -> anyhow::Result<bool> {
-    let (client, mirror) = (&claims.sources.context.client, claims.mirror);
-    let (disks, volumes) = (Api::<PersistentVolume>::all(client.clone()), Api::<Volume>::all(client.clone()));
-    let member = claims.api().get(member).await?;
-    let Some(original) = bound_disk(&member) else { return Ok(false) };
-    let mut spec = member.spec.unwrap_or_default();
-    let mut disk = disks.get(&original).await?.spec.unwrap_or_default();
-    let claim = match claims.api().get_opt(name).await? {
-        Some(claim) => claim,
-        None => {
-            let unique = format!("{:?} {name} {}", mirror.uid(), claims.sources.context.now());
-            spec.volume_name = Some(format!("{DISK_PREFIX}{:016x}", fingerprint(&unique)));
-            (spec.data_source, spec.data_source_ref, spec.selector) = (None, None, None);
-            let (labels, annotations) =
-                (json!({ LABEL_DRILL_OF: mirror.name_any() }), json!({ LABEL_DRILL_OF: drill }));
-            let claim =
-                json!({ "metadata": { "name": name, "labels": labels, "annotations": annotations }, "spec": spec });
-            claims
-                .api()
-                .create(&PostParams::default(), &serde_json::from_value::<PersistentVolumeClaim>(claim)?)
-                .await?
+async fn create_one(claims: &Claims<'_>, drill: &str, claim: &DrillClaim) -> anyhow::Result<bool> {
+    let context = claims.sources.context;
+    // The second round has the identifier of the claim that the first one has created.
+    for _ in 0..2 {
+        let Some(observed) = observe(claims, claim).await? else { break };
+        match plan(claims.mirror, drill, claim, observed, context.now())? {
+            Next::Ready => return Ok(true),
+            Next::Wait => break,
+            Next::Create(changes) => {
+                for change in changes {
+                    change.carry_out(context).await?;
+                }
+            }
         }
+    }
+    Ok(false)
+}
+
+/// `None`: the member is not bound.
+async fn observe(
+    claims: &Claims<'_>,
+    DrillClaim { name, member, .. }: &DrillClaim,
+) -> Result<Option<Observed>, kube::Error> {
+    let persistent_volumes = Api::<PersistentVolume>::all(claims.sources.context.client.clone());
+    let volumes = Api::<Volume>::all(claims.sources.context.client.clone());
+    let member = claims.api().get(member).await?;
+    let Some(original) = bound_disk(&member) else { return Ok(None) };
+    let original = persistent_volumes.get(&original).await?.spec.unwrap_or_default();
+    let origin = volumes.get(&original.csi.clone().unwrap_or_default().volume_handle).await?;
+    let claim = claims.api().get_opt(name).await?;
+    let mut observed = Observed {
+        member: member.spec.unwrap_or_default(),
+        original,
+        origin,
+        claim,
+        has_persistent_volume: false,
+        volume: None,
     };
-    let own = claim.spec.as_ref().and_then(|spec| spec.volume_name.clone()).unwrap_or_default();
-    let is_own = claim.labels().get(LABEL_DRILL_OF) == Some(&mirror.name_any()) && own.starts_with(DISK_PREFIX);
-    anyhow::ensure!(is_own, "another claim has this name; choose another spec.drill");
+    if let Some(volume_name) = observed.claim.as_ref().and_then(volume_name_of) {
+        observed.has_persistent_volume = persistent_volumes.get_opt(volume_name).await?.is_some();
+        observed.volume = volumes.get_opt(volume_name).await?;
+    }
+    Ok(Some(observed))
+}
+
+/// Pure.
+fn plan(
+    mirror: &VolumeMirror,
+    drill: &str,
+    DrillClaim { name, snapshot, .. }: &DrillClaim,
+    observed: Observed,
+    now: Timestamp,
+) -> anyhow::Result<Next> {
+    let Some(claim) = &observed.claim else {
+        let volume_name = format!("{DISK_PREFIX}{:016x}", fingerprint(&format!("{:?} {name} {now}", mirror.uid())));
+        let spec = PersistentVolumeClaimSpec {
+            volume_name: Some(volume_name),
+            data_source: None,
+            data_source_ref: None,
+            selector: None,
+            ..observed.member
+        };
+        let mut claim = PersistentVolumeClaim { spec: Some(spec), ..Default::default() };
+        claim.metadata.name = Some(name.clone());
+        claim.metadata.namespace = mirror.namespace();
+        claim.labels_mut().insert(LABEL_DRILL_OF.into(), mirror.name_any());
+        claim.annotations_mut().insert(LABEL_DRILL_OF.into(), drill.into());
+        return Ok(Next::Create(vec![Change::create(&claim)]));
+    };
+    let volume_name = volume_name_of(claim).filter(|_| claim.labels().get(LABEL_DRILL_OF) == Some(&mirror.name_any()));
+    let volume_name = volume_name.context("another claim has this name; choose another spec.drill")?;
     // That of a former drill with this name is still in use.
     if claim.metadata.deletion_timestamp.is_some() {
-        return Ok(false);
+        return Ok(Next::Wait);
     }
-    if let Some(status) = volumes.get_opt(&own).await?.map(|volume| volume.status.unwrap_or_default()) {
-        let stalled = condition::holding(&status.conditions, condition::STALLED);
-        stalled.map_or(Ok(()), |stalled| Err(anyhow::Error::msg(stalled.message.clone())))?;
-        return Ok(matches!(status.state.as_deref(), Some("Detached" | "Attached")));
+    if let Some(status) = observed.volume.map(|volume| volume.status.unwrap_or_default()) {
+        if let Some(stalled) = condition::holding(&status.conditions, condition::STALLED) {
+            bail!("{}", stalled.message);
+        }
+        return Ok(if matches!(status.state.as_deref(), Some("Detached" | "Attached")) {
+            Next::Ready
+        } else {
+            Next::Wait
+        });
     }
-    let source = disk.csi.get_or_insert_default();
-    let origin = volumes.get(&std::mem::replace(&mut source.volume_handle, own.clone())).await?;
     // A user who may write the status must not get a clone of another volume.
-    let volume_id = origin.status.as_ref().and_then(|status| status.volume_id.as_deref());
-    anyhow::ensure!(
-        volume_id == Some(volume_of(snapshot)),
-        "its snapshot is of another volume; choose another spec.drill"
-    );
-    let mut reference = claim.object_ref(&());
-    reference.resource_version = None;
-    (disk.claim_ref, disk.persistent_volume_reclaim_policy) = (Some(reference), Some("Delete".into()));
-    let metadata = json!({ "name": own, "annotations": { "pv.kubernetes.io/provisioned-by": CSI_DRIVER } });
-    match disks
-        .create(&PostParams::default(), &serde_json::from_value(json!({ "metadata": metadata, "spec": disk }))?)
-        .await
-    {
-        Err(error) if !apply::is_conflict(&error) => return Err(error.into()),
-        _ => {}
+    let origin_id = observed.origin.status.as_ref().and_then(|status| status.volume_id.as_deref());
+    ensure!(origin_id == Some(volume_of(snapshot)), "its snapshot is of another volume; choose another spec.drill");
+    let mut changes = Vec::new();
+    if !observed.has_persistent_volume {
+        changes.push(Change::create(&persistent_volume(volume_name, claim, observed.original)));
     }
-    let source = Some(VolumeSource { snapshot: Some(snapshot.clone()), ..VolumeSource::default() });
+    changes.push(Change::create(&volume(volume_name, claim, observed.origin.spec, snapshot)));
+    Ok(Next::Create(changes))
+}
+
+fn volume_name_of(claim: &PersistentVolumeClaim) -> Option<&str> {
+    claim.spec.as_ref()?.volume_name.as_deref().filter(|name| name.starts_with(DISK_PREFIX))
+}
+
+fn persistent_volume(name: &str, claim: &PersistentVolumeClaim, mut spec: PersistentVolumeSpec) -> PersistentVolume {
+    spec.csi.get_or_insert_default().volume_handle = name.into();
+    spec.claim_ref = Some(ObjectReference { resource_version: None, ..claim.object_ref(&()) });
+    spec.persistent_volume_reclaim_policy = Some("Delete".into());
+    let mut object = PersistentVolume { spec: Some(spec), ..Default::default() };
+    object.metadata.name = Some(name.into());
+    object.annotations_mut().insert("pv.kubernetes.io/provisioned-by".into(), CSI_DRIVER.into());
+    object
+}
+
+fn volume(name: &str, claim: &PersistentVolumeClaim, origin: VolumeSpec, snapshot: &str) -> Volume {
+    let source = Some(VolumeSource { snapshot: Some(snapshot.into()), ..VolumeSource::default() });
     // A keyspace or a part of an S3 store needs an object of its own to be served.
-    let service = origin.spec.service.filter(|service| *service == Service::Share);
-    let mut volume = Volume::new(&own, VolumeSpec { source, service, ..origin.spec });
-    let about = [("pv", own.as_str()), ("pvc", name), ("pvc-namespace", claims.sources.namespace)];
-    volume.annotations_mut().extend(about.map(|(key, value)| (format!("holdfast.dev/{key}"), value.to_owned())));
-    volumes.create(&PostParams::default(), &volume).await?;
-    Ok(false)
+    let service = origin.service.filter(|service| service.object().is_none());
+    let mut volume = Volume::new(name, VolumeSpec { source, service, ..origin });
+    let about =
+        [("pv", name.into()), ("pvc", claim.name_any()), ("pvc-namespace", claim.namespace().unwrap_or_default())];
+    volume.annotations_mut().extend(about.map(|(key, value)| (format!("holdfast.dev/{key}"), value)));
+    volume
 }

@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::core::{Expression, Selector};
 
+use crate::claims;
 use crate::conditions::{Conditions, Obstacle};
 
 pub const INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
@@ -35,9 +36,8 @@ pub fn interval(mirror: &VolumeMirror) -> Result<Duration, Obstacle> {
 }
 
 pub fn selector(mirror: &VolumeMirror) -> Result<Selector, Obstacle> {
-    let selector = Selector::try_from(mirror.spec.selector.clone().unwrap_or_default());
-    let mut selector =
-        selector.map_err(|error| Obstacle::new(Reason::InvalidMirror, format!("spec.selector is invalid: {error}")))?;
+    let mut selector = claims::selector(mirror.spec.selector.as_ref(), mirror.spec.service.as_deref())
+        .map_err(Obstacle::of(Reason::InvalidMirror))?;
     selector.extend([Expression::DoesNotExist(LABEL_DRILL_OF.into())]);
     Ok(selector)
 }

@@ -8,6 +8,7 @@ use holdfast_wire_api::v1::run_job_request::Work;
 use kube::Resource as _;
 
 use super::claims::Claims;
+use super::standby_claim;
 use crate::backup::snapshot;
 use crate::backup::source::not_ready;
 use crate::backup_store::{access, mover};
@@ -15,6 +16,7 @@ use crate::conditions::Obstacle;
 use crate::context::{Context, Mover};
 use crate::former_hosts;
 use crate::keys::Wrapping;
+use crate::service::change::StepError;
 
 pub struct Kubernetes<'a> {
     pub claims: Claims<'a>,
@@ -46,7 +48,7 @@ impl Platform for Kubernetes<'_> {
     }
 
     fn random(&self) -> u64 {
-        u64::from_le_bytes(holdfast_encryption_cipher::seal::random())
+        (self.context().random)()
     }
 
     async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Failure>>, Failure> {
@@ -54,7 +56,17 @@ impl Platform for Kubernetes<'_> {
     }
 
     async fn provide(&self, member: &Member, volume: Option<&v1::Volume>) -> Result<(), Failure> {
-        Err(self.claims.provide(member, volume.is_some()).await.into())
+        let name = &member.name;
+        let message = match standby_claim::request(&self.claims, member, volume.is_some()).await {
+            Ok(()) => format!(
+                "the claim {name} is being {}; if it stays, run: kubectl holdfast explain pvc {}/{name}",
+                if volume.is_some() { "grown" } else { "created" },
+                self.claims.sources.namespace
+            ),
+            Err(StepError::Kubernetes(error)) => format!("the claim {name}: {error}"),
+            Err(StepError::Obstacle(obstacle)) => return Err(obstacle.into()),
+        };
+        Err(Failure::new(Reason::ClaimPending, message))
     }
 
     async fn users(&self, member: &str, volume: &v1::Volume) -> Result<Vec<String>, Failure> {

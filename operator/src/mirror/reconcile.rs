@@ -1,16 +1,17 @@
 //! The controller of VolumeMirrors, and one reconcile.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use holdfast_backup_mirror::{Dissolved, Failure, Report};
 use holdfast_backup_site::ClusterSite;
-use holdfast_crds::names::{MIRROR_FINALIZER, condition};
+use holdfast_crds::names::{CREATED_BY_MIRROR, LABEL_DRILL_OF, MIRROR_FINALIZER, condition};
 use holdfast_crds::{MirrorStanding, VolumeMirror, VolumeMirrorStatus, quantity};
 use holdfast_reasons::{Place, Reason};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::core::Selector;
 use kube::runtime::controller::{Action, Config, Controller};
+use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use kube::{Api, Resource as _, ResourceExt as _};
 use tokio::time::Instant;
@@ -24,7 +25,6 @@ use crate::cluster::observe;
 use crate::conditions::{Conditions, Obstacle};
 use crate::context::{Context, MirrorMemory, cached};
 use crate::kind::Kind as _;
-use crate::metrics::Metrics;
 use crate::reconciler::{self, Outcome, RETRY_INTERVAL, Reconciler, Shutdown};
 
 /// A reconcile waits up to two seconds for its jobs.
@@ -44,10 +44,6 @@ impl Reconciler for MirrorReconciler {
     /// An outdated role must not undo what the last reconcile has done.
     const BYPASSES_CACHE: bool = true;
     const IGNORES_NUMBERS_IN_MESSAGES: bool = true;
-
-    fn error_counter(metrics: &Metrics) -> &AtomicU64 {
-        &metrics.backup_errors
-    }
 
     async fn apply(&self, context: &Arc<Context>, mirror: &VolumeMirror) -> Result<Outcome<VolumeMirror>, kube::Error> {
         let (mut status, mut drill_obstacle) = (mirror.last_status(), None);
@@ -117,9 +113,13 @@ impl Reconciler for MirrorReconciler {
     }
 }
 
-/// Reconciles a VolumeMirror when it changes, and every few seconds, because the store reports no changes.
+/// Reconciles a VolumeMirror when it or a claim that it has created changes, and every few seconds, because the store reports no changes.
 pub fn controller(context: &Arc<Context>, shutdown: Shutdown) -> impl Future<Output = ()> + use<> {
     let controller = Controller::new(Api::<VolumeMirror>::all(context.client.clone()), watcher::Config::default())
+        .watches(Api::<PersistentVolumeClaim>::all(context.client.clone()), watcher::Config::default(), |claim| {
+            let mirror = claim.labels().get(LABEL_DRILL_OF).or(claim.annotations().get(CREATED_BY_MIRROR))?;
+            Some(ObjectRef::new(mirror).within(&claim.namespace()?))
+        })
         .with_config(Config::default().concurrency(CONCURRENT_RECONCILES_MAX));
     context.mirrors.get_or_init(|| controller.store());
     reconciler::run(MirrorReconciler, controller, Arc::clone(context), shutdown)

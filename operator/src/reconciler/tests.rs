@@ -29,10 +29,6 @@ impl Reconciler for Recorder {
     const FINALIZER: Option<&'static str> = Some("holdfast.dev/test");
     const IGNORES_NUMBERS_IN_MESSAGES: bool = true;
 
-    fn error_counter(metrics: &Metrics) -> &AtomicU64 {
-        &metrics.backup_errors
-    }
-
     fn is_paused(&self, _: &Context, _: &VolumeBackup) -> bool {
         self.is_paused
     }

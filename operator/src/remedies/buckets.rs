@@ -116,3 +116,50 @@ fn a_deleted_bucket_is_created_again_and_a_store_without_a_volume_is_restored() 
     world.apply_spec(CLAIM, json!({ "store": "copy", "bucketName": "photos" }));
     assert_remedied(world, "copy");
 }
+
+#[test]
+fn a_drill_and_the_backups_of_a_schedule_are_sources_of_stores() {
+    let world = &start();
+    world.create_store();
+    world.apply_spec(
+        "volumebackupschedules/yearly",
+        json!({ "store": "store", "service": "s3/shop", "schedule": "0 0 1 1 *", "keep": { "last": 1 } }),
+    );
+    let backups = wait_for("each claim has a backup", || {
+        let backups = world.api.list("volumebackups");
+        ensure!(backups.len() == 2, "{backups:?}");
+        Ok(Vec::from_iter(backups.iter().map(|backup| backup["metadata"]["name"].clone())))
+    });
+    world.apply_spec("volumemirrors/shop", json!({ "store": "store", "service": "s3/shop", "role": "Primary" }));
+    world.wait_healthy("volumemirrors/shop");
+    world.apply_spec("volumemirrors/shop", json!({ "drill": "friday" }));
+    for (store, source) in
+        [("drill", json!({ "drill": "shop/friday" })), ("restored", json!({ "volumeBackups": backups.unwrap() }))]
+    {
+        world.apply_spec(&format!("s3stores/{store}"), json!({ "size": "64Mi", "plainHttp": true, "source": source }));
+        world.delete(CLAIM);
+        world.apply_spec(CLAIM, json!({ "store": store, "bucketName": "photos" }));
+        assert_remedied(world, store);
+    }
+}
+
+#[test]
+fn an_object_that_kubernetes_refuses_delays_neither_a_revocation_nor_the_growth_of_other_claims() {
+    let world = &start();
+    let client = connect(world, "shop");
+    world.api.forbid("photos-s3");
+    world.apply_spec(CLAIM, json!({ "keys": [{ "name": "new", "access": "Owner" }] }));
+    let is_revoked = || {
+        let code = world.runtime.block_on(client.send("GET /photos/kept", &[], ""))?.code();
+        ensure!(code == "InvalidAccessKeyId", "{code}");
+        Ok(())
+    };
+    wait_for("the former key is revoked", is_revoked).unwrap();
+
+    let data = "persistentvolumeclaims/shop-s3-1";
+    let before = world.get(data)["spec"]["resources"].take();
+    world.api.forbid("shop-s3-0");
+    world.api.forbid("certificate");
+    world.apply_spec(STORE, json!({ "size": "200Mi", "tlsSecret": "certificate" }));
+    world.wait(data, "grows", |claim| claim["spec"]["resources"] != before);
+}

@@ -10,7 +10,6 @@ mod claims;
 mod keyspaces;
 mod kubelet;
 mod mirrors;
-mod provisioner;
 mod stores;
 mod volumes;
 mod world;

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 use futures::FutureExt as _;
-use holdfast_crds::ClusterRef;
 use holdfast_crds::names::{CSI_DRIVER, TOPOLOGY_NODE};
+use holdfast_crds::{ClusterRef, Keyspace, S3Store};
 use holdfast_reasons::{Place, Reason};
 use holdfast_testkit_cluster::{Cluster, wait_for};
 use holdfast_testkit_kubernetes::api_server::ApiServer;
+use holdfast_testkit_kubernetes::provisioner;
 use holdfast_wire_api::cluster_client::{Client, tls_from_files};
 use k8s_openapi::ByteString;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -20,11 +21,11 @@ use kube::runtime::{reflector, watcher};
 use serde_json::{Value, json};
 use tokio::runtime::{self, Runtime};
 
-use super::{kubelet, provisioner};
+use super::kubelet;
 use crate::cluster::build::tests::settings;
 use crate::cluster::{storage, subscription};
 use crate::context::{Context, Running};
-use crate::{Settings, backup, backup_store, keyspace, mirror, s3, schedule, volume};
+use crate::{Settings, backup, backup_store, mirror, s3, schedule, service, volume};
 
 /// Of all objects that have one.
 const NAMESPACE: &str = "storage";
@@ -184,8 +185,8 @@ impl World {
         tokio::spawn(backup::reconcile::controller(context, never()));
         tokio::spawn(schedule::reconcile::controller(context, never()));
         tokio::spawn(mirror::reconcile::controller(context, never()));
-        tokio::spawn(keyspace::reconcile::controller(context, never()));
-        tokio::spawn(s3::store::controller(context, never()));
+        tokio::spawn(service::reconcile::run_with_claims::<Keyspace>(context, never()));
+        tokio::spawn(service::reconcile::run_with_claims::<S3Store>(context, never()));
         tokio::spawn(s3::bucket::controller(context, never()));
         tokio::spawn(provisioner::run(self.api.clone(), cluster, self.client.clone(), replicas));
     }

@@ -1,8 +1,8 @@
 //! [`Jobs`]: the copies that run beside the reconciles. One that is lost with the process begins again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context as _;
 use futures::FutureExt as _;
@@ -10,6 +10,7 @@ use holdfast_attach_peers::IdentityPaths;
 use holdfast_backup_cluster::revert::{Attempt, Direction};
 use holdfast_service_names::hold::RevertHolder;
 use holdfast_wire_api::v1;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -100,7 +101,7 @@ impl Jobs {
     }
 
     fn jobs(&self) -> MutexGuard<'_, BTreeMap<String, Job>> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.jobs.lock()
     }
 }
 

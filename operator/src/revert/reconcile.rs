@@ -1,7 +1,6 @@
 //! The controller of VolumeReverts, and one reconcile.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use holdfast_backup_cluster::mover::Failure;
@@ -22,7 +21,6 @@ use crate::cluster::observe;
 use crate::conditions::{Conditions, Obstacle};
 use crate::context::{Context, cached};
 use crate::kind::Kind as _;
-use crate::metrics::Metrics;
 use crate::reconciler::{self, Outcome, RETRY_INTERVAL, Reconciler, Shutdown};
 use crate::recorded;
 
@@ -40,10 +38,6 @@ impl Reconciler for RevertReconciler {
 
     const FINALIZER: Option<&'static str> = Some(REVERT_FINALIZER);
     const BYPASSES_CACHE: bool = true;
-
-    fn error_counter(metrics: &Metrics) -> &AtomicU64 {
-        &metrics.backup_errors
-    }
 
     async fn apply(&self, context: &Arc<Context>, object: &VolumeRevert) -> Result<Outcome<VolumeRevert>, kube::Error> {
         let mut status = object.last_status();

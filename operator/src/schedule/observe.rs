@@ -1,13 +1,15 @@
 //! Reads the claims and the VolumeBackups of a schedule. I/O.
 
-use holdfast_crds::names::LABEL_SCHEDULE;
+use std::collections::BTreeMap;
+
+use holdfast_crds::names::{LABEL_S3_STORE, LABEL_SCHEDULE};
 use holdfast_crds::{VolumeBackup, VolumeBackupSchedule};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
 use kube::core::Selector;
 
-use crate::claims::is_ending;
+use crate::claims::{is_ending, select};
 use crate::context::Context;
 use crate::persistent_volumes::is_ours;
 
@@ -17,6 +19,8 @@ pub struct Objects {
     pub claims: Vec<String>,
     /// Names of the selected claims that wait for a volume, or have lost it.
     pub unbound: Vec<String>,
+    /// The S3Store of each selected claim that belongs to one.
+    pub stores: BTreeMap<String, String>,
     pub backups: Vec<VolumeBackup>,
 }
 
@@ -31,8 +35,9 @@ pub async fn observe(
     let mut objects = Objects { backups: backups.list(&own).await?.items, ..Objects::default() };
     objects.backups.retain(|backup| backup.spec.store == schedule.spec.store && backup.spec.claim.is_some());
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &namespace);
-    let claims = claims.list(&ListParams::default().labels_from(selector)).await?;
-    for claim in claims.iter().filter(|claim| !is_ending(claim)) {
+    let claims = claims.list(&ListParams::default()).await?;
+    for claim in select(&claims.items, selector).into_iter().filter(|claim| !is_ending(claim)) {
+        objects.stores.extend(claim.labels().get(LABEL_S3_STORE).map(|store| (claim.name_any(), store.clone())));
         let is_bound = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
         match claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref()).filter(|_| is_bound) {
             Some(disk) => objects.claims.extend(is_ours(context, disk).await?.then(|| claim.name_any())),

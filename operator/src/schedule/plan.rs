@@ -8,6 +8,7 @@ use kube::core::Selector;
 
 use super::cron::Times;
 use super::protection::Observed;
+use crate::claims;
 
 pub struct Parsed {
     pub times: Times,
@@ -20,11 +21,10 @@ pub fn parse(schedule: &VolumeBackupSchedule) -> Result<Parsed, String> {
     let spec = &schedule.spec;
     let zone = schedule.spec.time_zone.as_deref();
     let tests = spec.restore_test.as_ref().map(|test| Times::parse("spec.restoreTest.schedule", &test.schedule, zone));
-    let selector = Selector::try_from(spec.selector.clone().unwrap_or_default());
     Ok(Parsed {
         times: Times::parse("spec.schedule", &spec.schedule, zone)?,
         tests: tests.transpose()?,
-        selector: selector.map_err(|error| format!("spec.selector is invalid: {error}"))?,
+        selector: claims::selector(spec.selector.as_ref(), spec.service.as_deref())?,
     })
 }
 

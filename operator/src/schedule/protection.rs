@@ -1,12 +1,13 @@
 //! Decides which backups a schedule creates, and whether its claims are protected. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_crds::names::{LABEL_SCHEDULE, condition};
 use holdfast_crds::{
     BackupGroup, ClaimProtection, RestoreTest, RestoreTestResult, VolumeBackup, VolumeBackupSchedule, VolumeBackupSpec,
 };
 use holdfast_reasons::Reason;
+use holdfast_service_names::s3::STORE_NAME_BYTES_MAX;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
@@ -27,6 +28,8 @@ pub struct Observed<'a> {
     pub claims: &'a [String],
     /// Names of selected claims that have no volume at the moment.
     pub unbound: &'a [String],
+    /// The S3Store of each claim that belongs to one.
+    pub stores: &'a BTreeMap<String, String>,
     /// The objects that it has created.
     pub backups: &'a [VolumeBackup],
     pub now: Timestamp,
@@ -36,29 +39,44 @@ impl<'a> Observed<'a> {
     /// The backups of the last time of the schedule that do not exist. None begins while the one before is under way.
     pub fn due(&self) -> Vec<VolumeBackup> {
         let Some(time) = self.times.last(self.now) else { return Vec::new() };
-        let exists = |claim: &String| self.of(claim).any(|backup| backup.name_any() == self.name(claim, time));
-        if !self.schedule.spec.together {
-            let is_due = |claim: &&String| !exists(claim) && !self.of(claim).any(VolumeBackup::is_under_way);
-            return self.claims.iter().filter(is_due).map(|claim| self.backup(claim, time, None)).collect();
+        let group_name = format!("{}-{}", self.schedule.uid().unwrap_or_default(), time.as_second());
+        if self.schedule.spec.together {
+            let is_busy = self.backups.iter().any(VolumeBackup::is_under_way);
+            return self.due_in_group(BackupGroup { name: group_name, claims: self.claims.to_vec() }, is_busy, time);
         }
-        let name = format!("{}-{}", self.schedule.uid().unwrap_or_default(), time.as_second());
-        // A group keeps its claims once it has begun.
-        let group = match self
-            .backups
-            .iter()
-            .filter_map(|backup| backup.spec.group.as_ref())
-            .find(|group| group.name == name)
-        {
-            Some(begun) => begun.clone(),
-            None if self.backups.iter().any(VolumeBackup::is_under_way) => return Vec::new(),
-            None => BackupGroup { name, claims: self.claims.to_vec() },
+        let is_busy = |claim: &String| self.of(claim).any(VolumeBackup::is_under_way);
+        let mut due = Vec::new();
+        let mut stores: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for claim in self.claims {
+            match self.stores.get(claim) {
+                Some(store) => stores.entry(store).or_default().push(claim.clone()),
+                None if self.exists(claim, time) || is_busy(claim) => {}
+                None => due.push(self.backup(claim, time, None)),
+            }
+        }
+        // The index of an S3 store names data in its other claims, so they must be of one instant.
+        for (store, claims) in stores {
+            let is_busy = claims.iter().any(is_busy);
+            let name = format!("{group_name}-{store:.STORE_NAME_BYTES_MAX$}");
+            due.extend(self.due_in_group(BackupGroup { name, claims }, is_busy, time));
+        }
+        due
+    }
+
+    /// A group keeps its claims once it has begun. `is_busy`: it must not begin now.
+    fn due_in_group(&self, new: BackupGroup, is_busy: bool, time: Timestamp) -> Vec<VolumeBackup> {
+        let mut groups = self.backups.iter().filter_map(|backup| backup.spec.group.as_ref());
+        let group = match groups.find(|group| group.name == new.name) {
+            Some(begun) => begun,
+            None if is_busy => return Vec::new(),
+            None => &new,
         };
-        group
-            .claims
-            .iter()
-            .filter(|claim| !exists(claim))
-            .map(|claim| self.backup(claim, time, Some(group.clone())))
-            .collect()
+        let missing = group.claims.iter().filter(|claim| !self.exists(claim, time));
+        missing.map(|claim| self.backup(claim, time, Some(group.clone()))).collect()
+    }
+
+    fn exists(&self, claim: &str, time: Timestamp) -> bool {
+        self.of(claim).any(|backup| backup.name_any() == self.name(claim, time))
     }
 
     /// Objects of former times that stand for no backup that can be restored, or that ever could. `is_locked`: the store has
@@ -278,6 +296,7 @@ mod tests {
                 times: &times,
                 claims: &self.claims,
                 unbound: &[],
+                stores: &BTreeMap::new(),
                 backups: &self.backups,
                 now,
             };
@@ -298,6 +317,7 @@ mod tests {
                 times,
                 claims: &self.claims,
                 unbound: &[],
+                stores: &BTreeMap::new(),
                 backups: &self.backups,
                 now,
             })
@@ -340,6 +360,13 @@ mod tests {
         assert_eq!([119, 120].map(|minute| world.reconcile(minute)), [is("", "BackedUp"), is("a", "BackupOld")]);
         world.complete("ab", 61);
         assert_eq!(world.reconcile(125), is("b", "BackedUp"), "what was missed is made once");
+    }
+
+    #[test]
+    fn claims_that_are_only_named_like_those_of_a_store_are_no_group() {
+        let mut world = World { claims: vec!["minio-s3-0".into(), "minio-s3-1".into()], ..World::new(false) };
+        world.reconcile(0);
+        assert_eq!(world.backups.iter().filter(|backup| backup.spec.group.is_none()).count(), 2);
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Reconciles one VolumeBackupSchedule: creates the backups that are due, applies its retention, and runs restore tests.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use holdfast_crds::names::{LABEL_SCHEDULE, condition};
@@ -23,7 +22,6 @@ use crate::backup_store::{access, mover};
 use crate::conditions::Conditions;
 use crate::context::Context;
 use crate::kind::Kind as _;
-use crate::metrics::Metrics;
 use crate::reconciler::{self, Outcome, RETRY_INTERVAL, Reconciler, Shutdown};
 
 const CONCURRENT_RECONCILES_MAX: u16 = 8;
@@ -42,10 +40,6 @@ impl Reconciler for ScheduleReconciler {
 
     /// The cache may lack the result of a test that the last reconcile has written.
     const BYPASSES_CACHE: bool = true;
-
-    fn error_counter(metrics: &Metrics) -> &AtomicU64 {
-        &metrics.backup_errors
-    }
 
     async fn apply(
         &self,
@@ -103,9 +97,9 @@ async fn run(
 ) -> Result<(), kube::Error> {
     let namespace = schedule.namespace().unwrap_or_default();
     let spec = &schedule.spec;
-    let Objects { claims, unbound, backups } = &observe(context, schedule, &parsed.selector).await?;
+    let Objects { claims, unbound, stores, backups } = &observe(context, schedule, &parsed.selector).await?;
     let now = context.now();
-    let observed = Observed { schedule, times: &parsed.times, claims, unbound, backups, now };
+    let observed = Observed { schedule, times: &parsed.times, claims, unbound, stores, backups, now };
     status.claims = observed.protections();
     status.next_time = parsed.times.after(now).filter(|_| !spec.suspend).map(Time);
     tests.collect(schedule, &mut status.claims);

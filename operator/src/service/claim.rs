@@ -1,21 +1,24 @@
 //! [`Claim`]: one claim of a service. What it needs next is decided purely.
 
-use holdfast_crds::quantity;
+use holdfast_crds::{Service, quantity};
 use holdfast_reasons::Reason;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::ResourceExt as _;
-use kube::api::{Api, Patch, PatchParams, PostParams};
+use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
-use super::owner::{Owner, Stop, reference_to};
+use super::change::Change;
+use super::owner::reference_to;
+use super::plan::{Plan, Reconciled};
+use super::volume::ServiceVolume;
 use crate::apply;
 use crate::claims::{is_ending, requested_bytes};
 use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::object::Object;
-use crate::persistent_volumes::{SELECTED_NODE, some_node};
+use crate::persistent_volumes::SELECTED_NODE;
 
+/// What a service asks for.
 pub struct Claim<'a, K> {
     pub owner: &'a K,
     pub namespace: String,
@@ -33,69 +36,90 @@ pub struct Claim<'a, K> {
     pub finalizer: Option<&'static str>,
 }
 
-/// A claim that can be used.
-pub struct BoundClaim {
-    pub persistent_volume: String,
-    /// The outcome of a request to grow, which delays nothing else.
-    pub growth: Result<(), kube::Error>,
-    /// Only its finalizer keeps it.
-    pub is_deleted: bool,
+/// A claim that exists, with what it names. Only [`Claim::plan`] says whether that is the service's own.
+pub struct ObservedClaim {
+    pub object: PersistentVolumeClaim,
+    pub disk: Option<PersistentVolume>,
+    pub volume: Result<ServiceVolume, Obstacle>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 enum ClaimStep {
-    Create,
     SelectNode,
     Wait,
     SetOwners(Vec<OwnerReference>),
     AddFinalizer(&'static str),
-    /// The claim is bound to this PersistentVolume, and `is_small` if it has to grow.
+    /// The claim is bound, and `is_small` if it has to grow.
     Use {
-        persistent_volume: String,
         is_small: bool,
     },
 }
 
-impl<K: Owner> Claim<'_, K> {
-    pub async fn provide(&self, context: &Context) -> Result<BoundClaim, Stop> {
-        let claims = Api::<PersistentVolumeClaim>::namespaced(context.client.clone(), &self.namespace);
-        let name = &self.name;
-        let claim = claims.get_opt(name).await?;
-        let version = claim.as_ref().and_then(PersistentVolumeClaim::resource_version);
-        let patch = async |mut patch: Value| {
-            patch["metadata"]["resourceVersion"] = json!(version);
-            match claims.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
-                Err(error) if !apply::is_conflict(&error) => Err(error),
-                _ => Ok(()),
-            }
+impl ObservedClaim {
+    pub async fn read(
+        context: &Context,
+        object: PersistentVolumeClaim,
+        service: Service,
+    ) -> Result<ObservedClaim, kube::Error> {
+        let disk = match object.spec.as_ref().and_then(|spec| spec.volume_name.as_ref()).filter(|name| !name.is_empty())
+        {
+            Some(name) => Api::all(context.client.clone()).get_opt(name).await?,
+            None => None,
         };
-        match self.next_step(claim.as_ref())? {
-            ClaimStep::Create => {
-                let mut claim = self.object().0;
-                claim["metadata"]["annotations"] = json!({ SELECTED_NODE: self.some_node(context).await? });
-                claims.create(&PostParams::default(), &serde_json::from_value(claim).expect("it is a claim")).await?;
+        let volume = match &disk {
+            Some(disk) => ServiceVolume::of_disk(context, disk, service).await,
+            None => Err(Obstacle::new(
+                Reason::ClaimPending,
+                format!("its claim {} has no PersistentVolume", object.name_any()),
+            )),
+        };
+        Ok(ObservedClaim { object, disk, volume })
+    }
+}
+
+impl<K: Reconciled> Claim<'_, K> {
+    /// Adds the next change of the claim to the plan. Returns the claim if it can be used.
+    pub fn plan<'a>(
+        &self,
+        plan: &mut Plan<'_, K>,
+        observed: Option<&'a ObservedClaim>,
+    ) -> Result<&'a ObservedClaim, Obstacle> {
+        let Some(observed) = observed else {
+            plan.claim_changes.push(self.creation()?);
+            return Err(self.pending(plan));
+        };
+        let claim = &observed.object;
+        let step = self.next_step(claim)?;
+        let merge = |fields| Some(Change::merge_unchanged(claim, fields));
+        plan.claim_changes.extend(match &step {
+            ClaimStep::SelectNode => Some(Change::select_node(claim)),
+            ClaimStep::SetOwners(owners) => merge(json!({ "metadata": { "ownerReferences": owners } })),
+            ClaimStep::AddFinalizer(finalizer) => merge(apply::finalizer_patch(claim, finalizer, true)),
+            ClaimStep::Use { is_small: true } => {
+                merge(json!({ "spec": { "resources": { "requests": { "storage": quantity::exact(self.bytes) } } } }))
             }
-            ClaimStep::SelectNode => {
-                patch(json!({ "metadata": { "annotations": { SELECTED_NODE: self.some_node(context).await? } } }))
-                    .await?
-            }
-            ClaimStep::SetOwners(owners) => patch(json!({ "metadata": { "ownerReferences": owners } })).await?,
-            ClaimStep::AddFinalizer(finalizer) => {
-                apply::finalize(&claims, &claim.expect("only a claim that exists gets one"), finalizer, true).await?;
-            }
-            ClaimStep::Wait => {}
-            ClaimStep::Use { persistent_volume, is_small } => {
-                let larger =
-                    json!({ "spec": { "resources": { "requests": { "storage": quantity::exact(self.bytes) } } } });
-                let growth = if is_small { patch(larger).await } else { Ok(()) };
-                let is_deleted = claim.is_some_and(|claim| claim.metadata.deletion_timestamp.is_some());
-                return Ok(BoundClaim { persistent_volume, growth, is_deleted });
-            }
+            ClaimStep::Use { is_small: false } | ClaimStep::Wait => None,
+        });
+        if matches!(step, ClaimStep::Use { .. }) { Ok(observed) } else { Err(self.pending(plan)) }
+    }
+
+    pub fn creation(&self) -> Result<Change, Obstacle> {
+        if self.had_volume && self.former_disk.is_none() {
+            return Err(self.lost());
         }
-        let namespace = &self.namespace;
+        Ok(Change::CreateClaim(self.object()))
+    }
+
+    fn pending(&self, plan: &mut Plan<'_, K>) -> Obstacle {
+        plan.awaits_watch = true;
+        let Claim { namespace, name, .. } = self;
         let message =
             format!("its claim is not ready yet; if it stays, run: kubectl holdfast explain pvc {namespace}/{name}");
-        Err(Obstacle::new(Reason::ClaimPending, message).into())
+        Obstacle::new(Reason::ClaimPending, message)
+    }
+
+    fn lost(&self) -> Obstacle {
+        K::obstacle(Reason::ClaimLost, format_args!("its claim {} or the volume of that was deleted", self.name))
     }
 
     fn object(&self) -> Object {
@@ -108,27 +132,23 @@ impl<K: Owner> Claim<'_, K> {
         });
         let mut claim = self.owner.owned("PersistentVolumeClaim", &self.namespace, &self.name).with("spec", spec);
         if let Some(disk) = &self.former_disk {
-            (claim.0["spec"]["volumeName"], claim.0["metadata"]["ownerReferences"]) = (json!(disk), json!([]));
+            claim.0["spec"]["volumeName"] = json!(disk);
+            claim.0["metadata"]["ownerReferences"] = json!([]);
         }
         self.label.iter().for_each(|(label, value)| claim.0["metadata"]["labels"][label] = json!(value));
         claim
     }
 
-    fn next_step(&self, claim: Option<&PersistentVolumeClaim>) -> Result<ClaimStep, Obstacle> {
-        let lost = || {
-            K::obstacle(Reason::ClaimLost, format_args!("its claim {} or the volume of that was deleted", self.name))
-        };
-        let Some(claim) = claim else {
-            return if self.had_volume && self.former_disk.is_none() { Err(lost()) } else { Ok(ClaimStep::Create) };
-        };
+    fn next_step(&self, claim: &PersistentVolumeClaim) -> Result<ClaimStep, Obstacle> {
         self.owner.check_label(claim)?;
-        let (spec, phase) =
-            (claim.spec.clone().unwrap_or_default(), claim.status.as_ref().and_then(|it| it.phase.as_deref()));
+        let spec = claim.spec.clone().unwrap_or_default();
+        let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
         let persistent_volume = spec.volume_name.filter(|name| !name.is_empty());
         // A claim without data ends with the object, so that a service that could not be created can be made anew.
         // One with data has no owner: the garbage collector would follow a policy that was changed a moment ago.
         let is_owned = persistent_volume.is_none();
-        let (owner, mut owners) = (reference_to(self.owner), claim.owner_references().to_vec());
+        let owner = reference_to(self.owner);
+        let mut owners = claim.owner_references().to_vec();
         let is_of_predecessor = owners.iter().any(|other| other.kind == owner.kind && other.uid != owner.uid);
         if is_of_predecessor || is_ending(claim) {
             // It is being deleted with a former object of this name, whose data must not seem to be kept.
@@ -153,15 +173,11 @@ impl<K: Owner> Claim<'_, K> {
         }
         let is_small = requested_bytes(claim) < Some(self.bytes);
         Ok(match (persistent_volume, phase) {
-            (_, Some("Lost")) => return Err(lost()),
-            (Some(persistent_volume), Some("Bound")) => ClaimStep::Use { persistent_volume, is_small },
+            (_, Some("Lost")) => return Err(self.lost()),
+            (Some(_), Some("Bound")) => ClaimStep::Use { is_small },
             (None, _) if !claim.annotations().contains_key(SELECTED_NODE) => ClaimStep::SelectNode,
             _ => ClaimStep::Wait,
         })
-    }
-
-    async fn some_node(&self, context: &Context) -> Result<String, Stop> {
-        Ok(some_node(context, &format!("{}{}", self.owner.uid().unwrap_or_default(), self.name)).await??)
     }
 }
 
@@ -191,30 +207,30 @@ mod tests {
     }
 
     fn using(is_small: bool) -> Result<ClaimStep, Obstacle> {
-        Ok(ClaimStep::Use { persistent_volume: "pv".into(), is_small })
+        Ok(ClaimStep::Use { is_small })
     }
 
     #[test]
     fn a_claim_with_data_loses_its_owner_before_it_is_used() {
         let keyspace = keyspace("Retain", &json!({}));
         let [pending, mut bound] = claims(&keyspace);
-        assert_eq!(claim(&keyspace, SIZE).next_step(None), Ok(ClaimStep::Create));
-        assert_eq!(claim(&keyspace, SIZE).next_step(Some(&pending)), Ok(ClaimStep::SelectNode));
-        assert_eq!(claim(&keyspace, SIZE).next_step(Some(&bound)), Ok(ClaimStep::SetOwners(Vec::new())));
+        assert!(matches!(claim(&keyspace, SIZE).creation(), Ok(Change::CreateClaim(_))));
+        assert_eq!(claim(&keyspace, SIZE).next_step(&pending), Ok(ClaimStep::SelectNode));
+        assert_eq!(claim(&keyspace, SIZE).next_step(&bound), Ok(ClaimStep::SetOwners(Vec::new())));
         bound.metadata.owner_references = None;
-        assert_eq!(claim(&keyspace, SIZE).next_step(Some(&bound)), Ok(ClaimStep::AddFinalizer(KEYSPACE_FINALIZER)));
+        assert_eq!(claim(&keyspace, SIZE).next_step(&bound), Ok(ClaimStep::AddFinalizer(KEYSPACE_FINALIZER)));
         bound.finalizers_mut().push(KEYSPACE_FINALIZER.into());
-        assert_eq!(claim(&keyspace, SIZE).next_step(Some(&bound)), using(false));
-        assert_eq!(claim(&keyspace, SIZE + 1).next_step(Some(&bound)), using(true));
+        assert_eq!(claim(&keyspace, SIZE).next_step(&bound), using(false));
+        assert_eq!(claim(&keyspace, SIZE + 1).next_step(&bound), using(true));
     }
 
     #[test]
     fn a_claim_that_is_deleted_with_a_former_object_is_not_taken_over() {
         let keyspace = keyspace("Delete", &json!({}));
         let [_, mut bound] = claims(&keyspace);
-        assert_eq!(claim(&keyspace, SIZE).next_step(Some(&bound)), Ok(ClaimStep::SetOwners(Vec::new())));
+        assert_eq!(claim(&keyspace, SIZE).next_step(&bound), Ok(ClaimStep::SetOwners(Vec::new())));
         bound.owner_references_mut()[0].uid = "former".into();
-        assert_eq!(claim(&keyspace, SIZE).next_step(Some(&bound)), Ok(ClaimStep::Wait));
+        assert_eq!(claim(&keyspace, SIZE).next_step(&bound), Ok(ClaimStep::Wait));
     }
 
     #[test]
@@ -222,8 +238,8 @@ mod tests {
         let keyspace = keyspace("Delete", &json!({ "volume": "pv" }));
         let [_, mut foreign] = claims(&keyspace);
         foreign.metadata.labels = None;
-        assert_eq!(claim(&keyspace, SIZE).next_step(Some(&foreign)).unwrap_err().reason, Reason::NameTaken);
-        assert_eq!(claim(&keyspace, SIZE).next_step(None).unwrap_err().reason, Reason::ClaimLost);
+        assert_eq!(claim(&keyspace, SIZE).next_step(&foreign).unwrap_err().reason, Reason::NameTaken);
+        assert_eq!(claim(&keyspace, SIZE).creation().unwrap_err().reason, Reason::ClaimLost);
     }
 
     #[test]
@@ -233,8 +249,8 @@ mod tests {
             claims(&keyspace),
             Claim { source: Some(json!({ "kind": "VolumeBackup", "name": "monday" })), ..claim(&keyspace, SIZE) },
         );
-        assert_eq!(restore.next_step(Some(&former)).unwrap_err().reason, Reason::NameTaken);
+        assert_eq!(restore.next_step(&former).unwrap_err().reason, Reason::NameTaken);
         let own = serde_json::from_value(restore.object().0).unwrap();
-        assert_eq!(restore.next_step(Some(&own)), Ok(ClaimStep::SelectNode));
+        assert_eq!(restore.next_step(&own), Ok(ClaimStep::SelectNode));
     }
 }

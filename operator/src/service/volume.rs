@@ -9,11 +9,11 @@ use holdfast_reasons::Reason;
 use holdfast_wire_api::cluster_client::{CallError, Client};
 use holdfast_wire_api::{calls, v1};
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::Api;
 use kube::runtime::reflector::ObjectRef;
 use tonic::Code;
 
-use super::owner::{Owner, Stop};
+use super::change::Change;
+use super::owner::Owner;
 use crate::conditions::{Conditions, Obstacle};
 use crate::context::Context;
 use crate::recorded;
@@ -26,20 +26,19 @@ pub struct ServiceVolume {
 }
 
 impl ServiceVolume {
-    pub async fn of_disk(context: &Context, persistent_volume: &str, service: Service) -> Result<ServiceVolume, Stop> {
-        let disk = Api::<PersistentVolume>::all(context.client.clone()).get(persistent_volume).await?;
+    pub async fn of_disk(
+        context: &Context,
+        disk: &PersistentVolume,
+        service: Service,
+    ) -> Result<ServiceVolume, Obstacle> {
         let unsuitable = || {
             let message = "the volume of its claim is not made for it: delete this object and its claims, and give a \
                            StorageClass of Holdfast, of the same StorageCluster";
             Obstacle::new(Reason::InvalidSpec, message)
         };
-        let source = disk.spec.and_then(|spec| spec.csi).filter(|source| source.driver == CSI_DRIVER);
+        let source = disk.spec.as_ref().and_then(|spec| spec.csi.as_ref()).filter(|source| source.driver == CSI_DRIVER);
         let found = ServiceVolume::named(context, &source.ok_or_else(unsuitable)?.volume_handle).await?;
-        if crate::volume::plan::service_of(&found.volume) == Some(service) {
-            Ok(found)
-        } else {
-            Err(unsuitable().into())
-        }
+        if crate::volume::plan::service_of(&found.volume) == Some(service) { Ok(found) } else { Err(unsuitable()) }
     }
 
     /// `name`: that of its Volume.
@@ -58,20 +57,20 @@ impl ServiceVolume {
 
     /// Records that this is the owner's volume. Refuses an empty one in place of the recorded one, which is what a restore of
     /// objects without their data leaves.
-    pub async fn record_for<K: Owner>(&self, context: &Context, owner: &K) -> Result<(), Stop> {
+    pub fn record_for<K: Owner>(&self, owner: &K) -> Result<Option<Change>, Obstacle> {
         let name = &self.volume.name;
         let is_mirrored = self.volume.snapshots.iter().any(|snapshot| is_passing_snapshot(&snapshot.name));
         let has_data = self.object.spec.source.is_some() || is_mirrored || self.volume.is_held_by_mirror();
         match recorded::recover(owner, SERVED) {
-            Some(former) if former == name => Ok(()),
+            Some(former) if former == name => Ok(None),
             Some(former) if !has_data => {
                 let cause = format_args!(
                     "it had volume {former}, and its claim has a new one. If that has its data, remove the annotation \
                      {SERVED}. If it is empty"
                 );
-                Err(K::obstacle(Reason::ClaimLost, cause).into())
+                Err(K::obstacle(Reason::ClaimLost, cause))
             }
-            _ => Ok(recorded::set(&context.client, owner, SERVED, name).await?),
+            _ => Ok(Some(Change::merge(owner, recorded::patch(owner, SERVED, name)))),
         }
     }
 

@@ -1,16 +1,19 @@
-//! The controllers of Volumes and of backups, run one after the other, with caches that are filled before each round.
+//! The controllers of Volumes, backups, services and mirrors, run one after the other, with caches that are filled before each round.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::marker::PhantomData;
 use std::sync::{Arc, OnceLock};
 
-use holdfast_crds::{BackupStore, BackupStoreStatus, ClusterRef};
+use holdfast_crds::{BackupStore, BackupStoreStatus, BucketClaim, ClusterRef, Keyspace, S3Store};
 use holdfast_testkit_kubernetes::api_server::ApiServer;
+use holdfast_testkit_kubernetes::dice::Dice;
 use holdfast_testkit_kubernetes::kubernetes::{Kubernetes, Operator, Surroundings};
 use holdfast_wire_api::cluster_client::Client;
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::reflector::{self, Store};
 use kube::runtime::watcher::Event;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 
@@ -22,9 +25,11 @@ use crate::cluster::{storage, subscription};
 use crate::conditions::Obstacle;
 use crate::context::{Context, Running};
 use crate::kind::Kind;
+use crate::mirror::reconcile::MirrorReconciler;
 use crate::reconciler::{self, Reconciler};
 use crate::schedule::janitor;
 use crate::schedule::reconcile::ScheduleReconciler;
+use crate::service::reconcile::ServiceReconciler;
 use crate::volume::adopt;
 use crate::volume::reconcile::VolumeReconciler;
 
@@ -36,7 +41,7 @@ pub struct Controllers {
     api: ApiServer,
     cluster: ClusterRef,
     context: Arc<Context>,
-    caches: [Refresh; 5],
+    caches: [Refresh; 7],
     stores: StoreReconciler<InMemory>,
     backups: BackupReconciler,
     schedules: ScheduleReconciler,
@@ -73,15 +78,17 @@ fn cache<K: Kind>(place: &OnceLock<Store<K>>) -> Refresh {
 impl Controllers {
     async fn reconcile<R: Reconciler>(&self, reconciler: &R) {
         for object in objects::<R::Object>(&self.api) {
-            // The next round repeats a reconcile that failed.
-            let _ = reconciler::reconcile(reconciler, &self.context, &object).await;
+            // The next round repeats a reconcile that failed. Without the box, its callers overflow the stack.
+            let _ = Box::pin(reconciler::reconcile(reconciler, &self.context, &object)).await;
         }
     }
 }
 
 impl Operator for Controllers {
-    fn start(Surroundings { api, cluster, client, storage, mover }: &Surroundings) -> Controllers {
+    fn start(Surroundings { site, api, cluster, client, storage, mover }: &Surroundings) -> Controllers {
         let mut context = Context::new(api.client(), settings(), subscription::channel().0);
+        let dice = Mutex::new(Dice(storage.unix_ms() + u64::from(*site)));
+        context.random = Box::new(move || dice.lock().below(u64::MAX));
         let storage = storage.clone();
         context.clock = Box::new(move || Timestamp::from_millisecond(storage.unix_ms().cast_signed()).unwrap());
         let running = Running {
@@ -97,10 +104,18 @@ impl Operator for Controllers {
         let spec = json!({ "storage": { "hostPath": { "path": "/data", "size": "1Gi" } } });
         api.put(
             "storageclusters",
-            json!({ "metadata": metadata, "spec": spec, "status": { "clusterId": "simulated" } }),
+            json!({ "metadata": metadata, "spec": spec, "status": { "clusterId": format!("site-{site}") } }),
         );
-        let Context { volumes, clusters, stores, backups, schedules, .. } = &context;
-        let caches = [cache(volumes), cache(clusters), cache(stores), cache(backups), cache(schedules)];
+        let Context { volumes, clusters, stores, backups, schedules, mirrors, bucket_claims, .. } = &context;
+        let caches = [
+            cache(volumes),
+            cache(clusters),
+            cache(stores),
+            cache(backups),
+            cache(schedules),
+            cache(mirrors),
+            cache(bucket_claims),
+        ];
         Controllers {
             api: api.clone(),
             cluster: cluster.clone(),
@@ -118,6 +133,10 @@ impl Operator for Controllers {
         self.reconcile(&self.stores).await;
         self.reconcile(&self.backups).await;
         self.reconcile(&self.schedules).await;
+        self.reconcile(&ServiceReconciler::<Keyspace>(PhantomData)).await;
+        self.reconcile(&ServiceReconciler::<S3Store>(PhantomData)).await;
+        self.reconcile(&ServiceReconciler::<BucketClaim>(PhantomData)).await;
+        self.reconcile(&MirrorReconciler).await;
         janitor::sweep(&self.context, &self.schedules.tests).await;
         let client = self.context.running(&self.cluster).unwrap().client;
         let Ok(catalogue) = storage::catalogue(&client).await else { return };

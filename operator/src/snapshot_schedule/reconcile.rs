@@ -1,7 +1,6 @@
 //! The controller of VolumeSnapshotSchedules, and one reconcile.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use holdfast_crds::names::{LABEL_CLAIM_UID, LABEL_SNAPSHOT_SCHEDULE, condition};
 use holdfast_crds::{VolumeRevert, VolumeSnapshotSchedule, VolumeSnapshotScheduleStatus};
@@ -19,12 +18,11 @@ use serde_json::json;
 use super::plan::{plan, snapshot_name};
 use crate::apply::{ignore_missing, is_conflict};
 use crate::backup::source::snapshot_kind;
-use crate::claims::{bound_disk, is_ending, is_ephemeral};
+use crate::claims::{self, bound_disk, is_ending, is_ephemeral};
 use crate::cluster::layout::SNAPSHOT_CLASS;
 use crate::conditions::{Conditions, Obstacle};
 use crate::context::Context;
 use crate::kind::Kind as _;
-use crate::metrics::Metrics;
 use crate::persistent_volumes::is_ours;
 use crate::reconciler::{self, Outcome, Reconciler, Shutdown};
 use crate::schedule::cron::Times;
@@ -48,10 +46,6 @@ struct Run<'a> {
 impl Reconciler for ScheduleReconciler {
     type Object = VolumeSnapshotSchedule;
     type Error = kube::Error;
-
-    fn error_counter(metrics: &Metrics) -> &AtomicU64 {
-        &metrics.backup_errors
-    }
 
     async fn apply(
         &self,
@@ -89,8 +83,12 @@ async fn reconcile(
     let spec = &schedule.spec;
     let times = Times::parse("spec.schedule", &spec.schedule, spec.time_zone.as_deref())
         .map_err(Obstacle::of(Reason::InvalidSchedule))?;
-    let selector = Selector::try_from(spec.selector.clone().unwrap_or_default())
-        .map_err(|error| Obstacle::new(Reason::InvalidSchedule, format!("spec.selector is invalid: {error}")))?;
+    let selector = claims::selector(spec.selector.as_ref(), spec.service.as_deref())
+        .map_err(Obstacle::of(Reason::InvalidSchedule))?;
+    if spec.service.as_deref().and_then(claims::named_service).is_some_and(|(object, _)| object.part_label.is_some()) {
+        let message = "spec.service has several claims, whose VolumeSnapshots would not be of one instant; use a VolumeBackupSchedule";
+        return Err(Obstacle::new(Reason::InvalidSchedule, message));
+    }
     let now = context.now();
     status.next_time = times.after(now).map(Time);
     let namespace = schedule.namespace().unwrap_or_default();

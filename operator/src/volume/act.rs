@@ -1,9 +1,9 @@
 //! Executes the step that a plan chose, and reads the volume again afterwards. I/O.
 
-use holdfast_crds::names::{S3_PART, VOLUME_FINALIZER, VOLUME_ID};
+use holdfast_crds::names::{VOLUME_FINALIZER, VOLUME_ID};
 use holdfast_crds::{Service, Volume, VolumeStatus};
 use holdfast_reasons::Reason;
-use holdfast_service_names::{KEYSPACE_POOL, PORT_LABEL, S3_POOL, SERVICE_LABEL, SHARE_POOL, service_label};
+use holdfast_service_names::{PORT_LABEL, Part, SERVICE_LABEL, service_label};
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};
 use holdfast_wire_api::{calls, v1};
 use kube::api::{Api, PostParams};
@@ -62,8 +62,7 @@ async fn change(
             if seen.obstacle.is_some() {
                 return Ok(());
             }
-            if desired.service == Some(Service::Keyspace) || s3_label(object).is_some_and(|label| label.ends_with("/0"))
-            {
+            if Part::of(&request.labels).is_some_and(Part::has_port) {
                 let port = ports::reserve(context, &object.spec.cluster_ref, client, &desired.name).await?;
                 request.labels.insert(PORT_LABEL.to_owned(), port.to_string());
             }
@@ -144,12 +143,7 @@ fn create_request(desired: &DesiredVolume, running: &Running, object: &Volume) -
     let labels = annotations
         .filter(|(key, value)| key.starts_with("holdfast.dev/pv") && !value.is_empty() && value.len() <= 256)
         .map(|(key, value)| (key.clone(), value.clone()));
-    let service = desired.service.map(|service| match service {
-        Service::Share => service_label(SHARE_POOL, &desired.name),
-        Service::Keyspace => service_label(KEYSPACE_POOL, &desired.name),
-        Service::S3 => (SERVICE_LABEL.to_owned(), s3_label(object).unwrap_or_default()),
-    });
-    let labels = labels.chain(service);
+    let labels = labels.chain(desired.service.map(|service| label_of(service, &desired.name, object)));
     let source = desired.source.clone().unwrap_or_default();
     v1::CreateVolumeRequest {
         name: desired.name.clone(),
@@ -167,10 +161,13 @@ fn create_request(desired: &DesiredVolume, running: &Running, object: &Volume) -
     }
 }
 
-/// Without the annotation, the volume is the index of a store with its own name.
-fn s3_label(object: &Volume) -> Option<String> {
-    let part = object.annotations().get(S3_PART).cloned().unwrap_or_else(|| format!("{}/0", object.name_any()));
-    (object.spec.service == Some(Service::S3)).then(|| format!("{S3_POOL}/{part}"))
+/// Without an annotation that names its part, the volume is the first one of a service with its own name.
+fn label_of(service: Service, name: &str, object: &Volume) -> (String, String) {
+    let pool = service.kind().pool();
+    match service.object().and_then(|kind| object.annotations().get(kind.part_label?)) {
+        Some(part) => (SERVICE_LABEL.to_owned(), format!("{pool}/{part}")),
+        None => service_label(pool, name),
+    }
 }
 
 async fn create(client: &Client, request: &v1::CreateVolumeRequest) -> Result<(), CallError> {

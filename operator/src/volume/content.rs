@@ -3,7 +3,7 @@
 //! A volume has the label [`RESTORE_LABEL`] from its creation until all data is written, and the CSI driver attaches no
 //! volume with it. So the storage cluster itself says whether a restore is complete, whatever Kubernetes has forgotten.
 
-use holdfast_crds::{Volume, quantity};
+use holdfast_crds::{Service, Volume, quantity};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_encryption_keyring::WrappedKey;
 use holdfast_reasons::Reason;
@@ -18,7 +18,7 @@ use crate::backup_store::mover;
 use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::keys::{Wrapping, provider_of};
-use crate::mirror;
+use crate::{keyspace, mirror};
 
 /// Adds the key and the backup to the request for a new volume.
 pub async fn prepare(
@@ -26,6 +26,9 @@ pub async fn prepare(
     object: &Volume,
     request: &mut v1::CreateVolumeRequest,
 ) -> Result<(), Obstacle> {
+    if let Some((namespace, name)) = claim(object).filter(|_| object.spec.service == Some(Service::Keyspace)) {
+        keyspace::check_claim(context, &namespace, &name).await?;
+    }
     let cluster = &object.spec.cluster_ref;
     if let Some(source) = object.spec.source.as_ref().and_then(|source| source.backup.as_ref()) {
         let mover = mover::of(context, &source.store)?;

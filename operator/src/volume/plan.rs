@@ -433,11 +433,7 @@ fn kept(desired: &DesiredVolume, volume: &v1::Volume) -> Option<(Reason, String)
 }
 
 pub fn service_of(volume: &v1::Volume) -> Option<Service> {
-    volume
-        .is_share()
-        .then_some(Service::Share)
-        .or(volume.is_keyspace().then_some(Service::Keyspace))
-        .or(volume.s3_part().map(|_| Service::S3))
+    volume.service_kind().map(Service::from)
 }
 
 fn exists(desired: &DesiredVolume, volume: &v1::Volume) -> Step {
@@ -462,10 +458,9 @@ fn exists(desired: &DesiredVolume, volume: &v1::Volume) -> Step {
     if desired.is_encrypted && volume.wrapped_key.is_empty() {
         differences.push("no encryption".to_owned());
     }
-    let noun = |service| match service {
-        Service::Share => "share",
-        Service::Keyspace => "keyspace",
-        Service::S3 => "part of an S3 store",
+    let noun = |service: Service| match service.kind() {
+        kind if kind.has_parts() => format!("part of an {}", kind.noun()),
+        kind => kind.noun().to_owned(),
     };
     match (service_of(volume), desired.service) {
         (Some(present), other) if other != Some(present) => differences.push(format!("a {}", noun(present))),

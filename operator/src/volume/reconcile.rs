@@ -1,7 +1,7 @@
 //! The controller of Volumes, and one reconcile: observe, plan, act, status.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
@@ -24,7 +24,6 @@ use super::pods;
 use super::status::{self, Seen};
 use crate::cluster::subscription::Hint;
 use crate::context::Context;
-use crate::metrics::Metrics;
 use crate::reconciler::{self, Outcome, RETRY_INTERVAL, Reconciler, Shutdown};
 
 /// Creating a volume waits for its replicas and occupies one of these places meanwhile.
@@ -44,14 +43,6 @@ impl Reconciler for VolumeReconciler {
     type Error = VolumeError;
 
     const FINALIZER: Option<&'static str> = Some(VOLUME_FINALIZER);
-
-    fn reconcile_counter(metrics: &Metrics) -> Option<&AtomicU64> {
-        Some(&metrics.volume_reconciles)
-    }
-
-    fn error_counter(metrics: &Metrics) -> &AtomicU64 {
-        &metrics.volume_errors
-    }
 
     fn is_paused(&self, context: &Context, volume: &Volume) -> bool {
         context.shared().running.get(&volume.spec.cluster_ref).is_some_and(|running| running.paused)

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
 use holdfast_attach_handle::Error;
 use holdfast_service_journal::{BLOCK_BYTES, Header};
+use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
 use crate::device::{Device, wait};
@@ -56,22 +57,22 @@ impl Backend {
 
     /// Has to come before any other call.
     pub fn read_extents(&self) -> Result<(), Error> {
-        let (device, length) = (self.device()?, lock(&self.0.file).length.min(FILE_BYTES_MAX));
+        let (device, length) = (self.device()?, self.0.file.lock().length.min(FILE_BYTES_MAX));
         let read = |(offset, length)| device.read(self.0.offset + offset, length as u32);
         let table = wait(try_join_all(pieces(table_blocks(0..length), REQUEST_BYTES_MAX).map(read)))?.concat();
-        *lock(&self.0.extents) = Extents::decode(&table, length);
+        *self.0.extents.lock() = Extents::decode(&table, length);
         Ok(())
     }
 
     /// From now on, every opening finds the tree.
     pub fn publish(&self) -> Result<(), Error> {
-        let mut file = lock(&self.0.file);
+        let mut file = self.0.file.lock();
         let tree_bytes = file.length;
         self.change_header(&mut file, |header| header.tree_bytes = tree_bytes)
     }
 
     pub fn note_finished_opening(&self) -> Result<(), Error> {
-        self.change_header(&mut lock(&self.0.file), |header| header.unfinished_openings = 0)
+        self.change_header(&mut self.0.file.lock(), |header| header.unfinished_openings = 0)
     }
 
     /// Fails all further requests.
@@ -96,7 +97,7 @@ impl Backend {
     fn read_blocks(&self, blocks: Range<u64>) -> Result<Vec<u8>, Error> {
         // Before the read, since a block leaves this map once it is written.
         let unwritten: Vec<(u64, Bytes)> =
-            lock(&self.0.unwritten).range(blocks.clone()).map(|(offset, block)| (*offset, block.clone())).collect();
+            self.0.unwritten.lock().range(blocks.clone()).map(|(offset, block)| (*offset, block.clone())).collect();
         let device = self.device()?;
         let read = async |(offset, length): (u64, u64)| match self.locate(offset) {
             Some(offset) => device.read(offset, length as u32).await,
@@ -112,7 +113,7 @@ impl Backend {
     /// Writes neighbouring blocks in one request.
     fn flush(&self, _: &mut File) -> Result<(), Error> {
         let mut runs: Vec<(u64, Vec<u8>)> = Vec::new();
-        for (offset, block) in lock(&self.0.unwritten).iter() {
+        for (offset, block) in self.0.unwritten.lock().iter() {
             match runs.last_mut() {
                 Some((start, run))
                     if *start + run.len() as u64 == *offset && !offset.is_multiple_of(REQUEST_BYTES_MAX) =>
@@ -126,13 +127,13 @@ impl Backend {
         let write = |(offset, run): (u64, Vec<u8>)| Ok(device.write(self.provide_place(offset)?, run.into()));
         let writes = runs.into_iter().map(write).collect::<Result<Vec<_>, Error>>()?;
         wait(try_join_all(writes))?;
-        lock(&self.0.unwritten).clear();
+        self.0.unwritten.lock().clear();
         Ok(())
     }
 
     /// The offset on the volume of a byte of the file.
     fn locate(&self, offset: u64) -> Option<u64> {
-        lock(&self.0.extents).locate(offset).map(|offset| self.0.offset + offset)
+        self.0.extents.lock().locate(offset).map(|offset| self.0.offset + offset)
     }
 
     /// A place is empty before the table names it, and the table names it before it gets data.
@@ -140,16 +141,16 @@ impl Backend {
         if let Some(offset) = self.locate(offset) {
             return Ok(offset);
         }
-        let place = lock(&self.0.extents).first_free();
+        let place = self.0.extents.lock().first_free();
         self.discard_on_volume(self.0.offset + place.start, EXTENT_BYTES)?;
-        lock(&self.0.extents).assign(offset, &place);
+        self.0.extents.lock().assign(offset, &place);
         self.write_table(offset..offset + 1)?;
         Ok(self.0.offset + place.start + offset % EXTENT_BYTES)
     }
 
     fn write_table(&self, part_of_file: Range<u64>) -> Result<(), Error> {
         pieces(table_blocks(part_of_file), REQUEST_BYTES_MAX).try_for_each(|(offset, length)| {
-            let blocks = lock(&self.0.extents).encode(offset..offset + length);
+            let blocks = self.0.extents.lock().encode(offset..offset + length);
             wait(self.device()?.write(self.0.offset + offset, blocks))
         })
     }
@@ -169,7 +170,7 @@ impl Backend {
 
 impl StorageBackend for Backend {
     fn len(&self) -> Result<u64, BackendError> {
-        Ok(lock(&self.0.file).length)
+        Ok(self.0.file.lock().length)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
@@ -180,7 +181,7 @@ impl StorageBackend for Backend {
     }
 
     fn set_len(&self, length: u64) -> Result<(), BackendError> {
-        let mut file = lock(&self.0.file);
+        let mut file = self.0.file.lock();
         let former_length = file.length;
         self.flush(&mut file).map_err(failed)?;
         if length > FILE_BYTES_MAX {
@@ -196,16 +197,16 @@ impl StorageBackend for Backend {
         }
         file.length = length;
         self.discard(length.next_multiple_of(BLOCK_BYTES)..former_length).map_err(failed)?;
-        lock(&self.0.extents).truncate(length);
+        self.0.extents.lock().truncate(length);
         Ok(())
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        self.flush(&mut lock(&self.0.file)).map_err(failed)
+        self.flush(&mut self.0.file.lock()).map_err(failed)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        let mut file = lock(&self.0.file);
+        let mut file = self.0.file.lock();
         let blocks = whole_blocks(offset..offset + data.len() as u64);
         let bytes = if blocks.end - blocks.start == data.len() as u64 {
             Bytes::copy_from_slice(data)
@@ -215,7 +216,7 @@ impl StorageBackend for Backend {
             bytes.into()
         };
         let is_full = {
-            let mut unwritten = lock(&self.0.unwritten);
+            let mut unwritten = self.0.unwritten.lock();
             unwritten.extend(blocks.step_by(BLOCK).zip(bytes.chunks(BLOCK).map(|block| bytes.slice_ref(block))));
             unwritten.len() >= UNWRITTEN_BLOCKS_MAX
         };
@@ -243,8 +244,4 @@ fn pieces(part: Range<u64>, unit: u64) -> impl Iterator<Item = (u64, u64)> {
 
 fn failed(error: Error) -> BackendError {
     BackendError::Io(std::io::Error::other(error))
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,7 @@
 //! [`Index`]: opens the map, and performs its requests and checkpoints.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -11,10 +11,11 @@ use holdfast_service_journal::{
     BLOCK_BYTES, Changes, Checkpoint, Header, HeaderError, Journal, Kind, Limits, Replay, Request, Round, Ticket, Tree,
     View,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
-use crate::backend::{Backend, lock};
+use crate::backend::Backend;
 use crate::device::Device;
 use crate::error::Error;
 use crate::tree::Database;
@@ -175,8 +176,13 @@ impl Index {
 
     /// A large transaction holds the lock for long, and those who wait for it must not occupy the workers of the runtime.
     fn journal(&self) -> MutexGuard<'_, Journal> {
-        let attempt = |_| self.journal.try_lock().inspect_err(|_| std::thread::yield_now()).ok();
-        (0..LOCK_ATTEMPTS_MAX).find_map(attempt).unwrap_or_else(|| tokio::task::block_in_place(|| lock(&self.journal)))
+        for _ in 0..LOCK_ATTEMPTS_MAX {
+            match self.journal.try_lock() {
+                Some(journal) => return journal,
+                None => std::thread::yield_now(),
+            }
+        }
+        tokio::task::block_in_place(|| self.journal.lock())
     }
 
     async fn wait_until(&self, condition: impl Fn(&Journal) -> bool) {

@@ -4,15 +4,15 @@
 //! them, and they reach the volume in their order before any later change. A crash meanwhile is like one in the opening.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use holdfast_attach_handle::Error;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::backend::lock;
 use crate::device::{Device, WRITE_PAUSE};
 
 pub(crate) struct WaitingDevice {
@@ -52,15 +52,15 @@ impl WaitingDevice {
     }
 
     pub fn enter(&self, phase: Phase) {
-        *lock(&self.phase) = phase;
+        *self.phase.lock() = phase;
     }
 
     fn phase(&self) -> Phase {
-        *lock(&self.phase)
+        *self.phase.lock()
     }
 
     fn first_deferred(&self) -> Option<Change> {
-        lock(&self.deferred).front().cloned()
+        self.deferred.lock().front().cloned()
     }
 
     async fn change(&self, change: Change) -> Result<(), Error> {
@@ -71,7 +71,7 @@ impl WaitingDevice {
             let _sender = self.sender.lock().await;
             while let Some(deferred) = self.first_deferred() {
                 self.send_when_there_is_space(&deferred).await?;
-                lock(&self.deferred).pop_front();
+                self.deferred.lock().pop_front();
             }
         }
         self.send_when_there_is_space(&change).await
@@ -84,7 +84,7 @@ impl WaitingDevice {
                 result => return result,
             }
         }
-        lock(&self.deferred).push_back(change);
+        self.deferred.lock().push_back(change);
         Ok(())
     }
 
@@ -113,7 +113,7 @@ impl Device for WaitingDevice {
     }
 
     fn read(&self, offset: u64, length: u32) -> BoxFuture<'_, Result<Bytes, Error>> {
-        let deferred = lock(&self.deferred).clone();
+        let deferred = self.deferred.lock().clone();
         if deferred.is_empty() {
             return self.device.read(offset, length);
         }

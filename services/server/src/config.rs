@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use holdfast_attach_peers::IdentityPaths;
+use holdfast_daemon_standby::read_tls;
 use holdfast_encryption_keyring::KeySources;
-use holdfast_wire_api::cluster_client::tls_from_files;
 use holdfast_wire_transport::TlsConfigs;
 
 #[derive(Clone, Debug)]
@@ -29,8 +29,7 @@ impl Config {
     /// # Errors
     /// They are missing or unusable.
     pub fn tls(&self) -> Result<TlsConfigs, String> {
-        let IdentityPaths { certificate, key, roots } = self.identity();
-        tls_from_files(&certificate, &key, &roots).map_err(|error| error.to_string())
+        read_tls(&self.identity())
     }
 
     pub(crate) fn identity(&self) -> IdentityPaths {

@@ -5,9 +5,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use holdfast_attach_handle::{Handle, Volume};
 use holdfast_attach_peers::{AttachMode, NodeAddress};
+use holdfast_daemon_standby::OFFER_STANDS;
 use holdfast_wire_api::v1;
 
 use crate::route::Route;
@@ -36,6 +37,17 @@ impl<T> Attached<'_, T> {
         tracing::info!(volume, epoch, ?opening, "serving a volume");
         self.server.standby.set_failure(self.route.id, None);
         self.route.open.send_replace(Some(open));
+    }
+
+    /// Waits until this server offers the volume to another one, holds new requests back, and runs `drain`.
+    ///
+    /// # Errors
+    /// No server has taken the volume, so it has to be opened again.
+    pub async fn drain_when_offered(&self, drain: impl Future<Output = ()>) -> Result<Infallible> {
+        self.server.standby.wait_for_offer_of(self.route.id).await;
+        self.route.open.send_replace(None);
+        tokio::join!(drain, tokio::time::sleep(OFFER_STANDS.end));
+        bail!("it was offered to the other servers, and none has taken it")
     }
 }
 

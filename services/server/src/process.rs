@@ -59,14 +59,13 @@ async fn start<T>(config: Config, heartbeats: &Handle) -> Result<(Server<T>, Lis
         close_timeout: Duration::from_millis(200),
         request_timeout: Some(Duration::from_secs(15)),
     })?;
-    let of_heartbeats = config.clone();
     let standby = holdfast_daemon_standby::Config {
         pool: config.pool,
         address: config.listen,
         seeds: config.api.clone(),
         patience: PATIENCE,
         takes_volumes: config.takes_volumes,
-        tls: Box::new(move || of_heartbeats.tls()),
+        identity: config.identity(),
     };
     let standby = heartbeats.spawn(async { Standby::start(standby) }).await??;
     tracing::info!(holder = standby.holder(), "standing by");

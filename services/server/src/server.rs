@@ -1,13 +1,14 @@
 //! [`Server`]: what the tasks of this process have in common.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use holdfast_attach_handle::Volumes;
 use holdfast_daemon_standby::{Standby, Tasks};
 use holdfast_reasons::Reason;
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::v1;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::config::Config;
@@ -27,7 +28,7 @@ impl<T> Server<T> {
     }
 
     pub fn routes(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Arc<Route<T>>>> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.routes.lock()
     }
 
     /// # Errors

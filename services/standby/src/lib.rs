@@ -3,23 +3,29 @@
 
 #![forbid(unsafe_code)]
 
+mod identity;
+mod spreading;
 mod tasks;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_attach_peers::IdentityPaths;
 use holdfast_service_names::server_name;
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::v1::pools_client::PoolsClient;
 use holdfast_wire_api::{channel, v1};
-use holdfast_wire_transport::TlsConfigs;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
 
+pub use crate::identity::read_tls;
+use crate::spreading::Spreading;
 pub use crate::tasks::{Assignment, Tasks};
 use crate::view::Reports;
 pub use crate::view::View;
@@ -34,6 +40,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(800);
 /// How long a failure keeps the volume away from this server.
 const FAILURE_KEPT_FOR: Duration = Duration::from_secs(60);
 
+/// An offer is in the heartbeats during this time after it was decided. The service ends its requests before.
+pub const OFFER_STANDS: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(1);
+
 pub struct Config {
     pub pool: &'static str,
     /// Where others reach the API of this server.
@@ -44,8 +53,7 @@ pub struct Config {
     pub patience: u32,
     /// Otherwise it only follows the view.
     pub takes_volumes: bool,
-    /// Asked for each connection, since certificates are renewed.
-    pub tls: Box<dyn Fn() -> Result<TlsConfigs, String> + Send + Sync>,
+    pub identity: IdentityPaths,
 }
 
 pub struct Standby {
@@ -53,6 +61,8 @@ pub struct Standby {
     holder: String,
     state: Mutex<State>,
     view: watch::Sender<View>,
+    /// The last volume that this server has offered to the others, with the time of that.
+    offer: watch::Sender<Option<(VolumeId, Instant)>>,
     has_changed: Notify,
 }
 
@@ -71,8 +81,14 @@ impl Standby {
     /// The kernel gives no random numbers.
     pub fn start(config: Config) -> Result<Arc<Standby>, getrandom::Error> {
         let holder = server_name(config.pool, config.address, getrandom::u32()?);
-        let (state, view, has_changed) = (Mutex::default(), watch::Sender::default(), Notify::new());
-        let standby = Arc::new(Standby { config, holder, state, view, has_changed });
+        let standby = Arc::new(Standby {
+            config,
+            holder,
+            state: Mutex::default(),
+            view: watch::Sender::default(),
+            offer: watch::Sender::default(),
+            has_changed: Notify::new(),
+        });
         tokio::spawn(Arc::clone(&standby).follow_nodes());
         Ok(standby)
     }
@@ -99,6 +115,12 @@ impl Standby {
         };
     }
 
+    /// Returns when this server next offers the volume to one with fewer.
+    pub async fn wait_for_offer_of(&self, volume: VolumeId) {
+        let mut offers = self.offer.subscribe();
+        while offers.changed().await.is_ok() && offers.borrow().is_none_or(|(offered, _)| offered != volume) {}
+    }
+
     /// Has the volumes of this server attached to others at once. Returns when the storage nodes have heard that.
     pub async fn leave(&self) {
         self.state().is_leaving = true;
@@ -108,12 +130,14 @@ impl Standby {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Publishes the view, and keeps one task for each storage node.
     async fn follow_nodes(self: Arc<Standby>) {
-        let (mut tasks, mut of_nodes) = (JoinSet::new(), BTreeMap::<String, AbortHandle>::new());
+        let mut tasks = JoinSet::new();
+        let mut of_nodes = BTreeMap::<String, AbortHandle>::new();
+        let mut spreading = Spreading::new(Instant::now());
         loop {
             let view = {
                 let mut state = self.state();
@@ -122,6 +146,10 @@ impl Standby {
                 state.held = view.volumes.values().filter(|volume| volume.holder == self.holder).count() as u32;
                 view
             };
+            if let Some(id) = spreading.on_view(Instant::now(), &view, &self.holder) {
+                tracing::info!(volume = view.volumes[&id].name, "offering a volume to a server that has fewer");
+                self.offer.send_replace(Some((id, Instant::now())));
+            }
             let addresses: BTreeSet<&String> = view.api_addresses.iter().chain(&self.config.seeds).collect();
             of_nodes.extract_if(.., |address, _| !addresses.contains(address)).for_each(|(_, task)| task.abort());
             for address in addresses {
@@ -149,7 +177,7 @@ impl Standby {
     }
 
     async fn beat_on_connection(&self, address: &str, is_heard: &mut bool) -> Result<std::convert::Infallible, String> {
-        let channel = channel::connect(address, &(self.config.tls)()?, ANSWER_WITHIN).await;
+        let channel = channel::connect(address, &read_tls(&self.config.identity)?, ANSWER_WITHIN).await;
         let mut node =
             PoolsClient::new(channel.map_err(|error| error.to_string())?).max_decoding_message_size(64 << 20);
         let (mut interval, mut revision) = (tokio::time::interval(HEARTBEAT_INTERVAL), 0);
@@ -169,6 +197,7 @@ impl Standby {
 
     fn heartbeat(&self, revision: u64) -> v1::StandByRequest {
         let state = self.state();
+        let offer = self.offer.borrow().filter(|(_, since)| OFFER_STANDS.contains(&since.elapsed()));
         v1::StandByRequest {
             holder: self.holder.clone(),
             patience: self.config.patience,
@@ -176,6 +205,7 @@ impl Standby {
             leaving: state.is_leaving || !self.config.takes_volumes,
             failures: state.failures.iter().map(|(volume, (_, reason))| (volume.to_string(), reason.clone())).collect(),
             revision,
+            offered_volume_id: offer.map(|(id, _)| id.to_string()).unwrap_or_default(),
         }
     }
 }

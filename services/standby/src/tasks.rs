@@ -1,11 +1,13 @@
-//! [`Tasks`]: one task for each volume that concerns a server.
+//! [`Tasks`]: one task for each volume that concerns a server. What a task logs has the name of its service.
 
 use std::collections::BTreeMap;
 
+use holdfast_service_names::Part;
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::v1;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tracing::Instrument as _;
 
 /// The volume as its leader reports it. `None` is final: the task has to end.
 pub type Assignment = watch::Receiver<Option<v1::PoolVolume>>;
@@ -30,8 +32,12 @@ impl Tasks {
         self.tasks.retain(|_, (assignment, task)| assignment.borrow().is_some() || !task.is_finished());
         for (id, volume) in volumes {
             if self.tasks.get(id).is_none_or(|(assignment, _)| assignment.borrow().is_none()) {
-                let (former, (sender, assignment)) = (self.tasks.remove(id), watch::channel(Some(volume.clone())));
-                let running = run(*id, assignment);
+                let former = self.tasks.remove(id);
+                let (sender, assignment) = watch::channel(Some(volume.clone()));
+                let name = Part::parse(&volume.service)
+                    .filter(|part| part.kind.has_parts())
+                    .map_or(&*volume.name, |part| part.service);
+                let running = run(*id, assignment).instrument(tracing::error_span!("service", name));
                 let task = tokio::spawn(async move {
                     if let Some((_, former)) = former {
                         let _ = former.await;

@@ -6,10 +6,11 @@
 //! nothing changes, the feed does no work.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use holdfast_storage_node_shard::Changed;
 use holdfast_types::id::VolumeId;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// Most volumes whose last change is remembered; with one more, the feed forgets them all.
@@ -62,7 +63,7 @@ impl ChangePublisher {
             return;
         }
         let count = *self.count.borrow() + 1;
-        let mut log = lock(&self.log);
+        let mut log = self.log.lock();
         log.volumes.extend(changed.volumes.into_iter().map(|volume| (volume, count)));
         if changed.cluster {
             log.cluster = count;
@@ -80,7 +81,7 @@ impl ChangeFeed {
     /// The changes after number `since` in the life `life` of the process. For another life: `all`.
     pub(crate) fn since(&mut self, life: u64, since: u64) -> ChangesSince {
         let count = *self.count.borrow_and_update();
-        let log = lock(&self.log);
+        let log = self.log.lock();
         if life != self.life || since < log.forgotten || since > count {
             return ChangesSince { count, all: true, cluster: true, volumes: Vec::new() };
         }
@@ -92,10 +93,6 @@ impl ChangeFeed {
     pub(crate) async fn wait(&mut self) -> bool {
         self.count.changed().await.is_ok()
     }
-}
-
-fn lock(log: &Mutex<Log>) -> MutexGuard<'_, Log> {
-    log.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -50,6 +50,8 @@ pub struct Heartbeat {
     pub is_leaving: bool,
     /// The volumes that it has lately failed to serve.
     pub failed: BTreeSet<VolumeId>,
+    /// It holds this volume, and wants a server with at least two fewer to take it.
+    pub offered: Option<VolumeId>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -119,12 +121,15 @@ impl Pool {
         };
         let has_failed = |server: &Server| server.last.failed.contains(&volume);
         let holder_has_failed = present.is_some_and(has_failed);
-        if missed < PRESENT_TICKS && !holder_has_failed {
+        let offerer_holds = present.filter(|server| server.last.offered == Some(volume)).map(|server| server.last.held);
+        if missed < PRESENT_TICKS && !holder_has_failed && offerer_holds.is_none() {
             return None;
         }
         let may_replace = |server: &&mut Server| {
             let is_present = !server.last.is_leaving && ticks - server.tick <= PRESENT_TICKS;
-            let has_cause = missed >= u64::from(server.last.patience) || holder_has_failed && !has_failed(server);
+            let evens_out = offerer_holds.is_some_and(|held| held.saturating_sub(server.last.held) >= 2);
+            let has_cause =
+                missed >= u64::from(server.last.patience) || (holder_has_failed || evens_out) && !has_failed(server);
             is_present && has_cause && Some(server.last.holder.as_str()) != holder
         };
         let rank = |server: &Server| (has_failed(server), server.last.held);

@@ -79,6 +79,19 @@ fn storage_nodes_that_decide_at_once_give_the_parts_of_a_service_to_different_se
 }
 
 #[test]
+fn an_offered_volume_goes_only_to_a_server_that_has_two_fewer_and_has_not_failed_with_it() {
+    let mut world = World::new(3);
+    let [a, b] = [1, 2].map(|port| server(port, 0));
+    let offering = |number| Heartbeat { offered: Some(volume(number)), ..a.clone() };
+    world.run(1, &[&a]);
+    world.run(3, &[&offering(0), &Heartbeat { failed: [volume(0)].into(), ..b.clone() }]);
+    assert_eq!(world.take_overs, 0);
+    world.run(3, &[&offering(1), &b]);
+    world.run(3, &[&offering(2), &b]);
+    assert_eq!(world.holders, [&a, &b, &a].map(|server| Some(server.holder.clone())));
+}
+
+#[test]
 fn a_server_that_leaves_or_has_restarted_is_replaced_at_once() {
     let (mut world, [a, b]) = (World::new(1), [1, 2].map(|port| server(port, 0)));
     world.run(1, &[&a]);

@@ -56,7 +56,7 @@ const LONG_TESTS: &str = "(test(/planted|^chunk::tests::oracle::|the_largest_cat
                           | test(/^(node::)?remedies::/) \
                           | (package(holdfast-ctl) \
                           & (test(/^(stored|mixture|recover|killed_agents|addresses|salvage|services::life)::/) \
-                          | test(/::small_objects_free/))))";
+                          | test(/::(small_objects_free|a_pool_spreads)/))))";
 
 /// One program of each package that creates or inspects file systems.
 const FILE_SYSTEM_TOOLS: [&str; 3] = ["mkfs.ext4", "mkfs.xfs", "blkid"];

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
-use holdfast_attach_peers::IdentityPaths;
+use holdfast_attach_peers::{Credentials, IdentityPaths};
 use holdfast_attach_share::Client;
 use holdfast_service_names::SHARE_POOL;
 use holdfast_wire_share::message::{Reply, Request};
@@ -30,7 +30,7 @@ const PAUSES: Range<Duration> = Duration::from_millis(10)..Duration::from_millis
 
 pub(super) struct ServerLink {
     transport: Transport,
-    identity: IdentityPaths,
+    credentials: Credentials,
     directories: Directories,
     /// The directory that was asked last.
     directory: Option<SocketAddr>,
@@ -59,7 +59,7 @@ impl ServerLink {
         let options = Options::new(identity, roots, 0, Versions { min: VERSION, max: VERSION });
         Ok(ServerLink {
             transport: Transport::new(options, registry, tokens).map_err(io::Error::other)?,
-            identity: paths,
+            credentials: Credentials::watch(paths)?,
             reason: format!("the agent connects to the servers at {}", servers.join(", ")),
             is_revoked: false,
             directories: Directories::new(servers),
@@ -170,10 +170,7 @@ impl ServerLink {
     }
 
     fn connect(&mut self, address: SocketAddr, now: Duration) {
-        // The certificate may have been renewed. While its files cannot be used, the former one stays.
-        if let Ok((identity, roots)) = self.identity.load() {
-            let _ = self.transport.set_identity(identity, roots);
-        }
+        self.credentials.maybe_replace(&mut self.transport);
         self.connection = Some(self.transport.connect(address, None, now));
         self.connected_by =
             Some(now + if self.pause < PAUSES.end { CONNECTED_WITHIN.start } else { CONNECTED_WITHIN.end });

@@ -1,8 +1,8 @@
 //! [`Checks`]: extends locks, frees space and verifies backups, and remembers what people must hear of.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use holdfast_backup_mover::{BackupStore, Depth, Error};
@@ -10,6 +10,7 @@ use holdfast_backup_repository::BackupId;
 use holdfast_reasons::Reason;
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::v1;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::convert::Failure;
 use crate::process::unix_ms;
@@ -114,7 +115,7 @@ impl Checks {
     }
 
     fn remembered(&self) -> MutexGuard<'_, Remembered> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

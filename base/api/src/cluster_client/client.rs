@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::v1::balancer_client::BalancerClient;
@@ -12,6 +12,7 @@ use crate::v1::node_client::NodeClient;
 use crate::{channel, refusal, v1};
 use holdfast_reasons::Reason;
 use holdfast_wire_transport::{PeerRole, TlsConfigs};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -170,7 +171,7 @@ impl Client {
         F: Fn(Channel) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let known = self.last_leader.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = self.last_leader.lock().clone();
         if let Some(channel) = known {
             match attempt(call(channel).await) {
                 Attempt::Done(answer) => return Ok(answer),
@@ -238,7 +239,7 @@ impl Client {
     }
 
     fn remember(&self, last_leader: Option<Channel>) {
-        *self.last_leader.lock().unwrap_or_else(PoisonError::into_inner) = last_leader;
+        *self.last_leader.lock() = last_leader;
     }
 
     /// Tries one node after the other until the leader answers or the time is over. If a node names the leader, that

@@ -113,9 +113,15 @@ spec:
                     quantity(string(self)).compareTo(quantity('64Mi')) >= 0 &&
                     quantity(string(self)).compareTo(quantity('250Ti')) <= 0
               source:
-                description: "The backups that it begins with, with their buckets and keys; immutable. Default: it begins empty."
+                description: "The backups or the drill that it begins with, with their buckets and keys; immutable. Default: it begins empty."
                 nullable: true
                 properties:
+                  drill:
+                    description: "`STORE/DRILL`: the name of a mirrored S3Store, and `spec.drill` of its VolumeMirror. Allowed: at most 128 characters."
+                    maxLength: 128
+                    nullable: true
+                    pattern: ^[-a-z0-9]+/[-a-z0-9]+$
+                    type: string
                   volumeBackups:
                     description: "The VolumeBackups of all claims of a store, from one group, in the namespace of the StorageCluster. Allowed: at most 64 entries."
                     items:
@@ -125,12 +131,12 @@ spec:
                     maxItems: 64
                     minItems: 2
                     type: array
-                required:
-                - volumeBackups
                 type: object
                 x-kubernetes-validations:
                 - message: the source of a store cannot be changed
                   rule: self == oldSelf
+                - message: give either volumeBackups or drill
+                  rule: has(self.volumeBackups) != has(self.drill)
               storageClassName:
                 default: holdfast
                 description: "A StorageClass of Holdfast, which sets the number of replicas and the encryption; immutable. Default: holdfast."

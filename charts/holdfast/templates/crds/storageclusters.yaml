@@ -427,6 +427,11 @@ spec:
                   keys and values of encrypted ones.
                 nullable: true
                 properties:
+                  accessLog:
+                    description: >-
+                      Whether each server logs a line for each request of a client. A change restarts
+                      the servers.
+                    type: boolean
                   nodeSelector:
                     additionalProperties:
                       type: string
@@ -1215,6 +1220,11 @@ spec:
                   objects of encrypted ones.
                 nullable: true
                 properties:
+                  accessLog:
+                    description: >-
+                      Whether each server logs a line for each request of a client. A change restarts
+                      the servers.
+                    type: boolean
                   nodeSelector:
                     additionalProperties:
                       type: string
@@ -1429,6 +1439,11 @@ spec:
                   run only while there is a share, are privileged, and see the files of encrypted shares.
                 nullable: true
                 properties:
+                  accessLog:
+                    description: >-
+                      Whether each server logs a line for each request of a client. A change restarts
+                      the servers.
+                    type: boolean
                   nodeSelector:
                     additionalProperties:
                       type: string

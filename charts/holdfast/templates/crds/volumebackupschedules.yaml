@@ -176,6 +176,13 @@ spec:
                       requirements are ANDed.
                     type: object
                 type: object
+              service:
+                description: |-
+                  `keyspace/NAME`, or in the namespace of the StorageCluster `s3/NAME`: selects only the claims of that Keyspace or
+                  S3Store, also those that it gets later. Allowed: at most 80 characters.
+                maxLength: 80
+                nullable: true
+                type: string
               store:
                 description: "Name of the BackupStore. Allowed: at most 40 characters."
                 maxLength: 40
@@ -189,7 +196,9 @@ spec:
                 nullable: true
                 type: string
               together:
-                description: Whether the backups of all selected claims, at most 64, show the same instant.
+                description: >-
+                  Whether the backups of all selected claims, at most 64, show the same instant.
+                  Those of an S3Store always do.
                 type: boolean
             required:
             - keep

@@ -136,6 +136,13 @@ spec:
                       requirements are ANDed.
                     type: object
                 type: object
+              service:
+                description: |-
+                  `keyspace/NAME`, or in the namespace of the StorageCluster `s3/NAME`: selects only the claims of that Keyspace or
+                  S3Store, also those that it gets later. Allowed: at most 80 characters.
+                maxLength: 80
+                nullable: true
+                type: string
               storageClassName:
                 description: "StorageClass of the claims that the mirror creates at this site. Default: that of each claim at the primary."
                 nullable: true

@@ -104,6 +104,11 @@ spec:
                       requirements are ANDed.
                     type: object
                 type: object
+              service:
+                description: "`keyspace/NAME`: selects only the claim of that Keyspace. Allowed: at most 80 characters."
+                maxLength: 80
+                nullable: true
+                type: string
               suspend:
                 description: While this is true, no snapshot is taken or deleted.
                 type: boolean

@@ -35,14 +35,24 @@ spec:
             {{- include "holdfast.runbook" (list . "holdfastrequestswait") | nindent 12 }}
             summary: I/O of volume {{ $volume }} has been stalled for {{ `{{ $value | printf "%.0f" }}` }} s
             description: Run holdfast explain volume, and check the log of the agent at {{ `{{ $labels.instance }}` }}.
-        - alert: HoldfastShareUnserved
+        {{- range $alert := list "HoldfastServiceUnserved" (ternary "HoldfastShareUnserved" "" .Values.monitoring.rules.formerAlertNames) | compact }}
+        - alert: {{ $alert }}
           expr: max by (volume) (holdfast_volume_unserved) > 0
           for: 2m
           labels: { severity: critical }
           annotations:
-            {{- include "holdfast.runbook" (list . "holdfastshareunserved") | nindent 12 }}
+            {{- include "holdfast.runbook" (list $ (lower $alert)) | nindent 12 }}
             summary: No server serves the share, keyspace or S3 volume {{ $volume }}
             description: Its clients wait. Run holdfast explain volume to see the cause.
+        {{- end }}
+        - alert: HoldfastServiceRefusing
+          expr: max by (kind, name) (holdfast_service_refusing) > 0
+          for: 2m
+          labels: { severity: critical }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfastservicerefusing") | nindent 12 }}
+            summary: The service {{ `{{ $labels.kind }}/{{ $labels.name }}` }} refuses requests of its clients
+            description: Run holdfast explain {{ `{{ $labels.kind }} {{ $labels.name }}` }} to see the cause.
         - alert: HoldfastShareFull
           expr: max by (volume) (1 - holdfast_share_available_bytes / holdfast_share_capacity_bytes) > 0.9
           for: 15m

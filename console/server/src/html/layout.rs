@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use maud::{DOCTYPE, Markup, html};
 
 use super::parts::{icon, sentence, time};
+use crate::pools::POOLS;
 use crate::severity::Severity;
 use crate::viewer::Viewer;
 
@@ -60,15 +61,10 @@ pub fn render(page: &Page, frame: &Frame<'_>) -> String {
 
 fn navigation(section: &str, viewer: Option<&Viewer>) -> Markup {
     let entries = viewer.into_iter().flat_map(|viewer| {
-        [
-            ("/", "Overview", true),
-            ("/volumes", "Volumes", true),
-            ("/nodes", "Nodes", viewer.sees_cluster),
-            ("/shares", "Shares", true),
-            ("/keyspaces", "Keyspaces", true),
-            ("/buckets", "Buckets", true),
-            ("/backups", "Backups", true),
-        ]
+        [("/", "Overview", true), ("/volumes", "Volumes", true), ("/nodes", "Nodes", viewer.sees_cluster)]
+            .into_iter()
+            .chain(POOLS.iter().map(|pool| (pool.address, pool.title, true)))
+            .chain([("/backups", "Backups", true), ("/mirrors", "Mirrors", true)])
     });
     html! {
         header.top {

@@ -1,6 +1,6 @@
 //! The pages of shares, keyspaces and buckets.
 
-use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SHARE_POOL, pool_of};
+use holdfast_service_names::{S3_POOL, pool_of};
 use holdfast_views::Volume;
 use maud::html;
 
@@ -8,43 +8,10 @@ use super::{Context, volumes};
 use crate::html::layout::Page;
 use crate::html::parts::count;
 use crate::html::table::{Cell, Table, major, minor};
+use crate::pools::Pool;
 use crate::query::volume_path;
 use crate::services::{Bucket, load_key, served_kind, server_of, store_of};
 use crate::severity::Severity;
-
-pub struct Pool {
-    /// Of its table.
-    pub name: &'static str,
-    pool: &'static str,
-    address: &'static str,
-    title: &'static str,
-    /// How to get the first one, with Kubernetes and without it.
-    first: [&'static str; 2],
-}
-
-pub const POOLS: [Pool; 3] = [
-    Pool {
-        name: "shares",
-        pool: SHARE_POOL,
-        address: "/shares",
-        title: "Shares",
-        first: ["A claim with the access mode ReadWriteMany gets one.", "Create one with: holdfast share create"],
-    },
-    Pool {
-        name: "keyspaces",
-        pool: KEYSPACE_POOL,
-        address: "/keyspaces",
-        title: "Keyspaces",
-        first: ["An object of the kind Keyspace gets one.", "Create one with: holdfast keyspace create"],
-    },
-    Pool {
-        name: "stores",
-        pool: S3_POOL,
-        address: "/buckets",
-        title: "Buckets",
-        first: ["An object of the kind BucketClaim gets one.", "Create one with: holdfast s3 bucket create"],
-    },
-];
 
 pub fn page(context: &Context<'_>, pool: &Pool) -> Page {
     let none = format!("There are none that you may see. {}", pool.first[usize::from(!context.is_kubernetes)]);

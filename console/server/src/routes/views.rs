@@ -20,8 +20,8 @@ use crate::action::Kind;
 use crate::console::{Detail, PLATFORM_WITHIN};
 use crate::forms::Subject;
 use crate::html::layout::{self, Doubt, Frame, Page};
-use crate::pages::services::Pool;
 use crate::pages::{self, Context};
+use crate::pools::Pool;
 use crate::state::Reading;
 
 /// The script takes a server for lost after eight seconds.
@@ -42,6 +42,7 @@ pub enum View {
     Node(String),
     Services(&'static Pool),
     Backups,
+    Mirrors,
     Unknown,
 }
 
@@ -147,7 +148,7 @@ impl Visit {
             View::Volume(name) => find(Kind::Grow, "volume", &state.volume(name)?.volume.id),
             // The rights are the same for all nodes.
             View::Nodes | View::Node(_) => find(Kind::Drain, "node", &state.nodes.first()?.id),
-            View::Overview | View::Services(_) | View::Backups | View::Unknown => None,
+            View::Overview | View::Services(_) | View::Backups | View::Mirrors | View::Unknown => None,
         }
     }
 
@@ -190,6 +191,7 @@ fn page_of(context: &Context<'_>, view: &View, detail: Option<(&str, &Detail)>) 
         View::Node(name) => context.state.node(name).map(|node| pages::nodes::page(context, node)).ok_or("node"),
         View::Services(pool) => Ok(pages::services::page(context, pool)),
         View::Backups => Ok(pages::backups::page(context)),
+        View::Mirrors => Ok(pages::mirrors::page(context)),
         View::Unknown => Err("page"),
     };
     page.map_or_else(|noun| (StatusCode::NOT_FOUND, not_found(noun)), |page| (StatusCode::OK, page))

@@ -7,12 +7,13 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{self, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
 use holdfast_host::{freeze, mounts};
+use parking_lot::{Mutex, MutexGuard};
 use tonic::Status;
 
 use super::super::error::NodeError;
@@ -123,7 +124,7 @@ impl Freezes {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Freeze>> {
-        self.frozen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.frozen.lock()
     }
 }
 

@@ -1,10 +1,12 @@
-//! What `explain`, `status` and `support-bundle` say about services.
+//! What `explain`, `status`, metrics, logs and `support-bundle` say about services.
 
 use std::process::Command;
 
+use anyhow::ensure;
 use holdfast_reasons::Reason;
 use holdfast_service_names::Kind;
 use holdfast_testkit_cluster::{Advice, wait_for};
+use holdfast_views::service::when_full;
 
 use super::site::Site;
 
@@ -23,10 +25,32 @@ fn fill_and_grow(site: &Site, size: &str, refusal: &str, advice_for: impl Fn(&st
     wait_for("the service is full", fill).unwrap();
     let by_name = format!("explain {} app", site.kind.command());
     let advice = [&by_name, "explain cluster", "status"].map(|command| advice_for(command).unwrap());
+    assert_eq!(site.json("KIND get app")["reason"]["code"], when_full(site.kind).0.code());
+    assert_refusal_is_counted_and_logged(site);
     site.run(&advice[0].command(site.kind.command()).replace("SIZE", "256Mi"));
     site.cluster.wait_remedied(advice).unwrap();
     user.put(item);
     user.assert_items(&Vec::from_iter(0..=item));
+}
+
+fn assert_refusal_is_counted_and_logged(site: &Site) {
+    let (methods, code): (&[&str], _) = match site.kind {
+        Kind::Share => (&["Write", "Create"], "ENOSPC"),
+        Kind::Keyspace => (&["Put"], "ResourceExhausted"),
+        Kind::S3Store => (&["PutObject"], "InsufficientStorage"),
+    };
+    let is_counted = || {
+        let requests =
+            |method: &str, code: &str| site.metric("requests_total", &format!(",method={method:?},code={code:?}"));
+        ensure!(requests(methods[0], "OK")? > 1.0 && methods.iter().any(|method| requests(method, code).is_ok()));
+        ensure!(site.metric("request_duration_seconds_sum", &format!(",method={:?}", methods[0]))? > 0.0);
+        ensure!(site.metric("refusing", "")? > 0.0);
+        Ok(())
+    };
+    wait_for("the metrics have the refusal", is_counted).unwrap();
+    let log = site.cluster.log(&format!("{}-0", site.kind.pool()));
+    let parts = ["service{name=\"app\"}", "access_log", code, "client="];
+    assert!(log.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{log}");
 }
 
 #[test]
@@ -76,6 +100,7 @@ fn a_support_bundle_has_state_and_logs_but_no_keys_also_of_a_cluster_that_is_dow
     let content = content_of_bundle("first bundle.tar.gz");
     assert!(!log.is_empty() && content.contains(&log) && content.contains(r#""name": "app-s3-1""#));
     assert!(!content.contains(&secret) && !content.contains("PRIVATE KEY"));
+    assert!(site.cluster.log("s3-0").contains("data/0") && !content.contains("data/0"));
 
     site.cluster.run(&["dev", "node", "stop", "node-0", "--dir", site.cluster.dir().to_str().unwrap()]).unwrap();
     let content = content_of_bundle("second.tar.gz");

@@ -1,5 +1,6 @@
 //! The same life for each kind of service, from its creation through a disaster to its deletion.
 
+use anyhow::Context as _;
 use holdfast_service_names::Kind;
 use holdfast_testkit_cluster::wait_for;
 
@@ -50,6 +51,10 @@ fn live(kind: Kind) {
     west.run("mirror promote dr --take-over-after 1");
     west.connect("app").assert_items(&[0, 1, 2, 3, 4]);
     west.connect("app").put(6);
+    assert_eq!(west.run("explain mirror dr"), "no problems found");
+    assert!(east.run("explain mirror dr").ends_with("run: holdfast mirror sync dr"));
+    east.refused("mirror sync dr", "Diverged");
+    assert!(east.run("explain mirror dr").contains("holdfast mirror resync dr --after 2"));
     east.run("mirror resync dr --after 2");
     west.run("mirror demote dr");
     east.run("mirror promote dr");
@@ -140,4 +145,28 @@ fn a_service_that_fits_only_once_is_restored_in_place() {
     west.run(&format!("backup restore {} --service app", back_up(&east, "app")));
     assert!(west.json("volume get app")["origin"].is_null());
     west.connect("app").assert_items(&[0]);
+}
+
+#[test]
+fn the_revision_of_a_keyspace_rises_when_a_former_primary_continues_with_its_own_data() {
+    let east = Site::start(Kind::Keyspace);
+    let west = east.start_another();
+    east.create("app", "64Mi");
+    east.run("mirror create dr app");
+    west.run("mirror create dr --standby");
+    east.connect("app").put(0);
+    let revision = |site: &Site| site.json("keyspace get app")["status"]["revision"].as_i64().unwrap();
+    assert_eq!(revision(&east), 2);
+    // In the third term the site was fenced before, and in the fourth it was not.
+    for (term, former, next) in [(1, &east, &west), (2, &west, &east), (3, &east, &west)] {
+        let before = revision(former);
+        if term == 2 {
+            next.refused("mirror sync dr", "Diverged");
+        }
+        next.run(&format!("mirror promote dr --take-over-after {term}"));
+        wait_for("the revision jumps", || (revision(next) > before).then_some(()).context("it has not")).unwrap();
+        next.connect("app").put(term);
+    }
+    west.connect("app").assert_items(&[1, 3]);
+    assert_eq!(west.json("keyspace check app")["keys"], 2);
 }

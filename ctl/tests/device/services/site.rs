@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::Write as _;
 use std::path::PathBuf;
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_service_names::Kind;
@@ -37,12 +38,16 @@ enum Client {
 }
 
 impl Site {
-    /// With a new backup store.
+    /// With a new backup store, and with the access log.
     pub fn start(kind: Kind) -> Site {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| &*directory.path().join(name).display().to_string().leak();
         let key_file = path("key");
-        let environment = [("HOLDFAST_BACKUP_STORE", path("store")), ("HOLDFAST_BACKUP_KEY_FILE", key_file)];
+        let environment = [
+            ("HOLDFAST_BACKUP_STORE", path("store")),
+            ("HOLDFAST_BACKUP_KEY_FILE", key_file),
+            ("HOLDFAST_LOG", "info,access_log=debug"),
+        ];
         let site = Site::start_in(directory, kind, &environment);
         site.cluster.run(&["backup", "key", "new", "--output", key_file]).unwrap();
         site.run("backup store create");
@@ -81,6 +86,21 @@ impl Site {
         let refusal = self.attempt(line).unwrap_err().to_string();
         assert!(refusal.contains(words), "{refusal}");
         refusal
+    }
+
+    /// The value of the series of `holdfast_service_METRIC` that the service `app` has, with these further labels.
+    pub fn metric(&self, metric: &str, labels: &str) -> Result<f64> {
+        let arguments = self.cluster.processes("serve").into_iter().flat_map(|server| server.arguments);
+        let address = arguments.skip_while(|argument| argument != "--http").nth(1).context("no server runs")?;
+        let curl =
+            Command::new("curl").args(["--silent", "--noproxy", "*", &format!("http://{address}/metrics")]).output()?;
+        let page = String::from_utf8(curl.stdout)?;
+        let series = format!("holdfast_service_{metric}{{kind=\"{}\",name=\"app\"{labels}}} ", self.kind.command());
+        Ok(page
+            .lines()
+            .find_map(|line| line.strip_prefix(&series))
+            .with_context(|| format!("{series} in {page}"))?
+            .parse()?)
     }
 
     pub fn create(&self, service: &str, size: &str) {

@@ -73,6 +73,6 @@ fn open(home: &Home) -> Result<Box<dyn Store>> {
     Ok(Box::new(BackedUpDevice { home: home.clone(), device: Device::attach(home, VOLUME)?, last_backup: None }))
 }
 
-fn store_options(home: &Home) -> String {
+pub fn store_options(home: &Home) -> String {
     format!("--store {} --key-file {}", home.path("backups"), home.path("backup.key"))
 }

@@ -32,6 +32,9 @@ struct State {
     objects: Objects,
     changes: Vec<Change>,
     event_reasons: Vec<String>,
+    /// The kind of each request that asked for a change, also if it changed nothing.
+    written_resources: Vec<String>,
+    forbidden_names: Vec<String>,
     faults: Faults,
 }
 
@@ -103,6 +106,7 @@ const NOT_FOUND: Refusal = (404, "NotFound");
 const ALREADY_EXISTS: Refusal = (409, "AlreadyExists");
 const CONFLICT: Refusal = (409, "Conflict");
 const FAILED: Refusal = (500, "InternalError");
+const FORBIDDEN: Refusal = (403, "Forbidden");
 
 impl ApiServer {
     pub fn client(&self) -> kube::Client {
@@ -118,6 +122,11 @@ impl ApiServer {
         self.lock().faults = faults;
     }
 
+    /// From now on, requests for an object with this name are refused.
+    pub fn forbid(&self, name: &str) {
+        self.lock().forbidden_names.push(name.into());
+    }
+
     pub fn get(&self, resource: &str, name: &str) -> Option<Value> {
         self.lock().objects.get(&key(resource, name)).cloned()
     }
@@ -130,6 +139,32 @@ impl ApiServer {
     /// The reasons of all events that were recorded, in their order.
     pub fn event_reasons(&self) -> Vec<String> {
         self.lock().event_reasons.clone()
+    }
+
+    pub fn take_written_resources(&self) -> Vec<String> {
+        std::mem::take(&mut self.lock().written_resources)
+    }
+
+    /// Deletes the objects whose owners are gone.
+    pub fn collect_garbage(&self) {
+        let objects = self.save();
+        let exists = |owner: &Value| objects.values().any(|object| object["metadata"]["uid"] == owner["uid"]);
+        for ((resource, name), object) in &objects {
+            let owners = object["metadata"]["ownerReferences"].as_array();
+            if owners.is_some_and(|owners| !owners.is_empty() && !owners.iter().any(exists)) {
+                self.delete(resource, name);
+            }
+        }
+    }
+
+    /// As after a restore by a program such as Velero.
+    pub fn drop_statuses(&self, resources: &[&str]) {
+        for resource in resources {
+            for mut object in self.list(resource) {
+                object.as_object_mut().unwrap().remove("status");
+                self.put(resource, object);
+            }
+        }
     }
 
     /// Creates the object, or replaces it.
@@ -191,6 +226,9 @@ impl ApiServer {
         if target.is_watch {
             return self.watch(&target).await;
         }
+        if target.name.as_ref().is_some_and(|name| self.lock().forbidden_names.contains(name)) {
+            return refuse(FORBIDDEN, &target);
+        }
         let fault = self.lock().faults.draw();
         let result = match fault {
             Some(Fault::Refused) => Err(FAILED),
@@ -221,6 +259,7 @@ impl State {
     fn run(&mut self, method: &Method, target: &Target, body: &Value) -> Result<Value, Refusal> {
         let resource = target.resource.as_str();
         let name = target.name.as_deref().map(|name| qualified_name(target.namespace.as_deref(), name));
+        self.written_resources.extend((method != Method::GET).then(|| resource.to_owned()));
         match (method.as_str(), name.as_deref()) {
             // Events are kept apart from the objects, so that they change no version.
             ("POST" | "PATCH", _) if resource == "events" => {

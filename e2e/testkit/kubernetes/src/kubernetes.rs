@@ -18,7 +18,8 @@ use tonic::{Request, Response, Status};
 
 use crate::api_server::{ApiServer, Objects};
 use crate::faults::Faults;
-use crate::mover::Mover;
+use crate::mover::{Mirrors, Mover};
+use crate::provisioner;
 use crate::storage_cluster::StorageCluster;
 
 /// Time limit of the CSI controller for waiting until the operator has created a volume. Both run in the same thread.
@@ -64,6 +65,8 @@ struct KubeNode {
 
 /// What an operator is connected to.
 pub struct Surroundings {
+    /// Differs for the two sites of a mirror.
+    pub site: u8,
     pub api: ApiServer,
     pub cluster: ClusterRef,
     /// Reaches `storage`, the storage cluster of the StorageCluster `cluster`.
@@ -103,12 +106,22 @@ pub struct Kubernetes<O> {
 impl<O: Operator> Kubernetes<O> {
     /// Starts with three nodes, a storage cluster, and no claims.
     pub fn start() -> Kubernetes<O> {
+        Kubernetes::start_site(0, Mirrors::default())
+    }
+
+    /// The same, with the backup store of this one.
+    pub fn start_second_site(&self) -> Kubernetes<O> {
+        Kubernetes::start_site(1, self.mover.mirrors.clone())
+    }
+
+    fn start_site(site: u8, mirrors: Mirrors) -> Kubernetes<O> {
         let api = ApiServer::default();
-        let storage = StorageCluster::new(api.clone());
+        let storage = StorageCluster::new(api.clone(), site);
         let cluster = ClusterRef { namespace: "storage".into(), name: "main".into() };
         let client = storage.client().with_times(Times { leader: Duration::ZERO, ..Times::default() });
-        let mover = Mover::new(api.clone(), storage.clone());
+        let mover = Mover::new(api.clone(), storage.clone(), mirrors);
         let surroundings = Surroundings {
+            site,
             api: api.clone(),
             cluster: cluster.clone(),
             client: client.clone(),
@@ -224,14 +237,13 @@ impl<O: Operator> Kubernetes<O> {
     pub fn restore_without_statuses(&mut self) {
         if self.saved.is_some() {
             self.restore();
-            for resource in
-                ["volumes", "persistentvolumeclaims", "backupstores", "volumebackups", "volumebackupschedules"]
-            {
-                for mut object in self.api.list(resource) {
-                    object.as_object_mut().unwrap().remove("status");
-                    self.api.put(resource, object);
-                }
-            }
+            self.api.drop_statuses(&[
+                "volumes",
+                "persistentvolumeclaims",
+                "backupstores",
+                "volumebackups",
+                "volumebackupschedules",
+            ]);
         }
     }
 
@@ -265,6 +277,17 @@ impl<O: Operator> Kubernetes<O> {
         self.mover.run();
         self.bind_one_claim();
         self.refusals.take()
+    }
+
+    /// The same for a cluster whose claims are those of services, and have no pods.
+    pub async fn run_services(&self) -> Vec<String> {
+        let refusals = provisioner::step(&self.api, &self.csi).await;
+        provisioner::end_abandoned(&self.api, &self.csi).await;
+        self.storage.run_pools();
+        self.operator.reconcile_all().await;
+        self.mover.run();
+        self.api.collect_garbage();
+        refusals
     }
 
     /// Claims are bound one after the other, so the operator sees some of them unbound.

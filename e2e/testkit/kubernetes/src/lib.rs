@@ -5,6 +5,7 @@
 //! - [`storage_cluster`] serves that over gRPC, and [`api_server`] serves objects to a `kube::Client`. Both run in
 //!   memory, and their requests can have [`faults`].
 //! - [`mover`] is a backup store with its mover.
+//! - [`provisioner`] gives volumes to the claims that controllers create.
 //! - [`kubernetes`] adds claims, pods, nodes and the production CSI controller, and runs an operator beside them.
 //!
 //! Events come from a [`script`], or are drawn with [`dice`].
@@ -18,6 +19,7 @@ pub mod faults;
 pub mod kubernetes;
 mod memory;
 pub mod mover;
+pub mod provisioner;
 pub mod script;
 pub mod storage;
 pub mod storage_cluster;

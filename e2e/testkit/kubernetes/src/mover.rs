@@ -1,5 +1,7 @@
 //! A simulated backup store with its mover. It copies no data: a job takes two steps, and needs its snapshot in both.
 
+mod mirrors;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -11,6 +13,7 @@ use holdfast_wire_api::v1::run_job_request::Work;
 use tonic::transport::{Channel, Server};
 use tonic::{Code, Request, Response, Status};
 
+pub use self::mirrors::Mirrors;
 use crate::api_server::ApiServer;
 use crate::faults::{Fault, Faults};
 use crate::memory;
@@ -26,6 +29,7 @@ pub struct Mover {
     state: Arc<Mutex<State>>,
     api: ApiServer,
     storage: StorageCluster,
+    pub mirrors: Mirrors,
 }
 
 #[derive(Default)]
@@ -42,8 +46,8 @@ struct State {
 }
 
 impl Mover {
-    pub fn new(api: ApiServer, storage: StorageCluster) -> Mover {
-        Mover { state: Arc::default(), api, storage }
+    pub fn new(api: ApiServer, storage: StorageCluster, mirrors: Mirrors) -> Mover {
+        Mover { state: Arc::default(), api, storage, mirrors }
     }
 
     pub fn channel(&self) -> Channel {
@@ -77,6 +81,12 @@ impl Mover {
         let snapshots: BTreeSet<String> = snapshots.map(|snapshot| snapshot.snapshot_id).collect();
         let State { jobs, complete, deleted, .. } = &mut *self.lock();
         for (work, job) in jobs.values_mut().filter(|(_, job)| !job.done) {
+            if let Some(result) = self.mirrors.run(&self.storage, work) {
+                job.done = result.is_ok();
+                job.failure =
+                    result.err().map(|reason| v1::Reason { code: reason.code().into(), ..Default::default() });
+                continue;
+            }
             let Work::Backup(v1::BackupJob { backup: Some(backup), .. }) = work else {
                 job.done = true;
                 continue;
@@ -174,6 +184,7 @@ impl mover_server::Mover for Mover {
             if let Some(backup) = state.complete.remove(&backup_id).filter(|backup| self.must_be_kept(state, backup)) {
                 state.violation.get_or_insert(format!("a backup that must be kept was deleted: {backup:?}"));
             }
+            self.mirrors.delete_backup(&backup_id);
             state.deleted.insert(backup_id);
             Ok(v1::DeleteBackupResponse {})
         })
@@ -195,25 +206,33 @@ impl mover_server::Mover for Mover {
         })
     }
 
-    async fn get_mirror(&self, _: Request<v1::GetMirrorRequest>) -> Result<Response<v1::GetMirrorResponse>, Status> {
-        Err(no_mirrors())
+    async fn get_mirror(
+        &self,
+        request: Request<v1::GetMirrorRequest>,
+    ) -> Result<Response<v1::GetMirrorResponse>, Status> {
+        self.call(&request.get_ref().store_id, |_| {
+            Ok(v1::GetMirrorResponse {
+                record: self.mirrors.last_record(&request.get_ref().mirror),
+                ..Default::default()
+            })
+        })
     }
 
     async fn append_mirror(
         &self,
-        _: Request<v1::AppendMirrorRequest>,
+        request: Request<v1::AppendMirrorRequest>,
     ) -> Result<Response<v1::AppendMirrorResponse>, Status> {
-        Err(no_mirrors())
+        self.call(&request.get_ref().store_id, |_| {
+            self.mirrors.append(request.get_ref());
+            Ok(v1::AppendMirrorResponse {})
+        })
     }
 
+    /// Hints only save work, so a store may lose them all.
     async fn set_mirror_hints(
         &self,
-        _: Request<v1::SetMirrorHintsRequest>,
+        request: Request<v1::SetMirrorHintsRequest>,
     ) -> Result<Response<v1::SetMirrorHintsResponse>, Status> {
-        Err(no_mirrors())
+        self.call(&request.get_ref().store_id, |_| Ok(v1::SetMirrorHintsResponse {}))
     }
-}
-
-fn no_mirrors() -> Status {
-    Status::unimplemented("mirrors have a simulation of their own")
 }

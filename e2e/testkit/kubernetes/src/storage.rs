@@ -62,6 +62,11 @@ fn name(text: &str) -> Name {
 }
 
 impl Storage {
+    /// The identifiers of two sites differ.
+    pub fn of_site(site: u8) -> Storage {
+        Storage { minted: u64::from(site) << 32, ..Storage::default() }
+    }
+
     fn mint<T>(&mut self, make: fn([u8; 16]) -> Option<T>) -> T {
         self.minted += 1;
         let mut bytes = [7; 16];
@@ -282,7 +287,7 @@ impl Storage {
     }
 
     /// Creates a volume, as `Cluster.CreateVolume` does; [`Storage::run`] creates its replicas.
-    pub fn create(&mut self, volume: &str, size_bytes: u64, replicas: u8) -> Outcome {
+    pub fn create(&mut self, volume: &str, size_bytes: u64, replicas: u8, labels: Labels) -> Outcome {
         let spec = VolumeSpec { size_bytes, logical_block_bytes: 4096, replicas, spread: Spread::Node };
         let ids: Vec<ReplicaId> = (0..replicas).map(|_| self.mint(ReplicaId::from_bytes)).collect();
         let members: Vec<Member> = planner::plan_volume(self.known(), &spec, &[], &ids).unwrap();
@@ -293,7 +298,7 @@ impl Storage {
             volume: self.mint(VolumeId::from_bytes),
             name: name(volume),
             spec,
-            labels: Labels::new(),
+            labels,
             origin: None,
             members,
             planned_at: self.known().revision(),
@@ -302,7 +307,7 @@ impl Storage {
     }
 
     pub fn create_volume(&mut self, volume: &str, present: &Present) {
-        assert_eq!(self.create(volume, GIB, 3), Outcome::Applied);
+        assert_eq!(self.create(volume, GIB, 3, Labels::new()), Outcome::Applied);
         (0..CREATION_ROUNDS).for_each(|_| self.run(present));
         assert_eq!(self.known().volume_named(volume).unwrap().1.state, VolumeState::Ready);
     }
@@ -452,6 +457,7 @@ impl Storage {
             v1::Volume {
                 volume_id: id.to_string(),
                 name: volume.name.as_str().to_owned(),
+                labels: volume.labels.clone().into_iter().collect(),
                 size_bytes: volume.provisioned_bytes,
                 logical_block_bytes: volume.spec.logical_block_bytes,
                 replicas_wanted: volume.spec.replicas.into(),

@@ -1,11 +1,13 @@
 //! A simulated storage cluster of three nodes with the API that the operator and the CSI driver call. It has the
-//! production catalogue of the metadata plane, and simulated attachments and snapshots.
+//! production catalogue of the metadata plane, and simulated attachments, snapshots and servers.
+
+mod servers;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use holdfast_reasons::Reason;
-use holdfast_storage_node_metadata::command::{DeleteVolume, ResizeVolume, SetVolumeReplicas};
+use holdfast_storage_node_metadata::command::{DeleteVolume, ResizeVolume, SetVolumeReplicas, UpdateVolume};
 use holdfast_storage_node_metadata::{Command, Outcome};
 use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_wire_api::refusal::{not_leader, refuse};
@@ -17,6 +19,7 @@ use tonic::server::NamedService;
 use tonic::transport::Server;
 use tonic::{Code, Status};
 
+pub use self::servers::Content;
 use crate::api_server::ApiServer;
 use crate::faults::{Fault, Faults};
 use crate::memory;
@@ -24,6 +27,8 @@ use crate::storage::{Present, Process, Storage};
 
 /// Rounds that a request may take until it is complete, such as until a volume has its replicas or is deleted.
 const ROUNDS: usize = 10;
+const SERVICES: [&str; 4] =
+    ["holdfast.v1.Cluster", "holdfast.v1.Node", "holdfast.v1.Keyspaces", "holdfast.v1.S3Stores"];
 /// Half past an hour.
 const START_UNIX_MS: u64 = 1_800_001_800_000;
 
@@ -39,6 +44,10 @@ struct State {
     attachments: BTreeMap<String, Attachment>,
     /// Oldest first.
     snapshots: Vec<v1::Snapshot>,
+    /// Of volumes and snapshots, by their identifiers.
+    contents: BTreeMap<String, Content>,
+    /// Calls that have asked a server for a change.
+    server_changes: u64,
     unix_ms: u64,
     kubernetes: ApiServer,
     lost: Option<String>,
@@ -55,8 +64,8 @@ struct Attachment {
 
 impl StorageCluster {
     /// `kubernetes` shows whether a claim still needs data that is deleted.
-    pub fn new(kubernetes: ApiServer) -> StorageCluster {
-        let mut storage = Storage::default();
+    pub fn new(kubernetes: ApiServer, site: u8) -> StorageCluster {
+        let mut storage = Storage::of_site(site);
         let node = |number: u8| (format!("main-main-{number}"), NodeId::from_bytes([number + 1; 16]).unwrap());
         let initial_members: Vec<(String, NodeId)> = (0..3).map(node).collect();
         let mut present = Present::new();
@@ -72,6 +81,8 @@ impl StorageCluster {
             faults: Faults::none(),
             attachments: BTreeMap::new(),
             snapshots: Vec::new(),
+            contents: BTreeMap::new(),
+            server_changes: 0,
             unix_ms: START_UNIX_MS,
             kubernetes,
             lost: None,
@@ -84,8 +95,10 @@ impl StorageCluster {
         let storage = self.clone();
         let channel = memory::channel(move || {
             Server::builder()
-                .add_service(Service::<false>(storage.clone()))
-                .add_service(Service::<true>(storage.clone()))
+                .add_service(Service::<0>(storage.clone()))
+                .add_service(Service::<1>(storage.clone()))
+                .add_service(Service::<2>(storage.clone()))
+                .add_service(Service::<3>(storage.clone()))
         });
         holdfast_wire_api::cluster_client::Client::over(channel)
     }
@@ -210,7 +223,9 @@ impl State {
         let already = known.is_some();
         if !already {
             let replicas = u8::try_from(request.replicas).unwrap();
-            if let Outcome::Refused(refusal) = self.storage.create(&request.name, request.size_bytes, replicas) {
+            if let Outcome::Refused(refusal) =
+                self.storage.create(&request.name, request.size_bytes, replicas, request.labels.into_iter().collect())
+            {
                 return Err(refuse(Code::AlreadyExists, refusal.code(), &refusal.to_string()));
             }
             self.run();
@@ -220,7 +235,7 @@ impl State {
 
     fn delete_volume(&mut self, request: v1::DeleteVolumeRequest) -> Result<v1::DeleteVolumeResponse, Status> {
         let Ok(volume) = self.find(&request.volume) else { return Ok(v1::DeleteVolumeResponse { gone: true }) };
-        if !volume.attached_to.is_empty() {
+        if !volume.attached_to.is_empty() && volume.server().is_err() {
             return Err(refuse(Code::FailedPrecondition, Reason::Attached, "it is attached"));
         }
         if !volume.snapshots.is_empty() {
@@ -251,6 +266,27 @@ impl State {
         Ok(v1::SetVolumeReplicasResponse { volume: Some(self.find(&request.volume)?) })
     }
 
+    fn update_volume(&mut self, request: v1::UpdateVolumeRequest) -> Result<v1::UpdateVolumeResponse, Status> {
+        let volume = self.find(&request.volume)?.volume_id.parse().unwrap();
+        let remove_label = Some(request.remove_label);
+        self.apply(&Command::UpdateVolume(UpdateVolume {
+            volume,
+            key: None,
+            remove_label,
+            expected_generation: None,
+        }))?;
+        Ok(v1::UpdateVolumeResponse { volume: Some(self.find(&request.volume)?) })
+    }
+
+    fn list_blocks(
+        &mut self,
+        request: v1::ListSnapshotBlocksRequest,
+    ) -> Result<v1::ListSnapshotBlocksResponse, Status> {
+        let differs = self.content(&request.snapshot_id) != self.content(&request.base_snapshot_id);
+        let ranges = Vec::from_iter(differs.then_some(v1::ByteRange { offset: 0, length: 4096 }));
+        Ok(v1::ListSnapshotBlocksResponse { ranges, ..Default::default() })
+    }
+
     /// A repetition returns the snapshot of the first request.
     fn snapshot(&mut self, volume: v1::Volume, name: &str) -> v1::Snapshot {
         volume.snapshots.into_iter().find(|snapshot| snapshot.name == name).unwrap_or_else(|| {
@@ -265,6 +301,7 @@ impl State {
                 ready: true,
                 ..v1::Snapshot::default()
             };
+            self.contents.insert(snapshot.snapshot_id.clone(), self.content(&snapshot.volume_id));
             self.snapshots.push(snapshot.clone());
             snapshot
         })
@@ -322,19 +359,15 @@ impl State {
     }
 }
 
-/// One of the two gRPC services of a storage node.
+/// One of [`SERVICES`].
 #[derive(Clone)]
-struct Service<const NODE: bool>(StorageCluster);
+struct Service<const NUMBER: usize>(StorageCluster);
 
-impl NamedService for Service<false> {
-    const NAME: &'static str = "holdfast.v1.Cluster";
+impl<const NUMBER: usize> NamedService for Service<NUMBER> {
+    const NAME: &'static str = SERVICES[NUMBER];
 }
 
-impl NamedService for Service<true> {
-    const NAME: &'static str = "holdfast.v1.Node";
-}
-
-impl<const NODE: bool> tower::Service<Request<Body>> for Service<NODE> {
+impl<const NUMBER: usize> tower::Service<Request<Body>> for Service<NUMBER> {
     type Response = Response<Body>;
     type Error = std::convert::Infallible;
     type Future = futures::future::BoxFuture<'static, Result<Response<Body>, Self::Error>>;
@@ -361,7 +394,9 @@ impl<const NODE: bool> tower::Service<Request<Body>> for Service<NODE> {
                 "CreateGroupSnapshot" => storage.answer(request, State::create_group).await,
                 "DeleteSnapshot" => storage.answer(request, State::delete_snapshot).await,
                 "GetVolumeUsage" => storage.answer(request, State::get_usage).await,
-                method => panic!("the simulated storage cluster does not support {method}"),
+                "UpdateVolume" => storage.answer(request, State::update_volume).await,
+                "ListSnapshotBlocks" => storage.answer(request, State::list_blocks).await,
+                method => storage.answer_as_server(method, request).await,
             })
         })
     }

@@ -4,8 +4,10 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
+
+use parking_lot::Mutex;
 
 const EMPTY_LIST: &str = "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>";
 
@@ -52,7 +54,7 @@ impl Proxy {
     }
 
     pub fn inject(&self, chooser: impl Fn(usize, &str) -> Option<Fault> + Send + 'static) {
-        *self.chooser.lock().unwrap_or_else(PoisonError::into_inner) = Box::new(chooser);
+        *self.chooser.lock() = Box::new(chooser);
     }
 
     /// Serves one request, and closes the connection.
@@ -63,10 +65,7 @@ impl Proxy {
             head.lines().find_map(|line| line.to_ascii_lowercase().strip_prefix("content-length: ")?.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
         reader.read_exact(&mut body)?;
-        let fault = self.chooser.lock().unwrap_or_else(PoisonError::into_inner)(
-            number,
-            head.lines().next().unwrap_or_default(),
-        );
+        let fault = self.chooser.lock()(number, head.lines().next().unwrap_or_default());
         let answer = match fault {
             Some(Fault::Unavailable) => reply("503 Slow Down", ""),
             Some(Fault::Full) => reply("507 Insufficient Storage", "<Error><Code>StorageFull</Code></Error>"),

@@ -4,6 +4,7 @@
 //! access to the API server.
 
 use holdfast_crds::PoolServers;
+use holdfast_service_names::Kind;
 use k8s_openapi::api::core::v1::Taint;
 use serde_json::{Value, json};
 
@@ -21,10 +22,29 @@ pub(super) struct Pool<'a> {
     pub name: &'static str,
     pub spec: &'a PoolServers,
     pub demand: Demand,
-    pub http_port: u16,
+    kind: Kind,
 }
 
-impl Pool<'_> {
+impl<'a> Pool<'a> {
+    pub fn new(inputs: &'a Inputs<'a>, kind: Kind) -> Pool<'a> {
+        let demand = inputs.demands.get(&kind).copied().unwrap_or(Demand::None);
+        Pool { inputs, name: kind.pool(), spec: &inputs.cluster.pools[&kind], demand, kind }
+    }
+
+    /// What every pool has, and then its own objects. Nothing, if it never had servers.
+    pub fn objects_with(&self, own: impl IntoIterator<Item = Object>) -> Vec<Object> {
+        if self.demand == Demand::None {
+            return Vec::new();
+        }
+        let budget = json!({
+            "maxUnavailable": 1,
+            "unhealthyPodEvictionPolicy": "AlwaysAllow",
+            "selector": { "matchLabels": selector(self.inputs.layout(), self.name) },
+        });
+        let budget = self.object("policy/v1", "PodDisruptionBudget").with("spec", budget);
+        [self.inputs.service_account(self.name), budget].into_iter().chain(own).collect()
+    }
+
     pub fn object(&self, api: &str, kind: &str) -> Object {
         let layout = self.inputs.layout();
         Object::namespaced(layout, None, api, kind, &layout.part(self.name), self.name)
@@ -80,27 +100,34 @@ impl Pool<'_> {
     }
 
     /// Runs `holdfast serve SERVICE`.
-    pub fn container(&self, service: &str, options: &[String], ports: &[(&str, u16)], mut mounts: Vec<Value>) -> Value {
-        let mut arguments =
-            ["supervise", "serve", service, "--address=$(POD_IP)", "--pki=/pki"].map(str::to_owned).to_vec();
+    pub fn container(&self, options: &[String], ports: &[(&str, u16)], mut mounts: Vec<Value>) -> Value {
+        let mut arguments = ["supervise", "serve", self.kind.server_command(), "--address=$(POD_IP)", "--pki=/pki"]
+            .map(str::to_owned)
+            .to_vec();
         arguments.push(format!("--api={}", self.inputs.layout().api_of_all()));
-        arguments.push(format!("--http=[::]:{}", self.http_port));
+        arguments.push(format!("--http=[::]:{}", self.kind.http_port()));
         arguments.extend_from_slice(options);
         let port = |(name, port): &(&str, u16)| json!({ "name": name, "containerPort": port, "protocol": "TCP" });
-        let ports: Vec<Value> = [("http", self.http_port)].iter().chain(ports).map(port).collect();
+        let ports: Vec<Value> =
+            [("http", self.kind.http_port()), ("api", self.kind.api_port())].iter().chain(ports).map(port).collect();
         let requests = json!({ "requests": { "cpu": "50m", "memory": "128Mi" } });
         mounts.extend([
             json!({ "name": "pki", "mountPath": "/pki", "readOnly": true }),
             json!({ "name": "trust", "mountPath": "/etc/holdfast", "readOnly": true }),
         ]);
+        let mut variables =
+            vec![json!({ "name": "POD_IP", "valueFrom": { "fieldRef": { "fieldPath": "status.podIP" } } })];
+        if self.spec.access_log {
+            variables.push(json!({ "name": "HOLDFAST_LOG", "value": "info,access_log=debug" }));
+        }
         merge(
             self.inputs.container(self.name, &["/usr/bin/holdfast"], &arguments),
             json!({
-                "env": [{ "name": "POD_IP", "valueFrom": { "fieldRef": { "fieldPath": "status.podIP" } } }],
+                "env": variables,
                 "ports": ports,
-                "livenessProbe": probe(self.http_port, 6),
+                "livenessProbe": probe(self.kind.http_port(), 6),
                 "readinessProbe": {
-                    "httpGet": { "path": "/readyz", "port": self.http_port }, "periodSeconds": 2, "timeoutSeconds": 5,
+                    "httpGet": { "path": "/readyz", "port": self.kind.http_port() }, "periodSeconds": 2, "timeoutSeconds": 5,
                 },
                 "resources": self.spec.resources.as_ref().map_or(requests, |resources| json!(resources)),
                 "volumeMounts": mounts,

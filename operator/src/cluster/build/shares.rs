@@ -1,21 +1,14 @@
 //! Builds the pool of servers of shares. A server is privileged, since it creates loop devices and mounts them.
 
-use holdfast_crds::names::{SHARES, SHARES_API_PORT, SHARES_DIRECTORY_PORT};
+use holdfast_crds::names::{SHARES, SHARES_DIRECTORY_PORT};
 use serde_json::json;
 
-use super::Inputs;
 use super::hosts::host_path;
 use super::pool::Pool;
-use crate::cluster::layout::SHARES_HTTP_PORT;
-use crate::cluster::observed::Demand;
 use crate::object::{Object, selector};
 
-pub(super) fn build(inputs: &Inputs<'_>) -> Vec<Object> {
-    let pool =
-        Pool { inputs, name: SHARES, spec: &inputs.cluster.shares, demand: inputs.shares, http_port: SHARES_HTTP_PORT };
-    if pool.demand == Demand::None {
-        return Vec::new();
-    }
+pub(super) fn build(pool: &Pool<'_>) -> Vec<Object> {
+    let inputs = pool.inputs;
     let run = inputs.layout().run_dir();
     let service = json!({
         "clusterIP": "None",
@@ -29,17 +22,15 @@ pub(super) fn build(inputs: &Inputs<'_>) -> Vec<Object> {
         json!({ "name": "state", "mountPath": "/state" }),
     ];
     let options = ["--dir=/state".to_owned(), format!("--sockets={run}/nodes")];
-    let mut container =
-        pool.container("share", &options, &[("api", SHARES_API_PORT), ("directory", SHARES_DIRECTORY_PORT)], mounts);
+    let mut container = pool.container(&options, &[("directory", SHARES_DIRECTORY_PORT)], mounts);
     container["securityContext"] = json!({ "privileged": true, "runAsUser": 0 });
     let volumes = vec![
         host_path("run", &run, "DirectoryOrCreate"),
         host_path("dev", "/dev", "Directory"),
         json!({ "name": "state", "emptyDir": {} }),
     ];
-    vec![
-        inputs.service_account(SHARES),
+    pool.objects_with([
         pool.object("v1", "Service").with("spec", service),
         pool.deployment(pool.pod(&container, volumes)),
-    ]
+    ])
 }

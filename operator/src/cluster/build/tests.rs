@@ -32,12 +32,7 @@ fn built(cluster: &ValidCluster, with_csi: bool) -> Vec<Object> {
     built_with(cluster, with_csi, Snapshots::Unknown, [Demand::None; 3])
 }
 
-fn built_with(
-    cluster: &ValidCluster,
-    with_csi: bool,
-    snapshots: Snapshots,
-    [shares, keyspaces, s3]: [Demand; 3],
-) -> Vec<Object> {
+fn built_with(cluster: &ValidCluster, with_csi: bool, snapshots: Snapshots, demands: [Demand; 3]) -> Vec<Object> {
     let settings = settings();
     let replicas = BTreeMap::new();
     build(&Inputs {
@@ -50,10 +45,8 @@ fn built_with(
         local_paths: &BTreeMap::new(),
         with_csi,
         snapshots,
-        shares,
-        keyspaces,
-        s3,
-        has_s3_caches: s3 == Demand::NoneAnyMore,
+        demands: Kind::ALL.into_iter().zip(demands).collect(),
+        has_s3_caches: demands[2] == Demand::NoneAnyMore,
         trust_pem: "PEM\n",
         hosts: "10.0.0.1 main-main-0\n",
         may_drain: true,

@@ -17,7 +17,7 @@ use crate::store::{ITEM_BYTES, Store};
 
 /// A step of a sweep ends with the change that reaches this: about 400 short keys.
 const STEP_BYTES: usize = 64 << 10;
-/// A copy gets at least this many revisions more than its origin had.
+/// A copy gets this many revisions more than its origin had, if that was ahead of the clock.
 const REVISIONS_SKIPPED: i64 = 1_000_000_000;
 
 /// The keys that some revisions have changed.
@@ -62,9 +62,30 @@ impl Store<'_> {
     /// theirs for these. So the revision jumps to the microseconds of the wall clock, and all watchers have to read again.
     pub fn continue_as_copy(&mut self, now_micros: i64) {
         if !self.state.is_importing {
-            self.state.revision = now_micros.max(self.state.revision.saturating_add(REVISIONS_SKIPPED));
+            // A jump beyond the clock would be the same for all copies of one state.
+            let revision = self.state.revision;
+            self.state.revision =
+                if now_micros > revision { now_micros } else { revision.saturating_add(REVISIONS_SKIPPED) };
             self.state.compacted = self.state.revision;
         }
+    }
+
+    /// `term`: that of the last point of a mirror that the volume has, or zero. A site that begins a term with data of its own
+    /// continues as a copy, because clients have seen the revisions of the site before it. Returns whether it does.
+    pub fn follow_mirror(&mut self, term: u64, now_micros: i64) -> bool {
+        let known = self.state.mirror_term;
+        // It falls if the mirror has ended, since the terms of the next one begin anew.
+        self.state.mirror_term = known.clamp(term.max(1), term.saturating_add(1));
+        let is_new_term = known != 0 && term > known;
+        if is_new_term {
+            self.continue_as_copy(now_micros);
+        }
+        is_new_term
+    }
+
+    /// For a copy that a standby begins to serve: its revision has just jumped, which does for the term after this one.
+    pub fn expect_mirror_term_after(&mut self, term: u64) {
+        self.state.mirror_term = term.saturating_add(1);
     }
 
     /// One step of the sweep. If none is under way, it begins one up to this revision.

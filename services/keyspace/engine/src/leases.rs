@@ -57,6 +57,7 @@ impl Store<'_> {
             return Ok(false);
         }
         self.rows.delete(lease_row(lease));
+        debug_assert!(self.state.leases > 0, "each lease must be counted");
         self.state.leases = self.state.leases.saturating_sub(1);
         self.free(ROW_COST);
         self.effects.push(Effect::Ended { lease });

@@ -8,6 +8,7 @@
 
 mod access;
 pub mod bugs;
+mod check;
 mod history;
 mod key_range;
 mod leases;
@@ -24,6 +25,7 @@ mod watch;
 mod watchers;
 mod writing;
 
+pub use check::Check;
 pub use history::ChangedKeys;
 pub use key_range::KeyRange;
 pub use memory::{Effect, Memory};

@@ -70,6 +70,9 @@ pub struct State {
     pub(crate) marked_revision: i64,
     #[prost(uint64, tag = "12")]
     pub(crate) marked_at_seconds: u64,
+    /// Up to this term of its mirror, no other site has given out later revisions. Zero: not known yet.
+    #[prost(uint64, tag = "13")]
+    pub(crate) mirror_term: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -95,6 +95,7 @@ impl<'a> Store<'a> {
     /// The effects are for [`crate::Memory::apply`], once the journal has taken the changes.
     pub fn finish(mut self) -> Result<(Changes, Vec<Effect>), Error> {
         if self.state != self.initial {
+            self.assert_invariants();
             self.rows.put(STATE, self.state.encode_to_vec());
         }
         self.check_size()?;
@@ -142,7 +143,21 @@ impl<'a> Store<'a> {
         Ok(())
     }
 
+    /// Only in tests and simulations: a panic would end the other keyspaces of the server, and then those of its successor.
+    fn assert_invariants(&self) {
+        let Store { state, initial, .. } = self;
+        if state.is_importing {
+            return;
+        }
+        debug_assert!(state.revision >= initial.revision, "the revision must not fall");
+        debug_assert!(state.compacted >= initial.compacted, "compacted history must not return");
+        debug_assert!(state.compacted <= state.revision, "only the past may be compacted");
+        debug_assert!(state.swept <= state.compacted, "only compacted history may be swept");
+        debug_assert!(state.tokens_from <= state.auth_revision, "a new token must be valid");
+    }
+
     pub(crate) fn free(&mut self, bytes: u64) {
+        debug_assert!(bytes <= self.state.used_bytes, "only what was counted may be freed");
         self.state.used_bytes = self.state.used_bytes.saturating_sub(bytes);
     }
 }

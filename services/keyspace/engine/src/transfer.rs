@@ -74,7 +74,7 @@ impl Store<'_> {
         if !self.state.is_importing && (self.state.revision > 1 || self.state.used_bytes > 0) {
             return Err(Error::Invalid("the keyspace has been written to; import into a new one".into()));
         }
-        self.state = State { is_importing: true, ..State::new() };
+        self.state = State { is_importing: true, mirror_term: self.state.mirror_term, ..State::new() };
         let (mut rows, mut bytes) = (Vec::new(), 0);
         for table in [ATTACHMENTS, CHANGES, HISTORY, KEYS, LEASES, ROLES, USERS] {
             self.scan(span(table, &KeyRange::all()), |row, _| {

@@ -10,6 +10,12 @@ macro_rules! methods {
         impl Method {
             pub const ALL: &[Method] = &[$($(Method::$name,)*)*];
 
+            pub fn name(self) -> &'static str {
+                match self {
+                    $($(Method::$name => stringify!($name),)*)*
+                }
+            }
+
             pub fn grpc_path(self) -> &'static str {
                 match self {
                     $($(Method::$name => concat!("/", $service, "/", stringify!($name)),)*)*

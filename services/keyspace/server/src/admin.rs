@@ -1,12 +1,13 @@
-//! The service `Keyspaces`.
+//! The services `Keyspaces` and `KeyspaceChecks`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_keyspace_engine::State;
+use holdfast_keyspace_engine::{Check, State, Store};
 use holdfast_reasons::Reason;
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::refusal::refuse;
+use holdfast_wire_api::v1::keyspace_checks_server::{KeyspaceChecks, KeyspaceChecksServer};
 use holdfast_wire_api::v1::keyspaces_server::{Keyspaces, KeyspacesServer};
 use holdfast_wire_api::{channel, v1};
 use holdfast_wire_etcd::Error;
@@ -16,7 +17,7 @@ use tokio::sync::SemaphorePermit;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::Server;
-use crate::client::Client;
+use crate::client::{Client, in_time};
 use crate::keyspace::Keyspace;
 use crate::settings::{self, Settings, Stored};
 
@@ -34,8 +35,13 @@ struct Admin(Arc<Server>);
 pub(crate) async fn serve(server: Arc<Server>, listener: TcpListener) {
     let config = server.config.clone();
     let incoming = channel::incoming_of_admins(listener, move || config.tls().ok());
+    let checks = KeyspaceChecksServer::new(Admin(Arc::clone(&server)));
     let service = KeyspacesServer::new(Admin(server)).max_decoding_message_size(IMPORT_MESSAGE_BYTES_MAX);
-    let ended = tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming).await;
+    let ended = tonic::transport::Server::builder()
+        .add_service(service)
+        .add_service(checks)
+        .serve_with_incoming(incoming)
+        .await;
     tracing::error!(?ended, "the API of this server has failed");
     std::process::exit(1);
 }
@@ -85,6 +91,23 @@ impl Keyspaces for Admin {
             }
             message = next_part(&mut messages).await?;
         }
+    }
+}
+
+#[tonic::async_trait]
+impl KeyspaceChecks for Admin {
+    async fn check_keyspace(
+        &self,
+        request: Request<v1::GetKeyspaceRequest>,
+    ) -> Result<Response<v1::KeyspaceCheck>, Status> {
+        let client = self.client(&request.get_ref().volume_id).await?;
+        // Like a snapshot, it keeps old pages of the tree, so only one of them runs.
+        let _turn = in_time(client.keyspace.exporting.acquire()).await.map_err(status)?;
+        client.read(|_| Ok(())).await.map_err(status)?;
+        let view = client.keyspace.index.durable_view();
+        let checked = tokio::task::block_in_place(|| Store::open(&view, &client.context())?.check());
+        let Check { problems, keys, versions, leases, .. } = client.noting_failure(checked).map_err(status)?;
+        Ok(Response::new(v1::KeyspaceCheck { problems, keys, versions, leases }))
     }
 }
 

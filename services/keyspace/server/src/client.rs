@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::net::IpAddr;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,7 +14,7 @@ use holdfast_wire_etcd::{Error, REQUEST_BYTES_MAX, pb};
 use tokio::task::block_in_place;
 
 use crate::budget::Budget;
-use crate::keyspace::{Keyspace, folded, member_id};
+use crate::keyspace::{Alarm, Keyspace, folded, member_id};
 
 /// That of etcd with its default timing.
 const REQUEST_WITHIN: Duration = Duration::from_secs(7);
@@ -142,7 +141,10 @@ impl Client {
         };
         in_time(index.wait_for_ticket(ticket)).await?;
         if matches!(result, Err(Error::NoSpace)) {
-            keyspace.is_alarm_disarmed.store(false, Ordering::Relaxed);
+            let mut alarm = keyspace.alarm.lock();
+            if *alarm == Alarm::Disarmed {
+                *alarm = Alarm::Armed;
+            }
         }
         result
     }

@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, rustls, server};
+use tracing::Instrument as _;
 
 use crate::budget::Budget;
 use crate::client::Client;
@@ -90,7 +91,7 @@ async fn serve_http(
         .auto_date_header(false);
     let service = service_fn(move |request| {
         let client = client.clone();
-        async { Ok::<_, Infallible>(http::answer(client, request).await) }
+        async { Ok::<_, Infallible>(http::answer(client, request).await) }.in_current_span()
     });
     let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
     let (mut phase, mut pool, mut later_settings) =

@@ -8,10 +8,11 @@ use holdfast_keyspace_engine::CHANGES_BYTES_MAX;
 use holdfast_service_index::{Config, Index};
 use holdfast_service_journal::Limits;
 use holdfast_service_server::Attached;
+use tracing::Instrument as _;
 
 use crate::client::Client;
 use crate::keyspace::{Keyspace, Phase};
-use crate::upkeep;
+use crate::{DRAINED_WITHIN, upkeep};
 
 const INDEX: Config = Config {
     kind: *b"keyspac1",
@@ -26,19 +27,23 @@ struct Closing(Arc<Keyspace>);
 pub(crate) async fn hold(attached: Attached<'_, Keyspace>) -> Result<Infallible> {
     let Attached { server, route, volume, handle, .. } = &attached;
     let index = Index::open(Arc::clone(handle) as _, INDEX).await.context("open its index")?;
-    let (handle, own_address) = (Arc::clone(handle), server.config.listen.ip());
-    let keyspace = Arc::new(Keyspace::new(route.id, volume, handle, index, server.standby.view(), own_address));
+    let own_address = server.config.listen.ip();
+    let keyspace =
+        Arc::new(Keyspace::new(route.id, volume, Arc::clone(handle), index, server.standby.view(), own_address));
     let _closing = Closing(Arc::clone(&keyspace));
     let serving = async {
         let client = Client::of_server(&keyspace);
         upkeep::begin(&client).await?;
         attached.publish(Arc::clone(&keyspace));
-        upkeep::run(&client).await
+        tokio::select! {
+            ended = upkeep::run(&client) => ended,
+            ended = attached.drain_when_offered(keyspace.drain(DRAINED_WITHIN)) => ended,
+        }
     };
     // A task of its own, since a read that blocks would keep the journal from being written.
     let mut journal = tokio::task::JoinSet::new();
     let of_journal = Arc::clone(&keyspace);
-    journal.spawn(async move { of_journal.index.run().await });
+    journal.spawn(async move { of_journal.index.run().await }.in_current_span());
     tokio::select! {
         Some(ended) = journal.join_next() => Ok(ended??),
         cause = keyspace.failure() => Err(anyhow::Error::msg(cause)),

@@ -46,17 +46,24 @@ pub(crate) async fn answer(mut client: Client, request: Request<Incoming>) -> Re
     };
     let keyspace = std::sync::Arc::clone(&client.keyspace);
     keyspace.calls_total.fetch_add(1, Ordering::Relaxed);
+    let mut counted = keyspace.requests.begin(method.name());
     let call = keyspace.calls.charge(1);
     if keyspace.calls.is_exceeded() || keyspace.response_bytes.is_exceeded_twice() {
+        counted.end(Some(Error::TooManyRequests.code()));
         return refusal(format, &Error::TooManyRequests);
     }
     if let Some(token) = head.headers.get("token").or_else(|| head.headers.get(AUTHORIZATION)) {
         client.caller = token::verify(&keyspace.settings().token_key, token.as_bytes(), token::wall_clock());
     }
+    if let Caller::Certificate(user) | Caller::Token { user, .. } = &client.caller {
+        counted.set_client(user);
+    }
     let _short_call = (!matches!(method, Method::Lock | Method::Campaign)).then(|| keyspace.short_calls.charge(1));
     let messages = Messages::new(body, format, method, &keyspace);
     let budget = client.response_bytes.clone();
-    match (calls::run(client, method, messages).await, format) {
+    let reply = calls::run(client, method, messages).await;
+    counted.end(reply.as_ref().err().map(Error::code));
+    match (reply, format) {
         (Err(error), _) => refusal(format, &error),
         (Ok(Reply::One(message)), Format::Json) => {
             whole(StatusCode::OK, charged(&budget, as_json(method, &message, "", "")))

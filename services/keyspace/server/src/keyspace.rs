@@ -2,17 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use holdfast_attach_handle::Handle;
 use holdfast_daemon_standby::View;
 use holdfast_keyspace_engine::{Memory, State, StreamId, Watchers};
 use holdfast_service_index::Index;
+use holdfast_service_metrics::Requests;
 use holdfast_service_names::{KEYSPACE_POOL, keyspace_quota_bytes, server_address};
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::v1;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::budget::Budget;
@@ -54,12 +56,10 @@ pub(crate) struct Keyspace {
     pub short_calls: Budget,
     pub request_bytes: Budget,
     pub response_bytes: Budget,
+    pub requests: Requests,
     pub calls_total: AtomicU64,
     pub refused_connections_total: AtomicU64,
-    /// When a client last found the keyspace full in the list of alarms.
-    pub alarm_listed_at: Mutex<Option<Instant>>,
-    /// Until the next request is refused for lack of space, as in etcd.
-    pub is_alarm_disarmed: AtomicBool,
+    pub alarm: Mutex<Alarm>,
     hub: Mutex<Hub>,
     failure: watch::Sender<Option<String>>,
 }
@@ -69,6 +69,17 @@ pub(crate) enum Phase {
     Open,
     Draining,
     Closed,
+}
+
+/// What clients have done with etcd's alarm NOSPACE.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Alarm {
+    #[default]
+    Armed,
+    /// A client has found it in the list of alarms at this time.
+    Listed(Instant),
+    /// Until the next request is refused for lack of space, as in etcd.
+    Disarmed,
 }
 
 pub(crate) struct Hub {
@@ -109,10 +120,10 @@ impl Keyspace {
             short_calls: Budget::new(65_536),
             request_bytes: Budget::new(256 << 20),
             response_bytes: Budget::new(512 << 20),
+            requests: Requests::default(),
             calls_total: AtomicU64::new(0),
             refused_connections_total: AtomicU64::new(0),
-            alarm_listed_at: Mutex::default(),
-            is_alarm_disarmed: AtomicBool::new(false),
+            alarm: Mutex::default(),
             hub: Mutex::new(Hub { watchers: Watchers::new(0), wakers: BTreeMap::new() }),
             failure: watch::Sender::new(None),
         }
@@ -133,7 +144,7 @@ impl Keyspace {
     }
 
     pub fn hub(&self) -> MutexGuard<'_, Hub> {
-        self.hub.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hub.lock()
     }
 
     /// The addresses of the servers of the pool.

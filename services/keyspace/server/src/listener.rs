@@ -14,6 +14,7 @@ use holdfast_service_server::prepare_connection;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
+use tracing::Instrument as _;
 
 use crate::budget::Budget;
 use crate::client::Client;
@@ -41,15 +42,19 @@ enum Destination {
 pub(crate) async fn accept(server: &Arc<Server>, route: &Arc<Route>, listener: TcpListener) {
     let connections = Budget::new(CONNECTIONS_MAX);
     while let Some((stream, peer)) = server.accept(&listener).await {
-        let (server, route, charge) = (Arc::clone(server), Arc::clone(route), connections.charge(1));
-        if !connections.is_exceeded() {
-            tokio::spawn(async move {
-                if let Err(error) = serve(&server, &route, stream).await {
-                    tracing::debug!(keyspace = %route.id, %peer, "a connection has failed: {error:#}");
-                }
-                drop(charge);
-            });
+        let charge = connections.charge(1);
+        if connections.is_exceeded() {
+            continue;
         }
+        let server = Arc::clone(server);
+        let route = Arc::clone(route);
+        let serving = async move {
+            if let Err(error) = serve(&server, &route, stream).await {
+                tracing::debug!("a connection has failed: {error:#}");
+            }
+            drop(charge);
+        };
+        tokio::spawn(serving.instrument(tracing::error_span!("connection", %peer)));
     }
 }
 

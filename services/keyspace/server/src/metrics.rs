@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_service_metrics::{Counts, Fill, add_services};
+use holdfast_service_names::Kind;
 use holdfast_wire_api::http::{Labels, Page, Source};
 use holdfast_wire_api::v1;
 
@@ -37,9 +39,11 @@ impl Source for Probes {
         let own = routes
             .iter()
             .filter_map(|route| Some((route, route.volume().filter(|it| it.holder == self.0.standby.holder())?)));
-        let keyspaces = join_all(own.map(async |(route, volume)| {
+        let samples = join_all(own.map(async |(route, volume)| {
+            let mut requests = Counts::default();
             let sample = async {
                 let keyspace = route.opened().await;
+                requests = keyspace.requests.counts();
                 let state = Client::of_server(&keyspace).read(|store| Ok(store.state())).await.ok()?;
                 Some(Sample {
                     status: keyspace_status(&keyspace, state),
@@ -48,10 +52,23 @@ impl Source for Probes {
                 })
             };
             let sample = tokio::time::timeout(ANSWER_WITHIN, sample).await.ok().flatten();
-            (vec![("volume", route.id.to_string()), ("name", volume.name)], sample)
-        }))
-        .await;
-        page(&keyspaces)
+            let labels = vec![("volume", route.id.to_string()), ("name", volume.name.clone())];
+            let fill = sample.as_ref().map(|sample| fill_of(&sample.status));
+            ((labels, sample), holdfast_service_metrics::Sample { name: volume.name, is_held: true, fill, requests })
+        }));
+        let (keyspaces, services): (Vec<_>, Vec<_>) = samples.await.into_iter().unzip();
+        let mut page = page(&keyspaces);
+        add_services(&mut page, Kind::Keyspace, &services);
+        page
+    }
+}
+
+fn fill_of(status: &v1::KeyspaceStatus) -> Fill {
+    Fill {
+        size_bytes: status.quota_bytes,
+        used_bytes: status.used_bytes,
+        used_percent: status.used_percent(),
+        is_refusing: status.is_importing,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -10,6 +10,7 @@ use holdfast_types::id::VolumeId;
 use holdfast_wire_api::v1;
 use holdfast_wire_transport::clients::{self, validity};
 use holdfast_wire_transport::pki::{Authority, PkiError};
+use parking_lot::Mutex;
 use prost::Message;
 use ring::hmac;
 use tokio_rustls::rustls::ServerConfig;
@@ -73,7 +74,7 @@ impl Settings {
         if self.values.tls() == v1::KeyspaceTls::None {
             return Ok(None);
         }
-        let mut of_members = self.of_members.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut of_members = self.of_members.lock();
         if let Some(config) = of_members.get(&member) {
             return Ok(Some(Arc::clone(config)));
         }

@@ -7,11 +7,14 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
 use holdfast_attach_peers::clock;
+use holdfast_daemon_standby::View;
 use holdfast_keyspace_engine::{ChangedKeys, State, Watchers};
+use holdfast_types::id::VolumeId;
 use holdfast_wire_etcd::Error;
 use prost::Message as _;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tracing::Instrument as _;
 
 use crate::client::Client;
 use crate::settings::{Settings, Stored};
@@ -30,14 +33,16 @@ const AGE_CHECKED_EVERY: Duration = Duration::from_secs(5);
 /// Prepares a keyspace that was just opened for its clients.
 pub(crate) async fn begin(client: &Client) -> Result<()> {
     let keyspace = &client.keyspace;
+    let term = mirror_term(&keyspace.pool.borrow(), keyspace.id);
     let stored = client.read_unconfirmed(|store| store.settings()).await?.map(Stored::decode).transpose();
     let stored = match stored.context("read its settings")? {
         Some(stored) if stored.volume_id == keyspace.id.to_string() => stored,
         of_origin => {
-            let (stored, now_micros) = (Stored::new(keyspace.id, Default::default())?, wall_clock().as_micros() as i64);
+            let stored = Stored::new(keyspace.id, Default::default())?;
             let adoption = client.write(|store, _| {
                 if of_origin.is_some() {
-                    store.continue_as_copy(now_micros);
+                    store.continue_as_copy(now_micros());
+                    store.expect_mirror_term_after(term.unwrap_or(0));
                 }
                 store.set_settings(stored.encode_to_vec());
                 Ok(())
@@ -47,6 +52,9 @@ pub(crate) async fn begin(client: &Client) -> Result<()> {
     };
     keyspace.settings.send_replace(Some(Arc::new(Settings::new(stored)?)));
     let state = client.write(|store, _| {
+        if let Some(term) = term {
+            store.follow_mirror(term, now_micros());
+        }
         if store.state().is_importing { Ok(store.state()) } else { store.renew_all().map(|()| store.state()) }
     });
     keyspace.hub().watchers = Watchers::new(state.await?.revision);
@@ -56,10 +64,11 @@ pub(crate) async fn begin(client: &Client) -> Result<()> {
 /// Each job is a task, so that one that reads for long delays no other.
 pub(crate) async fn run(client: &Client) -> Result<Infallible> {
     let mut jobs = JoinSet::new();
-    jobs.spawn(repeat(client.clone(), notify_watchers));
-    jobs.spawn(repeat(client.clone(), end_leases));
-    jobs.spawn(repeat(client.clone(), sweep));
-    jobs.spawn(repeat(client.clone(), compact_by_age));
+    jobs.spawn(repeat(client.clone(), notify_watchers).in_current_span());
+    jobs.spawn(repeat(client.clone(), end_leases).in_current_span());
+    jobs.spawn(repeat(client.clone(), sweep).in_current_span());
+    jobs.spawn(repeat(client.clone(), compact_by_age).in_current_span());
+    jobs.spawn(repeat(client.clone(), follow_mirror).in_current_span());
     Err(jobs.join_next().await.expect("there are jobs")?.into())
 }
 
@@ -166,6 +175,32 @@ async fn compact_by_age(client: Client) -> Result<Infallible, Error> {
         }
         sleep(AGE_CHECKED_EVERY).await;
     }
+}
+
+async fn follow_mirror(client: Client) -> Result<Infallible, Error> {
+    let keyspace = &client.keyspace;
+    let mut pool = keyspace.pool.clone();
+    loop {
+        let known = mirror_term(&pool.borrow(), keyspace.id);
+        if let Some(term) = known
+            && client.write(|store, _| Ok(store.follow_mirror(term, now_micros()))).await?
+        {
+            // A watcher that waits for a revision of the other site must learn that this is compacted.
+            keyspace.fail("its mirror has begun a new term, so its clients have to connect again");
+        }
+        if pool.wait_for(|pool| mirror_term(pool, keyspace.id) != known).await.is_err() {
+            return Err(Error::Storage("the server ends".into()));
+        }
+    }
+}
+
+/// `None` also while the disks are full: a write might wait, and reads would wait for it.
+fn mirror_term(pool: &View, id: VolumeId) -> Option<u64> {
+    pool.volumes.get(&id).filter(|volume| !volume.disks_full)?.mirror_term
+}
+
+fn now_micros() -> i64 {
+    wall_clock().as_micros() as i64
 }
 
 #[cfg(test)]

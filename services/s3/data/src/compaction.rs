@@ -1,7 +1,6 @@
 //! Copies the pieces of sparse segments into a pack, like an upload, and then has their bodies name the copies.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,10 +10,10 @@ use holdfast_s3_engine::bodies::{PIECE_BYTES_MAX, Piece};
 use holdfast_s3_engine::compaction::{ListPieces, Move, MovePieces, PlanCompaction};
 use holdfast_s3_engine::segments::SegmentId;
 use holdfast_s3_engine::{Code, Result};
+use parking_lot::Mutex;
 
 use crate::client::Client;
 use crate::download::read;
-use crate::lock;
 use crate::session::Use;
 use crate::volume::DataError;
 
@@ -24,7 +23,7 @@ const READS_AT_ONCE: usize = 32;
 
 /// One run, if one is due. `skipped`: the segments with damaged pieces, which stay where they are.
 pub(crate) async fn compact(client: &Client, skipped: &Mutex<BTreeSet<SegmentId>>) -> Result<bool> {
-    let plan = PlanCompaction { skipped: lock(skipped).iter().copied().collect() };
+    let plan = PlanCompaction { skipped: skipped.lock().iter().copied().collect() };
     let (segments, is_urgent) = client.ask(&Caller::Server, plan).await?;
     if segments.is_empty() {
         return Ok(false);
@@ -33,7 +32,7 @@ pub(crate) async fn compact(client: &Client, skipped: &Mutex<BTreeSet<SegmentId>
     for segment in segments {
         if !empty_segment(&session, segment, is_urgent).await? {
             tracing::error!(%segment, "a segment has a damaged piece, so it is not compacted; run `holdfast s3 check --data`");
-            lock(skipped).insert(segment);
+            skipped.lock().insert(segment);
         }
     }
     session.close_pack().await;

@@ -31,8 +31,3 @@ pub use upkeep::{Presence, keep_up};
 pub use upload::{Stored, Upload};
 pub use verify::{verify_data, verify_generations};
 pub use volume::DataVolume;
-
-/// Also after a panic of another thread, which ends the process.
-pub fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}

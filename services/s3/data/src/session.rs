@@ -5,18 +5,18 @@ pub(crate) mod packs;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::segments::{Grant, full};
 use holdfast_s3_engine::sessions::{EndSession, OpenSession, RenewSession, Renewed, Turn};
 use holdfast_s3_engine::{Call, Code, Error, Result};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::link::{ANSWER_WITHIN, Link};
-use crate::lock;
 use crate::session::packs::Packs;
 
 /// Segments that wait for a writer. More are asked for when half of them are gone.
@@ -149,7 +149,7 @@ impl Session {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     async fn call_in_turn<C: Call>(&self, caller: &Caller, slot: u16, call: C, within: Duration) -> Result<C::Answer> {
@@ -204,7 +204,7 @@ impl Session {
         state.waiting.retain(|(waiter, _)| !waiter.is_closed());
         state.avoided.retain(|_, until| *until > Instant::now());
         (!state.has_ended).then(|| RenewSession {
-            released: std::mem::take(&mut lock(&self.released)),
+            released: std::mem::take(&mut self.released.lock()),
             needed: state.waiting.len(),
             spare: if self.may_use_reserve { 0 } else { SPARE_SEGMENTS.saturating_sub(state.ready.len()) },
             avoided: state.avoided.keys().copied().collect(),
@@ -281,7 +281,7 @@ impl Drop for Use {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        lock(&self.released).push(self.grant);
+        self.released.lock().push(self.grant);
     }
 }
 

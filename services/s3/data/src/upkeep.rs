@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,12 +16,12 @@ use holdfast_s3_engine::state::{GetStatus, SaveDate};
 use holdfast_s3_engine::trash::EmptyTrash;
 use holdfast_s3_engine::{Code, Error, Result};
 use holdfast_service_names::s3::segments_of;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::compaction::compact;
 use crate::link::{Holders, Link};
-use crate::lock;
 use crate::volume::{DataError, Operation};
 
 const TICK: Duration = Duration::from_millis(500);
@@ -39,11 +39,11 @@ pub struct Presence(Mutex<BTreeMap<u64, u64>>);
 
 impl Presence {
     pub fn on_heard(&self, session: u64) {
-        lock(&self.0).remove(&session);
+        self.0.lock().remove(&session);
     }
 
     fn on_tick(&self, sessions: impl Iterator<Item = u64>) -> BTreeMap<u64, u64> {
-        let mut silences = lock(&self.0);
+        let mut silences = self.0.lock();
         *silences = sessions.map(|session| (session, silences.get(&session).map_or(1, |ticks| ticks + 1))).collect();
         silences.clone()
     }
@@ -158,7 +158,7 @@ async fn discard_gaps(link: &Link, discarded: &Mutex<BTreeMap<SegmentId, (u32, u
         let Grant { segment, generation } = gaps.grant;
         let state = (generation, gaps.weight);
         let ranges = std::mem::take(&mut gaps.ranges);
-        let is_due = !ranges.is_empty() && lock(discarded).get(&segment) != Some(&state);
+        let is_due = !ranges.is_empty() && discarded.lock().get(&segment) != Some(&state);
         let request = (Operation::Discard(gaps.grant, ranges), Bytes::new());
         after = Some(gaps);
         // A data volume that does not answer delays the others only once.
@@ -174,7 +174,7 @@ async fn discard_gaps(link: &Link, discarded: &Mutex<BTreeMap<SegmentId, (u32, u
         done.insert(segment, state);
     }
     if !done.is_empty() {
-        *lock(discarded) = done;
+        *discarded.lock() = done;
         sleep(PAUSE_MAX).await;
     }
     match failures.into_values().next() {

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -21,11 +21,11 @@ use holdfast_s3_engine::segments::Grant;
 use holdfast_s3_engine::{Code, Error, decode, encode};
 use holdfast_service_index::Device;
 use holdfast_service_names::s3::{DATA_HEAD_BYTES, SEGMENT_BYTES, SEGMENTS_MAX, segments_of};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedMutexGuard, RwLock};
 
 use crate::bugs;
-use crate::lock;
 use crate::message::{Message, Unanswered};
 
 pub(crate) const BLOCK_BYTES: usize = 4096;
@@ -228,7 +228,7 @@ impl DataVolume {
         if u64::from(block) >= SEGMENTS_MAX / u64::from(GENERATIONS_PER_BLOCK) {
             return Err(VolumeError::OutOfRange.into());
         }
-        let generations = Arc::clone(lock(&self.table).entry(block).or_default());
+        let generations = Arc::clone(self.table.lock().entry(block).or_default());
         let mut generations = generations.lock_owned().await;
         if generations.is_empty() {
             let bytes = self.device.read(table_offset(block), BLOCK_BYTES as u32).await?;

@@ -140,7 +140,7 @@ impl Store<'_> {
             ScanStage::Former => {
                 for (row, version) in self.range(FORMER, &span, STEP_ROWS)? {
                     if self.has_former_expired(bucket, &rules, &row.1, &version)? {
-                        self.remove_version(bucket, &row.1, &version)?;
+                        self.delete_and_promote_older(bucket, &row.1, &version)?;
                     }
                     last = Some(row.to_bytes());
                 }

@@ -89,7 +89,7 @@ impl Store<'_> {
             conditions.judge_change(Some((object, modified)))?;
             locks::check_removal(&object.attributes, self.context.date, bypasses)?;
         }
-        self.remove_version(bucket, key, &version)?;
+        self.delete_and_promote_older(bucket, key, &version)?;
         Ok(Deleted { is_marker: version.object.is_none(), version: Some(id) })
     }
 }

@@ -157,6 +157,10 @@ impl<'a> Store<'a> {
     }
 
     pub(crate) fn finish(mut self) -> Changes {
+        debug_assert!(
+            self.state.data_volumes.iter().all(|space| space.free <= space.segments),
+            "no segment may be freed twice"
+        );
         if self.changed_bytes() > 0 {
             self.save_state();
         }
@@ -166,9 +170,15 @@ impl<'a> Store<'a> {
     /// Returns whether the row exists.
     fn uncount(&mut self, key: &[u8]) -> Result<bool> {
         let Some(former) = self.rows.get(key)? else { return Ok(false) };
-        self.state.index_bytes = self.state.index_bytes.saturating_sub(row_bytes(key, &former));
+        reduce(&mut self.state.index_bytes, row_bytes(key, &former));
         Ok(true)
     }
+}
+
+/// Outside of tests a wrong count stops at zero, so that deletions go on, and `holdfast s3 check` reports it.
+pub(crate) fn reduce(count: &mut u64, by: u64) {
+    debug_assert!(by <= *count, "only what was counted may be freed");
+    *count = count.saturating_sub(by);
 }
 
 fn row_bytes(key: &[u8], value: &[u8]) -> u64 {

@@ -44,7 +44,7 @@ impl Store<'_> {
         let current = self.range(CURRENT, &rows, STEP_WORK)?.into_iter().map(|((_, key), version)| (key, version));
         let former = self.range(FORMER, &rows, STEP_WORK)?.into_iter().map(|((_, key, _), version)| (key, version));
         let versions: Vec<_> = current.chain(former).collect();
-        versions.iter().try_for_each(|(key, version)| self.discard_version(id, key, version))?;
+        versions.iter().try_for_each(|(key, version)| self.move_version_to_trash(id, key, version))?;
         let (uploads, configurations) =
             (self.range(UPLOADS, &rows, STEP_WORK)?, self.range(CONFIGURATIONS, &rows, STEP_WORK)?);
         for (row, _) in &uploads {

@@ -12,7 +12,7 @@ use crate::locks;
 use crate::objects::{Name, SEARCHED_VERSIONS_MAX, Written};
 use crate::row_key::Span;
 use crate::rows::{PARTS, UPLOADS};
-use crate::store::{Run, Store};
+use crate::store::{Run, Store, reduce};
 pub use crate::stored::Part;
 use crate::stored::{Access, Attributes, Bucket, Conditions, Content, Millis, Object, Upload, Version};
 use crate::versions::{Id, VersionId, no_key};
@@ -27,7 +27,7 @@ impl Store<'_> {
     }
 
     pub(crate) fn abort_upload(&mut self, bucket: &mut Bucket, key: &String, id: u64, upload: &Upload) -> Result<()> {
-        bucket.usage.bytes -= upload.bytes;
+        reduce(&mut bucket.usage.bytes, upload.bytes);
         self.delete(UPLOADS, &(bucket.id, key, id))?;
         self.discard_content(Content::Parts(id))
     }
@@ -176,7 +176,7 @@ impl Run for CompleteUpload {
             let has_size = self.size.is_none_or(|expected| expected == size);
             Code::InvalidRequest.unless(has_size, "the parts do not add up to x-amz-mp-object-size")?;
             store.delete(UPLOADS, &(bucket.id, key, self.upload.sequence))?;
-            bucket.usage.bytes -= upload.bytes;
+            reduce(&mut bucket.usage.bytes, upload.bytes);
             let object = Object { size, etag, content, checksum, attributes: upload.attributes };
             store.write_object(bucket, key, object, &self.conditions)
         })

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Code, Error, Result};
 use crate::row_key::Span;
 use crate::rows::{CURRENT, FORMER, FORMER_NULL};
-use crate::store::Store;
+use crate::store::{Store, reduce};
 pub use crate::stored::{Attributes, Head, Object, Summary, Version};
 use crate::stored::{Bucket, Millis, Versioning};
 
@@ -80,13 +80,14 @@ impl Store<'_> {
     pub(crate) fn add_version(&mut self, bucket: &mut Bucket, key: &String, object: Option<Object>) -> Result<Version> {
         let is_versioned = bucket.versioning == Versioning::Enabled;
         if !is_versioned && let Some(null) = self.version(bucket, key, Some(VersionId::Null))? {
-            self.destroy_version(bucket, key, &null)?;
+            self.delete_and_reduce_usage(bucket, key, &null)?;
         }
         if bucket.versioning != Versioning::Never
             && let Some(newest) = self.version(bucket, key, None)?.filter(|newest| newest.head.replaced.is_none())
         {
             self.set_replaced(bucket, key, newest, Some(self.now()))?;
         }
+        debug_assert!(!matches!(self.current(bucket, key), Ok(Some(_))), "a current version must not be overwritten");
         let random = is_versioned.then_some(self.context.random);
         let version =
             Version { head: Head { sequence: self.new_id(), random, modified: self.now(), replaced: None }, object };
@@ -101,12 +102,19 @@ impl Store<'_> {
         if bucket.versioning != Versioning::Never {
             return self.add_version(bucket, key, None).map(Some);
         }
-        self.current(bucket, key)?.map_or(Ok(()), |current| self.destroy_version(bucket, key, &current)).map(|()| None)
+        self.current(bucket, key)?
+            .map_or(Ok(()), |current| self.delete_and_reduce_usage(bucket, key, &current))
+            .map(|()| None)
     }
 
     /// The next older version takes its place. The caller has checked its locks.
-    pub(crate) fn remove_version(&mut self, bucket: &mut Bucket, key: &String, version: &Version) -> Result<()> {
-        self.destroy_version(bucket, key, version)?;
+    pub(crate) fn delete_and_promote_older(
+        &mut self,
+        bucket: &mut Bucket,
+        key: &String,
+        version: &Version,
+    ) -> Result<()> {
+        self.delete_and_reduce_usage(bucket, key, version)?;
         if version.head.replaced.is_none()
             && let Some(next) = self.former_versions(bucket, key, 1)?.pop()
         {
@@ -126,16 +134,17 @@ impl Store<'_> {
     }
 
     /// Deletes its rows, and puts its data into the trash.
-    pub(crate) fn discard_version(&mut self, bucket_id: u64, key: &String, version: &Version) -> Result<()> {
+    pub(crate) fn move_version_to_trash(&mut self, bucket_id: u64, key: &String, version: &Version) -> Result<()> {
         self.delete_version_rows(bucket_id, key, version)?;
         version.object.as_ref().map_or(Ok(()), |object| self.discard_content(object.content))
     }
 
-    fn destroy_version(&mut self, bucket: &mut Bucket, key: &String, version: &Version) -> Result<()> {
+    fn delete_and_reduce_usage(&mut self, bucket: &mut Bucket, key: &String, version: &Version) -> Result<()> {
         if let Some(object) = &version.object {
-            (bucket.usage.bytes, bucket.usage.objects) = (bucket.usage.bytes - object.size, bucket.usage.objects - 1);
+            reduce(&mut bucket.usage.bytes, object.size);
+            reduce(&mut bucket.usage.objects, 1);
         }
-        self.discard_version(bucket.id, key, version)
+        self.move_version_to_trash(bucket.id, key, version)
     }
 
     fn set_replaced(&mut self, bucket: &Bucket, key: &String, mut version: Version, at: Option<Millis>) -> Result<()> {

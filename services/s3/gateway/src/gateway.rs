@@ -1,19 +1,21 @@
 //! [`Gateway`]: authenticates a request, admits it, and runs its operation.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use holdfast_s3_data::{Client, Room, lock};
+use holdfast_s3_data::{Client, Room};
 use holdfast_s3_engine::access::{Caller, GetSecret};
 use holdfast_s3_engine::objects::Name;
 use holdfast_s3_engine::{Code, Result};
 use holdfast_s3_signature::{Claim, Head, Secret, split_query};
+use holdfast_service_metrics::Requests;
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use hyper::body::Body as _;
 use hyper::http::request::Parts;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits::{Limits, REQUESTS_OF_KEY_MAX, Resources, admit};
@@ -24,6 +26,8 @@ use crate::response::{Answer, Body, Refusal, Response};
 use crate::{cors, text};
 
 const KEY_ID_BYTES_MAX: usize = 128;
+const UNKNOWN_OPERATION: &str = "Other";
+const PREFLIGHT: &str = "Preflight";
 
 pub struct Gateway {
     client: Client,
@@ -34,6 +38,7 @@ pub struct Gateway {
     /// Requests that wait for the secret of their key.
     lookups: Arc<Semaphore>,
     counts: Mutex<Counts>,
+    pub requests: Requests,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -68,22 +73,33 @@ impl AsRef<[u8]> for Unsent {
 
 impl Gateway {
     pub fn new(client: Client, resources: Arc<Resources>) -> Gateway {
-        let (anonymous, lookups) =
-            (Arc::new((Secret::default(), resources.limits())), Arc::new(Semaphore::new(REQUESTS_OF_KEY_MAX)));
-        Gateway { client, resources, keys: Mutex::default(), anonymous, lookups, counts: Mutex::default() }
+        Gateway {
+            client,
+            keys: Mutex::default(),
+            anonymous: Arc::new((Secret::default(), resources.limits())),
+            resources,
+            lookups: Arc::new(Semaphore::new(REQUESTS_OF_KEY_MAX)),
+            counts: Mutex::default(),
+            requests: Requests::default(),
+        }
     }
 
     pub fn counts(&self) -> Counts {
-        lock(&self.counts).clone()
+        self.counts.lock().clone()
     }
 
     pub async fn answer(&self, site: &Site, request: hyper::Request<hyper::body::Incoming>) -> hyper::Response<Body> {
-        let (began, request_id) = (Instant::now(), format!("{:016X}", getrandom::u64().unwrap_or(0)));
+        let began = Instant::now();
+        let request_id = format!("{:016X}", getrandom::u64().unwrap_or(0));
         let (head, body) = request.into_parts();
         let is_held_back =
             head.headers.get("expect").is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
-        let (mut body, mut progress) = (Incoming::new(body, is_held_back), Progress::default());
-        let mut response = self.run(site, &head, &mut body, &mut progress).await.unwrap_or_else(|refusal| {
+        let mut body = Incoming::new(body, is_held_back);
+        let mut progress = Progress::default();
+        let mut counted = self.requests.begin(UNKNOWN_OPERATION);
+        let answer = self.run(site, &head, &mut body, &mut progress, &mut counted).await;
+        counted.end(answer.as_ref().err().map(|Refusal(error, _)| error.code));
+        let mut response = answer.unwrap_or_else(|refusal| {
             self.note_refusal(&refusal, &progress, &request_id);
             Response::of_refusal(refusal, &request_id)
         });
@@ -94,7 +110,7 @@ impl Gateway {
             response = response.header("connection", "close");
         }
         let mut response = response.header("x-amz-request-id", request_id).0;
-        self.count(progress.operation.unwrap_or("Other"), began, body.received_bytes, &response);
+        self.count(progress.operation.unwrap_or(UNKNOWN_OPERATION), began, body.received_bytes, &response);
         let progress = Arc::new(progress);
         let keep = move |bytes| Bytes::from_owner(Unsent(bytes, Arc::clone(&progress)));
         // The mapped body no longer knows its length.
@@ -108,29 +124,44 @@ impl Gateway {
         response.map(|body| body.map_frame(move |frame| frame.map_data(&keep)).boxed_unsync())
     }
 
-    async fn run(&self, site: &Site, head: &Parts, body: &mut Incoming, progress: &mut Progress) -> Answer {
-        let (name, query) = (name_of(head, site)?, split_query(head.uri.query().unwrap_or_default())?);
+    async fn run(
+        &self,
+        site: &Site,
+        head: &Parts,
+        body: &mut Incoming,
+        progress: &mut Progress,
+        counted: &mut holdfast_service_metrics::Request,
+    ) -> Answer {
+        let name = name_of(head, site)?;
+        let query = split_query(head.uri.query().unwrap_or_default())?;
+        counted.set_path(format_args!("{}/{}", name.bucket, name.key));
         progress.bucket.clone_from(&name.bucket);
         let headers = head.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
         let signed = Head { method: head.method.as_str(), path: head.uri.path(), query: &query, headers };
         let claim = if head.method == Method::OPTIONS { None } else { Claim::of(&signed, text::now())? };
-        let (mut caller, mut key) = (Caller::Anonymous, Arc::clone(&self.anonymous));
+        let mut caller = Caller::Anonymous;
+        let mut key = Arc::clone(&self.anonymous);
         if let Some(claim) = claim {
             key = self.key(&claim.key_id).await?;
             body.protect(claim.payload()?, claim.verify(&signed, &key.0)?);
-            (progress.key_id, caller) = (Some(claim.key_id.clone()), Caller::Key(claim.key_id));
+            counted.set_client(&claim.key_id);
+            progress.key_id = Some(claim.key_id.clone());
+            caller = Caller::Key(claim.key_id);
         }
         progress.permits = vec![admit(&key.1.requests)?, admit(&self.resources.requests)?];
         if head.method == Method::OPTIONS {
-            progress.operation = Some("Preflight");
+            progress.operation = Some(PREFLIGHT);
+            counted.method = PREFLIGHT;
             return cors::preflight(&self.client, &name.bucket, head).await;
         }
-        let (method, headers) = (head.method.clone(), head.headers.clone());
+        let method = head.method.clone();
+        let headers = head.headers.clone();
         let mut request =
             Request { client: &self.client, site, limits: &key.1, caller, method, name, query, headers, body };
         request.move_headers_out_of_query()?;
         let operation = Operation::of(&request)?;
         progress.operation = Some(operation.name());
+        counted.method = operation.name();
         let response = operation.run(&mut request).await?;
         let listed_bytes = response.0.body().size_hint().exact().filter(|_| head.method == Method::GET);
         progress.listing = listed_bytes.map(|bytes| key.1.listings.try_take(bytes as usize)).transpose()?;
@@ -138,14 +169,15 @@ impl Gateway {
     }
 
     async fn key(&self, id: &str) -> Result<Arc<(Secret, Limits)>> {
-        if let Some(key) = lock(&self.keys).get(id) {
+        if let Some(key) = self.keys.lock().get(id) {
             return Ok(Arc::clone(key));
         }
         Code::InvalidAccessKeyId.unless(id.len() <= KEY_ID_BYTES_MAX, "the store has no such access key")?;
         let _turn = admit(&self.lookups)?;
         let secret = self.client.ask(&Caller::Server, GetSecret { id: id.to_owned() }).await?;
         Ok(Arc::clone(
-            lock(&self.keys)
+            self.keys
+                .lock()
                 .entry(id.to_owned())
                 .or_insert_with(|| Arc::new((Secret::new(secret), self.resources.limits()))),
         ))
@@ -154,7 +186,7 @@ impl Gateway {
     fn note_refusal(&self, Refusal(error, _): &Refusal, progress: &Progress, request_id: &str) {
         let (operation, bucket) = (progress.operation, &progress.bucket);
         match (error.code, &progress.key_id) {
-            (Code::InvalidAccessKeyId, Some(id)) => drop(lock(&self.keys).remove(id)),
+            (Code::InvalidAccessKeyId, Some(id)) => drop(self.keys.lock().remove(id)),
             (Code::InternalError, _) => tracing::error!(operation, bucket, request_id, "a request has failed: {error}"),
             _ => tracing::debug!(operation, bucket, request_id, "refused a request: {error}"),
         }
@@ -163,7 +195,7 @@ impl Gateway {
     fn count(&self, operation: &'static str, began: Instant, received_bytes: u64, response: &hyper::Response<Body>) {
         let announced = response.headers().get("content-length").filter(|_| operation == "GetObject");
         let announced = announced.and_then(|length| length.to_str().ok()?.parse().ok());
-        let mut counts = lock(&self.counts);
+        let mut counts = self.counts.lock();
         *counts.requests.entry((operation, response.status().as_u16())).or_default() += 1;
         *counts.microseconds.entry(operation).or_default() += began.elapsed().as_micros() as u64;
         counts.received_bytes += received_bytes;

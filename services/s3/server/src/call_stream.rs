@@ -1,12 +1,12 @@
 //! [`CallStream`]: many calls to one server in one call of gRPC, which saves each its own stream and headers.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
-use holdfast_s3_data::lock;
 use holdfast_wire_api::v1::S3Message;
 use holdfast_wire_api::v1::s3_servers_client::S3ServersClient;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
@@ -40,18 +40,18 @@ impl CallStream {
     }
 
     pub fn has_ended(&self) -> bool {
-        self.calls.is_closed() || lock(&self.callers).is_err()
+        self.calls.is_closed() || self.callers.lock().is_err()
     }
 
     /// # Errors
     /// The stream has ended, and takes no further calls.
     pub async fn call(&self, message: S3Message) -> Result<S3Message, String> {
         let (number, (sender, answer)) = (self.last_number.fetch_add(1, Ordering::Relaxed), oneshot::channel());
-        lock(&self.callers).as_mut().map_err(|cause| cause.clone())?.insert(number, sender);
+        self.callers.lock().as_mut().map_err(|cause| cause.clone())?.insert(number, sender);
         let _waiting = Waiting(&self.callers, number);
         let sending = async { self.calls.send(S3Message { number, ..message }).await.map_err(drop) };
         let answered = tokio::try_join!(sending, async { answer.await.map_err(drop) });
-        let cause = |()| lock(&self.callers).as_ref().err().cloned().unwrap_or_else(closed);
+        let cause = |()| self.callers.lock().as_ref().err().cloned().unwrap_or_else(closed);
         answered.map(|((), answer)| answer).map_err(cause)
     }
 }
@@ -63,12 +63,12 @@ async fn hand_out(mut answers: Streaming<S3Message>, callers: Arc<Callers>) {
             Ok(None) => break closed(),
             Err(status) => break status.message().to_owned(),
         };
-        let caller = lock(&callers).as_mut().ok().and_then(|callers| callers.remove(&answer.number));
+        let caller = callers.lock().as_mut().ok().and_then(|callers| callers.remove(&answer.number));
         if let Some(caller) = caller {
             let _ = caller.send(answer);
         }
     };
-    *lock(&callers) = Err(cause);
+    *callers.lock() = Err(cause);
 }
 
 fn closed() -> String {
@@ -83,7 +83,7 @@ impl Drop for CallStream {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if let Ok(callers) = &mut *lock(self.0) {
+        if let Ok(callers) = &mut *self.0.lock() {
             callers.remove(&self.1);
         }
     }

@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use holdfast_s3_data::{Client, DataVolume, Holders, keep_up};
 use holdfast_service_server::Attached;
 use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
 use crate::held::Held;
 use crate::holders::StoreHolders;
@@ -34,7 +35,7 @@ pub(crate) async fn hold_index(
     // Tasks of their own, since a read that blocks would keep the journal from being written.
     let mut tasks = JoinSet::new();
     let of_journal = Arc::clone(&index);
-    tasks.spawn(async move { of_journal.run().await });
+    tasks.spawn(async move { of_journal.run().await }.in_current_span());
     let beginning = async {
         let status = Client::status(Arc::clone(&holders)).await?;
         let mut store_id = status.state.store_id;
@@ -50,6 +51,6 @@ pub(crate) async fn hold_index(
         store_id = beginning => store_id?,
     };
     attached.publish(held);
-    tasks.spawn(async move { Ok(keep_up(holders, store_id, &index.presence).await) });
+    tasks.spawn(async move { Ok(keep_up(holders, store_id, &index.presence).await) }.in_current_span());
     tasks.join_next().await.expect("there are tasks")?
 }

@@ -1,13 +1,13 @@
 //! [`HeldIndex`]: runs calls on the index of a store, and withholds each answer until it may be given.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::anyhow;
 use holdfast_attach_handle::Handle;
 use holdfast_daemon_standby::View as Pool;
-use holdfast_s3_data::{Message, Presence, Unanswered, lock};
+use holdfast_s3_data::{Message, Presence, Unanswered};
 use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::lifecycle::advance_date;
 use holdfast_s3_engine::state::{GetStatus, Status};
@@ -18,6 +18,7 @@ use holdfast_service_names::s3::index_quota_bytes;
 use holdfast_service_names::{S3_POOL, part_in};
 use holdfast_service_server::Attached;
 use holdfast_types::id::VolumeId;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{block_in_place, spawn_blocking};
 
@@ -140,7 +141,7 @@ impl HeldIndex {
 
     fn context(&self) -> Context {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as Millis;
-        let mut date = lock(&self.date);
+        let mut date = self.date.lock();
         let elapsed = date.1.elapsed().as_millis() as Millis;
         *date = (advance_date(date.0, now, elapsed), date.1 + Duration::from_millis(elapsed));
         let random = getrandom::u64().expect("the kernel gave random numbers when the process started");

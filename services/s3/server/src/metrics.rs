@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_s3_gateway::Counts;
+use holdfast_service_metrics::{Fill, Sample, add_services};
+use holdfast_service_names::Kind;
 use holdfast_wire_api::http::{Labels, Page, Source};
 use holdfast_wire_api::v1;
 
 use crate::admin::OpenStore;
-use crate::process::Process;
+use crate::process::{Process, Volume};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
@@ -29,7 +31,8 @@ impl Source for Probes {
     }
 
     async fn metrics(&self) -> Page {
-        let (process, holder) = (&self.0, self.0.server.standby.holder());
+        let process = &self.0;
+        let holder = process.server.standby.holder();
         let indexes: Vec<_> = process
             .volumes()
             .iter()
@@ -43,7 +46,10 @@ impl Source for Probes {
         let counts: Vec<_> =
             indexes.iter().filter_map(|(name, index)| Some((name.clone(), index.gateway.as_ref()?.counts()))).collect();
         let mut page = Page::new();
-        add_stores(&mut page, &join_all(samples).await);
+        let held = join_all(samples).await;
+        let services: Vec<_> = indexes.iter().map(|(name, index)| service(process, name, index, &held)).collect();
+        add_services(&mut page, Kind::S3Store, &services);
+        add_stores(&mut page, &held);
         add_requests(&mut page, &counts);
         let cache = process.cache.as_ref().map_or((0, [0; 2]), |cache| (cache.used_bytes(), cache.reads_and_misses()));
         add_memory(
@@ -61,6 +67,18 @@ async fn sample(process: &Arc<Process>, name: String, route: Arc<crate::Route>) 
         Some((store.status(process).await.ok()?, store.buckets().await.ok()?))
     };
     (name, tokio::time::timeout(ANSWER_WITHIN, sampling).await.ok().flatten())
+}
+
+fn service(process: &Process, name: &str, index: &Volume, held: &[Held]) -> Sample {
+    let held = held.iter().find(|(store, _)| store == name);
+    let fill = held.and_then(|(_, answer)| answer.as_ref()).map(|(status, _)| Fill {
+        size_bytes: status.size_bytes,
+        used_bytes: status.used_bytes,
+        used_percent: status.used_percent(),
+        is_refusing: status.lacks_volume(process.routes_of(name).len()),
+    });
+    let requests = index.gateway.as_ref().map(|gateway| gateway.requests.counts()).unwrap_or_default();
+    Sample { name: name.to_owned(), is_held: held.is_some(), fill, requests }
 }
 
 fn of_store(name: &str, further: &[(&'static str, &dyn ToString)]) -> Labels {

@@ -1,18 +1,19 @@
 //! [`Peers`]: calls the other servers of the pool.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryFutureExt as _;
 use futures::future::join_all;
-use holdfast_s3_data::{Message, Unanswered, lock};
+use holdfast_s3_data::{Message, Unanswered};
 use holdfast_service_names::{S3_POOL, server_address};
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::v1::s3_servers_client::S3ServersClient;
 use holdfast_wire_api::{channel, v1};
 use holdfast_wire_transport::PeerRole;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::Server;
@@ -68,7 +69,7 @@ impl Peers {
     /// One that has ended is replaced by a new connection, with the certificate that is valid then.
     async fn stream(&self, server: &Server, holder: &str, is_long: bool) -> Result<Arc<CallStream>, Unanswered> {
         let connection = {
-            let mut connections = lock(&self.0);
+            let mut connections = self.0.lock();
             let connection = connections.entry((holder.to_owned(), is_long)).or_default();
             if connection.get().is_some_and(|stream| stream.has_ended()) {
                 *connection = Connection::default();
@@ -81,7 +82,7 @@ impl Peers {
 
     async fn connect(&self, server: &Server, holder: &str) -> Result<CallStream, Unanswered> {
         let servers = server.standby.view().borrow().servers.clone();
-        lock(&self.0).retain(|(known, _), _| known == holder || servers.contains(known));
+        self.0.lock().retain(|(known, _), _| known == holder || servers.contains(known));
         let address = server_address(S3_POOL, holder).ok_or_else(|| Unanswered("no server holds it".into()))?;
         let (address, tls) = (address.to_string(), server.config.tls().map_err(Unanswered)?);
         let channel = channel::connect_to_role(&address, PeerRole::Service, &tls, ANSWER_WITHIN).await;

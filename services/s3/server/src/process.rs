@@ -1,11 +1,12 @@
 //! [`Process`]: what the tasks of this server have in common.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
-use holdfast_s3_data::{Cache, lock};
+use holdfast_s3_data::Cache;
 use holdfast_s3_gateway::{Gateway, Resources};
 use holdfast_types::id::VolumeId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::peers::Peers;
@@ -47,7 +48,7 @@ impl Process {
     }
 
     pub fn volumes(&self) -> MutexGuard<'_, BTreeMap<Part, Volume>> {
-        lock(&self.volumes)
+        self.volumes.lock()
     }
 
     /// Returns when the gateway of the store has read the settings again, or at once if there is none.

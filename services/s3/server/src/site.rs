@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use holdfast_s3_data::{Client, Holders};
 use holdfast_s3_gateway::{Gateway, Site};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tracing::Instrument as _;
 
 use crate::Route;
 use crate::connection::{self, Entrance};
@@ -32,12 +33,13 @@ pub(crate) async fn serve(
             let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else { continue };
             let (entrances, is_stopping) = (entrance.subscribe(), process.server.is_stopping.subscribe());
             let counted = (permit, process.connections.subscribe());
-            tokio::spawn(async move {
+            let serving = async move {
                 if let Err(error) = connection::serve(stream, entrances, is_stopping).await {
-                    tracing::debug!(%peer, "a connection has failed: {error:#}");
+                    tracing::debug!("a connection has failed: {error:#}");
                 }
                 drop(counted);
-            });
+            };
+            tokio::spawn(serving.instrument(tracing::error_span!("connection", %peer)));
         }
     };
     let following = async {

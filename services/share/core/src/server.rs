@@ -205,7 +205,9 @@ impl<T: Tree> Server<T> {
         if std::mem::take(&mut self.may_release) {
             self.release_unneeded_links()?;
         }
-        self.commit()
+        self.commit()?;
+        debug_assert!(self.batch.written.is_empty(), "each written file must be durable before its answer");
+        Ok(())
     }
 
     pub fn take_effects(&mut self) -> Vec<Effect> {

@@ -98,7 +98,7 @@ fn parse_id(volume_id: &str) -> Result<VolumeId, Status> {
         .map_err(|_| refuse(Code::InvalidArgument, Reason::InvalidArgument, "volume_id: it is no identifier"))
 }
 
-pub(crate) fn share_status(ShareStatus { admissions, connected_hosts, usage }: ShareStatus) -> v1::ShareStatus {
+pub(crate) fn share_status(ShareStatus { admissions, connected_hosts, usage, .. }: ShareStatus) -> v1::ShareStatus {
     let admissions = admissions.into_iter().map(|admission| v1::Attachment {
         holder: admission.host,
         epoch: admission.epoch,

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use holdfast_attach_peers::IdentityPaths;
+use holdfast_daemon_standby::read_tls;
 use holdfast_encryption_keyring::KeySources;
 use holdfast_service_names::SHARE_POOL;
 use holdfast_types::id::VolumeId;
-use holdfast_wire_api::cluster_client::tls_from_files;
 use holdfast_wire_transport::TlsConfigs;
 
 #[derive(Clone, Debug)]
@@ -30,6 +30,8 @@ pub struct Config {
 #[derive(Clone, Debug)]
 pub struct Files {
     pub volume: VolumeId,
+    /// For the log.
+    pub name: String,
     pub dir: PathBuf,
     pub pki: PathBuf,
     /// Repair the file system before it is mounted.
@@ -48,7 +50,6 @@ pub(crate) fn mount_point(dir: &Path, volume: VolumeId) -> PathBuf {
 impl Config {
     /// Reads the files again, since they are renewed.
     pub(crate) fn tls(&self) -> Result<TlsConfigs, String> {
-        let IdentityPaths { certificate, key, roots } = identity(&self.pki);
-        tls_from_files(&certificate, &key, &roots).map_err(|error| error.to_string())
+        read_tls(&identity(&self.pki))
     }
 }

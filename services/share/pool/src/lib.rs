@@ -15,7 +15,7 @@ mod server;
 mod share;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::maybe_done;
@@ -24,6 +24,7 @@ use holdfast_service_names::{SHARE_POOL, server_address};
 use holdfast_share_server::Directory;
 use holdfast_wire_api::{http, v1};
 use holdfast_wire_share::message::directory_of;
+use parking_lot::Mutex;
 
 use crate::agent::Agent;
 use crate::config::identity;
@@ -66,14 +67,13 @@ async fn serve(config: Config) -> Result<()> {
     let directory = start_directory(&config)?;
     let agent = Agent::new(&config.dir);
     let running_agent = agent.start(&config).await?;
-    let of_heartbeats = config.clone();
     let standby = Standby::start(holdfast_daemon_standby::Config {
         pool: SHARE_POOL,
         address: config.listen,
         seeds: config.api.clone(),
         patience: PATIENCE,
         takes_volumes: true,
-        tls: Box::new(move || of_heartbeats.tls()),
+        identity: identity(&config.pki),
     })?;
     tracing::info!(holder = standby.holder(), "standing by for shares");
     let server = Arc::new(Server { config, standby, agent, directory, shares: Mutex::default() });

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_attach_control::VolumeStatus;
+use holdfast_service_metrics::{Fill, Sample, add_services};
+use holdfast_service_names::Kind;
 use holdfast_share_server::Order;
 use holdfast_wire_api::http::{Labels, Page, Source};
 use holdfast_wire_api::v1;
@@ -27,14 +29,31 @@ impl Source for Server {
         let volumes = self.standby.view().borrow().volumes.clone();
         let own = volumes.into_iter().filter(|(_, volume)| volume.holder == self.standby.holder());
         let shares = join_all(own.map(async |(id, volume)| {
-            let status = tokio::time::timeout(ANSWER_WITHIN, self.order(id, Order::Report)).await;
-            (vec![("volume", id.to_string()), ("name", volume.name)], status.ok().flatten().map(share_status))
+            let status = tokio::time::timeout(ANSWER_WITHIN, self.order(id, Order::Report)).await.ok().flatten();
+            let requests = status.as_ref().map(|status| status.requests.clone()).unwrap_or_default();
+            let status = status.map(share_status);
+            let labels = vec![("volume", id.to_string()), ("name", volume.name.clone())];
+            let service = Sample { name: volume.name, is_held: true, fill: status.as_ref().map(fill_of), requests };
+            ((labels, status), service)
         }));
         let (shares, agent) = futures::join!(shares, self.agent.status());
+        let (shares, services): (Vec<_>, Vec<_>) = shares.into_iter().unzip();
         let device = |it: VolumeStatus| {
             (vec![("volume", it.volume.to_string())], [it.requests, it.read_bytes, it.written_bytes])
         };
-        page(&shares, &agent.into_iter().flat_map(|agent| agent.volumes).map(device).collect::<Vec<_>>())
+        let mut page =
+            page(&shares, &agent.into_iter().flat_map(|agent| agent.volumes).map(device).collect::<Vec<_>>());
+        add_services(&mut page, Kind::Share, &services);
+        page
+    }
+}
+
+fn fill_of(status: &v1::ShareStatus) -> Fill {
+    Fill {
+        size_bytes: status.capacity_bytes,
+        used_bytes: status.used_bytes(),
+        used_percent: status.used_percent(),
+        is_refusing: false,
     }
 }
 

@@ -37,6 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Why it ends, if it was not started by a server. A server gets a report instead.
 pub fn serve_files(files: &Files) -> Result<()> {
     let server = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let _span = tracing::error_span!("service", name = files.name).entered();
     let Err(error) = run(files, &server);
     let is_unsuitable = error.downcast_ref().is_some_and(FileSystemError::is_about_content)
         || matches!(error.downcast_ref(), Some(Ext4Error::Needs(_)));
@@ -48,7 +49,7 @@ pub fn serve_files(files: &Files) -> Result<()> {
     Ok((&server).write_all(&line(&Report::Failed { message: format!("{error:#}"), fault }))?)
 }
 
-fn run(Files { volume, dir, pki, repair }: &Files, mut server: &UnixStream) -> Result<Infallible> {
+fn run(Files { volume, dir, pki, repair, .. }: &Files, mut server: &UnixStream) -> Result<Infallible> {
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     let ((orders, inbox), (size_sender, sizes), requests) = (inbox(), channel(), server.try_clone()?);
     thread::Builder::new().name("orders".into()).spawn(move || read_requests(requests, &orders, &size_sender))?;

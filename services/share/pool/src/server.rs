@@ -1,11 +1,12 @@
 //! [`Server`]: what the tasks of this process have in common.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use holdfast_daemon_standby::Standby;
 use holdfast_share_server::{Directory, Order, Status};
 use holdfast_types::id::VolumeId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::agent::Agent;
@@ -44,7 +45,7 @@ pub(crate) enum Repair {
 
 impl Server {
     pub fn shares(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Mailbox>> {
-        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shares.lock()
     }
 
     /// Requests a repair if there was none, or `again`. `None`: this server does not hold the share.

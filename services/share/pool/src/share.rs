@@ -140,7 +140,7 @@ impl Share {
         }
         let key = self.server.config.keys.unwrap_field(&volume.wrapped_key).await.context("unwrap its key")?;
         self.server.agent.attach(self.id, volume, key).await.context("attach its volume")?;
-        let (mut process, socket) = self.spawn()?;
+        let (mut process, socket) = self.spawn(&volume.name)?;
         let mut end = self.converse(volume, socket, calls).await;
         if matches!(end, End::Failed(Fault::Other, _))
             && self.server.agent.volume(self.id).await.is_some_and(|device| device.waits_for_space)
@@ -155,7 +155,7 @@ impl Share {
         Ok(end)
     }
 
-    fn spawn(&self) -> Result<(Child, UnixStream)> {
+    fn spawn(&self, name: &str) -> Result<(Child, UnixStream)> {
         let config = &self.server.config;
         let listener = PORTS.into_iter().find_map(|port| TcpListener::bind((config.listen.ip(), port)).ok());
         let listener = listener.with_context(|| format!("none of the ports {PORTS:?} is free"))?;
@@ -163,7 +163,7 @@ impl Share {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         ours.set_nonblocking(true)?;
         let mut command = Command::new(std::env::current_exe().context("find the path of this program")?);
-        command.args(["serve", "share-files", "--volume", &self.id.to_string()]);
+        command.args(["serve", "share-files", "--volume", &self.id.to_string(), "--name", name]);
         command.arg("--dir").arg(&config.dir).arg("--pki").arg(&config.pki);
         command.args(self.is_repairing.then_some("--repair"));
         command.stdin(OwnedFd::from(listener)).stdout(OwnedFd::from(theirs));

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use holdfast_attach_peers::IdentityPaths;
 use holdfast_wire_share::message::{Reply, Request};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::endpoint::{Endpoint, EndpointError, Input};
 
@@ -26,7 +27,7 @@ pub struct Directory(Arc<Mutex<Listing>>);
 
 impl Directory {
     pub fn listing(&self) -> MutexGuard<'_, Listing> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Answers agents for as long as the process runs.

@@ -6,7 +6,8 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use holdfast_attach_peers::IdentityPaths;
+use holdfast_attach_peers::{Credentials, IdentityPaths};
+use holdfast_service_metrics::Requests;
 use holdfast_share_core::Connection;
 use holdfast_wire_share::message::{CALL_BYTES, Reply, Request, SLOTS, WAITERS_MAX, WINDOW_BYTES};
 use holdfast_wire_share::{FRAME_KIND, VERSION, decode, encode, file};
@@ -17,6 +18,8 @@ use holdfast_wire_transport::{
 };
 use mio::{Events, Poll, Token, Waker};
 
+use crate::methods;
+
 /// Every host may have a second connection while its former one ends.
 const TOKENS: std::ops::Range<usize> = 1..1024;
 /// What an agent can have under way: its window and one call beyond, its changes, and its calls that wait for locks.
@@ -25,9 +28,6 @@ const OWED_BYTES_MAX: usize =
 /// An agent sends something several times a second.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_secs(1);
-
-/// Certificates are renewed long before they expire.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointError {
@@ -48,8 +48,8 @@ pub(crate) struct Endpoint {
     poll: Poll,
     events: Events,
     transport: Transport,
-    identity: IdentityPaths,
-    reload_at: Duration,
+    credentials: Credentials,
+    pub requests: Requests,
     started: Instant,
     agents: BTreeMap<Connection, Agent>,
     connections: BTreeMap<ConnectionId, Connection>,
@@ -61,6 +61,9 @@ struct Agent {
     connection: ConnectionId,
     /// The one host that it may be, if it has to be admitted.
     host: Option<Arc<str>>,
+    /// The host that it has named.
+    name: String,
+    unanswered: BTreeMap<u64, holdfast_service_metrics::Request>,
     /// The weight of each call whose answer the transport does not have yet, and their sum.
     owed: BTreeMap<u64, usize>,
     owed_bytes: usize,
@@ -81,8 +84,8 @@ impl Endpoint {
             poll,
             events: Events::with_capacity(256),
             transport,
-            identity,
-            reload_at: RELOAD_INTERVAL,
+            credentials: Credentials::watch(identity)?,
+            requests: Requests::default(),
             started: Instant::now(),
             agents: BTreeMap::new(),
             connections: BTreeMap::new(),
@@ -101,13 +104,7 @@ impl Endpoint {
             result => result?,
         }
         let now = self.started.elapsed();
-        if now >= self.reload_at {
-            self.reload_at = now + RELOAD_INTERVAL;
-            // While the files cannot be used, the former certificate stays.
-            if let Ok((certificate, roots)) = self.identity.load() {
-                let _ = self.transport.set_identity(certificate, roots);
-            }
-        }
+        self.credentials.maybe_replace(&mut self.transport);
         self.events.iter().for_each(|event| self.transport.on_ready(event, now));
         self.transport.on_deadline(now);
         while let Some(event) = self.transport.poll() {
@@ -121,6 +118,11 @@ impl Endpoint {
 
     pub fn send(&mut self, connection: Connection, reply: &Reply) {
         let Some(agent) = self.agents.get_mut(&connection) else { return };
+        if let Reply::Answer { id, result } = reply
+            && let Some(counted) = agent.unanswered.remove(id)
+        {
+            counted.end(result.as_ref().err().map(|errno| nix::errno::Errno::from_raw(errno.0.into())));
+        }
         let call = if let Reply::Answer { id, .. } = reply { Some(*id) } else { None };
         agent.waiting.push_back((call, frame(reply)));
         agent.send_waiting(&mut self.transport);
@@ -139,7 +141,15 @@ impl Endpoint {
                 if matches!(identity.role, PeerRole::Agent | PeerRole::Admin | PeerRole::NodeAgent) =>
             {
                 self.last_connection += 1;
-                let agent = Agent { connection, host, owed: BTreeMap::new(), owed_bytes: 0, waiting: VecDeque::new() };
+                let agent = Agent {
+                    connection,
+                    host,
+                    name: String::new(),
+                    unanswered: BTreeMap::new(),
+                    owed: BTreeMap::new(),
+                    owed_bytes: 0,
+                    waiting: VecDeque::new(),
+                };
                 self.agents.insert(Connection(self.last_connection), agent);
                 self.connections.insert(connection, Connection(self.last_connection));
             }
@@ -173,9 +183,13 @@ impl Endpoint {
             {
                 return Err("the agent of a Kubernetes node has to name that node, and its epoch".into());
             }
+            Request::Hello(hello) => agent.name = format!("{:.253}", hello.host),
             // Answered here, so that a server that waits for its volume does not seem dead.
             Request::Ping => _ = self.transport.send(agent.connection, Class::Control, frame(&Reply::Pong)),
             Request::Call { id, call } => {
+                let mut counted = self.requests.begin(methods::name_of(call));
+                counted.set_client(&agent.name);
+                agent.unanswered.insert(*id, counted);
                 agent.owed_bytes += call.weight();
                 if agent.owed.insert(*id, call.weight()).is_some() || agent.owed_bytes > OWED_BYTES_MAX {
                     return Err("it has too many calls under way, or two with one number".into());

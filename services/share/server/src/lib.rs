@@ -10,6 +10,7 @@ mod directory;
 mod endpoint;
 mod ext4;
 mod lease;
+mod methods;
 mod orders;
 mod serving;
 mod sys;

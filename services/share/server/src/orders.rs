@@ -1,5 +1,6 @@
 //! What the pool asks of the server of a share.
 
+use holdfast_service_metrics::Counts;
 use holdfast_share_core::{Admission, Failed, Server, Tree};
 use holdfast_wire_share::file::Usage;
 use serde::{Deserialize, Serialize};
@@ -18,10 +19,11 @@ pub struct Status {
     pub admissions: Vec<Admission>,
     pub connected_hosts: Vec<String>,
     pub usage: Option<Usage>,
+    pub requests: Counts,
 }
 
 impl Order {
-    pub(crate) fn carry_out(self, server: &mut Server<impl Tree>) -> Result<Status, Failed> {
+    pub(crate) fn carry_out(self, server: &mut Server<impl Tree>, requests: Counts) -> Result<Status, Failed> {
         match self {
             // The state machine knows nothing of trims.
             Order::Report | Order::TrimEvery { .. } => {}
@@ -32,6 +34,7 @@ impl Order {
             admissions: server.admissions(),
             connected_hosts: server.connected_hosts(),
             usage: server.usage()?,
+            requests,
         })
     }
 }

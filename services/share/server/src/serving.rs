@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::net::TcpListener;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,7 @@ use holdfast_share_core::{Connection, Effect, Failed, Server};
 use holdfast_wire_share::Errno;
 use holdfast_wire_share::message::{Answer, Reply, Request};
 use mio::Waker;
+use parking_lot::Mutex;
 
 use crate::endpoint::{Endpoint, EndpointError, Input};
 use crate::ext4::{Ext4, Files, errno};
@@ -105,20 +106,19 @@ impl Serving {
         let trimmer = tree.trimmer();
         let mut server = Server::start(tree, volume)?;
         let of_thread = Arc::clone(&trimmer);
-        thread::Builder::new().name("trim".into()).spawn(move || of_thread.run())?;
+        spawn("trim", move || of_thread.run())?;
         let ((effect_sender, effects), (read_sender, reads)) = (channel(), channel());
         let (endpoint, waker) = Endpoint::new(listener, identity)?;
+        let requests = endpoint.requests.clone();
         let (outbox, reads) = (Outbox { effects: effect_sender, waker }, Arc::new(Mutex::new(reads)));
         for _ in 0..READERS {
             let (files, reads, outbox, events) =
                 (Arc::clone(&files), Arc::clone(&reads), outbox.clone(), event_sender.clone());
-            thread::Builder::new().name("read".into()).spawn(move || read_files(&files, &reads, &outbox, &events))?;
+            spawn("read", move || read_files(&files, &reads, &outbox, &events))?;
         }
         let pings = QueuedPings::default();
         let of_endpoint = pings.clone();
-        thread::Builder::new()
-            .name("connections".into())
-            .spawn(move || run_endpoint(endpoint, &effects, &event_sender, &of_endpoint))?;
+        spawn("connections", move || run_endpoint(endpoint, &effects, &event_sender, &of_endpoint))?;
         let pass_on = |effects: Vec<Effect>| {
             let (reads, others): (Vec<_>, Vec<_>) =
                 effects.into_iter().partition(|effect| matches!(effect, Effect::Read { .. }));
@@ -142,7 +142,7 @@ impl Serving {
                         if let Order::TrimEvery { seconds } = order {
                             trimmer.set(TrimEvery { seconds }).map_err(ServeError::Trim)?;
                         }
-                        report(order.carry_out(&mut server)?);
+                        report(order.carry_out(&mut server, requests.counts())?);
                     }
                     Event::DisksFull(are_full) => {
                         server.set_disks_full(are_full);
@@ -169,11 +169,11 @@ impl QueuedPings {
     /// Returns whether the input has to be queued.
     fn admit(&self, input: &Input) -> bool {
         let Input::Request(connection, Request::Ping) = input else { return true };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(*connection)
+        self.0.lock().insert(*connection)
     }
 
     fn remove(&self, connection: Connection) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&connection);
+        self.0.lock().remove(&connection);
     }
 }
 
@@ -185,6 +185,12 @@ impl Outbox {
             let _ = self.waker.wake();
         }
     }
+}
+
+/// What the thread logs has the name of the share.
+fn spawn<T: Send + 'static>(name: &str, run: impl FnOnce() -> T + Send + 'static) -> io::Result<()> {
+    let span = tracing::Span::current();
+    thread::Builder::new().name(name.into()).spawn(move || span.in_scope(run)).map(drop)
 }
 
 fn run_endpoint(mut endpoint: Endpoint, effects: &Receiver<Effect>, events: &Sender<Event>, pings: &QueuedPings) {
@@ -207,7 +213,7 @@ fn run_endpoint(mut endpoint: Endpoint, effects: &Receiver<Effect>, events: &Sen
 }
 
 fn read_files(files: &Files, reads: &Mutex<Receiver<Effect>>, outbox: &Outbox, events: &Sender<Event>) {
-    let next = || reads.lock().unwrap_or_else(PoisonError::into_inner).recv();
+    let next = || reads.lock().recv();
     while let Ok(Effect::Read { connection, id, node, offset, length }) = next() {
         match files.read(node, offset, length).map(Answer::Data).map_err(errno) {
             Err(errno @ (Errno::IO | Errno::STALE)) => drop(events.send(Event::ReadFailed(connection, id, errno))),

@@ -3,11 +3,11 @@
 //! The interval is an extended attribute of one of the server's own directories, so it moves with the share.
 
 use std::os::fd::OwnedFd;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use holdfast_host::trim::TrimEvery;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{self, XattrFlags};
 
 use crate::sys;
@@ -88,7 +88,7 @@ impl Trimmer {
     }
 
     fn schedule(&self) -> MutexGuard<'_, Schedule> {
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+        self.schedule.lock()
     }
 }
 

@@ -14,7 +14,7 @@ use crate::spec::Goal;
 /// For an even fill, a target starts this far below the source, and ends half as far below where the source was.
 const UNEVEN_FROM: i64 = 10 * FILL_PER_PERCENT;
 /// The work of one search, which runs on a thread that also serves volumes. The unit is the judging of one disk.
-const WORK_MAX: usize = 20_000;
+const WORK_MAX: usize = 10_000;
 /// The work of judging a replica where it is.
 const REPLICA_WORK: usize = 10;
 

@@ -2,12 +2,12 @@
 //! [`crate::claims`] refuses are reported. Runs at the metadata leader.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use holdfast_reasons::Reason;
 use holdfast_types::id::NodeId;
 use holdfast_wire_api::v1;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::convert;
 use crate::claims::{Duplicate, Process, REMEMBERED_FOR};
@@ -54,7 +54,7 @@ impl Duplicates {
     }
 
     fn recent(&self) -> MutexGuard<'_, BTreeMap<NodeId, Refused>> {
-        let mut refused = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refused = self.0.lock();
         refused.retain(|_, refused| refused.at.elapsed() < REMEMBERED_FOR);
         refused
     }

@@ -56,12 +56,12 @@ fn pools(page: &mut Page, unserved: &[&VolumeReport], take_overs: u64) {
     let unserved = unserved.iter().map(|volume| (of(volume), 1.0));
     page.gauge(
         "holdfast_volume_unserved",
-        "1 for each share or keyspace that this node leads and that no server serves",
+        "1 for each volume of a service that this node leads and that no server serves",
         unserved,
     );
     page.counter(
         "holdfast_node_take_overs",
-        "Shares and keyspaces that this node has attached to a server in place of another one",
+        "Volumes of services that this node has attached to a server in place of another one",
         [(Labels::new(), take_overs)],
     );
 }

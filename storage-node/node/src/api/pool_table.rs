@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use holdfast_reasons::Reason;
+use holdfast_service_names::hold::term_of_point;
 use holdfast_service_names::{MIRROR_HOLDER_PREFIX, SERVICE_LABEL, part_in, pool_of, port_of, server_address};
 use holdfast_storage_node_metadata::spec::Description;
 use holdfast_storage_node_pool::{Heartbeat, Pool, Refusal, SERVERS_MAX};
@@ -13,6 +13,7 @@ use holdfast_types::id::{NodeId, VolumeId};
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tonic::{Code, Status};
 
@@ -72,7 +73,7 @@ impl Pools {
     }
 
     pub fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 
@@ -83,12 +84,20 @@ impl Table {
         pool_name: &str,
         request: v1::StandByRequest,
     ) -> Result<(v1::StandByResponse, Vec<(VolumeId, String)>), Status> {
-        let v1::StandByRequest { holder, patience, held, leaving, failures, revision: known } = request;
+        let v1::StandByRequest { holder, patience, held, leaving, failures, revision: known, offered_volume_id } =
+            request;
         let failures = failures.into_iter().filter_map(|(volume, reason)| Some((volume.parse().ok()?, reason)));
         let mut failures: BTreeMap<VolumeId, v1::Reason> = failures.collect();
         failures.retain(|volume, _| self.volumes.get(volume).is_some_and(|(pool, _)| pool == pool_name));
-        let (now, patience, failed) = (clock::now(), patience.clamp(2, 100), failures.keys().copied().collect());
-        let heartbeat = Heartbeat { holder: holder.clone(), patience, held, is_leaving: leaving, failed };
+        let now = clock::now();
+        let heartbeat = Heartbeat {
+            holder: holder.clone(),
+            patience: patience.clamp(2, 100),
+            held,
+            is_leaving: leaving,
+            failed: failures.keys().copied().collect(),
+            offered: offered_volume_id.parse().ok(),
+        };
         let pool = self.pools.entry(pool_name.to_owned()).or_insert_with(|| Pool::new(pool_name.to_owned()));
         let has_ticked = pool.on_heartbeat(now, heartbeat).map_err(|refusal| refused(&refusal, pool_name))?;
 
@@ -99,7 +108,7 @@ impl Table {
         let own =
             || self.volumes.iter().filter(|(_, (pool, _))| pool == pool_name).map(|(id, (_, volume))| (id, volume));
         let mut successors = Vec::new();
-        if has_ticked || leaving {
+        if has_ticked || leaving || !offered_volume_id.is_empty() {
             for (id, volume) in own().filter(|(id, _)| !self.attaching.contains(id)) {
                 let holder = Some(volume.holder.as_str()).filter(|holder| !holder.is_empty());
                 let part = part_in(pool_name, &volume.service).map_or(0, |(_, part)| part);
@@ -182,6 +191,10 @@ fn pool_volume(
         wrapped_key: description.key.map(String::from).unwrap_or_default(),
         replicas: replicas.collect(),
         disks_full: report.are_disks_full,
+        mirror_term: Some(
+            report.snapshots.iter().filter_map(|snapshot| term_of_point(&snapshot.name)).max().unwrap_or(0),
+        ),
+        may_be_offered: true,
     }
 }
 

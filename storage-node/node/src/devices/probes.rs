@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 pub(super) struct Probes {
     limit: Duration,
@@ -39,7 +41,7 @@ impl Probes {
     }
 
     fn overdue(&self) -> MutexGuard<'_, BTreeMap<PathBuf, JoinHandle<()>>> {
-        let mut overdue = self.overdue.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut overdue = self.overdue.lock();
         overdue.retain(|_, thread| !thread.is_finished());
         overdue
     }

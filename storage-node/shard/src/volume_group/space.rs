@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SERVICE_LABEL, SHARE_POOL, part_in, server_address};
+use holdfast_service_names::{Part, SHARE_POOL, server_address};
 use holdfast_storage_node_consensus::Refusal;
 use holdfast_storage_node_metadata::spec::Description;
 use holdfast_storage_node_replica::{LogCommand, StateMachine};
@@ -199,10 +199,6 @@ impl VolumeGroup {
 /// The data volumes of an S3 store are its later parts, and free space without writing.
 fn service_of(description: &[u8]) -> Option<Service> {
     let labels = Description::decode(description)?.labels;
-    let label = labels.get(SERVICE_LABEL)?;
-    let is_first_part_in = |pool| matches!(part_in(pool, label), Some((_, 0)));
-    if is_first_part_in(KEYSPACE_POOL) || is_first_part_in(S3_POOL) {
-        return Some(Service::Index);
-    }
-    is_first_part_in(SHARE_POOL).then_some(Service::Share)
+    let first_part = Part::of(&labels).filter(|part| part.number == 0)?;
+    Some(if first_part.kind.is_mounted() { Service::Share } else { Service::Index })
 }

@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod access;
+mod check;
+mod copies;
 mod crashes;
 mod formats;
 mod keyspace;

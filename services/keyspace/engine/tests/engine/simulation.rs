@@ -141,6 +141,7 @@ impl World {
 
     /// The successor has only the rows, or only a snapshot of them.
     fn take_over(&mut self) {
+        assert_eq!(self.keyspace.read(|store| store.check()).unwrap().problems, [""; 0]);
         let hash = self.keyspace.read(|store| store.hash(0));
         if self.workload.random.one_in(2) {
             self.keyspace = Keyspace::open(std::mem::take(&mut self.keyspace.rows));

@@ -1,7 +1,6 @@
 //! Status, members, alarms, compaction and snapshots.
 
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::Stream;
@@ -13,7 +12,7 @@ use holdfast_wire_etcd::{Error, VERSION, pb};
 use tokio::sync::mpsc;
 
 use crate::client::{Client, in_time};
-use crate::keyspace::member_id;
+use crate::keyspace::{Alarm, member_id};
 
 /// Scripts for etcd list the alarm, make room, and expect to find the alarm still there when they disarm it.
 const ALARM_LISTED_FOR: Duration = Duration::from_secs(60);
@@ -46,19 +45,20 @@ pub(super) fn alarm(
     store: &Store<'_>,
     request: &pb::AlarmRequest,
 ) -> Result<pb::AlarmResponse, Error> {
-    let (mut listed_at, present) =
-        (client.keyspace.alarm_listed_at.lock().unwrap_or_else(PoisonError::into_inner), alarms(client, store));
-    let recent = listed_at.filter(|at| at.elapsed() < ALARM_LISTED_FOR).map(|_| no_space(client));
+    let present = alarms(client, store);
+    let mut alarm = client.keyspace.alarm.lock();
+    let recent = matches!(*alarm, Alarm::Listed(at) if at.elapsed() < ALARM_LISTED_FOR).then(|| no_space(client));
     let alarms = match request.action() {
         AlarmAction::Get => {
             store.check_authenticated()?;
-            *listed_at = present.first().map(|_| Instant::now()).or(*listed_at);
+            if !present.is_empty() {
+                *alarm = Alarm::Listed(Instant::now());
+            }
             present.into_iter().chain(recent).take(1).collect()
         }
         AlarmAction::Deactivate => {
             store.check_root()?;
-            *listed_at = None;
-            client.keyspace.is_alarm_disarmed.store(true, Ordering::Relaxed);
+            *alarm = Alarm::Disarmed;
             recent.into_iter().collect()
         }
         AlarmAction::Activate => store.check_root().and(Err(Error::Unsupported("alarms cannot be raised by hand")))?,
@@ -142,7 +142,7 @@ fn write_snapshot(
 }
 
 fn alarms(client: &Client, store: &Store<'_>) -> Vec<pb::AlarmMember> {
-    let is_raised = store.is_full() && !client.keyspace.is_alarm_disarmed.load(Ordering::Relaxed);
+    let is_raised = store.is_full() && *client.keyspace.alarm.lock() != Alarm::Disarmed;
     is_raised.then(|| no_space(client)).into_iter().collect()
 }
 

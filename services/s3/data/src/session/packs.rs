@@ -1,19 +1,19 @@
 //! Writes pieces. Those that fill no segment of their own go end to end into a pack, which many bodies share.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_s3_engine::Result;
 use holdfast_s3_engine::bodies::{PIECE_BYTES_MAX, Piece};
 use holdfast_service_names::s3::SEGMENT_BYTES;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use twox_hash::XxHash3_64;
 
 use crate::bugs;
 use crate::link::{ANSWER_WITHIN, ending};
-use crate::lock;
 use crate::session::{Lease, Use, no_space_in_time};
 use crate::volume::{BLOCK_BYTES, DataError, Operation};
 
@@ -68,7 +68,7 @@ impl Use {
         }
         let (sender, receiver) = oneshot::channel();
         {
-            let mut queue = lock(&self.packs.queue);
+            let mut queue = self.packs.queue.lock();
             queue.pieces.push_back((data, sender));
             if queue.has_batch_beside(queue.writers) {
                 queue.writers += 1;
@@ -136,7 +136,7 @@ impl Use {
     }
 
     fn take_batch(&self) -> Option<(Vec<Bytes>, Vec<Reply>)> {
-        let (mut queue, mut bytes) = (lock(&self.packs.queue), 0);
+        let (mut queue, mut bytes) = (self.packs.queue.lock(), 0);
         let count = queue.pieces.iter().take_while(|(piece, _)| {
             bytes += piece.len();
             bytes <= PIECE_BYTES_MAX

@@ -51,6 +51,7 @@ impl Locks {
         if locks.all().is_empty() {
             self.held.remove(&node);
         }
+        debug_assert!(self.held_count >= self.held.len(), "each listed file must have a lock");
     }
 
     pub fn remove_waiters(&mut self, index: usize) {

@@ -1,0 +1,73 @@
+//! [`Service`]: a kind of service, and how it appears in Kubernetes.
+
+use holdfast_service_names::Kind;
+use kube::core::ApiResource;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::names::{LABEL_KEYSPACE, LABEL_S3_STORE, S3_PART};
+use crate::{Keyspace, PoolServers, S3Store, StorageClusterSpec};
+
+/// What servers make of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Service {
+    /// A file system that several Kubernetes nodes mount.
+    Share,
+    /// What clients of etcd use as their cluster.
+    Keyspace,
+    /// The index or a data volume of an S3 store.
+    S3,
+}
+
+/// The kind of object that asks for a service. Its status names the Volumes, in `volume` or in `volumes`.
+pub struct ServiceObject {
+    pub resource: ApiResource,
+    /// Its claims have this label, with its name.
+    pub label: &'static str,
+    /// If it has several claims: the label with the number of each, and the annotation `NAME/NUMBER` of its Volume.
+    pub part_label: Option<&'static str>,
+}
+
+impl Service {
+    pub fn kind(self) -> Kind {
+        Kind::ALL.into_iter().find(|kind| Service::from(*kind) == self).expect("each service has a kind")
+    }
+
+    /// `None`: a claim of the user asks for it.
+    pub fn object(self) -> Option<ServiceObject> {
+        match self {
+            Service::Share => None,
+            Service::Keyspace => Some(ServiceObject {
+                resource: ApiResource::erase::<Keyspace>(&()),
+                label: LABEL_KEYSPACE,
+                part_label: None,
+            }),
+            Service::S3 => Some(ServiceObject {
+                resource: ApiResource::erase::<S3Store>(&()),
+                label: LABEL_S3_STORE,
+                part_label: Some(S3_PART),
+            }),
+        }
+    }
+
+    /// The settings of its pool.
+    pub fn servers(self, cluster: &StorageClusterSpec) -> PoolServers {
+        let servers = match self {
+            Service::Share => &cluster.shares,
+            Service::Keyspace => &cluster.keyspaces,
+            Service::S3 => &cluster.s3,
+        };
+        servers.clone().unwrap_or_default()
+    }
+}
+
+impl From<Kind> for Service {
+    fn from(kind: Kind) -> Service {
+        match kind {
+            Kind::Share => Service::Share,
+            Kind::Keyspace => Service::Keyspace,
+            Kind::S3Store => Service::S3,
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The bucket, the keys and the Secrets of a BucketClaim. Pure.
+
+use std::collections::BTreeMap;
+
+use holdfast_crds::names::LABEL_BUCKET_CLAIM;
+use holdfast_crds::{BucketAccess, BucketClaim, BucketKey, S3Store, quantity};
+use holdfast_reasons::{Place, Reason};
+use holdfast_service_names::s3::REGION;
+use holdfast_wire_api::v1;
+use k8s_openapi::ByteString;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::ResourceExt as _;
+
+use crate::cluster::build::fingerprint;
+use crate::conditions::Obstacle;
+use crate::kind::Kind as _;
+use crate::service::owner::Owner;
+
+const DEFAULT_KEY: &str = "default";
+/// With a hyphen and the suffix, the name of a bucket has 63.
+const BUCKET_STEM_BYTES_MAX: usize = 54;
+
+impl Owner for BucketClaim {
+    const LABEL: &'static str = LABEL_BUCKET_CLAIM;
+    const PLACE: fn(&'static str) -> Place = Place::Bucket;
+}
+
+pub fn bucket_name(claim: &BucketClaim) -> String {
+    let (namespace, name) = (claim.namespace().unwrap_or_default(), claim.name_any());
+    let stem = format!("{:.BUCKET_STEM_BYTES_MAX$}", format!("{namespace}-{name}").replace('.', "-"));
+    let suffix = fingerprint(&format!("{namespace}/{name}")) >> 32;
+    claim.spec.bucket_name.clone().unwrap_or_else(|| format!("{stem}-{suffix:08x}"))
+}
+
+pub fn bucket_settings(claim: &BucketClaim) -> Result<v1::BucketSettings, Obstacle> {
+    Ok(v1::BucketSettings {
+        quota_bytes: claim
+            .spec
+            .quota
+            .as_ref()
+            .map_or(Ok(0), quantity::bytes)
+            .map_err(Obstacle::of(Reason::InvalidSpec))?,
+        quota_objects: claim.spec.max_objects.unwrap_or(0).unsigned_abs(),
+        versioning: claim.spec.versioning,
+        public_read: claim.spec.public_read,
+        object_lock: claim.spec.object_lock,
+        namespace: claim.namespace().unwrap_or_default(),
+    })
+}
+
+/// Begins the names of its keys in the store.
+pub fn key_prefix(claim: &BucketClaim) -> String {
+    format!("{}/{}/", claim.namespace().unwrap_or_default(), claim.name_any())
+}
+
+/// The namespace and the name of the claim whose key has this name.
+pub fn claim_of_key(name: &str) -> Option<(&str, &str)> {
+    let (namespace, rest) = name.split_once('/')?;
+    let is_name = |name: &str| name.starts_with(|first: char| first.is_ascii_alphanumeric());
+    Some((namespace, rest.split_once('/')?.0)).filter(|(namespace, claim)| is_name(namespace) && is_name(claim))
+}
+
+/// Its keys, each with the name of its Secret.
+pub fn keys(claim: &BucketClaim) -> Vec<(String, v1::AccessKey)> {
+    let default =
+        claim.spec.keys.is_empty().then(|| BucketKey { name: DEFAULT_KEY.into(), access: BucketAccess::Owner });
+    let key = |BucketKey { name, access }: &BucketKey| {
+        let access = match access {
+            BucketAccess::Read => v1::BucketAccess::Read,
+            BucketAccess::Write => v1::BucketAccess::Write,
+            BucketAccess::Owner => v1::BucketAccess::Owner,
+        };
+        let secret =
+            format!("{}-s3{}", claim.name_any(), if name == DEFAULT_KEY { String::new() } else { format!("-{name}") });
+        let buckets = [(bucket_name(claim), access.into())].into();
+        (secret, v1::AccessKey { name: key_prefix(claim) + name, buckets, ..v1::AccessKey::default() })
+    };
+    claim.spec.keys.iter().chain(&default).map(key).collect()
+}
+
+pub fn secret_data(claim: &BucketClaim, store: &S3Store, key: &v1::AccessKey) -> BTreeMap<String, ByteString> {
+    let status = store.last_status();
+    let variables = [
+        ("AWS_ACCESS_KEY_ID", key.id.clone()),
+        ("AWS_SECRET_ACCESS_KEY", key.secret.clone()),
+        ("AWS_ENDPOINT_URL", status.endpoint.unwrap_or_default()),
+        ("AWS_REGION", REGION.into()),
+        ("AWS_DEFAULT_REGION", REGION.into()),
+        ("BUCKET_NAME", bucket_name(claim)),
+    ];
+    let all = variables.into_iter().chain(status.ca_certificate.map(|certificate| ("ca.crt", certificate)));
+    all.map(|(name, value)| (name.to_owned(), ByteString(value.into_bytes()))).collect()
+}
+
+/// Two digits or more, so that the status of a busy bucket seldom changes.
+pub fn rounded_usage(bytes: u64) -> Quantity {
+    let unit = [40, 30, 20].map(|shift| 1 << shift).into_iter().find(|unit| bytes >= 10 * unit).unwrap_or(1 << 20);
+    quantity::exact(bytes.next_multiple_of(unit))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::s3::parsed;
+
+    /// A retained bucket is found again by it, so it must never change.
+    #[test]
+    fn the_name_of_a_bucket_follows_from_that_of_its_claim() {
+        let name = |claim: &str| bucket_name(&parsed(claim, &json!({}), &json!({})));
+        assert_eq!(name("web.uploads"), "shop-web-uploads-d317e5ca");
+        assert_ne!(name("web-uploads"), name("web.uploads"));
+        assert_eq!(name(&"a".repeat(63)).len(), 63);
+    }
+}

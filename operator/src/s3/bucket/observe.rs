@@ -1,0 +1,99 @@
+//! Reads what one reconcile of a BucketClaim needs.
+
+use std::sync::Arc;
+
+use holdfast_crds::{BucketClaim, S3Store};
+use holdfast_reasons::Reason;
+use holdfast_wire_api::cluster_client::CallError;
+use holdfast_wire_api::v1;
+use kube::{Api, ResourceExt as _};
+use tonic::{Code, Response};
+
+use super::objects;
+use crate::conditions::Obstacle;
+use crate::context::{Context, cached};
+use crate::kind::Kind as _;
+use crate::service::owner::Owner as _;
+use crate::service::plan::Secrets;
+use crate::service::reconcile::{read_secrets, unless_refused};
+use crate::service::volume::ServiceVolume;
+
+pub struct Observed {
+    pub store: Option<S3Store>,
+    /// The other claims of its namespace and its store.
+    pub neighbours: Vec<Arc<BucketClaim>>,
+    pub index: Option<ServiceVolume>,
+    pub served: Result<Served, Obstacle>,
+    pub secrets: Result<Secrets, Obstacle>,
+}
+
+/// What the store has of the claim.
+pub struct Served {
+    /// The one with its name, also if it has another owner.
+    pub bucket: Option<v1::Bucket>,
+    /// With their secrets.
+    pub keys: Vec<v1::AccessKey>,
+}
+
+pub async fn observe(context: &Context, claim: &BucketClaim) -> Result<Observed, kube::Error> {
+    let mut neighbours = cached(&context.bucket_claims);
+    neighbours.retain(|other| {
+        other.metadata.namespace == claim.metadata.namespace
+            && other.spec.store == claim.spec.store
+            && other.metadata.name != claim.metadata.name
+    });
+    let mut observed = Observed {
+        store: Api::all(context.client.clone()).get_opt(&claim.spec.store).await?,
+        neighbours,
+        index: None,
+        served: Err(waiting(format!("the S3Store {} is not ready yet", claim.spec.store))),
+        secrets: Ok(Secrets::new()),
+    };
+    let status = observed.store.as_ref().map(S3Store::last_status).unwrap_or_default();
+    let Some(volume) = status.volumes.first() else { return Ok(observed) };
+    match ServiceVolume::named(context, volume).await {
+        Ok(index) => observed.index = Some(index),
+        Err(obstacle) => observed.served = Err(waiting(obstacle.message)),
+    }
+    if let Some(index) = observed.index.as_ref().filter(|_| status.endpoint.is_some()) {
+        observed.served = read_store(index, claim).await.map_err(|error| obstacle_of(claim, &error));
+    }
+    if observed.served.is_ok() && !claim.is_deleted() {
+        let names = objects::keys(claim).into_iter().map(|(name, _)| name).chain(claim.last_status().secrets).collect();
+        let secrets = read_secrets(context, &claim.namespace().unwrap_or_default(), names).await;
+        observed.secrets = unless_refused::<BucketClaim, _>(secrets)?;
+    }
+    Ok(observed)
+}
+
+async fn read_store(index: &ServiceVolume, claim: &BucketClaim) -> Result<Served, CallError> {
+    let request = |name| v1::S3StoreRequest { volume_id: index.volume.volume_id.clone(), name };
+    let answer = index.client.call_s3(&index.volume, |mut server| async move {
+        let bucket = match server.list_buckets(request(objects::bucket_name(claim))).await {
+            // The request that creates a bucket says what is wrong with its name.
+            Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => None,
+            listed => listed?.into_inner().buckets.pop(),
+        };
+        let mut keys = Vec::new();
+        // Only a request for one key returns its secret.
+        for key in server.list_access_keys(request(objects::key_prefix(claim))).await?.into_inner().keys {
+            keys.extend(server.list_access_keys(request(key.name)).await?.into_inner().keys);
+        }
+        Ok(Response::new(Served { bucket, keys }))
+    });
+    answer.await
+}
+
+pub fn waiting(message: String) -> Obstacle {
+    Obstacle::new(Reason::WaitingForStore, message)
+}
+
+pub fn obstacle_of(claim: &BucketClaim, error: &CallError) -> Obstacle {
+    match error.code() {
+        Code::NotFound => BucketClaim::obstacle(Reason::BucketLost, error),
+        Code::AlreadyExists => BucketClaim::obstacle(Reason::NameTaken, error),
+        Code::FailedPrecondition => Obstacle::new(Reason::BucketsExist, error),
+        Code::InvalidArgument => Obstacle::new(Reason::InvalidSpec, error),
+        _ => waiting(format!("the S3Store {} does not answer: {error}", claim.spec.store)),
+    }
+}

@@ -1,0 +1,157 @@
+//! Reads what one reconcile of an S3Store needs.
+
+use std::collections::BTreeMap;
+
+use holdfast_crds::names::{LABEL_DRILL_OF, SERVED};
+use holdfast_crds::{BucketClaim, ClusterRef, DataPolicy, S3Store, S3StoreSource};
+use holdfast_reasons::Reason;
+use holdfast_wire_api::v1;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret, Service};
+use kube::ResourceExt as _;
+use kube::api::{Api, ListParams};
+
+use super::objects::{self, part_of_claim};
+use super::sources::{self, Source};
+use crate::claims::requested_bytes;
+use crate::cluster::observe::chosen;
+use crate::conditions::Obstacle;
+use crate::context::{Context, cached};
+use crate::kind::Kind as _;
+use crate::recorded;
+use crate::s3::bucket::objects::claim_of_key;
+use crate::service::claim::ObservedClaim;
+use crate::service::owner::Owner as _;
+use crate::service::reconcile::unless_refused;
+use crate::service::volume::ServiceVolume;
+
+pub struct Observed {
+    pub cluster_domain: String,
+    /// Nothing else is read without it.
+    pub cluster: Option<ClusterRef>,
+    /// `None`: the cluster is not ready.
+    pub storage_nodes: Option<usize>,
+    pub has_gateway_on_each_node: bool,
+    /// Those that have the names of its claims, by their parts.
+    pub claims: BTreeMap<usize, ObservedClaim>,
+    /// Those with its label. They outlast their claims, which are deleted with the namespace of the StorageCluster.
+    pub disks: Vec<PersistentVolume>,
+    /// None once the store has its volumes, since they may be gone later.
+    pub sources: Result<Vec<Source>, Obstacle>,
+    pub service: Option<Service>,
+    pub tls_secret: Result<Option<Secret>, Obstacle>,
+    pub served: Result<v1::S3StoreStatus, Obstacle>,
+    /// The keys of claims that were deleted while no object had this store, or that belong to the original of a restored one.
+    /// They are read only until the store has its endpoint.
+    pub keys_without_claims: Vec<String>,
+}
+
+impl Observed {
+    pub fn index(&self) -> Option<&ServiceVolume> {
+        self.claims.get(&0)?.volume.as_ref().ok()
+    }
+}
+
+pub async fn observe(context: &Context, store: &S3Store) -> Result<Observed, kube::Error> {
+    let status = store.last_status();
+    let mut observed = Observed {
+        cluster_domain: context.cluster_domain.clone(),
+        cluster: status.cluster_ref.or_else(|| chosen(context, &cached(&context.clusters))),
+        storage_nodes: None,
+        has_gateway_on_each_node: false,
+        claims: BTreeMap::new(),
+        disks: Vec::new(),
+        sources: Ok(Vec::new()),
+        service: None,
+        tls_secret: Ok(None),
+        served: Err(Obstacle::new(Reason::ClaimPending, "its index has no volume")),
+        keys_without_claims: Vec::new(),
+    };
+    let is_left_alone = store.is_deleted() && store.spec.deletion_policy == DataPolicy::Retain;
+    let Some(cluster) = observed.cluster.clone().filter(|_| !is_left_alone) else { return Ok(observed) };
+    let namespace = &cluster.namespace;
+    let claims = Api::<PersistentVolumeClaim>::namespaced(context.client.clone(), namespace)
+        .list(&ListParams::default())
+        .await?
+        .items;
+    for claim in &claims {
+        let name = claim.name_any();
+        if let Some((_, part)) = part_of_claim(&name).filter(|(_, part)| objects::claim_name(store, *part) == name) {
+            observed
+                .claims
+                .insert(part, ObservedClaim::read(context, claim.clone(), holdfast_crds::Service::S3).await?);
+        }
+    }
+    if let Some(index) = observed.index() {
+        observed.served = index.client.s3_store(&index.volume).await.map_err(|error| index.unserved(&error));
+    }
+    if store.is_deleted() {
+        return Ok(observed);
+    }
+    observed.storage_nodes = context.running(&cluster).map(|running| running.nodes_by_kube_node.len());
+    observed.has_gateway_on_each_node = context
+        .cluster(&cluster)
+        .is_some_and(|cluster| cluster.spec.s3_cache.as_ref().is_some_and(|cache| cache.per_node));
+    observed.disks = Api::all(context.client.clone()).list(&store.selection()).await?.items;
+    observed.service = context.get(namespace, &objects::service_name(store)).await?;
+    if let Some(name) = &store.spec.tls_secret {
+        observed.tls_secret = unless_refused::<S3Store, _>(context.get(namespace, name).await)?;
+    }
+    if let Some(source) = &store.spec.source
+        && status.size.is_none()
+        && recorded::recover(store, SERVED).is_none()
+    {
+        observed.sources = read_sources(context, namespace, source, &claims).await?;
+    }
+    if let Some(index) = observed.index().filter(|_| status.endpoint.is_none() && observed.served.is_ok()) {
+        let request = v1::S3StoreRequest { volume_id: index.volume.volume_id.clone(), name: String::new() };
+        match index
+            .client
+            .call_s3(&index.volume, |mut server| async move { server.list_access_keys(request).await })
+            .await
+        {
+            Ok(listed) => observed.keys_without_claims = without_claims(context, store, listed.keys).await?,
+            Err(error) => observed.served = Err(index.unserved(&error)),
+        }
+    }
+    Ok(observed)
+}
+
+async fn read_sources(
+    context: &Context,
+    namespace: &str,
+    source: &S3StoreSource,
+    claims: &[PersistentVolumeClaim],
+) -> Result<Result<Vec<Source>, Obstacle>, kube::Error> {
+    if let Some(named) = &source.drill {
+        let mirrors =
+            cached(&context.mirrors).into_iter().filter(|mirror| mirror.namespace().as_deref() == Some(namespace));
+        let drills: Vec<_> = mirrors.filter_map(|mirror| mirror.last_status().drill).collect();
+        let of_drills = claims.iter().filter(|claim| claim.labels().contains_key(LABEL_DRILL_OF));
+        let sizes = of_drills.filter_map(|claim| Some((claim.name_any(), requested_bytes(claim)?))).collect();
+        return Ok(sources::of_drill(named, &drills, &sizes));
+    }
+    let mut backups = Vec::new();
+    for name in &source.volume_backups {
+        let Some(backup) = context.get(namespace, name).await? else {
+            let message = format!("spec.source: the namespace {namespace} has no VolumeBackup {name}");
+            return Ok(Err(Obstacle::new(Reason::InvalidSpec, message)));
+        };
+        backups.push(backup);
+    }
+    Ok(sources::of_backups(&backups))
+}
+
+async fn without_claims(
+    context: &Context,
+    store: &S3Store,
+    keys: Vec<v1::AccessKey>,
+) -> Result<Vec<String>, kube::Error> {
+    let mut names = Vec::new();
+    for key in keys {
+        let Some((namespace, name)) = claim_of_key(&key.name) else { continue };
+        if context.get::<BucketClaim>(namespace, name).await?.is_none_or(|claim| claim.spec.store != store.name_any()) {
+            names.push(key.name);
+        }
+    }
+    Ok(names)
+}

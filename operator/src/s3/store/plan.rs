@@ -1,0 +1,275 @@
+//! Decides what an S3Store needs next, and what its status is. Pure.
+
+use std::collections::BTreeMap;
+
+use holdfast_crds::names::SERVED;
+use holdfast_crds::{ClusterRef, DataPolicy, S3Store, quantity};
+use holdfast_reasons::Reason;
+use holdfast_service_names::s3::{DATA_VOLUMES_MAX, size_of_store};
+use holdfast_types::units::format_size;
+use holdfast_wire_api::v1;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt as _;
+use serde_json::json;
+
+use super::objects::{self, PREFER_OWN_NODE};
+use super::observe::Observed;
+use super::sources::Source;
+use crate::claims::requested_bytes;
+use crate::conditions::Obstacle;
+use crate::persistent_volumes::freeing_patch;
+use crate::recorded;
+use crate::service::change::Change;
+use crate::service::owner::Owner as _;
+use crate::service::plan::{Plan, Planned, Stop};
+use crate::service::volume::ServiceVolume;
+
+#[derive(Clone, PartialEq)]
+pub enum Call {
+    Configure(v1::S3Settings),
+    DeleteKey(String),
+}
+
+/// The retained PersistentVolumes that no claim has, by the names of their former claims.
+type FormerDisks<'a> = BTreeMap<&'a str, &'a PersistentVolume>;
+
+struct Parts<'a> {
+    /// What the claims request.
+    sizes: Vec<u64>,
+    /// Up to the first claim that cannot be used.
+    volumes: Vec<&'a ServiceVolume>,
+    /// Why that one cannot.
+    rest: Result<(), Obstacle>,
+}
+
+pub fn serve(plan: &mut Plan<'_, S3Store>, observed: &Observed) -> Planned<S3Store> {
+    let store = plan.owner;
+    let cluster = observed
+        .cluster
+        .as_ref()
+        .ok_or_else(|| Obstacle::new(Reason::ClusterNotReady, "there is no StorageCluster yet"))?;
+    plan.status.cluster_ref = Some(cluster.clone());
+    let sources = observed.sources.as_ref()?;
+    let Parts { sizes, volumes, rest } = parts(plan, observed, cluster, sources)?;
+    // A restore waits for all its volumes, since the sources are forgotten once it is served.
+    if volumes.len() < plan.status.volumes.len().max(sources.len()).max(2) {
+        return Ok(rest?);
+    }
+    let index = volumes[0];
+    plan.change(index.record_for(store)?)?;
+    plan.status.volumes = volumes.iter().map(|volume| volume.object.name_any()).collect();
+    volumes.iter().for_each(|volume| volume.note_health(&mut plan.conditions));
+    let served = observed.served.as_ref()?;
+    if served.lacks_volume(sizes.len()) {
+        let cause =
+            format!("its index has {} data volumes, and there are claims for {}", served.data_volumes, sizes.len() - 1);
+        return Err(S3Store::obstacle(Reason::ClaimLost, cause).into());
+    }
+    // First, so that it still grows while its settings are refused.
+    plan.status.size = Some(quantity::exact(served.size_bytes));
+    plan.status.buckets = Some(served.buckets as i32);
+    plan.status.used_percent = Some(served.used_percent().into());
+    service(plan, observed, cluster, index.port()?)?;
+    settings(plan, observed, &cluster.namespace, served)?;
+    plan.call(observed.keys_without_claims.iter().cloned().map(Call::DeleteKey))?;
+    plan.status.endpoint = Some(objects::endpoint(store, &cluster.namespace));
+    rest?;
+    for volume in volumes {
+        volume.volume.server().map_err(|error| volume.unserved(&error))?;
+    }
+    Ok(check_ready(served, quantity::bytes(&store.spec.size).unwrap_or(0).max(size_of_store(&sizes[1..])))?)
+}
+
+pub fn delete(plan: &Plan<'_, S3Store>, observed: &Observed) -> Planned<S3Store> {
+    let store = plan.owner;
+    let mut claims: BTreeMap<_, _> = observed.claims.iter().collect();
+    claims.retain(|_, claim| {
+        store.check_label(&claim.object).is_ok() && claim.object.metadata.deletion_timestamp.is_none()
+    });
+    if store.spec.deletion_policy == DataPolicy::Retain || plan.status.cluster_ref.is_none() || claims.is_empty() {
+        return Ok(());
+    }
+    let blocked = |cause: &str| Obstacle::new(Reason::BucketsExist, cause);
+    let index = claims.get(&0).ok_or_else(|| blocked("the claim with its index was deleted"))?;
+    // Not by the status: the claims may be those of a former object.
+    if index.object.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some()) {
+        // Only the primary can say whether it has buckets, so the claims stay with the mirror.
+        if index.volume.as_ref().map_err(|obstacle| blocked(&obstacle.message))?.volume.is_held_by_mirror() {
+            return Ok(());
+        }
+        let buckets = observed.served.as_ref().map_err(|obstacle| blocked(&obstacle.message))?.buckets;
+        if buckets > 0 {
+            return Err(blocked(&format!("the store has {buckets} buckets")).into());
+        }
+    }
+    // The index is last: without it, a later attempt could not ask for buckets.
+    plan.change(claims.values().rev().flat_map(|claim| {
+        let policy = claim.disk.as_ref().and_then(|disk| set_policy(store, disk, DataPolicy::Delete));
+        policy.into_iter().chain([Change::delete(&claim.object)])
+    }))
+}
+
+fn parts<'a>(
+    plan: &mut Plan<'_, S3Store>,
+    observed: &'a Observed,
+    cluster: &ClusterRef,
+    sources: &[Source],
+) -> Result<Parts<'a>, Stop<Call>> {
+    let store = plan.owner;
+    let not_ready =
+        || Obstacle::new(Reason::ClusterNotReady, format!("the StorageCluster {} is not ready yet", cluster.name));
+    let storage_nodes = observed.storage_nodes.ok_or_else(not_ready)?;
+    let former_disks = former_disks(plan, observed, cluster)?;
+    if let Some(disk) = former_disks.values().next().filter(|_| !sources.is_empty()) {
+        let cause = format!(
+            "the PersistentVolume {} is left from a former store, and has other data than spec.source",
+            disk.name_any()
+        );
+        return Err(S3Store::obstacle(Reason::NameTaken, cause).into());
+    }
+    let sizes = objects::claim_sizes(store, &present_sizes(plan, observed, sources, &former_disks)?, storage_nodes)?;
+    let mut volumes = Vec::new();
+    let mut rest = Ok(());
+    let mut retentions = Vec::new();
+    for (part, bytes) in sizes.iter().enumerate() {
+        let mut claim = objects::claim(store, &cluster.namespace, part, *bytes);
+        claim.source = sources.get(part).map(|source| source.reference.clone());
+        claim.former_disk = former_disks.get(&*claim.name).map(|disk| disk.name_any());
+        let bound = claim.plan(plan, observed.claims.get(&part));
+        retentions.extend(bound.iter().filter_map(|claim| set_policy(store, claim.disk.as_ref()?, DataPolicy::Retain)));
+        match bound.and_then(|claim| claim.volume.as_ref().map_err(Obstacle::clone)) {
+            Ok(volume) => volumes.extend(rest.is_ok().then_some(volume)),
+            Err(obstacle) if obstacle.reason == Reason::ClaimPending && !sources.is_empty() => {
+                rest = rest.and(Err(obstacle))
+            }
+            // No later claim is created: this one ends with the store unless it is bound, which would leave a gap.
+            Err(obstacle) => {
+                rest = Err(obstacle);
+                break;
+            }
+        }
+    }
+    plan.change(retentions)?;
+    Ok(Parts { sizes, volumes, rest })
+}
+
+/// Also lets new claims of the same names bind them.
+fn former_disks<'a>(
+    plan: &Plan<'_, S3Store>,
+    observed: &'a Observed,
+    cluster: &ClusterRef,
+) -> Result<FormerDisks<'a>, Stop<Call>> {
+    let mut former = FormerDisks::new();
+    let mut changes = Vec::new();
+    for disk in observed.disks.iter().filter(|disk| has_policy(disk, DataPolicy::Retain)) {
+        let Some(claim) = disk.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { continue };
+        let phase = disk.status.as_ref().and_then(|status| status.phase.as_deref());
+        if phase == Some("Bound") || claim.namespace.as_ref() != Some(&cluster.namespace) {
+            continue;
+        }
+        if phase == Some("Released") && claim.uid.is_some() {
+            changes.push(Change::merge_unchanged(disk, freeing_patch()));
+        }
+        former.insert(claim.name.as_deref().unwrap_or_default(), disk);
+    }
+    plan.change(changes)?;
+    Ok(former)
+}
+
+/// Of its claims, or else of what they will begin with.
+fn present_sizes(
+    plan: &Plan<'_, S3Store>,
+    observed: &Observed,
+    sources: &[Source],
+    former_disks: &FormerDisks<'_>,
+) -> Result<Vec<u64>, Obstacle> {
+    let store = plan.owner;
+    let of_claim = |part| {
+        observed
+            .claims
+            .get(&part)
+            .map(|claim| &claim.object)
+            .filter(|claim| store.check_label(*claim).is_ok())
+            .and_then(requested_bytes)
+    };
+    let of_former_disk = |part| {
+        let disk = former_disks.get(&*objects::claim_name(store, part))?;
+        quantity::bytes(disk.spec.as_ref()?.capacity.as_ref()?.get("storage")?).ok()
+    };
+    let size =
+        |part: usize| of_claim(part).or(sources.get(part).map(|source| source.bytes)).or_else(|| of_former_disk(part));
+    let mut sizes: Vec<_> = (0..=DATA_VOLUMES_MAX).map(size).collect();
+    let known_parts = plan.status.volumes.len().max(recorded::recover(store, SERVED).map_or(0, |_| 1));
+    while sizes.len() > known_parts && sizes.pop_if(|size| size.is_none()).is_some() {}
+    // Claims are created in the order of their numbers, so a gap is a loss, also in those of a former object.
+    let lost = |part| {
+        S3Store::obstacle(Reason::ClaimLost, format!("its claim {} was deleted", objects::claim_name(store, part)))
+    };
+    sizes.into_iter().enumerate().map(|(part, size)| size.ok_or_else(|| lost(part))).collect()
+}
+
+fn has_policy(disk: &PersistentVolume, policy: DataPolicy) -> bool {
+    disk.spec.as_ref().is_some_and(|spec| json!(spec.persistent_volume_reclaim_policy) == json!(policy))
+}
+
+/// `None`: it has the policy, and the label of the store.
+fn set_policy(store: &S3Store, disk: &PersistentVolume, policy: DataPolicy) -> Option<Change> {
+    if has_policy(disk, policy) && store.check_label(disk).is_ok() {
+        return None;
+    }
+    let metadata = json!({ "labels": { S3Store::LABEL: store.name_any() } });
+    Some(Change::merge(disk, json!({ "metadata": metadata, "spec": { "persistentVolumeReclaimPolicy": policy } })))
+}
+
+fn service(plan: &Plan<'_, S3Store>, observed: &Observed, cluster: &ClusterRef, port: u16) -> Planned<S3Store> {
+    observed.service.iter().try_for_each(|present| plan.owner.check_label(present))?;
+    let desired = objects::service(plan.owner, cluster, port, observed.has_gateway_on_each_node);
+    let distribution =
+        observed.service.as_ref().and_then(|present| present.spec.as_ref()?.traffic_distribution.as_deref());
+    let has_field_too_many = distribution == Some(PREFER_OWN_NODE) && !observed.has_gateway_on_each_node;
+    plan.change(Change::apply(desired, observed.service.as_ref().filter(|_| !has_field_too_many)))
+}
+
+fn settings(
+    plan: &mut Plan<'_, S3Store>,
+    observed: &Observed,
+    namespace: &str,
+    served: &v1::S3StoreStatus,
+) -> Planned<S3Store> {
+    let store = plan.owner;
+    let secret = observed.tls_secret.as_ref()?;
+    let file = |key| secret.as_ref().and_then(|secret| secret.data.as_ref()?.get(key));
+    let text = |key| file(key).map(|file| String::from_utf8_lossy(&file.0).into_owned()).unwrap_or_default();
+    let [certificate, certificate_key, authority] = ["tls.crt", "tls.key", "ca.crt"].map(text);
+    if let Some(name) = &store.spec.tls_secret
+        && (certificate.is_empty() || certificate_key.is_empty())
+    {
+        let message =
+            format!("spec.tlsSecret: the namespace {namespace} has no Secret {name} with tls.crt and tls.key");
+        return Err(Obstacle::new(Reason::InvalidSpec, message).into());
+    }
+    let address = observed.service.as_ref().and_then(|service| service.spec.as_ref()?.cluster_ip.clone());
+    let settings =
+        v1::S3Settings { certificate, ..objects::settings(store, namespace, &observed.cluster_domain, address) };
+    if served.settings.as_ref() != Some(&settings) {
+        plan.call([Call::Configure(v1::S3Settings { certificate_key, ..settings })])?;
+    }
+    let authority = if store.spec.tls_secret.is_some() { authority } else { served.authority.clone() };
+    plan.status.ca_certificate = Some(authority).filter(|authority| !authority.is_empty());
+    Ok(())
+}
+
+/// `size`: what its claims request for objects.
+fn check_ready(served: &v1::S3StoreStatus, size: u64) -> Result<(), Obstacle> {
+    let in_force = format_size(served.size_bytes);
+    if served.size_bytes < size {
+        let message = format!("it has {in_force} while its claims begin or grow; their events say why if it stays");
+        return Err(Obstacle::new(Reason::ClaimPending, message));
+    }
+    if served.used_percent() == 100 {
+        let part =
+            if served.used_bytes >= served.size_bytes { format!("its {in_force} are") } else { "its index is".into() };
+        return Err(S3Store::obstacle(Reason::StoreFull, format_args!("{part} full, so it refuses uploads")));
+    }
+    Ok(())
+}

@@ -32,7 +32,8 @@ struct Workload<'a> {
 /// # Errors
 /// The history is not linearizable, a watcher has missed or repeated an event, or `faults` has failed.
 pub async fn check_while(target: &Target, faults: impl AsyncFnOnce(&Cell<usize>) -> Result<()>) -> Result<Summary> {
-    let (start, puts) = (target.client(0)?.get("start").await?.0, &Cell::new(0));
+    let start = present_revision(target).await?;
+    let puts = &Cell::new(0);
     let (prefix, started, has_to_end) = (format!("workload/{start}/"), Instant::now(), Cell::new(false));
     let workload = Workload {
         target,
@@ -59,6 +60,17 @@ pub async fn check_while(target: &Target, faults: impl AsyncFnOnce(&Cell<usize>)
         ended = workload.run_watcher(start) => ended?,
     }
     history::check(start, workload.operations.take(), &workload.changes.take())
+}
+
+/// On a busy host, a take-over can cut off a call before any fault was injected.
+async fn present_revision(target: &Target) -> Result<i64> {
+    let began = Instant::now();
+    loop {
+        match target.client(0)?.get("start").await {
+            Err(_) if began.elapsed() < CAUGHT_UP_WITHIN => sleep(PAUSE_AFTER_FAILURE).await,
+            answer => return Ok(answer?.0),
+        }
+    }
 }
 
 impl Workload<'_> {

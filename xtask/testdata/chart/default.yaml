@@ -239,6 +239,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list]
+  # To reconcile a Keyspace, an S3Store or a VolumeMirror when one of its claims or Services changes.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims, services]
+    verbs: [list, watch]
   # To mark such a node and its pods as not ready, and its fenced volumes as not in use.
   - apiGroups: [""]
     resources: [nodes/status, pods/status]

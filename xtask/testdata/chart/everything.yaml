@@ -196,7 +196,7 @@ rules:
     resources: [subjectaccessreviews]
     verbs: [create]
   - apiGroups: [holdfast.dev]
-    resources: [volumes, backupstores, volumebackups, volumebackupschedules]
+    resources: [volumes, backupstores, volumebackups, volumebackupschedules, volumemirrors]
     verbs: [list, watch]
   - apiGroups: [""]
     resources: [persistentvolumes]
@@ -222,7 +222,7 @@ rules:
     resources: [persistentvolumeclaims, events]
     verbs: [list]
   - apiGroups: [holdfast.dev]
-    resources: [storagenodes, bucketclaims, volumebackups]
+    resources: [storagenodes, bucketclaims, volumebackups, volumemirrors]
     verbs: [list]
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
@@ -248,7 +248,7 @@ rules:
     resources: [events]
     verbs: [list]
   - apiGroups: [holdfast.dev]
-    resources: [storagenodes, bucketclaims]
+    resources: [storagenodes, bucketclaims, volumemirrors]
     verbs: [list]
   - apiGroups: [holdfast.dev]
     resources: [volumebackups]
@@ -432,6 +432,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list]
+  # To reconcile a Keyspace, an S3Store or a VolumeMirror when one of its claims or Services changes.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims, services]
+    verbs: [list, watch]
   # To mark such a node and its pods as not ready, and its fenced volumes as not in use.
   - apiGroups: [""]
     resources: [nodes/status, pods/status]
@@ -1404,6 +1408,15 @@ spec:
             runbook: docs/operations/monitoring.md#holdfastrequestswait
             summary: I/O of volume {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }} has been stalled for {{ $value | printf "%.0f" }} s
             description: Run holdfast explain volume, and check the log of the agent at {{ $labels.instance }}.
+        - alert: HoldfastServiceUnserved
+          expr: max by (volume) (holdfast_volume_unserved) > 0
+          for: 2m
+          labels: { severity: critical }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastserviceunserved
+            runbook: docs/operations/monitoring.md#holdfastserviceunserved
+            summary: No server serves the share, keyspace or S3 volume {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }}
+            description: Its clients wait. Run holdfast explain volume to see the cause.
         - alert: HoldfastShareUnserved
           expr: max by (volume) (holdfast_volume_unserved) > 0
           for: 2m
@@ -1413,6 +1426,15 @@ spec:
             runbook: docs/operations/monitoring.md#holdfastshareunserved
             summary: No server serves the share, keyspace or S3 volume {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }}
             description: Its clients wait. Run holdfast explain volume to see the cause.
+        - alert: HoldfastServiceRefusing
+          expr: max by (kind, name) (holdfast_service_refusing) > 0
+          for: 2m
+          labels: { severity: critical }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastservicerefusing
+            runbook: docs/operations/monitoring.md#holdfastservicerefusing
+            summary: The service {{ $labels.kind }}/{{ $labels.name }} refuses requests of its clients
+            description: Run holdfast explain {{ $labels.kind }} {{ $labels.name }} to see the cause.
         - alert: HoldfastShareFull
           expr: max by (volume) (1 - holdfast_share_available_bytes / holdfast_share_capacity_bytes) > 0.9
           for: 15m

@@ -220,6 +220,12 @@ impl Cluster {
         wait_for("the keyspace has three servers", || self.0.keyspace(name).ok().filter(|(urls, _)| urls.len() == 3))
     }
 
+    /// Waits until the keyspace is served, also while other servers are away. Returns the process of its holder.
+    #[track_caller]
+    pub fn keyspace_holder(&self, name: &str) -> u32 {
+        wait_for("the keyspace is served", || self.0.keyspace(name).ok()).1
+    }
+
     /// Waits until three servers serve the store. Returns a client of its key, and the holders of its volumes.
     #[track_caller]
     pub fn s3_store(&self, name: &str, key: &str) -> (holdfast_testkit_s3::Client, Vec<testkit::Process>) {

@@ -88,8 +88,8 @@ async fn a_pool_spreads_its_keyspaces_again_when_its_servers_return() -> Result<
     for target in &targets {
         target.client(0)?.put("key", "kept").await?;
     }
-    let holders = || BTreeSet::from(["default", "a", "b"].map(|name| block_in_place(|| cluster.keyspace(name).1)));
-    let absent: Vec<u32> = holders().into_iter().skip(1).collect();
+    let holders = || BTreeSet::from(["default", "a", "b"].map(|name| block_in_place(|| cluster.keyspace_holder(name))));
+    let absent = &cluster.servers()[1..];
     absent.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
     until("one server has all", async || holders().len() == 1).await?;
     absent.iter().for_each(|pid| signal(*pid, libc::SIGCONT));

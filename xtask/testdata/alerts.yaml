@@ -106,10 +106,15 @@ tests:
     input_series:
       - {series: 'holdfast_volume_unserved{volume="7a", instance="a"}', values: "0 1 0x38"}
       - {series: 'holdfast_share_available_bytes{volume="7a", instance="a"}', values: "50 5x9 50x29"}
+      - {series: 'holdfast_service_refusing{kind="share", name="app", instance="a"}', values: "0 1 0x38"}
       - {series: 'holdfast_share_capacity_bytes{volume="7a", instance="a"}', values: "100x40"}
     alert_rule_test:
       - {eval_time: 1m30s, alertname: HoldfastShareUnserved, exp_alerts: []}
       - {eval_time: 5m, alertname: HoldfastShareUnserved, exp_alerts: []}
+      - {eval_time: 1m30s, alertname: HoldfastServiceUnserved, exp_alerts: []}
+      - {eval_time: 5m, alertname: HoldfastServiceUnserved, exp_alerts: []}
+      - {eval_time: 1m30s, alertname: HoldfastServiceRefusing, exp_alerts: []}
+      - {eval_time: 5m, alertname: HoldfastServiceRefusing, exp_alerts: []}
       - {eval_time: 10m, alertname: HoldfastShareFull, exp_alerts: []}
       - {eval_time: 20m, alertname: HoldfastShareFull, exp_alerts: []}
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_backup_cluster::{mover, yield_to_volumes};
-use holdfast_backup_mirror::{Dissolved, Failure, Intent, MEMBERS_MAX, Site as _, Standing};
+use holdfast_backup_mirror::{Dissolved, Intent, MEMBERS_MAX, Site as _, Standing};
 use holdfast_backup_mover::{BackupStore, Error};
 use holdfast_backup_site::ClusterSite;
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::v1;
 use serde_json::json;
 
@@ -128,7 +128,7 @@ impl Command<'_> {
         let interval = if spec.is_primary { Duration::ZERO } else { Duration::MAX };
         let outcome = self.advance(&site, spec.intent(interval)).await?;
         let may_serve = matches!(outcome.report.standing, None | Some(Standing::Primary));
-        let has_no_effect = |failure: &Failure| match failure.reason {
+        let has_no_effect = |failure: &Obstacle| match failure.reason {
             Reason::InvalidMirror
             | Reason::InvalidStore
             | Reason::MembersInUse
@@ -306,7 +306,7 @@ impl Command<'_> {
     }
 
     fn site_without_store(&self) -> Result<ClusterSite<Standalone<'_>>> {
-        self.site(self.file.read()?, Err(Failure::new(Reason::StoreNotReady, "this command uses no store")), 0)
+        self.site(self.file.read()?, Err(Obstacle::new(Reason::StoreNotReady, "this command uses no store")), 0)
     }
 
     fn site(&self, spec: Spec, store: OpenedStore, record_number: u64) -> Result<ClusterSite<Standalone<'_>>> {

@@ -58,12 +58,14 @@ pub fn named_service(text: &str) -> Option<(ServiceObject, &str)> {
     })
 }
 
+/// The label and the name of its service, if that is of a kind with several claims.
+pub fn service_of(claim: &PersistentVolumeClaim) -> Option<(&String, &String)> {
+    let objects = Kind::ALL.into_iter().filter_map(|kind| Service::from(kind).object());
+    objects.filter(|object| object.part_label.is_some()).find_map(|object| claim.labels().get_key_value(object.label))
+}
+
 /// Those that the selector matches, and the other claims of their services: one part alone is of no use.
 pub fn select<'a>(claims: &'a [PersistentVolumeClaim], selector: &Selector) -> Vec<&'a PersistentVolumeClaim> {
-    let objects = Kind::ALL.into_iter().filter_map(|kind| Service::from(kind).object());
-    let labels: Vec<&str> = objects.filter(|object| object.part_label.is_some()).map(|object| object.label).collect();
-    let service_of =
-        |claim: &'a PersistentVolumeClaim| labels.iter().find_map(|label| claim.labels().get_key_value(*label));
     let matches = |claim: &&PersistentVolumeClaim| selector.matches(claim.labels());
     let services: Vec<_> = claims.iter().filter(matches).filter_map(service_of).collect();
     claims

@@ -1,7 +1,7 @@
 //! Conditions as values: what is true now is merged with the conditions of the previous status.
 
 use holdfast_crds::names::condition;
-use holdfast_reasons::{Place, Reason, ReasonCode};
+use holdfast_reasons::{Obstacle, Place, Reason, ReasonCode};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
@@ -14,24 +14,6 @@ const REASON_BYTES_MAX: usize = 64;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
     entries: Vec<Entry>,
-}
-
-/// Why an object is not ready.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Obstacle {
-    pub reason: Reason,
-    pub message: String,
-}
-
-impl Obstacle {
-    pub fn new(reason: Reason, message: impl ToString) -> Obstacle {
-        Obstacle { reason, message: message.to_string() }
-    }
-
-    /// Gives any error this reason.
-    pub fn of<E: ToString>(reason: Reason) -> impl Fn(E) -> Obstacle {
-        move |error| Obstacle::new(reason, error)
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use futures::future::select_ok;
 use holdfast_crds::{ClusterRef, KeyProvider};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_encryption_keyring::{Keys, Provider, WrappedKey};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::host_client::HostClient;
 use holdfast_wire_transport::PeerRole;
@@ -17,7 +17,6 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::hosts;
 

@@ -10,13 +10,12 @@ mod plan;
 
 use holdfast_crds::Keyspace;
 use holdfast_crds::names::{KEYSPACE_FINALIZER, LABEL_KEYSPACE};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use self::observe::Observed;
 use self::plan::Call;
-use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::kind::impl_kind;
 use crate::service::change::StepError;

@@ -1,7 +1,7 @@
 //! Changes of PersistentVolumes, and how a claim without a pod gets one.
 
 use holdfast_crds::names::{CSI_DRIVER, TOPOLOGY_NODE};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams, Patch, PatchParams};
@@ -9,7 +9,6 @@ use kube::runtime::reflector::ObjectRef;
 use serde_json::{Value, json};
 
 use crate::apply::{PAGE_OBJECTS, fingerprint, ignore_missing};
-use crate::conditions::Obstacle;
 use crate::context::Context;
 
 /// The scheduler sets this annotation when the first pod of a claim has a node. A service or a standby has no pod.

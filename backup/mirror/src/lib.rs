@@ -22,7 +22,7 @@ mod report;
 mod site;
 mod step;
 
-pub use failure::Failure;
+pub use failure::is_store_away;
 pub use journal::{Hint, JOURNALS, Journal, JournalError, Seal};
 pub use names::{Names, PointId, WRITER, is_passing_snapshot};
 pub use record::{Claim, Member, Point, Record, State};

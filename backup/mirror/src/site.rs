@@ -1,10 +1,9 @@
 //! [`Site`]: what a mirror needs of a storage cluster and of its access to the store.
 
 use holdfast_backup_repository::BackupId;
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_types::id::VolumeId;
 
-use crate::failure::Failure;
 use crate::journal::Hint;
 use crate::names::{Names, PointId};
 use crate::record::{Member, Record, State};
@@ -101,7 +100,7 @@ pub struct Download<'a> {
 }
 
 impl Lasting {
-    pub(crate) fn includes(self, Failure { reason, .. }: &Failure) -> bool {
+    pub(crate) fn includes(self, Obstacle { reason, .. }: &Obstacle) -> bool {
         // An older point needs the storage cluster and the keys of the volumes too.
         !matches!(reason, Reason::Copying | Reason::SourceNotReady | Reason::KeyUnavailable)
             && [Lasting::All, Lasting::Reason(*reason)].contains(&self)
@@ -119,31 +118,31 @@ pub trait Site {
 
     /// The volumes that are selected, or [have traces](Names::has_traces) of the mirror. One that is lost or has no leader
     /// is a failure in the list.
-    async fn volumes(&self) -> Result<Vec<Result<Volume, Failure>>, Failure>;
+    async fn volumes(&self) -> Result<Vec<Result<Volume, Obstacle>>, Obstacle>;
     /// Creates the volume of a member, or grows it.
-    async fn provide(&self, member: &Member, volume: Option<&Volume>) -> Result<(), Failure>;
+    async fn provide(&self, member: &Member, volume: Option<&Volume>) -> Result<(), Obstacle>;
     /// The pods or hosts that use a volume, without the servers of services.
-    async fn users(&self, volume: &Volume) -> Result<Vec<String>, Failure>;
+    async fn users(&self, volume: &Volume) -> Result<Vec<String>, Obstacle>;
     /// Attaches the volume to this holder, which fences all others. Returns its epoch.
-    async fn hold(&self, volume: &Volume, holder: &str) -> Result<u64, Failure>;
+    async fn hold(&self, volume: &Volume, holder: &str) -> Result<u64, Obstacle>;
     /// Ends the reservation of the volume, and with an epoch, that attachment.
-    async fn release(&self, volume: &Volume, epoch: Option<u64>) -> Result<(), Failure>;
+    async fn release(&self, volume: &Volume, epoch: Option<u64>) -> Result<(), Obstacle>;
     /// Takes snapshots of one instant, or returns those that have the name.
-    async fn snapshot(&self, volumes: &[&Volume], name: &str) -> Result<Vec<Snapshot>, Failure>;
-    async fn delete_snapshot(&self, volume: &Volume, snapshot: &Snapshot) -> Result<(), Failure>;
+    async fn snapshot(&self, volumes: &[&Volume], name: &str) -> Result<Vec<Snapshot>, Obstacle>;
+    async fn delete_snapshot(&self, volume: &Volume, snapshot: &Snapshot) -> Result<(), Obstacle>;
     /// The size of the slots that were written since the base, or of all that have data.
-    async fn changed_bytes(&self, volume: &Volume, base: Option<&Snapshot>, to: &Snapshot) -> Result<u64, Failure>;
+    async fn changed_bytes(&self, volume: &Volume, base: Option<&Snapshot>, to: &Snapshot) -> Result<u64, Obstacle>;
 
     /// As in [`Journal`](crate::Journal), like the next three.
-    async fn last_record(&self) -> Result<Option<Record>, Failure>;
-    async fn append(&self, last: Option<&Record>, state: State) -> Result<(), Failure>;
-    async fn hints(&self) -> Result<Vec<Hint>, Failure>;
-    async fn set_hints(&self, points: &[PointId]) -> Result<(), Failure>;
-    async fn delete_backup(&self, stored: Stored) -> Result<(), Failure>;
+    async fn last_record(&self) -> Result<Option<Record>, Obstacle>;
+    async fn append(&self, last: Option<&Record>, state: State) -> Result<(), Obstacle>;
+    async fn hints(&self) -> Result<Vec<Hint>, Obstacle>;
+    async fn set_hints(&self, points: &[PointId]) -> Result<(), Obstacle>;
+    async fn delete_backup(&self, stored: Stored) -> Result<(), Obstacle>;
 
     /// Succeeds once the job is complete, like [`Site::download`]. Either may instead report that it goes on.
-    async fn upload(&self, job: Upload<'_>) -> Result<(), Failure>;
-    async fn download(&self, job: Download<'_>) -> Result<(), Failure>;
+    async fn upload(&self, job: Upload<'_>) -> Result<(), Obstacle>;
+    async fn download(&self, job: Download<'_>) -> Result<(), Obstacle>;
     /// Whether a mover still knows the download of the volume's present epoch, with its progress.
-    async fn is_downloading(&self, volume: &Volume) -> Result<bool, Failure>;
+    async fn is_downloading(&self, volume: &Volume) -> Result<bool, Obstacle>;
 }

@@ -15,12 +15,11 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use holdfast_backup_repository::BackupId;
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_types::units::format_age;
 
 pub use self::dissolve::{Dissolved, dissolve};
 use crate::bugs;
-use crate::failure::Failure;
 use crate::local::{Hold, Local, complete_points};
 use crate::names::{DIVERGED_PREFIX, PointId, Purpose, diverged_backup};
 use crate::record::{Member, Point, Record, State};
@@ -48,10 +47,10 @@ enum Next {
     Done,
 }
 
-type Stepped = Result<Next, Failure>;
+type Stepped = Result<Next, Obstacle>;
 
 /// Brings the site as close to the intent as it can be now. Succeeds if it has the role, and nothing is due.
-pub async fn advance<S: Site>(site: &S, mut intent: Intent) -> (Report, Result<(), Failure>) {
+pub async fn advance<S: Site>(site: &S, mut intent: Intent) -> (Report, Result<(), Obstacle>) {
     let mut report = Report::default();
     for _ in 0..STEPS_MAX {
         let next = match Step::observe_available(site, intent).await {
@@ -67,11 +66,11 @@ pub async fn advance<S: Site>(site: &S, mut intent: Intent) -> (Report, Result<(
             Err(failure) => return (report, Err(failure)),
         }
     }
-    (report, Err(Failure::new(Reason::Copying, "the site has not caught up with the journal yet")))
+    (report, Err(Obstacle::new(Reason::Copying, "the site has not caught up with the journal yet")))
 }
 
 /// Reports the state of the site, and changes nothing. Fails if the volumes or the journal cannot be read.
-pub async fn inspect<S: Site>(site: &S, intent: Intent) -> (Report, Result<(), Failure>) {
+pub async fn inspect<S: Site>(site: &S, intent: Intent) -> (Report, Result<(), Obstacle>) {
     let mut report = Report::default();
     let result = async {
         let step = Step::observe(site, intent).await?;
@@ -92,15 +91,15 @@ pub async fn inspect<S: Site>(site: &S, intent: Intent) -> (Report, Result<(), F
 }
 
 /// The volumes of the last point that the site has whole, with their snapshots of it.
-pub async fn held_snapshots<S: Site>(site: &S) -> Result<Vec<(Volume, Snapshot)>, Failure> {
+pub async fn held_snapshots<S: Site>(site: &S) -> Result<Vec<(Volume, Snapshot)>, Obstacle> {
     let volumes = site.volumes().await?.into_iter();
-    let locals = volumes.map(|volume| Ok(Local::new(site.names(), volume?))).collect::<Result<Vec<_>, Failure>>()?;
+    let locals = volumes.map(|volume| Ok(Local::new(site.names(), volume?))).collect::<Result<Vec<_>, Obstacle>>()?;
     let point = complete_points(&locals).pop().ok_or_else(no_point_here)?;
     Ok(locals.iter().filter_map(|local| Some((local.volume.clone(), local.point(point)?.clone()))).collect())
 }
 
-fn no_point_here() -> Failure {
-    Failure::new(Reason::NoPoint, "this site has no whole point of the mirror yet")
+fn no_point_here() -> Obstacle {
+    Obstacle::new(Reason::NoPoint, "this site has no whole point of the mirror yet")
 }
 
 impl Next {
@@ -126,13 +125,13 @@ impl Next {
 }
 
 impl<'a, S: Site> Step<'a, S> {
-    async fn observe(site: &'a S, intent: Intent) -> Result<Step<'a, S>, Failure> {
+    async fn observe(site: &'a S, intent: Intent) -> Result<Step<'a, S>, Obstacle> {
         let (step, unavailable) = Step::observe_available(site, intent).await?;
         unavailable.map_or(Ok(step), Err)
     }
 
     /// Also returns why a volume is left out, if one is.
-    async fn observe_available(site: &'a S, intent: Intent) -> Result<(Step<'a, S>, Option<Failure>), Failure> {
+    async fn observe_available(site: &'a S, intent: Intent) -> Result<(Step<'a, S>, Option<Obstacle>), Obstacle> {
         let volumes = site.volumes().await?;
         let unavailable = volumes.iter().find_map(|volume| volume.as_ref().err()).cloned();
         let locals = volumes.into_iter().flatten().map(|volume| Local::new(site.names(), volume)).collect();
@@ -146,7 +145,7 @@ impl<'a, S: Site> Step<'a, S> {
         if let Some(local) = self.locals.iter().find(|local| local.hold == Hold::Foreign) {
             self.fence_if_superseded().await?;
             let message = format!("{} belongs to another mirror, whose holder or snapshots it has", local.name());
-            return Err(Failure::new(Reason::InvalidMirror, message));
+            return Err(Obstacle::new(Reason::InvalidMirror, message));
         }
         let record = match record {
             Ok(Some(record)) => record,
@@ -244,14 +243,14 @@ impl<'a, S: Site> Step<'a, S> {
     }
 
     /// The members of the next point.
-    fn selected(&self) -> Result<Vec<&Local>, Failure> {
+    fn selected(&self) -> Result<Vec<&Local>, Obstacle> {
         let is_former = |local: &Local| local.is_standby() && !local.snapshots.is_empty();
         let selected: Vec<&Local> =
             self.locals.iter().filter(|local| local.volume.is_selected && !is_former(local)).collect();
         match selected.len() {
-            0 => Err(Failure::new(Reason::NoMembers, "the mirror has no member with a volume")),
+            0 => Err(Obstacle::new(Reason::NoMembers, "the mirror has no member with a volume")),
             1..=MEMBERS_MAX => Ok(selected),
-            count => Err(Failure::new(
+            count => Err(Obstacle::new(
                 Reason::InvalidMirror,
                 format!(
                     "the mirror has {count} members, and {MEMBERS_MAX} are allowed; divide them among several mirrors"
@@ -298,15 +297,15 @@ impl<'a, S: Site> Step<'a, S> {
     }
 
     /// Fences or parks a volume that is in this epoch, and returns the next one.
-    async fn hold(&self, local: &Local, epoch: u64, stamp: Option<BackupId>) -> Result<u64, Failure> {
+    async fn hold(&self, local: &Local, epoch: u64, stamp: Option<BackupId>) -> Result<u64, Obstacle> {
         self.attach(local, &self.site.names().holder(epoch + 1, stamp), epoch + 1).await
     }
 
-    async fn attach(&self, local: &Local, holder: &str, expected_epoch: u64) -> Result<u64, Failure> {
+    async fn attach(&self, local: &Local, holder: &str, expected_epoch: u64) -> Result<u64, Obstacle> {
         if self.site.hold(&local.volume, holder).await? == expected_epoch {
             return Ok(expected_epoch);
         }
-        Err(Failure::new(Reason::Copying, format!("{} was attached meanwhile, and is observed again", local.name())))
+        Err(Obstacle::new(Reason::Copying, format!("{} was attached meanwhile, and is observed again", local.name())))
     }
 
     /// The stamp with which all of these are fenced. If there is none, fences them anew, and returns `None`.
@@ -315,7 +314,7 @@ impl<'a, S: Site> Step<'a, S> {
         locals: &[&Local],
         state: &State,
         after: Option<BackupId>,
-    ) -> Result<Option<BackupId>, Failure> {
+    ) -> Result<Option<BackupId>, Obstacle> {
         if let Some(Hold::Fenced(stamp)) = locals.first().map(|local| local.hold)
             && Some(stamp) > after
             && locals.iter().all(|local| local.hold == Hold::Fenced(stamp))
@@ -327,7 +326,7 @@ impl<'a, S: Site> Step<'a, S> {
     }
 
     /// Lets users have a volume as it is.
-    async fn release(&self, local: &Local) -> Result<(), Failure> {
+    async fn release(&self, local: &Local) -> Result<(), Obstacle> {
         self.delete(local, local.passing().collect()).await?;
         let epoch = (local.hold != Hold::Open).then_some(local.volume.epoch);
         if epoch.is_none() && !local.volume.is_reserved {
@@ -336,7 +335,7 @@ impl<'a, S: Site> Step<'a, S> {
         self.site.release(&local.volume, epoch).await
     }
 
-    async fn snapshot(&self, local: &Local, purpose: Purpose) -> Result<Snapshot, Failure> {
+    async fn snapshot(&self, local: &Local, purpose: Purpose) -> Result<Snapshot, Obstacle> {
         if let Some(snapshot) = local.snapshot(purpose) {
             return Ok(snapshot.clone());
         }
@@ -344,7 +343,7 @@ impl<'a, S: Site> Step<'a, S> {
         Ok(taken.pop().expect("each volume gets a snapshot"))
     }
 
-    async fn delete(&self, local: &Local, snapshots: Vec<&Snapshot>) -> Result<(), Failure> {
+    async fn delete(&self, local: &Local, snapshots: Vec<&Snapshot>) -> Result<(), Obstacle> {
         for snapshot in snapshots {
             self.site.delete_snapshot(&local.volume, snapshot).await?;
         }
@@ -352,7 +351,7 @@ impl<'a, S: Site> Step<'a, S> {
     }
 
     /// Deletes the snapshots of all other points, and the backups of those that were never committed.
-    async fn keep_only(&self, local: &Local, state: &State, points: &[PointId]) -> Result<(), Failure> {
+    async fn keep_only(&self, local: &Local, state: &State, points: &[PointId]) -> Result<(), Obstacle> {
         let others: Vec<(PointId, &Snapshot)> = local.points().filter(|(id, _)| !points.contains(id)).collect();
         for (id, snapshot) in others {
             if state.kept(id).is_none() && !state.has_given_up(local.name(), id) {
@@ -364,7 +363,13 @@ impl<'a, S: Site> Step<'a, S> {
     }
 
     /// Copies a snapshot of a member to a backup.
-    async fn upload(&self, local: &Local, snapshot: &Snapshot, state: &State, backup: BackupId) -> Result<(), Failure> {
+    async fn upload(
+        &self,
+        local: &Local,
+        snapshot: &Snapshot,
+        state: &State,
+        backup: BackupId,
+    ) -> Result<(), Obstacle> {
         let points = state.points.iter().filter(|point| point.member(local.name()).is_some());
         let older = points.map(|point| point.id).filter(|id| id.stamp.unix_ms() < backup.unix_ms());
         let parent = older.max_by_key(|id| (local.point(*id).is_some(), id.stamp));
@@ -385,9 +390,9 @@ fn stored(state: &State, point: PointId, member: &str) -> Stored {
 }
 
 /// Awaits all, so that none is cut off by the failure of another. Work that is under way hides no failure.
-fn all<T, F: Future<Output = Result<T, Failure>>>(
+fn all<T, F: Future<Output = Result<T, Obstacle>>>(
     futures: impl IntoIterator<Item = F>,
-) -> impl Future<Output = Result<Vec<T>, Failure>> {
+) -> impl Future<Output = Result<Vec<T>, Obstacle>> {
     let joined = futures::future::join_all(futures);
     async move {
         let results = joined.await;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use holdfast_backup_mirror::{
-    Claim, Download, Failure, Hint, Member, Names, PointId, Record, Site, Snapshot, State, Stored, Upload, Volume,
+    Claim, Download, Hint, Member, Names, PointId, Record, Site, Snapshot, State, Stored, Upload, Volume,
 };
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_service_names::SERVICE_LABEL;
 use holdfast_service_names::hold::Hold;
 use holdfast_types::units::format_size;
@@ -77,7 +77,7 @@ impl<P: Platform> ClusterSite<P> {
     }
 
     /// `None`: the volume is being created, restored or deleted.
-    async fn observe(&self, candidate: Candidate) -> Result<Option<Volume>, Failure> {
+    async fn observe(&self, candidate: Candidate) -> Result<Option<Volume>, Obstacle> {
         let volume = &candidate.volume;
         let label = volume.labels.get(RESTORE_LABEL);
         if volume.state() != v1::VolumeState::Ready || label.is_some_and(|label| label != RESERVED_FOR_MIRROR) {
@@ -85,7 +85,7 @@ impl<P: Platform> ClusterSite<P> {
         }
         if volume.leader_node_id.is_empty() {
             let message = format!("the volume {} of {} has no quorum", volume.name, candidate.name);
-            return Err(Failure::new(Reason::SourceNotReady, message));
+            return Err(Obstacle::new(Reason::SourceNotReady, message));
         }
         if label.is_some() && volume.is_held_by_mirror() {
             self.end_reservation(&volume.volume_id).await?;
@@ -98,7 +98,7 @@ impl<P: Platform> ClusterSite<P> {
         Ok(Some(describe(candidate)))
     }
 
-    async fn end_reservation(&self, volume_id: &str) -> Result<(), Failure> {
+    async fn end_reservation(&self, volume_id: &str) -> Result<(), Obstacle> {
         let request = v1::UpdateVolumeRequest {
             volume: volume_id.into(),
             remove_label: RESTORE_LABEL.into(),
@@ -111,14 +111,17 @@ impl<P: Platform> ClusterSite<P> {
         &self,
         name: &str,
         volume: &Volume,
-        work: impl Future<Output = Result<Work, Failure>>,
-    ) -> Result<v1::RunJobResponse, Failure> {
+        work: impl Future<Output = Result<Work, Obstacle>>,
+    ) -> Result<v1::RunJobResponse, Obstacle> {
         let member = &volume.member;
-        let about = |Failure { reason, message }| Failure::new(reason, format!("{}: {message}", member.name));
+        let about = |Obstacle { reason, message }| Obstacle::new(reason, format!("{}: {message}", member.name));
         let state = self.platform.run(name, work).await.map_err(about)?;
         if !state.done {
             let (done, size) = (format_size(state.done_bytes), format_size(member.size_bytes));
-            return Err(Failure::new(Reason::Copying, format!("{} is being copied, at {done} of {size}", member.name)));
+            return Err(Obstacle::new(
+                Reason::Copying,
+                format!("{} is being copied, at {done} of {size}", member.name),
+            ));
         }
         Ok(state)
     }
@@ -141,7 +144,7 @@ impl<P: Platform> Site for ClusterSite<P> {
         self.platform.random()
     }
 
-    async fn volumes(&self) -> Result<Vec<Result<Volume, Failure>>, Failure> {
+    async fn volumes(&self) -> Result<Vec<Result<Volume, Obstacle>>, Obstacle> {
         let mut volumes = Vec::new();
         for candidate in self.platform.candidates(&self.names).await? {
             volumes.extend(async { self.observe(candidate?).await }.await.transpose());
@@ -149,21 +152,21 @@ impl<P: Platform> Site for ClusterSite<P> {
         Ok(volumes)
     }
 
-    async fn provide(&self, member: &Member, volume: Option<&Volume>) -> Result<(), Failure> {
+    async fn provide(&self, member: &Member, volume: Option<&Volume>) -> Result<(), Obstacle> {
         self.platform.provide(member, volume.map(|volume| self.observed(volume)).as_ref()).await
     }
 
-    async fn users(&self, volume: &Volume) -> Result<Vec<String>, Failure> {
+    async fn users(&self, volume: &Volume) -> Result<Vec<String>, Obstacle> {
         self.platform.users(&volume.member.name, &self.client.with_hosts(self.observed(volume)).await).await
     }
 
-    async fn hold(&self, volume: &Volume, holder: &str) -> Result<u64, Failure> {
+    async fn hold(&self, volume: &Volume, holder: &str) -> Result<u64, Obstacle> {
         let (volume_id, holder) = (volume.id.clone(), holder.to_owned());
         let request = v1::AttachVolumeRequest { volume_id, holder, take_over: true, ..Default::default() };
         Ok(self.client.attach_volume(&request).await.map_err(failed)?.epoch)
     }
 
-    async fn release(&self, volume: &Volume, epoch: Option<u64>) -> Result<(), Failure> {
+    async fn release(&self, volume: &Volume, epoch: Option<u64>) -> Result<(), Obstacle> {
         if volume.is_reserved {
             self.end_reservation(&volume.id).await?;
         }
@@ -171,25 +174,25 @@ impl<P: Platform> Site for ClusterSite<P> {
         self.client.detach_volume(&volume.id, epoch).await.map_err(failed)
     }
 
-    async fn snapshot(&self, volumes: &[&Volume], name: &str) -> Result<Vec<Snapshot>, Failure> {
+    async fn snapshot(&self, volumes: &[&Volume], name: &str) -> Result<Vec<Snapshot>, Obstacle> {
         let volumes: Vec<v1::Volume> = volumes.iter().map(|volume| self.observed(volume)).collect();
         Ok(self.platform.snapshot(&volumes, name).await?.iter().map(snapshot).collect())
     }
 
-    async fn delete_snapshot(&self, volume: &Volume, snapshot: &Snapshot) -> Result<(), Failure> {
+    async fn delete_snapshot(&self, volume: &Volume, snapshot: &Snapshot) -> Result<(), Obstacle> {
         if self.platform.needs_snapshot(&snapshot.id) {
             return Ok(());
         }
         calls::delete_snapshot(&self.client, &volume.id, &snapshot.id).await.map_err(failed)
     }
 
-    async fn changed_bytes(&self, volume: &Volume, base: Option<&Snapshot>, to: &Snapshot) -> Result<u64, Failure> {
+    async fn changed_bytes(&self, volume: &Volume, base: Option<&Snapshot>, to: &Snapshot) -> Result<u64, Obstacle> {
         let base = base.map(|base| base.id.clone()).unwrap_or_default();
         let (ranges, _) = calls::changed_ranges(&self.client, &volume.id, base, to.id.clone()).await.map_err(failed)?;
         Ok(ranges.iter().map(|range| range.length).sum())
     }
 
-    async fn last_record(&self) -> Result<Option<Record>, Failure> {
+    async fn last_record(&self) -> Result<Option<Record>, Obstacle> {
         let (mirror, known_number) = (self.mirror.clone(), self.record_number());
         let json =
             self.platform.get_mirror(v1::GetMirrorRequest { mirror, known_number, ..Default::default() }).await?.record;
@@ -199,29 +202,29 @@ impl<P: Platform> Site for ClusterSite<P> {
         Ok(record)
     }
 
-    async fn append(&self, last: Option<&Record>, state: State) -> Result<(), Failure> {
+    async fn append(&self, last: Option<&Record>, state: State) -> Result<(), Obstacle> {
         let last = last.map(serde_json::to_vec).transpose().map_err(garbled)?.unwrap_or_default();
         let (mirror, state) = (self.mirror.clone(), serde_json::to_vec(&state).map_err(garbled)?);
         self.platform.append_mirror(v1::AppendMirrorRequest { mirror, last, state, ..Default::default() }).await
     }
 
-    async fn hints(&self) -> Result<Vec<Hint>, Failure> {
+    async fn hints(&self) -> Result<Vec<Hint>, Obstacle> {
         let request = v1::GetMirrorRequest { mirror: self.mirror.clone(), hints: true, ..Default::default() };
         let hint = |v1::MirrorHint { site, point }| Some(Hint { site, point: point.parse().ok()? });
         Ok(self.platform.get_mirror(request).await?.hints.into_iter().filter_map(hint).collect())
     }
 
-    async fn set_hints(&self, points: &[PointId]) -> Result<(), Failure> {
+    async fn set_hints(&self, points: &[PointId]) -> Result<(), Obstacle> {
         let (mirror, site) = (self.mirror.clone(), self.cluster_id.clone());
         let points = points.iter().map(PointId::to_string).collect();
         self.platform.set_mirror_hints(v1::SetMirrorHintsRequest { mirror, site, points, ..Default::default() }).await
     }
 
-    async fn delete_backup(&self, stored: Stored) -> Result<(), Failure> {
+    async fn delete_backup(&self, stored: Stored) -> Result<(), Obstacle> {
         self.platform.delete_backup(stored).await
     }
 
-    async fn upload(&self, job: Upload<'_>) -> Result<(), Failure> {
+    async fn upload(&self, job: Upload<'_>) -> Result<(), Obstacle> {
         let (volume, member) = (self.observed(job.volume), &job.volume.member);
         let work = async {
             let backup = v1::Backup {
@@ -255,7 +258,7 @@ impl<P: Platform> Site for ClusterSite<P> {
         Ok(())
     }
 
-    async fn download(&self, job: Download<'_>) -> Result<(), Failure> {
+    async fn download(&self, job: Download<'_>) -> Result<(), Obstacle> {
         let volume = self.observed(job.volume);
         let message = |of: &Snapshot| v1::Snapshot {
             snapshot_id: of.id.clone(),
@@ -286,18 +289,18 @@ impl<P: Platform> Site for ClusterSite<P> {
         Ok(())
     }
 
-    async fn is_downloading(&self, volume: &Volume) -> Result<bool, Failure> {
+    async fn is_downloading(&self, volume: &Volume) -> Result<bool, Obstacle> {
         self.platform.knows_job(&download_name(volume, volume.epoch)).await
     }
 }
 
 /// A call of the storage cluster has failed.
-pub fn failed(error: CallError) -> Failure {
-    Failure::new(Reason::SourceNotReady, error)
+pub fn failed(error: CallError) -> Obstacle {
+    Obstacle::new(Reason::SourceNotReady, error)
 }
 
-fn garbled(error: serde_json::Error) -> Failure {
-    Failure::new(Reason::MoverNotReady, format!("the mover has another format of the journal: {error}"))
+fn garbled(error: serde_json::Error) -> Obstacle {
+    Obstacle::new(Reason::MoverNotReady, format!("the mover has another format of the journal: {error}"))
 }
 
 fn download_name(volume: &Volume, epoch: u64) -> String {

@@ -91,8 +91,10 @@ macro_rules! reasons {
     };
 }
 
+mod obstacle;
 mod table;
 
+pub use obstacle::Obstacle;
 pub use table::Reason;
 
 impl Reason {

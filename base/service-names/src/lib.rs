@@ -11,7 +11,7 @@ pub mod s3;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 pub use kind::{Kind, Part};
 
@@ -37,6 +37,12 @@ pub const KEYSPACES_API_PORT: u16 = 7775;
 pub const S3_POOL: &str = "s3";
 /// As for shares.
 pub const S3_API_PORT: u16 = 7777;
+
+/// A new share has one inode for this many bytes, as a decimal number. It is also an annotation of its Volume object.
+pub const BYTES_PER_INODE_LABEL: &str = "holdfast.dev/bytes-per-inode";
+/// A file with data takes a block, so more inodes than blocks are of little use.
+pub const BYTES_PER_INODE: RangeInclusive<u64> = 4 << 10..=1 << 20;
+pub const BYTES_PER_INODE_EXPECTED: &str = "4Ki to 1Mi are allowed";
 
 /// The TCP port at which every server of the pool accepts the clients of a keyspace or an S3 store.
 pub const PORT_LABEL: &str = "holdfast.dev/port";

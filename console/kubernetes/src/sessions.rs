@@ -112,7 +112,8 @@ impl Sessions {
     async fn ask(&self, session: &Session, right: Right) -> Result<bool, Denial> {
         let user = session.reviewed.lock().1.clone();
         let is_granted = right.is_granted(self.client.clone(), &user).await.map_err(unchecked)?;
-        let (now, mut rights) = (Instant::now(), session.rights.lock());
+        let now = Instant::now();
+        let mut rights = session.rights.lock();
         rights.retain(|_, (until, _)| now < *until);
         rights.insert(right, (now + if is_granted { ANSWER_AGE_MAX } else { REFUSAL_AGE_MAX }, is_granted));
         Ok(is_granted)

@@ -7,11 +7,11 @@ use std::sync::atomic::AtomicU64;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_backup_cluster::mover::{self, Transfer, mirrors};
-use holdfast_backup_mirror::{Failure, Member, Names, Stored};
+use holdfast_backup_mirror::{Member, Names, Stored};
 use holdfast_backup_mover::BackupStore;
 use holdfast_backup_site::{Candidate, Platform, failed};
 use holdfast_encryption_cipher::VolumeKey;
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_service_names::Part;
 use holdfast_wire_api::labels::{RESERVED_FOR_MIRROR, RESTORE_LABEL};
 use holdfast_wire_api::v1::run_job_request::Work;
@@ -30,7 +30,7 @@ use crate::{keys, progress, service, show, volume};
 const JOBS_MAX: usize = 2;
 
 /// The store, or why it is away.
-pub type OpenedStore = Result<Arc<BackupStore>, Failure>;
+pub type OpenedStore = Result<Arc<BackupStore>, Obstacle>;
 
 pub struct Standalone<'a> {
     cluster: &'a Cluster,
@@ -63,8 +63,8 @@ impl<'a> Standalone<'a> {
         self.cluster.home().expect("the commands of mirrors need a cluster of `dev up`").1
     }
 
-    fn store(&self) -> Result<&Arc<BackupStore>, Failure> {
-        self.store.as_ref().map_err(Failure::clone)
+    fn store(&self) -> Result<&Arc<BackupStore>, Obstacle> {
+        self.store.as_ref().map_err(Obstacle::clone)
     }
 
     /// A volume that has the name already is only added to the mirror, which then finds out whether it may be used.
@@ -114,7 +114,7 @@ impl Platform for Standalone<'_> {
         u64::from_le_bytes(holdfast_encryption_cipher::seal::random())
     }
 
-    async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Failure>>, Failure> {
+    async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Obstacle>>, Obstacle> {
         let Spec { mut volumes, former_volumes, .. } = self.spec();
         let read = async |name: &String| calls::volume(self.cluster.client(), name).await.map_err(failed);
         let mut found = BTreeMap::new();
@@ -123,7 +123,7 @@ impl Platform for Standalone<'_> {
         }
         if found.values().flatten().any(|volume| volume.s3_part().is_some()) {
             let all = show::volumes(self.cluster, false).await;
-            let all = all.map_err(|error| Failure::new(Reason::SourceNotReady, error))?;
+            let all = all.map_err(|error| Obstacle::new(Reason::SourceNotReady, error))?;
             let new_parts = other_parts(&volumes, &all);
             for name in new_parts.iter().chain(&other_parts(&former_volumes, &all)) {
                 found.insert(name.clone(), read(name).await?);
@@ -142,19 +142,19 @@ impl Platform for Standalone<'_> {
         Ok(candidates)
     }
 
-    async fn provide(&self, member: &Member, volume: Option<&v1::Volume>) -> Result<(), Failure> {
+    async fn provide(&self, member: &Member, volume: Option<&v1::Volume>) -> Result<(), Obstacle> {
         let provided = match volume {
             Some(volume) => volume::resize(self.cluster, volume.volume_id.clone(), member.size_bytes).await.map(drop),
             None => self.create(member).await,
         };
         let verb = if volume.is_some() { "grow" } else { "create" };
         provided.map_err(|error| {
-            let reason = error.downcast_ref::<Failure>().map_or(Reason::StandbyUnfit, |failure| failure.reason);
-            Failure::new(reason, format!("cannot {verb} volume {}: {error:#}", member.name))
+            let reason = error.downcast_ref::<Obstacle>().map_or(Reason::StandbyUnfit, |failure| failure.reason);
+            Obstacle::new(reason, format!("cannot {verb} volume {}: {error:#}", member.name))
         })
     }
 
-    async fn users(&self, _: &str, volume: &v1::Volume) -> Result<Vec<String>, Failure> {
+    async fn users(&self, _: &str, volume: &v1::Volume) -> Result<Vec<String>, Obstacle> {
         let mut users: Vec<String> = volume.holders().into_iter().map(|attachment| attachment.holder).collect();
         // The agents of this host need no admission.
         if volume.is_share() {
@@ -163,13 +163,14 @@ impl Platform for Standalone<'_> {
         Ok(users)
     }
 
-    async fn end_mounts(&self, share: &v1::Volume) -> Result<(), Failure> {
-        let failed =
-            |error| Failure::new(Reason::SourceNotReady, format!("cannot end the mounts of {}: {error:#}", share.name));
+    async fn end_mounts(&self, share: &v1::Volume) -> Result<(), Obstacle> {
+        let failed = |error| {
+            Obstacle::new(Reason::SourceNotReady, format!("cannot end the mounts of {}: {error:#}", share.name))
+        };
         mounting::revoke(self.directory(), &share.volume_id).map_err(failed)
     }
 
-    async fn snapshot(&self, volumes: &[v1::Volume], name: &str) -> Result<Vec<v1::Snapshot>, Failure> {
+    async fn snapshot(&self, volumes: &[v1::Volume], name: &str) -> Result<Vec<v1::Snapshot>, Obstacle> {
         let ids = volumes.iter().map(|volume| volume.volume_id.clone()).collect();
         calls::create_snapshots(self.cluster.client(), ids, name).await.map_err(failed)
     }
@@ -178,16 +179,16 @@ impl Platform for Standalone<'_> {
         false
     }
 
-    async fn volume_key(&self, volume: &v1::Volume) -> Result<Vec<u8>, Failure> {
+    async fn volume_key(&self, volume: &v1::Volume) -> Result<Vec<u8>, Obstacle> {
         let key = keys::unwrap(self.keys, volume).await.map_err(key_unavailable)?;
         Ok(key.map(|key| key.reveal().to_vec()).unwrap_or_default())
     }
 
-    async fn get_mirror(&self, request: v1::GetMirrorRequest) -> Result<v1::GetMirrorResponse, Failure> {
+    async fn get_mirror(&self, request: v1::GetMirrorRequest) -> Result<v1::GetMirrorResponse, Obstacle> {
         mirrors::get(self.store()?, request).await.map_err(failure)
     }
 
-    async fn append_mirror(&self, request: v1::AppendMirrorRequest) -> Result<(), Failure> {
+    async fn append_mirror(&self, request: v1::AppendMirrorRequest) -> Result<(), Obstacle> {
         // As a mover does when it opens the store.
         if request.last.is_empty() {
             self.store()?.check_atomic().await.map_err(|error| failure(error.into()))?;
@@ -195,19 +196,19 @@ impl Platform for Standalone<'_> {
         mirrors::append(self.store()?, request).await.map_err(failure)
     }
 
-    async fn set_mirror_hints(&self, request: v1::SetMirrorHintsRequest) -> Result<(), Failure> {
+    async fn set_mirror_hints(&self, request: v1::SetMirrorHintsRequest) -> Result<(), Obstacle> {
         mirrors::set_hints(self.store()?, request).await.map_err(failure)
     }
 
-    async fn delete_backup(&self, Stored { line, backup }: Stored) -> Result<(), Failure> {
+    async fn delete_backup(&self, Stored { line, backup }: Stored) -> Result<(), Obstacle> {
         self.store()?.delete(line, backup).await.map(drop).map_err(|error| failure(error.into()))
     }
 
     async fn run(
         &self,
         _: &str,
-        work: impl Future<Output = Result<Work, Failure>>,
-    ) -> Result<v1::RunJobResponse, Failure> {
+        work: impl Future<Output = Result<Work, Obstacle>>,
+    ) -> Result<v1::RunJobResponse, Obstacle> {
         let (_turn, done) = (self.turns.acquire().await, Arc::<AtomicU64>::default());
         let transfer =
             Transfer { client: self.cluster.client().clone(), read_limit: None, done_bytes: Arc::clone(&done) };
@@ -220,7 +221,7 @@ impl Platform for Standalone<'_> {
             Work::Converge(job) => {
                 let store = (!job.backup_id.is_empty()).then(|| self.store()).transpose()?;
                 let peers = self.cluster.home().and_then(|(_, dir)| bootstrap::peers(dir, "mirror"));
-                let peers = peers.map_err(|error| Failure::new(Reason::RestoreFailed, format!("{error:#}")))?;
+                let peers = peers.map_err(|error| Obstacle::new(Reason::RestoreFailed, format!("{error:#}")))?;
                 let size_bytes = job.before.as_ref().map_or(0, |before| before.size_bytes);
                 (
                     progress::show("fetching", &done, size_bytes, transfer.converge(store, peers, job))
@@ -234,7 +235,7 @@ impl Platform for Standalone<'_> {
         Ok(v1::RunJobResponse { done: true, read_bytes, sent_bytes, ..Default::default() })
     }
 
-    async fn knows_job(&self, _: &str) -> Result<bool, Failure> {
+    async fn knows_job(&self, _: &str) -> Result<bool, Obstacle> {
         Ok(false)
     }
 }
@@ -247,12 +248,12 @@ fn other_parts(names: &[String], all: &[v1::Volume]) -> Vec<String> {
     parts.map(|volume| volume.name.clone()).collect()
 }
 
-fn key_unavailable(error: anyhow::Error) -> Failure {
-    Failure::new(Reason::KeyUnavailable, format!("{error:#}"))
+fn key_unavailable(error: anyhow::Error) -> Obstacle {
+    Obstacle::new(Reason::KeyUnavailable, format!("{error:#}"))
 }
 
-pub fn failure(mover::Failure { reason, message }: mover::Failure) -> Failure {
-    Failure { reason, message }
+pub fn failure(mover::Failure { reason, message }: mover::Failure) -> Obstacle {
+    Obstacle { reason, message }
 }
 
 /// The labels that make a new volume with this name a service of the kind of the member. An S3 store keeps its name, with

@@ -4,9 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail};
 use chrono::{DateTime, SecondsFormat};
-use holdfast_backup_mirror::{Failure, Held, Report, Site as _, Standing};
+use holdfast_backup_mirror::{Held, Report, Site as _, Standing, is_store_away};
 use holdfast_backup_site::{ClusterSite, Platform};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_types::units::{format_age, format_size};
 use holdfast_views::Mirror;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ use crate::output::{print_error, print_json, print_line, print_result, print_tab
 
 pub struct Outcome {
     pub report: Report,
-    pub result: Result<(), Failure>,
+    pub result: Result<(), Obstacle>,
     pub unix_ms: u64,
     pub is_owner: bool,
     sent_bytes: u64,
@@ -25,14 +25,14 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    pub fn of(site: &ClusterSite<impl Platform>, report: Report, result: Result<(), Failure>) -> Outcome {
+    pub fn of(site: &ClusterSite<impl Platform>, report: Report, result: Result<(), Obstacle>) -> Outcome {
         let ((sent_bytes, fetched_bytes), is_owner) = (site.moved_bytes(), report.owner.as_deref() == Some(site.id()));
         Outcome { report, result, unix_ms: site.unix_ms(), is_owner, sent_bytes, fetched_bytes }
     }
 
     pub fn view(&self, spec: &Spec) -> Mirror {
         let report = &self.report;
-        let problem = self.problem(spec).map(|Failure { reason, message }| {
+        let problem = self.problem(spec).map(|Obstacle { reason, message }| {
             let remedy = remedy(spec, report, reason);
             let action = match remedy.trim_start_matches([';', ' ', '\n']) {
                 "" => format!("remove that cause, and run: holdfast mirror sync {}", spec.name),
@@ -55,27 +55,27 @@ impl Outcome {
     }
 
     /// Of a site that was only inspected.
-    fn problem(&self, spec: &Spec) -> Option<Failure> {
+    fn problem(&self, spec: &Spec) -> Option<Obstacle> {
         if let Err(failure) = &self.result {
             return Some(failure.clone());
         }
         let Report { diverged, standing, .. } = &self.report;
         if !diverged.is_empty() {
             let bytes = format_size(diverged.iter().map(|of| of.bytes).sum());
-            return Some(Failure::new(
+            return Some(Obstacle::new(
                 Reason::Diverged,
                 format!("up to {bytes} are at this site and not at the primary"),
             ));
         }
         match standing {
             Some(Standing::Primary) if !self.is_owner => {
-                Some(Failure::new(Reason::Fenced, "the store does not have this cluster as the primary"))
+                Some(Obstacle::new(Reason::Fenced, "the store does not have this cluster as the primary"))
             }
-            Some(Standing::Fenced) if spec.is_primary && !self.is_owner => Some(Failure::new(
+            Some(Standing::Fenced) if spec.is_primary && !self.is_owner => Some(Obstacle::new(
                 Reason::OtherPrimary,
                 "another cluster has taken over, so the volumes here are fenced",
             )),
-            Some(Standing::Fenced) => Some(Failure::new(
+            Some(Standing::Fenced) => Some(Obstacle::new(
                 Reason::Fenced,
                 "a change of the role has not finished, so the volumes here are fenced",
             )),
@@ -208,7 +208,7 @@ fn remedy(Spec { name, .. }: &Spec, report: &Report, reason: Reason) -> String {
             "\nto continue from that point:  holdfast mirror resync {name} --after {term}, then: holdfast mirror promote \
              {name}\nto continue with this data:   {force}"
         ),
-        _ if Failure::is_store_away(reason) && report.standing == Some(Standing::Fenced) && report.kept.is_empty() => {
+        _ if is_store_away(reason) && report.standing == Some(Standing::Fenced) && report.kept.is_empty() => {
             format!("; to give up a demotion and use the volumes without the store, run: {force}")
         }
         Reason::Fenced => format!("; run: holdfast mirror sync {name}"),

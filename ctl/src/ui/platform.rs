@@ -56,8 +56,10 @@ impl Standalone {
         self.inventory.send_modify(|inventory| {
             match listed {
                 Ok((backups, bytes)) => {
-                    (store.backups, store.stored_bytes) = (Some(backups.len() as u64), Some(bytes));
-                    (store.is_ready, inventory.backups) = (true, backups);
+                    store.backups = Some(backups.len() as u64);
+                    store.stored_bytes = Some(bytes);
+                    store.is_ready = true;
+                    inventory.backups = backups;
                 }
                 Err(error) => {
                     let message = format!("the backup store cannot be read: {error:#}");

@@ -3,7 +3,7 @@
 use holdfast_backup_repository::BackupId;
 use holdfast_crds::names::{BACKUP_ID, LABEL_SCHEDULE};
 use holdfast_crds::{ClaimSettings, VolumeBackup, VolumeBackupStatus, quantity};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::labels::line_of;
 use holdfast_wire_api::v1::run_job_request::Work;
 use holdfast_wire_api::{calls, v1};
@@ -15,7 +15,6 @@ use super::source::{Snapshot, Sources, not_ready};
 use super::status;
 use crate::backup_store::mover;
 use crate::cluster::build::fingerprint;
-use crate::conditions::Obstacle;
 use crate::context::Mover;
 use crate::keys::Wrapping;
 use crate::recorded;

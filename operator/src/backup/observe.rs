@@ -1,11 +1,11 @@
 //! Reads what one reconcile of a VolumeBackup needs from the caches.
 
 use holdfast_crds::VolumeBackup;
+use holdfast_reasons::Obstacle;
 
 use super::plan;
 use super::source::{Sources, not_ready};
 use crate::backup_store::{access, mover};
-use crate::conditions::Obstacle;
 use crate::context::{Context, Mover};
 
 /// The mover of the store and the sources, if the object may use them.

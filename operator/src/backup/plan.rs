@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use holdfast_crds::names::BACKUP_ID;
 use holdfast_crds::{BackupStore, VolumeBackup};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::v1;
 use kube::ResourceExt as _;
 
-use crate::conditions::Obstacle;
 use crate::recorded;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_crds::{Consistency, VolumeBackup};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::{calls, v1};
 use kube::{Resource as _, ResourceExt as _};
@@ -16,7 +16,6 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::source::{Sources, not_ready};
 use crate::cluster::build::fingerprint;
-use crate::conditions::Obstacle;
 use crate::context::{Context, cached};
 use crate::hosts;
 

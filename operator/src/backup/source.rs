@@ -2,7 +2,7 @@
 
 use holdfast_crds::ClusterRef;
 use holdfast_crds::names::CSI_DRIVER;
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::{calls, v1};
@@ -10,7 +10,6 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::runtime::reflector::ObjectRef;
 
-use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::pods;
 

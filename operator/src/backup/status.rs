@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use holdfast_crds::names::condition;
 use holdfast_crds::{VolumeBackup, VolumeBackupStatus, quantity};
-use holdfast_reasons::{Place, Reason};
+use holdfast_reasons::{Obstacle, Place, Reason};
 use holdfast_wire_api::v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::controller::Action;
 
-use crate::conditions::{Conditions, Obstacle};
+use crate::conditions::Conditions;
 use crate::kind::Kind as _;
 use crate::reconciler::{Outcome, RETRY_INTERVAL};
 

@@ -1,10 +1,9 @@
 //! Which StorageCluster a BackupStore belongs to, and which namespaces may use it.
 
 use holdfast_crds::{BackupStore, ClusterRef};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 
 use crate::cluster::observe;
-use crate::conditions::Obstacle;
 use crate::context::{Context, cached};
 
 /// The StorageCluster of a store.

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use holdfast_crds::names::LABEL_STORE;
 use holdfast_crds::{BackupStore, BackupStoreStatus, ClusterRef};
 use holdfast_encryption_keyring::{CURRENT, Keys};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::cluster_client::Client;
 use holdfast_wire_transport::PeerRole;
 use k8s_openapi::ByteString;
@@ -20,7 +20,6 @@ use tonic::transport::Channel;
 use super::{mover, workload};
 use crate::cluster::layout::{Layout, MOVER_API_PORT};
 use crate::cluster::{certificates, files};
-use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::{apply, hosts};
 

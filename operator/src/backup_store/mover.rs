@@ -2,13 +2,12 @@
 
 use holdfast_crds::BackupStore;
 use holdfast_crds::names::condition;
-use holdfast_reasons::{Reason, ReasonCode};
+use holdfast_reasons::{Obstacle, Reason, ReasonCode};
 use holdfast_wire_api::v1::run_job_request::Work;
 use holdfast_wire_api::{refusal, v1};
 use kube::ResourceExt as _;
 use tonic::{Code, Status};
 
-use crate::conditions::Obstacle;
 use crate::context::{Context, Mover};
 
 /// Begins the name of every mover as a holder. No Kubernetes node has a slash in its name.

@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 
 use holdfast_crds::{BackupStoreStatus, Reading, quantity};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-
-use crate::conditions::Obstacle;
 
 const CHECK_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 /// After a check that has found damage or has left something out.

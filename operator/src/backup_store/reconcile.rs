@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_crds::names::{LABEL_STORE, STORE_ID, condition};
 use holdfast_crds::{BackupStore, BackupStoreStatus};
-use holdfast_reasons::{Place, Reason};
+use holdfast_reasons::{Obstacle, Place, Reason};
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::mover_client::MoverClient;
 use holdfast_wire_api::v1::run_job_request::Work;
@@ -17,7 +17,7 @@ use kube::{Api, ResourceExt as _};
 
 use super::deploy::{Deployments, Movers};
 use super::{access, mover, plan, workload};
-use crate::conditions::{Conditions, Obstacle};
+use crate::conditions::Conditions;
 use crate::context::{Context, Mover, cached};
 use crate::kind::Kind as _;
 use crate::reconciler::{self, Outcome, RETRY_INTERVAL, Reconciler, Shutdown};

@@ -2,7 +2,7 @@
 
 use holdfast_crds::names::{KEYSPACE_FINALIZER, condition};
 use holdfast_crds::{DataPolicy, Keyspace, KeyspaceTls, quantity};
-use holdfast_reasons::{Meaning, Reason};
+use holdfast_reasons::{Meaning, Obstacle, Reason};
 use holdfast_service_names::keyspace_volume_bytes;
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
@@ -13,7 +13,6 @@ use kube::ResourceExt as _;
 use super::objects::{self, AUTHORITY_KEY, ENDPOINT_KEY};
 use super::observe::Observed;
 use crate::apply;
-use crate::conditions::Obstacle;
 use crate::service::change::Change;
 use crate::service::claim::ObservedClaim;
 use crate::service::owner::{Owner as _, reference_to};
@@ -44,19 +43,18 @@ pub fn serve(plan: &mut Plan<'_, Keyspace>, observed: &Observed) -> Planned<Keys
 
     let target = objects::target(&volume.object, &volume.volume.volume_id, volume.port()?);
     let alias = objects::alias(keyspace, &target, &observed.cluster_domain);
-    observed.alias.iter().try_for_each(|present| keyspace.check_label(present))?;
-    plan.change(
-        Change::apply(target, observed.target.as_ref())
-            .into_iter()
-            .chain(Change::apply(alias, observed.alias.as_ref())),
-    )?;
+    plan.change(Change::apply(target, observed.target.as_ref()))?;
     let address = observed.target.as_ref().and_then(|target| target.spec.as_ref()?.cluster_ip.clone());
 
     let served = observed.served.as_ref()?;
     let present = served.settings.clone().unwrap_or_default();
     let settings = settings(keyspace, &present, &observed.cluster_domain, address.as_deref());
     plan.call((settings != present).then_some(Call::Configure(settings)))?;
-    secrets(plan, &observed.secrets, &served.authority)?;
+    // The objects in the namespace of the users come last, so that none of them delays a revocation.
+    let present_alias = observed.alias.as_ref()?;
+    present_alias.iter().try_for_each(|present| keyspace.check_label(present))?;
+    plan.change(Change::apply(alias, present_alias.as_ref()))?;
+    secrets(plan, observed.secrets.as_ref()?, &served.authority)?;
     plan.status.endpoint = Some(objects::endpoint(keyspace));
     plan.status.address = address;
     plan.status.size = Some(quantity::exact(served.quota_bytes));

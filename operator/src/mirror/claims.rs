@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use holdfast_backup_mirror::{Claim, Failure, Names};
+use holdfast_backup_mirror::{Claim, Names};
 use holdfast_backup_site::Candidate;
 use holdfast_crds::names::{APART, CREATED_BY_MIRROR, CSI_DRIVER, GROUP};
 use holdfast_crds::{MirrorRole, MirrorStanding, Volume, VolumeMirror};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::calls;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt as _;
@@ -19,7 +19,6 @@ use kube::runtime::reflector::ObjectRef;
 use super::plan;
 use crate::backup::source::{Sources, not_ready};
 use crate::claims::{bound_disk, is_ending, is_ephemeral};
-use crate::conditions::Obstacle;
 use crate::context::{Context, cached};
 
 /// For each member. A record of the journal has them once for each point.
@@ -73,7 +72,7 @@ impl Claims<'_> {
         Api::namespaced(self.sources.context.client.clone(), self.sources.namespace)
     }
 
-    pub async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Failure>>, Obstacle> {
+    pub async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Obstacle>>, Obstacle> {
         let mut candidates = Vec::new();
         for claim in self.api().list(&ListParams::default()).await.map_err(not_ready)? {
             let name = claim.name_any();
@@ -98,7 +97,7 @@ impl Claims<'_> {
                     candidates.push(Ok(Candidate { name, volume, claim: Some(describe(claim)), is_selected }))
                 }
                 None if disk.is_some() => {
-                    candidates.push(Err(not_ready(format!("the volume {handle} of the claim {name} is lost")).into()));
+                    candidates.push(Err(not_ready(format!("the volume {handle} of the claim {name} is lost"))));
                 }
                 None => {}
             }
@@ -117,7 +116,7 @@ impl Claims<'_> {
     async fn add_retained_volumes(
         &self,
         names: &Names,
-        candidates: &mut Vec<Result<Candidate, Failure>>,
+        candidates: &mut Vec<Result<Candidate, Obstacle>>,
     ) -> Result<(), Obstacle> {
         for object in cached(&self.sources.context.volumes) {
             let name = object.name_any();

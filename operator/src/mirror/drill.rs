@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use holdfast_backup_mirror::{Snapshot, Volume as Member};
 use holdfast_crds::names::{CSI_DRIVER, LABEL_DRILL_OF, condition};
 use holdfast_crds::{Drill, DrillClaim, Volume, VolumeMirror, VolumeSource, VolumeSpec};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use k8s_openapi::api::core::v1::{
     ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeSpec,
 };
@@ -19,7 +19,6 @@ use super::claims::Claims;
 use crate::apply::{self, fingerprint};
 use crate::backup::plan::volume_of;
 use crate::claims::bound_disk;
-use crate::conditions::Obstacle;
 use crate::service::change::Change;
 
 const DISK_PREFIX: &str = "drill-";

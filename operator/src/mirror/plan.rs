@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use holdfast_backup_mirror::{Failure, Intent, Lasting, Report, Role, Standing};
+use holdfast_backup_mirror::{Intent, Lasting, Report, Role, Standing, is_store_away};
 use holdfast_crds::names::{LABEL_DRILL_OF, condition};
 use holdfast_crds::{KeptData, MirrorRole, MirrorStanding, VolumeMirror, VolumeMirrorStatus};
-use holdfast_reasons::{Place, Reason};
+use holdfast_reasons::{Obstacle, Place, Reason};
 use holdfast_types::units::format_age;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::core::{Expression, Selector};
 
 use crate::claims;
-use crate::conditions::{Conditions, Obstacle};
+use crate::conditions::Conditions;
 
 pub const INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
 const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_hours(24);
@@ -45,7 +45,7 @@ pub fn selector(mirror: &VolumeMirror) -> Result<Selector, Obstacle> {
 /// `failing`: why the last reconciles have failed, and for how long.
 pub fn intent(mirror: &VolumeMirror, interval: Duration, failing: Option<(Reason, Duration)>) -> Intent {
     let has_lasted = |(reason, time): &(Reason, Duration)| {
-        *time >= if Failure::is_store_away(*reason) { STORE_AWAY_AFTER } else { POINT_UNREACHABLE_AFTER }
+        *time >= if is_store_away(*reason) { STORE_AWAY_AFTER } else { POINT_UNREACHABLE_AFTER }
     };
     // The store cannot refuse a term that has not begun while it is away.
     let known_term = mirror.status.as_ref().and_then(|status| status.term);
@@ -105,7 +105,7 @@ pub fn learn(status: &mut VolumeMirrorStatus, report: &Report) {
 pub fn judge(
     mirror: &VolumeMirror,
     status: &VolumeMirrorStatus,
-    (report, result): (&Report, Result<(), Failure>),
+    (report, result): (&Report, Result<(), Obstacle>),
     now: Timestamp,
 ) -> Conditions {
     let mut conditions = Conditions::default();
@@ -117,14 +117,14 @@ pub fn judge(
     // It would force a takeover as soon as another site begins that term.
     let future_term = mirror.spec.take_over_after.zip(status.term).filter(|(named, term)| named > term);
     let result = match future_term.filter(|_| result.is_ok()) {
-        Some((named, term)) => Err(Failure::new(
+        Some((named, term)) => Err(Obstacle::new(
             Reason::InvalidMirror,
             format!("spec.takeOverAfter is {named}, but the mirror is in term {term}; remove the field"),
         )),
         None => result,
     };
     match result {
-        Err(Failure { reason, message }) if !(has_role && reason == Reason::Copying) => {
+        Err(Obstacle { reason, message }) if !(has_role && reason == Reason::Copying) => {
             conditions.hindered(Place::Mirror, Obstacle::new(reason, message + &remedy(mirror, status, reason)));
         }
         _ if mirror.spec.role == MirrorRole::Primary => conditions.ready(Reason::Mirroring, "points are committed"),
@@ -174,7 +174,7 @@ fn remedy(mirror: &VolumeMirror, status: &VolumeMirrorStatus, reason: Reason) ->
             "; to continue from that point, set spec.role to Standby and spec.resyncAfter to {term}, and once the site \
              follows, spec.role to Primary; to continue with this data, {force}"
         ),
-        _ if Failure::is_store_away(reason) && status.role == Some(MirrorStanding::Fenced) && status.kept.is_empty() => {
+        _ if is_store_away(reason) && status.role == Some(MirrorStanding::Fenced) && status.kept.is_empty() => {
             format!("; to give up a handover and use the claims without the store, {force}")
         }
         Reason::Diverged => format!(
@@ -233,7 +233,7 @@ mod tests {
         let (mut status, now) = (mirror.last_status(), Timestamp::from_second(NOW_S).unwrap());
         learn(&mut status, report);
         status.resynced_after = resynced_after(mirror, &status, reason.is_none());
-        let result = reason.map_or(Ok(()), |reason| Err(Failure::new(reason, "cause")));
+        let result = reason.map_or(Ok(()), |reason| Err(Obstacle::new(reason, "cause")));
         let conditions = judge(mirror, &status, (report, result), now);
         let status = mirror.status.insert(mirror.complete_status(status, &conditions, now));
         status

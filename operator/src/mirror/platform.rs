@@ -1,8 +1,8 @@
 //! [`Kubernetes`]: a StorageCluster and the mover of a BackupStore as a site of a mirror. I/O.
 
-use holdfast_backup_mirror::{Failure, Member, Names, Stored};
+use holdfast_backup_mirror::{Member, Names, Stored};
 use holdfast_backup_site::{Candidate, Platform};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::run_job_request::Work;
 use kube::Resource as _;
@@ -12,7 +12,6 @@ use super::standby_claim;
 use crate::backup::snapshot;
 use crate::backup::source::not_ready;
 use crate::backup_store::{access, mover};
-use crate::conditions::Obstacle;
 use crate::context::{Context, Mover};
 use crate::former_hosts;
 use crate::keys::Wrapping;
@@ -29,14 +28,14 @@ impl Kubernetes<'_> {
         self.claims.sources.context
     }
 
-    fn mover(&self) -> Result<Mover, Failure> {
+    fn mover(&self) -> Result<Mover, Obstacle> {
         let store = &self.claims.mirror.spec.store;
         access::check_allowed(self.context(), store, self.claims.sources.namespace, true)?;
-        Ok(mover::of(self.context(), store)?)
+        mover::of(self.context(), store)
     }
 
     /// For jobs, one kind of which needs no store.
-    fn running_mover(&self) -> Result<Mover, Failure> {
+    fn running_mover(&self) -> Result<Mover, Obstacle> {
         let running = self.context().shared().running_movers.get(&self.claims.mirror.spec.store).cloned();
         self.mover().or_else(|failure| running.ok_or(failure))
     }
@@ -51,11 +50,11 @@ impl Platform for Kubernetes<'_> {
         (self.context().random)()
     }
 
-    async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Failure>>, Failure> {
-        Ok(self.claims.candidates(names).await?)
+    async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Obstacle>>, Obstacle> {
+        self.claims.candidates(names).await
     }
 
-    async fn provide(&self, member: &Member, volume: Option<&v1::Volume>) -> Result<(), Failure> {
+    async fn provide(&self, member: &Member, volume: Option<&v1::Volume>) -> Result<(), Obstacle> {
         let name = &member.name;
         let message = match standby_claim::request(&self.claims, member, volume.is_some()).await {
             Ok(()) => format!(
@@ -64,12 +63,12 @@ impl Platform for Kubernetes<'_> {
                 self.claims.sources.namespace
             ),
             Err(StepError::Kubernetes(error)) => format!("the claim {name}: {error}"),
-            Err(StepError::Obstacle(obstacle)) => return Err(obstacle.into()),
+            Err(StepError::Obstacle(obstacle)) => return Err(obstacle),
         };
-        Err(Failure::new(Reason::ClaimPending, message))
+        Err(Obstacle::new(Reason::ClaimPending, message))
     }
 
-    async fn users(&self, member: &str, volume: &v1::Volume) -> Result<Vec<String>, Failure> {
+    async fn users(&self, member: &str, volume: &v1::Volume) -> Result<Vec<String>, Obstacle> {
         let pods = self.claims.sources.pods(member).await?;
         let node =
             |attachment: v1::Attachment| format!("the node {}, which has not detached it yet", attachment.holder);
@@ -77,13 +76,13 @@ impl Platform for Kubernetes<'_> {
     }
 
     /// A node that is not reached changes nothing later: the admissions of a share are part of its mirrored data.
-    async fn end_mounts(&self, share: &v1::Volume) -> Result<(), Failure> {
+    async fn end_mounts(&self, share: &v1::Volume) -> Result<(), Obstacle> {
         let nodes = former_hosts::attached_hosts(self.context(), &share.volume_id).await.map_err(not_ready)?;
         former_hosts::drop_on(self.context(), &self.claims.sources.cluster, &share.volume_id, &nodes).await;
         Ok(())
     }
 
-    async fn snapshot(&self, volumes: &[v1::Volume], name: &str) -> Result<Vec<v1::Snapshot>, Failure> {
+    async fn snapshot(&self, volumes: &[v1::Volume], name: &str) -> Result<Vec<v1::Snapshot>, Obstacle> {
         let Claims { sources, mirror, .. } = &self.claims;
         let desired = mirror.spec.consistency;
         let (snapshots, lack) = snapshot::take_flushed(sources, volumes, name, desired).await?;
@@ -98,54 +97,43 @@ impl Platform for Kubernetes<'_> {
         self.needed_snapshots.iter().any(|needed| needed == snapshot_id)
     }
 
-    async fn volume_key(&self, volume: &v1::Volume) -> Result<Vec<u8>, Failure> {
-        Ok(Wrapping { context: self.context(), cluster: &self.claims.sources.cluster }.field_of(volume).await?)
+    async fn volume_key(&self, volume: &v1::Volume) -> Result<Vec<u8>, Obstacle> {
+        Wrapping { context: self.context(), cluster: &self.claims.sources.cluster }.field_of(volume).await
     }
 
-    async fn get_mirror(&self, request: v1::GetMirrorRequest) -> Result<v1::GetMirrorResponse, Failure> {
+    async fn get_mirror(&self, request: v1::GetMirrorRequest) -> Result<v1::GetMirrorResponse, Obstacle> {
         let Mover { mut client, store_id, .. } = self.mover()?;
         Ok(client.get_mirror(v1::GetMirrorRequest { store_id, ..request }).await.map_err(mover::obstacle)?.into_inner())
     }
 
-    async fn append_mirror(&self, request: v1::AppendMirrorRequest) -> Result<(), Failure> {
+    async fn append_mirror(&self, request: v1::AppendMirrorRequest) -> Result<(), Obstacle> {
         let Mover { mut client, store_id, .. } = self.mover()?;
-        Ok(client
-            .append_mirror(v1::AppendMirrorRequest { store_id, ..request })
-            .await
-            .map(drop)
-            .map_err(mover::obstacle)?)
+        client.append_mirror(v1::AppendMirrorRequest { store_id, ..request }).await.map(drop).map_err(mover::obstacle)
     }
 
-    async fn set_mirror_hints(&self, request: v1::SetMirrorHintsRequest) -> Result<(), Failure> {
+    async fn set_mirror_hints(&self, request: v1::SetMirrorHintsRequest) -> Result<(), Obstacle> {
         let Mover { mut client, store_id, .. } = self.mover()?;
-        Ok(client
+        client
             .set_mirror_hints(v1::SetMirrorHintsRequest { store_id, ..request })
             .await
             .map(drop)
-            .map_err(mover::obstacle)?)
+            .map_err(mover::obstacle)
     }
 
-    async fn delete_backup(&self, Stored { line, backup }: Stored) -> Result<(), Failure> {
-        Ok(self.mover()?.delete(&line.to_string(), &backup.to_string()).await?)
+    async fn delete_backup(&self, Stored { line, backup }: Stored) -> Result<(), Obstacle> {
+        self.mover()?.delete(&line.to_string(), &backup.to_string()).await
     }
 
     async fn run(
         &self,
         name: &str,
-        work: impl Future<Output = Result<Work, Failure>>,
-    ) -> Result<v1::RunJobResponse, Failure> {
-        let work = async { work.await.map_err(|Failure { reason, message }| Obstacle { reason, message }) };
+        work: impl Future<Output = Result<Work, Obstacle>>,
+    ) -> Result<v1::RunJobResponse, Obstacle> {
         let state = self.running_mover()?.run(name, work).await?;
-        mover::failure(&state).map_or(Ok(state), |obstacle| Err(obstacle.into()))
+        mover::failure(&state).map_or(Ok(state), Err)
     }
 
-    async fn knows_job(&self, name: &str) -> Result<bool, Failure> {
-        Ok(self.running_mover()?.knows_job(name).await?)
-    }
-}
-
-impl From<Obstacle> for Failure {
-    fn from(Obstacle { reason, message }: Obstacle) -> Failure {
-        Failure { reason, message }
+    async fn knows_job(&self, name: &str) -> Result<bool, Obstacle> {
+        self.running_mover()?.knows_job(name).await
     }
 }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_backup_mirror::{Dissolved, Failure, Report};
+use holdfast_backup_mirror::{Dissolved, Report};
 use holdfast_backup_site::ClusterSite;
 use holdfast_crds::names::{CREATED_BY_MIRROR, LABEL_DRILL_OF, MIRROR_FINALIZER, condition};
 use holdfast_crds::{MirrorStanding, VolumeMirror, VolumeMirrorStatus, quantity};
-use holdfast_reasons::{Place, Reason};
+use holdfast_reasons::{Obstacle, Place, Reason};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::core::Selector;
 use kube::runtime::controller::{Action, Config, Controller};
@@ -22,7 +22,7 @@ use super::{drill, plan};
 use crate::backup::source::{Sources, not_ready};
 use crate::backup_store::access;
 use crate::cluster::observe;
-use crate::conditions::{Conditions, Obstacle};
+use crate::conditions::Conditions;
 use crate::context::{Context, MirrorMemory, cached};
 use crate::kind::Kind as _;
 use crate::reconciler::{self, Outcome, RETRY_INTERVAL, Reconciler, Shutdown};
@@ -66,8 +66,7 @@ impl Reconciler for MirrorReconciler {
             }
             Ok(advanced)
         };
-        let (report, result) =
-            advanced.await.unwrap_or_else(|obstacle: Obstacle| (Report::default(), Err(obstacle.into())));
+        let (report, result) = advanced.await.unwrap_or_else(|obstacle: Obstacle| (Report::default(), Err(obstacle)));
         if let Some(fallback) = &report.fallback {
             context.warn(&mirror.object_ref(&()), Reason::NoPoint, "TakeOver", fallback).await;
         }
@@ -102,7 +101,7 @@ impl Reconciler for MirrorReconciler {
             }
             Ok(())
         };
-        let Err(Failure { reason, message }) = dissolved.await else {
+        let Err(Obstacle { reason, message }) = dissolved.await else {
             context.shared().mirrors.remove(&mirror.uid().unwrap_or_default());
             return Ok(Outcome::Release);
         };
@@ -172,12 +171,12 @@ fn delay(
     mirror: &VolumeMirror,
     status: &VolumeMirrorStatus,
     report: &Report,
-    result: &Result<(), Failure>,
+    result: &Result<(), Obstacle>,
     context: &Context,
 ) -> Duration {
     use Reason::{ClaimPending, Copying, MembersInUse, WaitingForRelease};
     let is_changing =
-        |failure: &Failure| matches!(failure.reason, Copying | ClaimPending | MembersInUse | WaitingForRelease);
+        |failure: &Obstacle| matches!(failure.reason, Copying | ClaimPending | MembersInUse | WaitingForRelease);
     if result.as_ref().is_err_and(is_changing) || status.drill.as_ref().is_some_and(|drill| !drill.ready) {
         return REQUEUE_WHILE_CHANGING;
     }

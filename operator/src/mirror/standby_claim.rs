@@ -3,7 +3,7 @@
 use holdfast_backup_mirror::{Claim, Member};
 use holdfast_crds::names::{CREATED_BY_MIRROR, CSI_DRIVER};
 use holdfast_crds::{S3Store, Service, VolumeMirror, quantity};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_service_names::Kind;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -14,7 +14,6 @@ use serde_json::json;
 
 use super::claims::{Claims, portable};
 use crate::claims::{bound_disk, requested_bytes};
-use crate::conditions::Obstacle;
 use crate::object::Object;
 use crate::persistent_volumes::SELECTED_NODE;
 use crate::s3::store::objects as s3;

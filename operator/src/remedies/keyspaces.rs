@@ -63,6 +63,19 @@ fn a_full_keyspace_grows_or_is_compacted() {
 }
 
 #[test]
+fn a_secret_that_kubernetes_refuses_does_not_delay_the_growth_of_a_keyspace() {
+    let world = &start();
+    let claim = "persistentvolumeclaims/config-etcd";
+    let before = world.get(claim)["spec"]["resources"].take();
+    world.api.forbid("config-etcd-reader");
+    world.apply_spec(KEYSPACE, json!({ "size": "2Mi", "tls": "Mutual", "users": ["reader"] }));
+    world.wait(claim, "grows", |claim| claim["spec"]["resources"] != before);
+    world.wait(KEYSPACE, "names the refusal", |keyspace| {
+        keyspace["status"].to_string().contains(Reason::ObjectRefused.code())
+    });
+}
+
+#[test]
 fn an_import_that_was_too_large_is_repeated_after_the_keyspace_has_grown() {
     let world = &start();
     world.apply_spec(KEYSPACE, json!({ "size": "3Mi" }));

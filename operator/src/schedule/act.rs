@@ -1,7 +1,7 @@
 //! Creates and deletes the backups of a schedule. I/O.
 
 use holdfast_crds::{ClaimProtection, VolumeBackup};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use kube::ResourceExt as _;
 use kube::api::{Api, DeleteParams, PostParams};
 
@@ -10,7 +10,6 @@ use super::protection::Observed;
 use super::restore_test::Tests;
 use super::retention::{self, Owner};
 use crate::apply;
-use crate::conditions::Obstacle;
 use crate::context::{Context, Mover, cached};
 
 pub struct Changes<'a> {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_crds::names::{LABEL_S3_STORE, LABEL_SCHEDULE};
+use holdfast_crds::names::LABEL_SCHEDULE;
 use holdfast_crds::{VolumeBackup, VolumeBackupSchedule};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
 use kube::core::Selector;
 
-use crate::claims::{is_ending, select};
+use crate::claims::{is_ending, select, service_of};
 use crate::context::Context;
 use crate::persistent_volumes::is_ours;
 
@@ -19,7 +19,7 @@ pub struct Objects {
     pub claims: Vec<String>,
     /// Names of the selected claims that wait for a volume, or have lost it.
     pub unbound: Vec<String>,
-    /// The S3Store of each selected claim that belongs to one.
+    /// The store of each selected claim that is one of several parts.
     pub stores: BTreeMap<String, String>,
     pub backups: Vec<VolumeBackup>,
 }
@@ -37,7 +37,7 @@ pub async fn observe(
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &namespace);
     let claims = claims.list(&ListParams::default()).await?;
     for claim in select(&claims.items, selector).into_iter().filter(|claim| !is_ending(claim)) {
-        objects.stores.extend(claim.labels().get(LABEL_S3_STORE).map(|store| (claim.name_any(), store.clone())));
+        objects.stores.extend(service_of(claim).map(|(_, store)| (claim.name_any(), store.clone())));
         let is_bound = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
         match claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref()).filter(|_| is_bound) {
             Some(disk) => objects.claims.extend(is_ours(context, disk).await?.then(|| claim.name_any())),

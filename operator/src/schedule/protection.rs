@@ -28,7 +28,7 @@ pub struct Observed<'a> {
     pub claims: &'a [String],
     /// Names of selected claims that have no volume at the moment.
     pub unbound: &'a [String],
-    /// The S3Store of each claim that belongs to one.
+    /// The store of each claim that is one of several parts.
     pub stores: &'a BTreeMap<String, String>,
     /// The objects that it has created.
     pub backups: &'a [VolumeBackup],

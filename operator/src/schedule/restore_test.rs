@@ -13,21 +13,20 @@ use holdfast_crds::{
     BackupSource, ClaimProtection, KeyProvider, Placement, RestoreTest, RestoreTestResult, Volume, VolumeBackup,
     VolumeBackupSchedule, VolumeSource, VolumeSpec, quantity,
 };
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::v1::run_job_request::Work;
 use holdfast_wire_api::{calls, v1};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 use kube::api::{Api, PostParams};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::backup_store::mover;
 use crate::cluster::build::fingerprint;
-use crate::conditions::Obstacle;
 use crate::context::{Context, Mover};
 use crate::keys::Wrapping;
 use crate::reconciler::RETRY_INTERVAL;
@@ -64,22 +63,22 @@ struct Test {
 
 impl Tests {
     pub fn is_running(&self, schedule: &VolumeBackupSchedule) -> bool {
-        self.lock().contains_key(&schedule.uid().unwrap_or_default())
+        self.0.lock().contains_key(&schedule.uid().unwrap_or_default())
     }
 
     pub fn uses(&self, backup_id: &str) -> bool {
-        self.lock().values().any(|test| test.backup.backup_id() == Some(backup_id))
+        self.0.lock().values().any(|test| test.backup.backup_id() == Some(backup_id))
     }
 
     pub fn has_volume(&self, name: &str) -> bool {
-        self.lock().values().any(|test| test.volume == name)
+        self.0.lock().values().any(|test| test.volume == name)
     }
 
     /// Does nothing while the schedule has a test.
     pub fn begin(&self, context: &Arc<Context>, schedule: &VolumeBackupSchedule, backup: &VolumeBackup) {
         let uid = schedule.uid().unwrap_or_default();
         let status = backup.status.clone().unwrap_or_default();
-        self.lock().entry(uid.clone()).or_insert_with(|| {
+        self.0.lock().entry(uid.clone()).or_insert_with(|| {
             let begun = context.now();
             let volume = format!("restore-test-{:016x}", fingerprint(&format!("{uid} {begun}")));
             let line = status.line.unwrap_or_default();
@@ -93,7 +92,7 @@ impl Tests {
     /// Records the result of a test that has ended.
     pub fn collect(&self, schedule: &VolumeBackupSchedule, claims: &mut [ClaimProtection]) {
         let uid = schedule.uid().unwrap_or_default();
-        let ended = self.lock().extract_if(.., |of, test| *of == uid && test.task.is_finished()).next();
+        let ended = self.0.lock().extract_if(.., |of, test| *of == uid && test.task.is_finished()).next();
         let Some((_, Running { backup, begun, task, .. })) = ended else { return };
         let Some(Ok((result, message))) = task.now_or_never() else { return };
         tracing::info!(backup = backup.name_any(), ?result, "restore test ended: {message}");
@@ -105,11 +104,7 @@ impl Tests {
 
     /// Stops the tests of schedules that were deleted.
     pub fn retain(&self, exists: impl Fn(&str) -> bool) {
-        self.lock().extract_if(.., |uid, _| !exists(uid)).for_each(|(_, test)| test.task.abort());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Running>> {
-        self.0.lock()
+        self.0.lock().extract_if(.., |uid, _| !exists(uid)).for_each(|(_, test)| test.task.abort());
     }
 }
 

@@ -1,11 +1,11 @@
 //! [`Change`]: one write to Kubernetes, as a value that a plan can return.
 
+use holdfast_reasons::Obstacle;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Resource, ResourceExt as _};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::object::Object;
 use crate::persistent_volumes::{SELECTED_NODE, some_node};

@@ -1,7 +1,7 @@
 //! [`Claim`]: one claim of a service. What it needs next is decided purely.
 
 use holdfast_crds::{Service, quantity};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Api, ResourceExt as _};
@@ -13,7 +13,6 @@ use super::plan::{Plan, Reconciled};
 use super::volume::ServiceVolume;
 use crate::apply;
 use crate::claims::{is_ending, requested_bytes};
-use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::object::Object;
 use crate::persistent_volumes::SELECTED_NODE;

@@ -1,13 +1,12 @@
 //! [`Owner`]: an object for which the operator creates claims, Services or Secrets.
 
 use holdfast_crds::names::condition;
-use holdfast_reasons::{Place, Reason};
+use holdfast_reasons::{Obstacle, Place, Reason};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::ListParams;
 use kube::{Resource, ResourceExt as _};
 use serde_json::json;
 
-use crate::conditions::Obstacle;
 use crate::kind::Kind;
 use crate::object::Object;
 

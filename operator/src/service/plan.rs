@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_reasons::Obstacle;
 use k8s_openapi::api::core::v1::Secret;
 
 use super::change::{Change, StepError};
 use super::owner::Owner;
-use crate::conditions::{Conditions, Obstacle};
+use crate::conditions::Conditions;
 use crate::context::Context;
 
 /// Those of an object that exist, by their names.

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
 use kube::runtime::controller::{Config, Controller};
 use kube::runtime::reflector::ObjectRef;
@@ -16,7 +16,6 @@ use super::change::{Change, StepError};
 use super::plan::{Plan, Reconciled, Secrets, Step, Stop};
 use super::status;
 use crate::apply;
-use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::reconciler::{self, Outcome, Reconciler, Shutdown};
 
@@ -56,14 +55,22 @@ pub fn run_with_claims<K: Reconciled>(context: &Arc<Context>, shutdown: Shutdown
     reconciler::run(ServiceReconciler(PhantomData), controller, Arc::clone(context), shutdown)
 }
 
-pub async fn read_secrets(context: &Context, namespace: &str, mut names: Vec<String>) -> Result<Secrets, kube::Error> {
+/// See [`unless_refused`].
+pub async fn read_secrets<K: Reconciled>(
+    context: &Context,
+    namespace: &str,
+    mut names: Vec<String>,
+) -> Result<Result<Secrets, Obstacle>, kube::Error> {
     names.sort();
     names.dedup();
     let mut secrets = Secrets::new();
     for name in names {
-        secrets.extend(context.get(namespace, &name).await?.map(|secret| (name, secret)));
+        match unless_refused::<K, _>(context.get(namespace, &name).await)? {
+            Ok(secret) => secrets.extend(secret.map(|secret| (name, secret))),
+            Err(obstacle) => return Ok(Err(obstacle)),
+        }
     }
-    Ok(secrets)
+    Ok(Ok(secrets))
 }
 
 /// Makes a refused read an obstacle for the step that needs it, so that the steps before it are still carried out.

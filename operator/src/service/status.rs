@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use holdfast_crds::names::condition;
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::controller::Action;
 
 use super::change::StepError;
 use super::plan::{Plan, Reconciled};
 use crate::apply;
-use crate::conditions::Obstacle;
 use crate::reconciler::{Outcome, RETRY_INTERVAL};
 
 /// Servers report no changes, so they are asked again after a tenth of the time that was waited, and at least this.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use holdfast_backup_mirror::is_passing_snapshot;
 use holdfast_crds::names::{CSI_DRIVER, SERVED, condition};
 use holdfast_crds::{Service, Volume};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::cluster_client::{CallError, Client};
 use holdfast_wire_api::{calls, v1};
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -14,7 +14,7 @@ use tonic::Code;
 
 use super::change::Change;
 use super::owner::Owner;
-use crate::conditions::{Conditions, Obstacle};
+use crate::conditions::Conditions;
 use crate::context::Context;
 use crate::recorded;
 

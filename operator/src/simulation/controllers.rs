@@ -6,6 +6,7 @@ use std::marker::PhantomData;
 use std::sync::{Arc, OnceLock};
 
 use holdfast_crds::{BackupStore, BackupStoreStatus, BucketClaim, ClusterRef, Keyspace, S3Store};
+use holdfast_reasons::Obstacle;
 use holdfast_testkit_kubernetes::api_server::ApiServer;
 use holdfast_testkit_kubernetes::dice::Dice;
 use holdfast_testkit_kubernetes::kubernetes::{Kubernetes, Operator, Surroundings};
@@ -22,7 +23,6 @@ use crate::backup_store::deploy::Movers;
 use crate::backup_store::reconcile::StoreReconciler;
 use crate::cluster::build::tests::settings;
 use crate::cluster::{storage, subscription};
-use crate::conditions::Obstacle;
 use crate::context::{Context, Running};
 use crate::kind::Kind;
 use crate::mirror::reconcile::MirrorReconciler;

@@ -157,13 +157,15 @@ impl Simulation {
 }
 
 fn search() {
-    holdfast_testkit_seeds::for_each_seed(1..=SEEDS, |seed| {
-        with_simulated_clock(async {
-            let mut simulation = Simulation::new(seed);
-            if let Err(violation) = simulation.run().await {
-                panic!("seed {seed}: {violation}\n{}{}", simulation.log, simulation.describe());
-            }
-        });
+    holdfast_testkit_seeds::for_each_seed(1..=SEEDS, simulate);
+}
+
+fn simulate(seed: u64) {
+    with_simulated_clock(async {
+        let mut simulation = Simulation::new(seed);
+        if let Err(violation) = simulation.run().await {
+            panic!("seed {seed}: {violation}\n{}{}", simulation.log, simulation.describe());
+        }
     });
 }
 
@@ -172,6 +174,17 @@ fn search() {
 #[test]
 fn events_in_any_order_keep_the_data_of_services() {
     search();
+}
+
+/// In the first, a site misses a whole term. In the second, a store is deleted right after the claim with its index.
+#[test]
+fn the_advice_of_two_rare_refusals_leads_out_of_them() {
+    [374, 427].into_iter().for_each(simulate);
+}
+
+#[test]
+fn a_deleted_store_leaves_no_volume_of_a_claim_that_was_deleted_before() {
+    simulate(759);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_crds::names::{LABEL_CLAIM_UID, LABEL_SNAPSHOT_SCHEDULE, condition};
 use holdfast_crds::{VolumeRevert, VolumeSnapshotSchedule, VolumeSnapshotScheduleStatus};
-use holdfast_reasons::{Place, Reason};
+use holdfast_reasons::{Obstacle, Place, Reason};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -20,7 +20,7 @@ use crate::apply::{ignore_missing, is_conflict};
 use crate::backup::source::snapshot_kind;
 use crate::claims::{self, bound_disk, is_ending, is_ephemeral};
 use crate::cluster::layout::SNAPSHOT_CLASS;
-use crate::conditions::{Conditions, Obstacle};
+use crate::conditions::Conditions;
 use crate::context::Context;
 use crate::kind::Kind as _;
 use crate::persistent_volumes::is_ours;

@@ -2,8 +2,8 @@
 
 use holdfast_crds::names::{VOLUME_FINALIZER, VOLUME_ID};
 use holdfast_crds::{Service, Volume, VolumeStatus};
-use holdfast_reasons::Reason;
-use holdfast_service_names::{PORT_LABEL, Part, SERVICE_LABEL, service_label};
+use holdfast_reasons::{Obstacle, Reason};
+use holdfast_service_names::{BYTES_PER_INODE_LABEL, PORT_LABEL, Part, SERVICE_LABEL, service_label};
 use holdfast_wire_api::cluster_client::{CallError, Client, Times};
 use holdfast_wire_api::{calls, v1};
 use kube::api::{Api, PostParams};
@@ -16,7 +16,6 @@ use super::observe::get;
 use super::plan::{self, DesiredVolume, Observed, Step, Trouble};
 use super::status::Seen;
 use super::{content, policy, ports};
-use crate::conditions::Obstacle;
 use crate::context::{Context, Running};
 use crate::{apply, former_hosts};
 
@@ -141,7 +140,8 @@ fn create_request(desired: &DesiredVolume, running: &Running, object: &Volume) -
     let nodes = preferred.iter().filter_map(|kube_node| running.nodes_by_kube_node.get(kube_node).cloned());
     let annotations = object.metadata.annotations.iter().flatten();
     let labels = annotations
-        .filter(|(key, value)| key.starts_with("holdfast.dev/pv") && !value.is_empty() && value.len() <= 256)
+        .filter(|(key, _)| key.starts_with("holdfast.dev/pv") || *key == BYTES_PER_INODE_LABEL)
+        .filter(|(_, value)| !value.is_empty() && value.len() <= 256)
         .map(|(key, value)| (key.clone(), value.clone()));
     let labels = labels.chain(desired.service.map(|service| label_of(service, &desired.name, object)));
     let source = desired.source.clone().unwrap_or_default();

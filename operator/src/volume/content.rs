@@ -6,7 +6,7 @@
 use holdfast_crds::{Service, Volume, quantity};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_encryption_keyring::WrappedKey;
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::cluster_client::{CallError, Client};
 use holdfast_wire_api::labels::{LINE_LABEL, RESERVED_FOR_MIRROR, RESTORE_LABEL};
 use holdfast_wire_api::v1::run_job_request::Work;
@@ -15,7 +15,6 @@ use holdfast_wire_api::{calls, v1};
 use super::plan;
 use super::status::{Seen, claim, is_restoring};
 use crate::backup_store::mover;
-use crate::conditions::Obstacle;
 use crate::context::Context;
 use crate::keys::{Wrapping, provider_of};
 use crate::{keyspace, mirror};

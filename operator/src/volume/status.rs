@@ -6,7 +6,7 @@ use holdfast_crds::{
     VolumeUsage, quantity,
 };
 use holdfast_encryption_keyring::WrappedKey;
-use holdfast_reasons::{Place, Reason};
+use holdfast_reasons::{Obstacle, Place, Reason};
 use holdfast_wire_api::labels::RESTORE_LABEL;
 use holdfast_wire_api::v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -14,7 +14,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::plan::{self, Step, Trouble};
 use crate::backup_store::mover::HOLDER_PREFIX;
-use crate::conditions::{Conditions, Obstacle};
+use crate::conditions::Conditions;
 use crate::keys::provider_of;
 use crate::kind::Kind as _;
 

@@ -57,7 +57,8 @@ impl Backend {
 
     /// Has to come before any other call.
     pub fn read_extents(&self) -> Result<(), Error> {
-        let (device, length) = (self.device()?, self.0.file.lock().length.min(FILE_BYTES_MAX));
+        let device = self.device()?;
+        let length = self.0.file.lock().length.min(FILE_BYTES_MAX);
         let read = |(offset, length)| device.read(self.0.offset + offset, length as u32);
         let table = wait(try_join_all(pieces(table_blocks(0..length), REQUEST_BYTES_MAX).map(read)))?.concat();
         *self.0.extents.lock() = Extents::decode(&table, length);

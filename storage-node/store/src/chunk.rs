@@ -400,12 +400,12 @@ impl Chunks {
         let found = self.groups.get_mut(&group).filter(|found| found.header.replica == replica && !found.deleting);
         let found = found.ok_or(StoreError::UnknownGroup)?;
         // A checkpoint that waits for space may be waiting for what this deletion frees.
-        if found.committing && !self.waiting_cuts.remove(&group) && !self.drop_waiting(group) {
+        if found.is_committing() && !self.waiting_cuts.remove(&group) && !self.drop_waiting(group) {
             return Err(self.refuse_as_busy(group));
         }
         let found = self.groups.get_mut(&group).expect("it was found above");
         self.reserved_blocks -= found.cuts.drain(..).map(|cut| cut.layer.blocks_needed()).sum::<u64>();
-        found.committing = true;
+        found.begin_commit();
         found.deleting = true;
         self.headroom_users.remove(&group);
         self.leaderless.remove(&group);
@@ -476,7 +476,7 @@ impl Chunks {
         if found.installing {
             return Err(StoreError::Installing);
         }
-        if found.committing {
+        if found.is_committing() {
             return Err(self.refuse_as_busy(group));
         }
         assert!(index >= found.applied, "a checkpoint of {group} at {index} is behind {}", found.applied);

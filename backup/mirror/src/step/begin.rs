@@ -1,9 +1,8 @@
 //! What a site does while the store has no journal of its mirror.
 
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 
 use super::{Next, Step, Stepped};
-use crate::failure::Failure;
 use crate::local::{Hold, Local, complete_points};
 use crate::record::State;
 use crate::site::{Role, Site};
@@ -19,13 +18,13 @@ impl<S: Site> Step<'_, S> {
         if self.locals.iter().any(|local| local.hold != Hold::Open && local.points().next().is_some()) {
             let message =
                 "the store has no journal of this mirror, although this site has followed one; check the store";
-            return self.without_store(Failure::new(Reason::OtherStore, message)).await;
+            return self.without_store(Obstacle::new(Reason::OtherStore, message)).await;
         }
         if self.intent.role == Role::Standby {
             self.park_reserved().await?;
             let message =
                 "the store has no mirror of this name yet; check the name and the store, and start the primary";
-            return Err(Failure::new(Reason::NoPoint, message));
+            return Err(Obstacle::new(Reason::NoPoint, message));
         }
         self.selected()?;
         // The points of another journal say nothing about the terms of this one.

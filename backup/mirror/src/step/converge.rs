@@ -2,11 +2,10 @@
 
 use std::slice;
 
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 
 use super::{Next, Step, Stepped, all, stored};
 use crate::bugs;
-use crate::failure::Failure;
 use crate::local::{Hold, Local, complete_points};
 use crate::names::{JobKind, PointId, Purpose, WRITER};
 use crate::record::{Member, Point, State};
@@ -44,33 +43,36 @@ impl<S: Site> Step<'_, S> {
     }
 
     /// Makes a volume equal one of its own snapshots, without the store.
-    pub(super) async fn roll_back(&self, local: &Local, point: PointId) -> Result<(), Failure> {
+    pub(super) async fn roll_back(&self, local: &Local, point: PointId) -> Result<(), Obstacle> {
         self.converge(local, point, None).await
     }
 
     /// Refuses a point if a volume that has nothing to do with the mirror has the name of a member.
-    pub(super) fn check_names(&self, point: &Point) -> Result<(), Failure> {
+    pub(super) fn check_names(&self, point: &Point) -> Result<(), Obstacle> {
         let mut locals = point.members.iter().filter_map(|member| self.local(&member.name));
         locals.find(|local| local.is_stranger()).map_or(Ok(()), |local| {
             let message =
                 format!("{} exists at this site and may have data, so the mirror does not write to it", local.name());
-            Err(Failure::new(Reason::NameTaken, message))
+            Err(Obstacle::new(Reason::NameTaken, message))
         })
     }
 
     /// Parks the new volumes that wait for the mirror, so that their claims are bound before a point has them.
-    pub(super) async fn park_reserved(&self) -> Result<bool, Failure> {
+    pub(super) async fn park_reserved(&self) -> Result<bool, Obstacle> {
         let reserved = self.locals.iter().filter(|local| local.volume.is_reserved && local.volume.is_new);
         Ok(!all(reserved.map(|local| self.hold(local, 0, None))).await?.is_empty())
     }
 
     /// Returns the volume of a member if it is ready for its data.
-    async fn provide(&self, member: &Member) -> Result<Option<&Local>, Failure> {
+    async fn provide(&self, member: &Member) -> Result<Option<&Local>, Obstacle> {
         let Some(local) = self.local(&member.name) else { return self.site.provide(member, None).await.map(|()| None) };
         let name = &member.name;
         let here = &local.volume.member;
         let unfit = |why: String| {
-            Err(Failure::new(Reason::StandbyUnfit, format!("{name} {why}; delete it, and the mirror creates it again")))
+            Err(Obstacle::new(
+                Reason::StandbyUnfit,
+                format!("{name} {why}; delete it, and the mirror creates it again"),
+            ))
         };
         if here.logical_block_bytes != member.logical_block_bytes {
             let here = here.logical_block_bytes;
@@ -106,7 +108,12 @@ impl<S: Site> Step<'_, S> {
     }
 
     /// `source`: the journal and the snapshot that is to be taken. It is not needed for a point that the volume has.
-    async fn converge(&self, local: &Local, target: PointId, source: Option<(&State, Purpose)>) -> Result<(), Failure> {
+    async fn converge(
+        &self,
+        local: &Local,
+        target: PointId,
+        source: Option<(&State, Purpose)>,
+    ) -> Result<(), Obstacle> {
         assert!(local.is_standby());
         if local.resting_point() == Some(target) {
             return Ok(());
@@ -144,7 +151,7 @@ impl<S: Site> Step<'_, S> {
     }
 
     /// First discards the half point, so that the rollback can use its space: the disks may be full.
-    async fn grant_rollback(&self, local: &Local, target: PointId) -> Result<Grant, Failure> {
+    async fn grant_rollback(&self, local: &Local, target: PointId) -> Result<Grant, Obstacle> {
         if let Some(running) = self.running(local, target, JobKind::Rollback).await? {
             return Ok(running);
         }
@@ -168,7 +175,7 @@ impl<S: Site> Step<'_, S> {
     }
 
     /// Gives the volume to the mover, which fences all earlier jobs.
-    async fn grant(&self, local: &Local, target: PointId, job: JobKind) -> Result<Grant, Failure> {
+    async fn grant(&self, local: &Local, target: PointId, job: JobKind) -> Result<Grant, Obstacle> {
         if let Some(running) = self.running(local, target, job).await? {
             return Ok(running);
         }
@@ -187,7 +194,7 @@ impl<S: Site> Step<'_, S> {
     }
 
     /// The grant of this job, if the mover still knows it.
-    async fn running(&self, local: &Local, target: PointId, job: JobKind) -> Result<Option<Grant>, Failure> {
+    async fn running(&self, local: &Local, target: PointId, job: JobKind) -> Result<Option<Grant>, Obstacle> {
         let epoch = local.volume.epoch;
         if let Some(before) = local.snapshot(Purpose::Work { epoch, target, job })
             && local.hold == Hold::Writing(target)

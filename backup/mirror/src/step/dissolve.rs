@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use holdfast_reasons::Obstacle;
 use holdfast_types::units::format_age;
 
 use super::Step;
-use crate::failure::Failure;
 use crate::local::{Hold, complete_points};
 use crate::site::{Intent, Lasting, Role, Site};
 
@@ -20,7 +20,7 @@ pub struct Dissolved {
 
 /// Ends the mirror at this site, without the store: releases its volumes, those of a standby at their last point, and deletes
 /// its snapshots except those of what has diverged.
-pub async fn dissolve<S: Site>(site: &S) -> Result<Dissolved, Failure> {
+pub async fn dissolve<S: Site>(site: &S) -> Result<Dissolved, Obstacle> {
     let intent = Intent {
         role: Role::Standby,
         take_over_after: None,

@@ -1,12 +1,11 @@
 //! Fences the volumes that users may have written to, and keeps what the primary lacks of them.
 
 use holdfast_backup_repository::BackupId;
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_types::units::format_size;
 
 use super::{Next, Step, Stepped, all};
 use crate::bugs;
-use crate::failure::Failure;
 use crate::local::{Hold, Local};
 use crate::names::{Purpose, diverged_backup};
 use crate::record::{Record, State};
@@ -30,13 +29,13 @@ impl<S: Site> Step<'_, S> {
 
     /// Undoes the downloads that the primary has abandoned with their bases, so that these bases are examined. Returns
     /// whether there were any.
-    pub(super) async fn undo_abandoned_downloads(&self, state: &State) -> Result<bool, Failure> {
+    pub(super) async fn undo_abandoned_downloads(&self, state: &State) -> Result<bool, Obstacle> {
         let undo = |local| Some(self.roll_back(local, Local::abandoned_base(local, state)?));
         Ok(!all(self.locals.iter().filter_map(undo)).await?.is_empty())
     }
 
     /// Fences a former primary of which some volume is unavailable or foreign. The volumes are examined once none is.
-    pub(super) async fn fence_if_superseded(&self) -> Result<(), Failure> {
+    pub(super) async fn fence_if_superseded(&self) -> Result<(), Obstacle> {
         let is_open = |local: &&Local| local.hold == Hold::Open && local.is_exposed();
         let open: Vec<&Local> = self.locals.iter().filter(is_open).collect();
         if !open.is_empty()
@@ -92,7 +91,7 @@ impl<S: Site> Step<'_, S> {
         kept: &Snapshot,
         state: &State,
         stamp: BackupId,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Obstacle> {
         match self.upload(local, kept, state, diverged_backup(stamp, local.name())).await {
             // A person has deleted the backup, or the disks have lost a part. What is left is in the snapshot.
             Err(failure) if matches!(failure.reason, Reason::BackupGone | Reason::SourceDamaged) => Ok(()),
@@ -101,7 +100,7 @@ impl<S: Site> Step<'_, S> {
     }
 
     /// `None`: the primary has all that the volume has.
-    async fn changed_bytes(&self, local: &Local, state: &State) -> Result<Option<u64>, Failure> {
+    async fn changed_bytes(&self, local: &Local, state: &State) -> Result<Option<u64>, Obstacle> {
         let probe = self.snapshot(local, Purpose::Probe { epoch: local.volume.epoch }).await?;
         let is_outdated =
             |(purpose, snapshot): &&(Purpose, Snapshot)| matches!(purpose, Purpose::Probe { .. }) && *snapshot != probe;
@@ -114,7 +113,7 @@ impl<S: Site> Step<'_, S> {
         Ok((has_diverged && !bugs::DIVERGENCE_OVERWRITTEN.is_planted()).then_some(bytes))
     }
 
-    async fn park(&self, local: &Local, state: &State, has_diverged: bool) -> Result<(), Failure> {
+    async fn park(&self, local: &Local, state: &State, has_diverged: bool) -> Result<(), Obstacle> {
         let base = local.shared_point(state).map(|(id, _)| id);
         // The probe of a volume that has diverged stays, and shows that the volume equals none of its points.
         if !has_diverged {
@@ -126,7 +125,7 @@ impl<S: Site> Step<'_, S> {
     }
 }
 
-fn diverged(report: &Report, snapshot: &str) -> Failure {
+fn diverged(report: &Report, snapshot: &str) -> Obstacle {
     let members: Vec<&str> = report.diverged.iter().map(|divergence| divergence.member.as_str()).collect();
     let bytes = format_size(report.diverged.iter().map(|divergence| divergence.bytes).sum());
     let message = format!(
@@ -134,5 +133,5 @@ fn diverged(report: &Report, snapshot: &str) -> Failure {
          snapshot {snapshot} and as backups",
         members.join(", ")
     );
-    Failure::new(Reason::Diverged, message)
+    Obstacle::new(Reason::Diverged, message)
 }

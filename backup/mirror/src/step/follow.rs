@@ -1,10 +1,9 @@
 //! What a site does that is not the owner: it follows, takes over, or is fenced.
 
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 
 use super::examine::Parking;
 use super::{Next, Step, Stepped, all, no_point_here};
-use crate::failure::Failure;
 use crate::local::{Hold, Local, complete_points};
 use crate::record::{Record, State};
 use crate::report::Report;
@@ -26,7 +25,7 @@ impl<S: Site> Step<'_, S> {
             return Ok(Next::Again);
         }
         let last =
-            state.point().ok_or_else(|| Failure::new(Reason::NoPoint, "the primary has not completed a point yet"))?;
+            state.point().ok_or_else(|| Obstacle::new(Reason::NoPoint, "the primary has not completed a point yet"))?;
         // A download that takes longer than the interval must not begin again with each point.
         let whole = complete_points(&self.locals).pop().filter(|id| state.descends_from(*id));
         let is_begun = |id| {
@@ -58,6 +57,11 @@ impl<S: Site> Step<'_, S> {
                 return Err(other_primary(state, "the volumes here are not mirrored"));
             }
             return match self.examine(&exposed, state, Parking::None, report).await? {
+                // The role may be left from before the takeover, so a person has to ask for it again.
+                Next::Done if state.is_released => Err(other_primary(
+                    state,
+                    "it has released the mirror since, and this fenced site can take over once it has followed",
+                )),
                 Next::Done => Err(other_primary(state, "the volumes here are fenced, and have nothing that it lacks")),
                 next => Ok(next),
             };
@@ -72,7 +76,7 @@ impl<S: Site> Step<'_, S> {
         }
         if !state.is_released {
             let message = format!("the storage cluster {} is still primary, in term {}", state.owner, state.term);
-            return Err(Failure::new(Reason::WaitingForRelease, message));
+            return Err(Obstacle::new(Reason::WaitingForRelease, message));
         }
         self.append(record, state.taken_over(self.site.id(), false)).await
     }
@@ -88,7 +92,7 @@ impl<S: Site> Step<'_, S> {
                 return Ok(Next::Again);
             }
             if unexamined.is_empty() {
-                let no_point = || Failure::new(Reason::NoPoint, "the primary has never completed a point");
+                let no_point = || Obstacle::new(Reason::NoPoint, "the primary has never completed a point");
                 self.check_names(state.point().ok_or_else(no_point)?)?;
                 return self.take_over(record, taken).await;
             }
@@ -112,7 +116,7 @@ impl<S: Site> Step<'_, S> {
 
     /// A site can continue with its own data only if all members continue from one point: a standby can go back to it, and only
     /// users have changed the others since. Without a standby the point need not be whole, because a member may be deleted.
-    fn check_one_instant(&self, state: &State) -> Result<(), Failure> {
+    fn check_one_instant(&self, state: &State) -> Result<(), Obstacle> {
         let common = match self.standbys().is_empty() {
             true => self.locals.iter().filter_map(Local::newest_point).max(),
             false => complete_points(&self.locals).pop(),
@@ -126,12 +130,12 @@ impl<S: Site> Step<'_, S> {
         }
         let message = "this site has data that the primary lacks, but its members may not be of one instant, so it does not \
                        continue with them; they are kept as snapshots and backups";
-        Err(Failure::new(Reason::NoPoint, message))
+        Err(Obstacle::new(Reason::NoPoint, message))
     }
 
     /// Lets a site that is forced serve its last whole point, or end its own demotion. The takeover is written when the store
     /// is back.
-    pub(super) async fn without_store(&self, failure: Failure) -> Stepped {
+    pub(super) async fn without_store(&self, failure: Obstacle) -> Stepped {
         let is_due = self.intent.role == Role::Primary && self.intent.lasting.includes(&failure);
         let Some(term) = self.intent.take_over_after.filter(|_| is_due) else {
             return Err(failure);
@@ -180,9 +184,9 @@ impl<S: Site> Step<'_, S> {
     }
 }
 
-fn other_primary(state: &State, consequence: &str) -> Failure {
+fn other_primary(state: &State, consequence: &str) -> Obstacle {
     let State { owner, term, .. } = state;
-    Failure::new(
+    Obstacle::new(
         Reason::OtherPrimary,
         format!("the storage cluster {owner} has taken the mirror in term {term}; {consequence}"),
     )

@@ -1,11 +1,11 @@
 //! What the owner does: it completes its promotion, commits points, and releases the mirror.
 
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 
 use super::examine::Parking;
 use super::{Next, Step, Stepped, all, stored};
 use crate::bugs;
-use crate::failure::Failure;
+use crate::failure::is_loss;
 use crate::local::{Hold, Local, complete_points};
 use crate::names::{PointId, Purpose};
 use crate::record::{Point, Record, State};
@@ -69,8 +69,8 @@ impl<S: Site> Step<'_, S> {
         if !in_use.is_empty() {
             // The users may stay for long, and their writes still need points.
             return match self.lead(record).await {
-                Ok(Next::Done) | Err(Failure { reason: Reason::Copying, .. }) => {
-                    Err(Failure::new(Reason::MembersInUse, format!("members are still used: {}", in_use.join("; "))))
+                Ok(Next::Done) | Err(Obstacle { reason: Reason::Copying, .. }) => {
+                    Err(Obstacle::new(Reason::MembersInUse, format!("members are still used: {}", in_use.join("; "))))
                 }
                 result => result,
             };
@@ -113,7 +113,7 @@ impl<S: Site> Step<'_, S> {
                     // A person who forces the takeover needs the volumes more than the last point.
                     Err(failure)
                         if state.is_forced
-                            && (failure.is_loss() || self.intent.lasting.includes(&failure))
+                            && (is_loss(failure.reason) || self.intent.lasting.includes(&failure))
                             && whole.last().is_some_and(|id| *id != point.id) =>
                     {
                         let continued = continue_here();
@@ -159,7 +159,7 @@ impl<S: Site> Step<'_, S> {
             snapshots.iter().map(|(local, snapshot)| self.upload(local, snapshot, state, id.backup(local.name())));
         match all(uploads).await {
             // The backup was deleted, or cannot be completed. The next point has other backups.
-            Err(failure) if failure.is_loss() || failure.reason == Reason::SourceDamaged => {
+            Err(failure) if is_loss(failure.reason) || failure.reason == Reason::SourceDamaged => {
                 for (local, snapshot) in snapshots {
                     self.site.delete_backup(stored(state, id, local.name())).await?;
                     if is_released {

@@ -2,12 +2,11 @@
 //!
 //! It no longer counts as the owner. So it is fenced and examined like a former primary, and a person chooses the data.
 
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 
 use super::examine::Parking;
 use super::{Next, Step, Stepped, all};
 use crate::bugs;
-use crate::failure::Failure;
 use crate::local::Local;
 use crate::record::{Record, State};
 use crate::report::Report;
@@ -44,14 +43,14 @@ impl<S: Site> Step<'_, S> {
         }
         if !exposed.is_empty() {
             match self.examine(&exposed, state, Parking::None, report).await {
-                Ok(Next::Done) | Err(Failure { reason: Reason::Diverged, .. }) => {}
+                Ok(Next::Done) | Err(Obstacle { reason: Reason::Diverged, .. }) => {}
                 result => return result,
             }
         }
         let message = "the store has a point of this storage cluster that its volumes lack, so they were restored from an \
                        older copy, or a copy of this cluster runs elsewhere; the volumes are fenced; if another copy \
                        is in use, delete the mirror here and do nothing else";
-        Err(Failure::new(Reason::SiteSetBack, message))
+        Err(Obstacle::new(Reason::SiteSetBack, message))
     }
 }
 

@@ -15,8 +15,8 @@ use std::ops::RangeInclusive;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
-use holdfast_backup_mirror::{Failure, Intent, Lasting, Report, Role, advance, dissolve};
-use holdfast_reasons::Reason;
+use holdfast_backup_mirror::{Intent, Lasting, Report, Role, advance, dissolve};
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_testkit_seeds::for_each_seed;
 
 use self::site::Simulated;
@@ -28,7 +28,7 @@ const PLANTED_SEEDS: RangeInclusive<u64> = 1..=5000;
 const DAY_MS: u64 = 86_400_000;
 const STEPS: usize = 4000;
 
-type Advanced = (Report, Result<(), Failure>);
+type Advanced = (Report, Result<(), Obstacle>);
 type Process<'a> = Pin<Box<dyn Future<Output = Advanced> + 'a>>;
 
 /// What people do in a run.

@@ -1,10 +1,10 @@
 //! A site in memory. Every operation waits for the scheduler, and may fail before or after it takes effect.
 
 use holdfast_backup_mirror::{
-    Download, Failure, Hint, Intent, Journal, Member, Names, PointId, Record, Seal, Site, Snapshot, State, Stored,
-    Upload, Volume,
+    Download, Hint, Intent, Journal, Member, Names, PointId, Record, Seal, Site, Snapshot, State, Stored, Upload,
+    Volume,
 };
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 
 use crate::store::{Failed, Model, pause};
 use crate::world::{Disk, Job, POD, Place, SLOTS, World};
@@ -29,12 +29,12 @@ impl Seal for Json {
     }
 }
 
-fn away<E>(_: E) -> Failure {
-    Failure::new(Reason::StoreFailing, "the store does not answer")
+fn away<E>(_: E) -> Obstacle {
+    Obstacle::new(Reason::StoreFailing, "the store does not answer")
 }
 
-fn gone() -> Failure {
-    Failure::new(Reason::BackupGone, "the backup was deleted")
+fn gone() -> Obstacle {
+    Obstacle::new(Reason::BackupGone, "the backup was deleted")
 }
 
 impl Simulated<'_> {
@@ -42,15 +42,15 @@ impl Simulated<'_> {
         &self.world.places[self.number]
     }
 
-    fn journal(&self) -> Result<Journal<'_, Model, Json>, Failure> {
+    fn journal(&self) -> Result<Journal<'_, Model, Json>, Obstacle> {
         let journal = Journal { store: &self.world.store, directory: "m/mirror".into(), seal: &Json };
         if self.place().is_cut_off.get() { Err(away(())) } else { Ok(journal) }
     }
 
-    async fn call<T>(&self, what: String, effect: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+    async fn call<T>(&self, what: String, effect: impl FnOnce() -> Result<T, Obstacle>) -> Result<T, Obstacle> {
         pause().await;
         let fails = || self.world.store.percent(self.world.store.failure_percent.get());
-        let failed = || Failure::new(Reason::SourceNotReady, "the cluster does not answer");
+        let failed = || Obstacle::new(Reason::SourceNotReady, "the cluster does not answer");
         if fails() {
             return Err(failed());
         }
@@ -66,7 +66,7 @@ impl Simulated<'_> {
     }
 
     /// The writes that make the volume equal its goal, found as a mover finds them.
-    fn plan(&self, job: &Download<'_>) -> Result<Vec<(usize, Vec<u32>)>, Failure> {
+    fn plan(&self, job: &Download<'_>) -> Result<Vec<(usize, Vec<u32>)>, Obstacle> {
         let image =
             |snapshot| self.disk(job.volume, |disk| disk.snapshot(snapshot).cloned()).expect("the snapshot exists");
         let (before, base) = (image(job.before), job.base.map(image));
@@ -112,7 +112,7 @@ impl Site for Simulated<'_> {
         self.world.store.dice.borrow_mut().next_u64()
     }
 
-    async fn volumes(&self) -> Result<Vec<Result<Volume, Failure>>, Failure> {
+    async fn volumes(&self) -> Result<Vec<Result<Volume, Obstacle>>, Obstacle> {
         let (names, mut volumes): (Vec<String>, _) =
             (self.place().disks.borrow().keys().cloned().collect(), Vec::new());
         for name in names {
@@ -133,7 +133,7 @@ impl Site for Simulated<'_> {
                 },
             };
             let observe = || match &self.place().disks.borrow()[&name] {
-                disk if disk.lacks_quorum => Err(Failure::new(Reason::SourceNotReady, "the volume has no quorum")),
+                disk if disk.lacks_quorum => Err(Obstacle::new(Reason::SourceNotReady, "the volume has no quorum")),
                 disk => Ok(describe(disk)),
             };
             volumes.push(self.call(String::new(), observe).await);
@@ -141,7 +141,7 @@ impl Site for Simulated<'_> {
         Ok(volumes)
     }
 
-    async fn provide(&self, member: &Member, _: Option<&Volume>) -> Result<(), Failure> {
+    async fn provide(&self, member: &Member, _: Option<&Volume>) -> Result<(), Obstacle> {
         let provide = || {
             let mut disks = self.place().disks.borrow_mut();
             let disk = disks.entry(member.name.clone()).or_insert(Disk { is_reserved: true, ..Disk::default() });
@@ -151,11 +151,11 @@ impl Site for Simulated<'_> {
         self.call(format!("provide {}", member.name), provide).await
     }
 
-    async fn users(&self, volume: &Volume) -> Result<Vec<String>, Failure> {
+    async fn users(&self, volume: &Volume) -> Result<Vec<String>, Obstacle> {
         Ok((volume.holder == POD).then(|| POD.to_owned()).into_iter().collect())
     }
 
-    async fn hold(&self, volume: &Volume, holder: &str) -> Result<u64, Failure> {
+    async fn hold(&self, volume: &Volume, holder: &str) -> Result<u64, Obstacle> {
         let hold = |disk: &mut Disk| {
             disk.is_reserved = false;
             disk.attach(holder)
@@ -166,7 +166,7 @@ impl Site for Simulated<'_> {
         held
     }
 
-    async fn release(&self, volume: &Volume, epoch: Option<u64>) -> Result<(), Failure> {
+    async fn release(&self, volume: &Volume, epoch: Option<u64>) -> Result<(), Obstacle> {
         let release = |disk: &mut Disk| {
             disk.is_reserved = false;
             if epoch == Some(disk.epoch) {
@@ -177,7 +177,7 @@ impl Site for Simulated<'_> {
         self.call(format!("release {}", volume.id), || self.disk(volume, release)).await
     }
 
-    async fn snapshot(&self, volumes: &[&Volume], name: &str) -> Result<Vec<Snapshot>, Failure> {
+    async fn snapshot(&self, volumes: &[&Volume], name: &str) -> Result<Vec<Snapshot>, Obstacle> {
         let take = |volume: &Volume, disk: &mut Disk| {
             if let Some((snapshot, _)) = disk.snapshots.iter().find(|(snapshot, _)| snapshot.name == name) {
                 return snapshot.clone();
@@ -199,7 +199,7 @@ impl Site for Simulated<'_> {
         self.call(format!("snapshot {name} of {members:?}"), take_all).await
     }
 
-    async fn delete_snapshot(&self, volume: &Volume, snapshot: &Snapshot) -> Result<(), Failure> {
+    async fn delete_snapshot(&self, volume: &Volume, snapshot: &Snapshot) -> Result<(), Obstacle> {
         let delete = |disk: &mut Disk| {
             disk.snapshots.retain(|(other, _)| other.id != snapshot.id);
             Ok(())
@@ -207,7 +207,7 @@ impl Site for Simulated<'_> {
         self.call(format!("delete {}@{}", volume.id, snapshot.name), || self.disk(volume, delete)).await
     }
 
-    async fn changed_bytes(&self, volume: &Volume, base: Option<&Snapshot>, to: &Snapshot) -> Result<u64, Failure> {
+    async fn changed_bytes(&self, volume: &Volume, base: Option<&Snapshot>, to: &Snapshot) -> Result<u64, Obstacle> {
         let count = |disk: &mut Disk| {
             let written_at = |snapshot| disk.snapshot(snapshot).expect("the snapshot exists").written_at;
             let (base, to) = (base.map(written_at).unwrap_or_default(), written_at(to));
@@ -217,7 +217,7 @@ impl Site for Simulated<'_> {
         self.call(String::new(), || Ok(self.disk(volume, count))).await
     }
 
-    async fn last_record(&self) -> Result<Option<Record>, Failure> {
+    async fn last_record(&self) -> Result<Option<Record>, Obstacle> {
         let at_start = self.world.last_record().map(|record| record.number);
         let record = self.journal()?.last(self.place().known_record.get()).await.map_err(away)?;
         let number = record.as_ref().map(|record| record.number);
@@ -231,7 +231,7 @@ impl Site for Simulated<'_> {
         Ok(record)
     }
 
-    async fn append(&self, last: Option<&Record>, state: State) -> Result<(), Failure> {
+    async fn append(&self, last: Option<&Record>, state: State) -> Result<(), Obstacle> {
         if let Some(Record { state: last, .. }) =
             last.filter(|last| last.state.owner != self.id() || last.state.is_released)
         {
@@ -251,20 +251,20 @@ impl Site for Simulated<'_> {
         self.journal()?.append(last, state).await.map_err(away)
     }
 
-    async fn hints(&self) -> Result<Vec<Hint>, Failure> {
+    async fn hints(&self) -> Result<Vec<Hint>, Obstacle> {
         self.journal()?.hints().await.map_err(away)
     }
 
-    async fn set_hints(&self, points: &[PointId]) -> Result<(), Failure> {
+    async fn set_hints(&self, points: &[PointId]) -> Result<(), Obstacle> {
         self.journal()?.set_hints(self.id(), points).await.map_err(away)
     }
 
-    async fn delete_backup(&self, Stored { line, backup }: Stored) -> Result<(), Failure> {
+    async fn delete_backup(&self, Stored { line, backup }: Stored) -> Result<(), Obstacle> {
         let delete = || self.journal().map(|_| _ = self.world.backups.borrow_mut().insert((line, backup), None));
         self.call(format!("delete the backup {backup}"), delete).await
     }
 
-    async fn upload(&self, job: Upload<'_>) -> Result<(), Failure> {
+    async fn upload(&self, job: Upload<'_>) -> Result<(), Obstacle> {
         let upload = || {
             self.journal()?;
             assert!(job.parent < Some(job.to.backup), "a parent sorts before its child");
@@ -275,7 +275,7 @@ impl Site for Simulated<'_> {
                 assert_eq!(image(base).content, parent, "the base differs from the parent");
             }
             if self.world.store.percent(3 * self.world.store.failure_percent.get()) {
-                return Err(Failure::new(Reason::Copying, "the upload goes on"));
+                return Err(Obstacle::new(Reason::Copying, "the upload goes on"));
             }
             let (content, mut backups) = (image(job.snapshot).content, self.world.backups.borrow_mut());
             let stored = backups.entry((job.to.line, job.to.backup)).or_insert(Some(content.clone()));
@@ -285,7 +285,7 @@ impl Site for Simulated<'_> {
         self.call(format!("upload {}@{}", job.volume.id, job.snapshot.name), upload).await
     }
 
-    async fn download(&self, job: Download<'_>) -> Result<(), Failure> {
+    async fn download(&self, job: Download<'_>) -> Result<(), Obstacle> {
         let start = || {
             if self.known_job(job.volume, job.epoch).is_none() {
                 let (site, member, writes) = (self.number, job.volume.id.clone(), self.plan(&job)?);
@@ -294,7 +294,7 @@ impl Site for Simulated<'_> {
             Ok(())
         };
         self.call(format!("download {:?} to {}", job.from.map(|from| from.backup), job.volume.id), start).await?;
-        let goes_on = || Failure::new(Reason::Copying, "the download goes on");
+        let goes_on = || Obstacle::new(Reason::Copying, "the download goes on");
         loop {
             pause().await;
             let place = self.known_job(job.volume, job.epoch).ok_or_else(goes_on)?;
@@ -303,7 +303,7 @@ impl Site for Simulated<'_> {
                 return Ok(());
             }
             if self.disk(job.volume, |disk| disk.lacks_space_for(running)) {
-                return Err(Failure::new(Reason::RestoreFailed, "the cluster has no space left"));
+                return Err(Obstacle::new(Reason::RestoreFailed, "the cluster has no space left"));
             }
             if self.world.step_job(running) || self.world.store.percent(5 * self.world.store.failure_percent.get()) {
                 return Err(goes_on());
@@ -311,7 +311,7 @@ impl Site for Simulated<'_> {
         }
     }
 
-    async fn is_downloading(&self, volume: &Volume) -> Result<bool, Failure> {
+    async fn is_downloading(&self, volume: &Volume) -> Result<bool, Obstacle> {
         self.call(String::new(), || Ok(self.known_job(volume, volume.epoch).is_some())).await
     }
 }

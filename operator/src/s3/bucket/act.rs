@@ -1,13 +1,13 @@
 //! Calls the server of the store of a BucketClaim.
 
 use holdfast_crds::BucketClaim;
+use holdfast_reasons::Obstacle;
 use holdfast_wire_api::v1;
 use kube::ResourceExt as _;
 use tonic::Code;
 
 use super::observe::{Observed, obstacle_of};
 use super::plan::Call;
-use crate::conditions::Obstacle;
 
 pub async fn call(claim: &BucketClaim, observed: &Observed, call: &Call) -> Result<(), Obstacle> {
     let index = observed.index.as_ref().expect("a call is planned only for a store that is served");

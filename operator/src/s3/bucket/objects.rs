@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use holdfast_crds::names::LABEL_BUCKET_CLAIM;
 use holdfast_crds::{BucketAccess, BucketClaim, BucketKey, S3Store, quantity};
-use holdfast_reasons::{Place, Reason};
+use holdfast_reasons::{Obstacle, Place, Reason};
 use holdfast_service_names::s3::REGION;
 use holdfast_wire_api::v1;
 use k8s_openapi::ByteString;
@@ -12,7 +12,6 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt as _;
 
 use crate::cluster::build::fingerprint;
-use crate::conditions::Obstacle;
 use crate::kind::Kind as _;
 use crate::service::owner::Owner;
 
@@ -26,7 +25,8 @@ impl Owner for BucketClaim {
 }
 
 pub fn bucket_name(claim: &BucketClaim) -> String {
-    let (namespace, name) = (claim.namespace().unwrap_or_default(), claim.name_any());
+    let namespace = claim.namespace().unwrap_or_default();
+    let name = claim.name_any();
     let stem = format!("{:.BUCKET_STEM_BYTES_MAX$}", format!("{namespace}-{name}").replace('.', "-"));
     let suffix = fingerprint(&format!("{namespace}/{name}")) >> 32;
     claim.spec.bucket_name.clone().unwrap_or_else(|| format!("{stem}-{suffix:08x}"))

@@ -3,19 +3,18 @@
 use std::sync::Arc;
 
 use holdfast_crds::{BucketClaim, S3Store};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
 use kube::{Api, ResourceExt as _};
 use tonic::{Code, Response};
 
 use super::objects;
-use crate::conditions::Obstacle;
 use crate::context::{Context, cached};
 use crate::kind::Kind as _;
 use crate::service::owner::Owner as _;
 use crate::service::plan::Secrets;
-use crate::service::reconcile::{read_secrets, unless_refused};
+use crate::service::reconcile::read_secrets;
 use crate::service::volume::ServiceVolume;
 
 pub struct Observed {
@@ -60,8 +59,7 @@ pub async fn observe(context: &Context, claim: &BucketClaim) -> Result<Observed,
     }
     if observed.served.is_ok() && !claim.is_deleted() {
         let names = objects::keys(claim).into_iter().map(|(name, _)| name).chain(claim.last_status().secrets).collect();
-        let secrets = read_secrets(context, &claim.namespace().unwrap_or_default(), names).await;
-        observed.secrets = unless_refused::<BucketClaim, _>(secrets)?;
+        observed.secrets = read_secrets::<BucketClaim>(context, &claim.namespace().unwrap_or_default(), names).await?;
     }
     Ok(observed)
 }

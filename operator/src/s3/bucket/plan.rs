@@ -2,14 +2,13 @@
 
 use holdfast_crds::names::SERVED;
 use holdfast_crds::{BucketClaim, DataPolicy, S3Store};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::v1;
 use kube::ResourceExt as _;
 use serde_json::json;
 
 use super::objects;
 use super::observe::{Observed, Served, waiting};
-use crate::conditions::Obstacle;
 use crate::kind::Kind as _;
 use crate::service::change::Change;
 use crate::service::owner::Owner as _;

@@ -1,10 +1,10 @@
 //! Calls the server of an S3 store.
 
+use holdfast_reasons::Obstacle;
 use holdfast_wire_api::v1;
 
 use super::observe::Observed;
 use super::plan::Call;
-use crate::conditions::Obstacle;
 
 pub async fn call(observed: &Observed, call: &Call) -> Result<(), Obstacle> {
     let index = observed.index().expect("a call is planned only for a store that is served");

@@ -2,14 +2,13 @@
 
 use holdfast_crds::names::{LABEL_CLUSTER, LABEL_S3_GATEWAY, LABEL_S3_STORE, S3_PART};
 use holdfast_crds::{ClusterRef, S3Store, quantity};
-use holdfast_reasons::{Place, Reason};
+use holdfast_reasons::{Obstacle, Place, Reason};
 use holdfast_service_names::s3::volume_sizes;
 use holdfast_wire_api::v1;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt as _;
 use serde_json::json;
 
-use crate::conditions::Obstacle;
 use crate::kind::Kind as _;
 use crate::object::Object;
 use crate::service::claim::Claim;
@@ -40,7 +39,8 @@ pub fn service_name(store: &S3Store) -> String {
 /// What its claims have to request, by their parts. `present`: what the existing ones do, or its sources have.
 pub fn claim_sizes(store: &S3Store, present: &[u64], storage_nodes: usize) -> Result<Vec<u64>, Obstacle> {
     let bytes = |size: &Quantity| quantity::bytes(size).map_err(Obstacle::of(Reason::InvalidSpec));
-    let (status, size) = (store.last_status(), bytes(&store.spec.size)?);
+    let status = store.last_status();
+    let size = bytes(&store.spec.size)?;
     let size_max = store.spec.max_size.as_ref().map_or(Ok(0), bytes)?;
     let grown = match status.size.as_ref().map(bytes).transpose()? {
         // Until its index has reported which data volumes it has, a new one might take the place of one that is missing.
@@ -84,8 +84,8 @@ pub fn service(store: &S3Store, cluster: &ClusterRef, port: u16, prefers_own_nod
 }
 
 pub fn endpoint(store: &S3Store, namespace: &str) -> String {
-    let ([_, _, host, _], scheme) =
-        (host_names(namespace, &service_name(store), ""), if store.spec.plain_http { "http" } else { "https" });
+    let [_, _, host, _] = host_names(namespace, &service_name(store), "");
+    let scheme = if store.spec.plain_http { "http" } else { "https" };
     store.spec.public_endpoint.clone().unwrap_or_else(|| format!("{scheme}://{host}:{CLIENT_PORT}"))
 }
 
@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn a_store_with_former_claims_gets_no_empty_volume_before_it_was_served() {
-        let (spec, present) = (json!({ "size": "8Gi" }), [1 << 30; 2]);
+        let spec = json!({ "size": "8Gi" });
+        let present = [1 << 30; 2];
         assert_eq!(claim_sizes(&parsed("a", &spec, &json!({})), &present, 3).unwrap(), present);
         assert_eq!(claim_sizes(&parsed("a", &spec, &json!({ "size": "1Gi" })), &present, 3).unwrap().len(), 4);
     }

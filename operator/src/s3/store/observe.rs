@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use holdfast_crds::names::{LABEL_DRILL_OF, SERVED};
 use holdfast_crds::{BucketClaim, ClusterRef, DataPolicy, S3Store, S3StoreSource};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::v1;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret, Service};
 use kube::ResourceExt as _;
@@ -14,7 +14,6 @@ use super::objects::{self, part_of_claim};
 use super::sources::{self, Source};
 use crate::claims::requested_bytes;
 use crate::cluster::observe::chosen;
-use crate::conditions::Obstacle;
 use crate::context::{Context, cached};
 use crate::kind::Kind as _;
 use crate::recorded;
@@ -84,6 +83,7 @@ pub async fn observe(context: &Context, store: &S3Store) -> Result<Observed, kub
     if let Some(index) = observed.index() {
         observed.served = index.client.s3_store(&index.volume).await.map_err(|error| index.unserved(&error));
     }
+    observed.disks = Api::all(context.client.clone()).list(&store.selection()).await?.items;
     if store.is_deleted() {
         return Ok(observed);
     }
@@ -91,7 +91,6 @@ pub async fn observe(context: &Context, store: &S3Store) -> Result<Observed, kub
     observed.has_gateway_on_each_node = context
         .cluster(&cluster)
         .is_some_and(|cluster| cluster.spec.s3_cache.as_ref().is_some_and(|cache| cache.per_node));
-    observed.disks = Api::all(context.client.clone()).list(&store.selection()).await?.items;
     observed.service = context.get(namespace, &objects::service_name(store)).await?;
     if let Some(name) = &store.spec.tls_secret {
         observed.tls_secret = unless_refused::<S3Store, _>(context.get(namespace, name).await)?;

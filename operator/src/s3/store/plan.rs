@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use holdfast_crds::names::SERVED;
 use holdfast_crds::{ClusterRef, DataPolicy, S3Store, quantity};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_service_names::s3::{DATA_VOLUMES_MAX, size_of_store};
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
@@ -16,7 +16,6 @@ use super::objects::{self, PREFER_OWN_NODE};
 use super::observe::Observed;
 use super::sources::Source;
 use crate::claims::requested_bytes;
-use crate::conditions::Obstacle;
 use crate::persistent_volumes::freeing_patch;
 use crate::recorded;
 use crate::service::change::Change;
@@ -90,23 +89,54 @@ pub fn delete(plan: &Plan<'_, S3Store>, observed: &Observed) -> Planned<S3Store>
         return Ok(());
     }
     let blocked = |cause: &str| Obstacle::new(Reason::BucketsExist, cause);
-    let index = claims.get(&0).ok_or_else(|| blocked("the claim with its index was deleted"))?;
+    let index = claims.get(&0).ok_or_else(|| {
+        blocked(
+            "the claim with its index was deleted, so no server can list its buckets, and only `Retain` lets it end",
+        )
+    })?;
     // Not by the status: the claims may be those of a former object.
     if index.object.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some()) {
         // Only the primary can say whether it has buckets, so the claims stay with the mirror.
         if index.volume.as_ref().map_err(|obstacle| blocked(&obstacle.message))?.volume.is_held_by_mirror() {
             return Ok(());
         }
-        let buckets = observed.served.as_ref().map_err(|obstacle| blocked(&obstacle.message))?.buckets;
+        let &v1::S3StoreStatus { buckets, data_volumes, .. } =
+            observed.served.as_ref().map_err(|obstacle| blocked(&obstacle.message))?;
         if buckets > 0 {
             return Err(blocked(&format!("the store has {buckets} buckets")).into());
         }
+        let lacks_volume =
+            |part| part <= data_volumes as usize && claims.get(&part).is_none_or(|claim| claim.disk.is_none());
+        let namespace = index.object.namespace();
+        plan.change(
+            observed.disks.iter().filter_map(|disk| delete_former_disk(store, disk, namespace.as_ref(), lacks_volume)),
+        )?;
     }
     // The index is last: without it, a later attempt could not ask for buckets.
     plan.change(claims.values().rev().flat_map(|claim| {
         let policy = claim.disk.as_ref().and_then(|disk| set_policy(store, disk, DataPolicy::Delete));
         policy.into_iter().chain([Change::delete(&claim.object)])
     }))
+}
+
+/// The volume of a claim that a person has deleted would stay, and the next store of this name would take it for its own.
+fn delete_former_disk(
+    store: &S3Store,
+    disk: &PersistentVolume,
+    namespace: Option<&String>,
+    lacks_volume: impl Fn(usize) -> bool,
+) -> Option<Change> {
+    let claim = disk.spec.as_ref()?.claim_ref.as_ref()?;
+    let (_, part) = objects::part_of_claim(claim.name.as_deref()?)?;
+    if claim.namespace.as_ref() != namespace || !lacks_volume(part) || !has_policy(disk, DataPolicy::Retain) {
+        return None;
+    }
+    // Kubernetes deletes it only if it names a UID that no claim has.
+    let uid = claim.uid.clone().or_else(|| store.uid());
+    Some(Change::merge_unchanged(
+        disk,
+        json!({ "spec": { "persistentVolumeReclaimPolicy": DataPolicy::Delete, "claimRef": { "uid": uid } } }),
+    ))
 }
 
 fn parts<'a>(

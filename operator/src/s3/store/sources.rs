@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 
 use holdfast_crds::names::GROUP;
 use holdfast_crds::{Drill, VolumeBackup, quantity};
-use holdfast_reasons::Reason;
+use holdfast_reasons::{Obstacle, Reason};
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 use super::objects::part_of_claim;
-use crate::conditions::Obstacle;
 
 #[derive(Debug)]
 pub struct Source {
@@ -86,7 +85,8 @@ mod tests {
     #[test]
     fn only_the_backups_of_all_claims_at_one_instant_are_a_source() {
         let backup = |part: u8, group: &str| {
-            let (claim, snapshot) = (format!("old-s3-{part}"), format!("volume-{part}@{group}"));
+            let claim = format!("old-s3-{part}");
+            let snapshot = format!("volume-{part}@{group}");
             let status = json!({ "claim": claim, "snapshotId": snapshot, "size": "1Ki", "completionTime": "2026-01-01T00:00:00Z" });
             parsed::<VolumeBackup>(&format!("of-{part}"), &json!({ "store": "far" }), &status)
         };

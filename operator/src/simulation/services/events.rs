@@ -78,8 +78,18 @@ impl Simulation {
     /// Does what the conditions advise after a loss that a person has caused, and for a store that cannot be deleted.
     pub(super) fn follow_advice(&mut self) {
         let site = &self.sites[0];
-        if STORE.reason(site) == "BucketsExist" && STORE.get(site)["status"].to_string().contains("the store has") {
+        let is_blocked_by =
+            |cause| STORE.reason(site) == "BucketsExist" && STORE.get(site)["status"].to_string().contains(cause);
+        if is_blocked_by("the store has") || is_blocked_by("only `Retain`") {
             STORE.apply(site, json!({ "deletionPolicy": "Retain" }));
+        }
+        // A site that has missed the whole term of the other one follows before it takes over.
+        for (mirror, _) in MIRRORS {
+            if mirror.get(site)["status"].to_string().contains("has released the mirror since") {
+                mirror.apply(site, json!({ "role": "Standby" }));
+            } else if mirror.reason(site) == "Following" {
+                mirror.apply(site, json!({ "role": "Primary" }));
+            }
         }
         for user in self.users.iter().filter(|user| user.may_be_lost && user.object.reason(site).ends_with("Lost")) {
             user.object.delete(site);

@@ -87,7 +87,7 @@ impl Chunks {
             state,
         };
         let mut created = Group::new(header.clone());
-        created.committing = true;
+        created.begin_commit();
         // Until the header is durable, the group has no state that a second commit would have to free.
         created.header.state = StateHome::Inline(Bytes::new());
         self.groups.insert(group, created);

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use holdfast_types::id::GroupId;
 use holdfast_types::memory::Arena;
 
+use super::group::Committing;
 use crate::bugs;
 use crate::chunk::commit::plan::{Plan, level_for};
 use crate::chunk::difference::Born;
@@ -309,7 +310,9 @@ impl Chunks {
     /// Refuses a call that will be repeated. A checkpoint of the group that is under way then ends as soon as it can.
     pub(super) fn refuse_as_busy(&mut self, group: GroupId) -> StoreError {
         let found = self.groups.get_mut(&group).expect("the caller has found the group");
-        found.is_commit_awaited = found.committing;
+        if found.is_committing() {
+            found.committing = Committing::Awaited;
+        }
         StoreError::Busy
     }
 
@@ -462,7 +465,7 @@ impl Chunks {
     /// How much the commit may have written by now.
     fn paced_bytes(&self, commit: &Commit) -> u64 {
         let group = &self.groups[&commit.group()];
-        let is_awaited = group.is_commit_awaited
+        let is_awaited = group.committing == Committing::Awaited
             || commit.snapshot.is_some()
             || group.installing
             || !group.cuts.is_empty()
@@ -543,7 +546,6 @@ impl Chunks {
 
     /// Completes a commit whose header is durable in both copies: places that they no longer reference are freed, and
     /// records that they have passed are released.
-    #[allow(clippy::too_many_lines, reason = "the order in which a commit releases space is to be read in one place")]
     fn finish(&mut self, commit: Commit) {
         let header = commit.header;
         let Header { group: id, replica, family, .. } = header;
@@ -551,8 +553,7 @@ impl Chunks {
         self.stop_holding(id, commit.released_blocks);
         let group = self.groups.get_mut(&id).expect("a commit belongs to a group");
         if commit.kind != Kind::Part {
-            group.committing = false;
-            group.is_commit_awaited = false;
+            group.committing = Committing::No;
             group.snapshot_under_way = None;
         }
         let mut freed = group.retire_blocks(commit.taken, commit.freed);
@@ -583,7 +584,8 @@ impl Chunks {
                 let index = header.index;
                 let forget_below = group.header.forget_below;
                 if header.installing == 0 {
-                    (group.installing, group.installing_to) = (false, 0);
+                    group.installing = false;
+                    group.installing_to = 0;
                 }
                 let former = std::mem::replace(&mut group.header, header);
                 group.header.forget_below = forget_below;
@@ -610,23 +612,28 @@ impl Chunks {
                 self.shortage.on_part(id, commit.part.last().map(|last| last + 1));
             }
             Kind::Delete => {
-                let mut group = self.groups.remove(&id).expect("it was found above");
-                let dead = group.freezes.drain(..).flat_map(|freeze| freeze.dead).collect();
-                self.free_of_family(header.family, None, dead);
-                let reserved: u64 = group.reservations.values().sum();
-                self.reserved_blocks -= reserved + group.active.blocks_needed() + group.repaired.blocks_needed();
-                self.reserved_blocks_at_restart -= reserved + group.applied_reservations.values().sum::<u64>();
-                let held = group.drop_payloads(0);
-                self.payload_slots -= held.len() as u64;
-                self.orphans.extend(held);
-                self.repaired_bytes -= group.repaired.bytes();
-                self.unrequested_bytes -= if group.requested { 0 } else { group.active.bytes() };
-                self.entries.insert(header.entry, header.generation);
-                self.close_account(&group);
-                self.drop_maps(&group);
+                self.remove_deleted(&header);
                 self.events.push(StoreEvent::GroupDeleted { group: id, replica });
             }
         }
         self.free_later(family, freed);
+    }
+
+    /// Releases all that a group has in memory, once this header has deleted it.
+    fn remove_deleted(&mut self, header: &Header) {
+        let mut group = self.groups.remove(&header.group).expect("a commit belongs to a group");
+        let dead = group.freezes.drain(..).flat_map(|freeze| freeze.dead).collect();
+        self.free_of_family(header.family, None, dead);
+        let reserved: u64 = group.reservations.values().sum();
+        self.reserved_blocks -= reserved + group.active.blocks_needed() + group.repaired.blocks_needed();
+        self.reserved_blocks_at_restart -= reserved + group.applied_reservations.values().sum::<u64>();
+        let held = group.drop_payloads(0);
+        self.payload_slots -= held.len() as u64;
+        self.orphans.extend(held);
+        self.repaired_bytes -= group.repaired.bytes();
+        self.unrequested_bytes -= if group.requested { 0 } else { group.active.bytes() };
+        self.entries.insert(header.entry, header.generation);
+        self.close_account(&group);
+        self.drop_maps(&group);
     }
 }

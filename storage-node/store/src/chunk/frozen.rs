@@ -87,7 +87,7 @@ impl Chunks {
             return Err(StoreError::Damaged);
         }
         let interrupted = found.installing || found.header.write_back_to > found.header.index;
-        if found.committing || interrupted || found.freezes.len() == FREEZES_MAX {
+        if found.is_committing() || interrupted || found.freezes.len() == FREEZES_MAX {
             return Err(self.refuse_as_busy(group));
         }
         self.next_frozen += 1;

@@ -57,11 +57,9 @@ pub struct Group {
     pub payloads: BTreeMap<u64, Homes>,
     /// Frozen maps, the oldest first, at most [`FREEZES_MAX`](super::FREEZES_MAX). Only `frozen` changes it.
     pub freezes: Vec<Freeze>,
-    /// A creation, checkpoint or deletion is under way or queued, or a cut waits for its turn. While it is set, no other
-    /// checkpoint is accepted; `commit` clears it.
-    pub committing: bool,
-    /// A call was refused because of `committing`, so the checkpoint is not paced. `commit` sets and clears it.
-    pub is_commit_awaited: bool,
+    /// A creation, checkpoint or deletion is under way or queued, or a cut waits for its turn. Meanwhile no other
+    /// checkpoint is accepted.
+    pub committing: Committing,
     /// The deletion is queued or under way. The group then accepts no call, and exists until the deletion is durable.
     pub deleting: bool,
     /// `CheckpointNeeded` was sent since the last `CheckpointDone`, so it is not sent again. `space` sets it, and
@@ -124,6 +122,14 @@ pub struct Freeze {
     pub dead: Vec<Named>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Committing {
+    No,
+    Paced,
+    /// A call was refused because of the commit, which therefore ends as soon as it can.
+    Awaited,
+}
+
 impl Group {
     /// A group in the state of its checkpoint.
     pub fn new(header: Header) -> Group {
@@ -142,14 +148,23 @@ impl Group {
             applied_reservations: QueueMap::new(),
             payloads: BTreeMap::new(),
             freezes: Vec::new(),
-            committing: false,
-            is_commit_awaited: false,
+            committing: Committing::No,
             deleting: false,
             requested: false,
             damaged: false,
             installing: false,
             installing_to: 0,
             account: Account::default(),
+        }
+    }
+
+    pub fn is_committing(&self) -> bool {
+        self.committing != Committing::No
+    }
+
+    pub fn begin_commit(&mut self) {
+        if !self.is_committing() {
+            self.committing = Committing::Paced;
         }
     }
 

@@ -60,7 +60,7 @@ impl Chunks {
             return Err(StoreError::Damaged);
         }
         let layers = found.active.is_empty() && found.repaired.is_empty();
-        let idle = !found.committing && layers && found.applied == found.header.index;
+        let idle = !found.is_committing() && layers && found.applied == found.header.index;
         if !found.installing && !idle {
             return Err(self.refuse_as_busy(group));
         }
@@ -130,7 +130,7 @@ impl Chunks {
         if found.damaged {
             return Err(StoreError::Damaged.into());
         }
-        if found.committing || !found.active.is_empty() || found.applied != found.header.index {
+        if found.is_committing() || !found.active.is_empty() || found.applied != found.header.index {
             return Err(self.refuse_as_busy(group).into());
         }
         assert!(index >= found.header.index, "{group} is installed at {index}, behind {}", found.header.index);
@@ -179,7 +179,7 @@ impl Chunks {
         snapshot: Option<(Bytes, Bytes)>,
     ) -> Result<(), StoreError> {
         let found = self.groups.get_mut(&group).ok_or(StoreError::UnknownGroup)?;
-        if found.committing {
+        if found.is_committing() {
             return Err(self.refuse_as_busy(group));
         }
         let (applied, bytes) = (header.index, found.active.bytes());
@@ -220,7 +220,7 @@ impl Chunks {
         };
         let barrier = self.next_read;
         let found = self.groups.get_mut(&group).expect("the caller has checked the group");
-        found.committing = true;
+        found.begin_commit();
         found.snapshot_under_way = snapshot.as_ref().map(|_| header.index);
         let layer = Arc::new(self.with_repaired(group, layer));
         self.groups.get_mut(&group).expect("it was found above").frozen = Some(layer);

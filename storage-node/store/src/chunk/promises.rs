@@ -113,7 +113,7 @@ impl Chunks {
             blocks = group.account.promised_blocks.saturating_sub(group.expected_blocks());
         }
         let is_freeing = !group.deletions.is_empty() || self.drops.iter().any(Difference::frees);
-        SpaceLeft { blocks, may_grow: is_freeing || group.committing || group.holds_reservations() }
+        SpaceLeft { blocks, may_grow: is_freeing || group.is_committing() || group.holds_reservations() }
     }
 
     /// What is left of the spare space. If reservations take most of it, checkpoints are requested, because these replace

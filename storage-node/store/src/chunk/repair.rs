@@ -267,7 +267,7 @@ impl Chunks {
 
     pub(super) fn request_checkpoint_for_repairs(&mut self, group: GroupId) {
         let found = &self.groups[&group];
-        if !found.requested && !found.committing {
+        if !found.requested && !found.is_committing() {
             self.request_checkpoint(group);
         }
     }

@@ -298,7 +298,7 @@ impl Chunks {
             StateHome::Slots { .. } => Stage::State { next: 0, crc: 0, generation },
         };
         // Headers that are being written need no check.
-        let offset = (!found.committing).then(|| self.layout.header_offset(header.entry, 0));
+        let offset = (!found.is_committing()).then(|| self.layout.header_offset(header.entry, 0));
         self.scrub_on(group, stage);
         if let Some(offset) = offset {
             self.scrub_read(offset, 2 * BLOCK_BYTES, ScrubIo::Header { generation });
@@ -333,7 +333,7 @@ impl Chunks {
             return self.scrub_next_group(group);
         };
         let (root, family) = (found.header.root, found.header.family);
-        if found.committing || found.header.generation != generation {
+        if found.is_committing() || found.header.generation != generation {
             counts = None;
         }
         let Some(at) = root.page else { return self.finish_scrubbed_map(group, counts) };
@@ -440,7 +440,7 @@ impl Chunks {
     /// Checks that both copies of a header contain the last two generations, as they were written one after the other.
     fn check_headers(&mut self, group: GroupId, generation: u64, data: Option<Bytes>) {
         let Some(found) = self.groups.get(&group) else { return };
-        if found.committing || found.header.generation != generation {
+        if found.is_committing() || found.header.generation != generation {
             return;
         }
         let entry = found.header.entry;

@@ -145,7 +145,7 @@ impl Chunks {
         }
         for (group, blocks) in std::mem::take(&mut self.shortage.refused) {
             let Some(found) = self.groups.get(&group).filter(|found| !found.deleting) else { continue };
-            if found.committing || self.free_beside(found.layer_needs()) < blocks {
+            if found.is_committing() || self.free_beside(found.layer_needs()) < blocks {
                 self.shortage.refused.insert(group, blocks);
             } else {
                 self.events.push(StoreEvent::CheckpointNeeded { group });

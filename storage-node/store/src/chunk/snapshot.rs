@@ -132,7 +132,8 @@ impl Chunks {
         found.applied = index;
         let layer = std::mem::take(&mut found.active);
         found.cuts.push_back(Cut { index, wal_sequence, state, layer });
-        if !std::mem::replace(&mut found.committing, true) {
+        if !found.is_committing() {
+            found.begin_commit();
             self.waiting_cuts.insert(group);
         }
         self.end_reservations(group, index);
@@ -169,7 +170,7 @@ impl Chunks {
 
     pub(super) fn request_checkpoint_for_deletions(&mut self, group: GroupId) {
         let found = &self.groups[&group];
-        if !found.deletions.is_empty() && !found.requested && !found.committing {
+        if !found.deletions.is_empty() && !found.requested && !found.is_committing() {
             self.request_checkpoint(group);
         }
     }
@@ -178,7 +179,7 @@ impl Chunks {
     pub(super) fn start_next_cut(&mut self, group: GroupId) {
         let found = self.groups.get_mut(&group).expect("a commit belongs to a group");
         if !found.cuts.is_empty() {
-            found.committing = true;
+            found.begin_commit();
             self.waiting_cuts.insert(group);
         }
     }

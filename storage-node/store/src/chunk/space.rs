@@ -198,7 +198,8 @@ impl Chunks {
         }
         let mut others = self.groups.iter().filter(|(id, _)| !self.may_use_headroom(**id));
         self.drops.iter().any(Difference::frees)
-            || others.any(|(id, other)| (other.committing || other.holds_reservations()) && !self.is_halted(*id, other))
+            || others
+                .any(|(id, other)| (other.is_committing() || other.holds_reservations()) && !self.is_halted(*id, other))
     }
 
     /// Whether the group keeps its reservations until it gets space or a leader.
@@ -207,7 +208,7 @@ impl Chunks {
     }
 
     pub(super) fn waits_for_leader(&self, id: GroupId, group: &Group) -> bool {
-        self.leaderless.contains(&id) && !group.committing && !group.has_changes()
+        self.leaderless.contains(&id) && !group.is_committing() && !group.has_changes()
     }
 
     /// A group without a leader applies no more entries, so others must not wait for the space that those have reserved.

@@ -136,7 +136,8 @@ impl Use {
     }
 
     fn take_batch(&self) -> Option<(Vec<Bytes>, Vec<Reply>)> {
-        let (mut queue, mut bytes) = (self.packs.queue.lock(), 0);
+        let mut queue = self.packs.queue.lock();
+        let mut bytes = 0;
         let count = queue.pieces.iter().take_while(|(piece, _)| {
             bytes += piece.len();
             bytes <= PIECE_BYTES_MAX

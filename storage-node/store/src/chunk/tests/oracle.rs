@@ -49,12 +49,12 @@ fn step(fixture: &mut Fixture, next_replica: &mut u8) {
             let count = 1 + fixture.random.below(256) as u32;
             fixture.read(id, first, count);
         }
-        60..66 if live && !fixture.chunks.groups[&id].committing => {
+        60..66 if live && !fixture.chunks.groups[&id].is_committing() => {
             let bytes = [0, 3608, 70_000][fixture.random.below(3) as usize];
             let tag = fixture.next_number;
             fixture.checkpoint(id, state(tag, bytes));
         }
-        66 if live && !fixture.chunks.groups[&id].committing && fixture.random.percent(30) => {
+        66 if live && !fixture.chunks.groups[&id].is_committing() && fixture.random.percent(30) => {
             let model = fixture.models.get_mut(&id).unwrap();
             model.deleting = true;
             let replica = model.replica;
@@ -78,7 +78,7 @@ fn step(fixture: &mut Fixture, next_replica: &mut u8) {
             fixture.process_pending();
             fixture.check_leaks();
         }
-        70 if live && !fixture.chunks.groups[&id].committing && fixture.models[&id].frozen.len() < FREEZES_MAX => {
+        70 if live && !fixture.chunks.groups[&id].is_committing() && fixture.models[&id].frozen.len() < FREEZES_MAX => {
             match fixture.chunks.freeze(id) {
                 Ok(frozen) => fixture.models.get_mut(&id).unwrap().frozen.push(frozen),
                 Err(error) => {

@@ -128,8 +128,10 @@ pub fn serve(verb: Serve) -> Result<()> {
             dir: options.dir,
             pki: options.pki,
             repair: options.repair,
+            check: options.check,
+            bytes_per_inode: options.bytes_per_inode,
         }),
-        Serve::DropPages => Ok(holdfast_attach_agent::drop_pages()?),
+        Serve::DropPages => Ok(holdfast_attach_agent::write_notifications()?),
     }
 }
 

@@ -7,7 +7,9 @@ mod upkeep;
 use anyhow::{Result, bail, ensure};
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_reasons::Reason;
-use holdfast_service_names::{SHARE_BYTES_MIN, SHARE_POOL, service_label};
+use holdfast_service_names::{
+    BYTES_PER_INODE, BYTES_PER_INODE_EXPECTED, BYTES_PER_INODE_LABEL, SHARE_BYTES_MIN, SHARE_POOL, service_label,
+};
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 
@@ -18,12 +20,17 @@ use crate::{keys, volume};
 pub fn run(cluster: ClusterOptions, verb: Share) -> Result<()> {
     let cluster = client::open(cluster)?;
     match verb {
-        Share::Create { name, size, from_snapshot, from_volume, replicas, encrypt, keys, format } => {
+        Share::Create { name, size, from_snapshot, from_volume, replicas, bytes_per_inode, encrypt, keys, format } => {
             let is_large_enough = size.is_none_or(|size| size >= SHARE_BYTES_MIN);
             ensure!(is_large_enough, "a share needs at least {}: give a larger --size", format_size(SHARE_BYTES_MIN));
+            ensure!(
+                bytes_per_inode.is_none_or(|bytes| BYTES_PER_INODE.contains(&bytes)),
+                "--bytes-per-inode is out of range: {BYTES_PER_INODE_EXPECTED}"
+            );
+            let inodes = bytes_per_inode.map(|bytes| (BYTES_PER_INODE_LABEL.to_owned(), bytes.to_string()));
             let wrapped = encrypt.then(|| block_on(keys::wrap(&keys, &VolumeKey::generate()))).transpose()?;
             let request = v1::CreateVolumeRequest {
-                labels: [service_label(SHARE_POOL, &name)].into(),
+                labels: inodes.into_iter().chain([service_label(SHARE_POOL, &name)]).collect(),
                 wrapped_key: wrapped.map(|key| key.to_string()).unwrap_or_default(),
                 name,
                 size_bytes: size.unwrap_or(0),
@@ -45,6 +52,7 @@ pub fn run(cluster: ClusterOptions, verb: Share) -> Result<()> {
                 None => block_on(listing::print_one(&cluster, &name, format)),
             }
         }
+        Share::Check { name, repair, format } => block_on(upkeep::check(&cluster, &name, repair, format)),
         Share::Repair { name, no_snapshot, format } => block_on(upkeep::repair(&cluster, &name, !no_snapshot, format)),
         Share::Delete { name, force, format } => {
             volume::print_deletion(block_on(delete(&cluster, &name, force))?, format)

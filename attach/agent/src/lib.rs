@@ -40,5 +40,5 @@ pub use config::{AgentConfig, KeeperConfig};
 pub use keeper::{Keeper, KeeperError, KeeperView, PublishedKeeperView};
 pub use keeper_link::KeeperLinkError;
 pub use record::{RecordError, wait_for_predecessor};
-pub use share::drop_pages;
+pub use share::write_notifications;
 pub use socket::SocketError;

@@ -3,13 +3,14 @@
 mod directories;
 mod event_loop;
 mod journal;
-mod page_dropper;
+mod notifier;
 mod server_link;
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use holdfast_attach_control::{ShareSpec, ShareStatus};
 use holdfast_attach_peers::IdentityPaths;
@@ -21,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use self::event_loop::EventLoop;
 use self::journal::Journal;
-pub use self::page_dropper::drop_pages;
+pub use self::notifier::write_notifications;
 
 pub(crate) struct Share {
     pub spec: ShareSpec,
@@ -56,8 +57,7 @@ struct Shared {
 impl Share {
     /// The memory file of a new mount.
     pub fn create_memory(session: SessionId) -> io::Result<OwnedFd> {
-        let records =
-            Client::new(Options { volume: 0, host: String::new(), epoch: None }, session).take_effects(true).records;
+        let records = Client::new(Options::default(), session).take_effects(true).records;
         Journal::create(&records)
     }
 
@@ -65,8 +65,15 @@ impl Share {
     pub fn start(spec: ShareSpec, fuse: OwnedFd, memory: OwnedFd, host: Host) -> io::Result<Share> {
         let descriptors = [fuse.try_clone()?, memory.try_clone()?];
         let (journal, records) = Journal::open(memory)?;
-        let options = Options { volume: spec.volume.as_u128(), host: host.name, epoch: spec.epoch };
-        let client = Client::restore(options, records).map_err(io::Error::other)?;
+        let cached_for = Duration::from_millis(spec.cache_ms.into());
+        let options = Options {
+            volume: spec.volume.as_u128(),
+            host: host.name,
+            epoch: spec.epoch,
+            cached_for,
+            has_acls: journal.has_acls(),
+        };
+        let client = Client::restore(options, records, event_loop::since_boot()).map_err(io::Error::other)?;
         let reason = Some("the agent connects to the server".to_owned());
         let status = Mutex::new(ShareStatus { spec: spec.clone(), reason, waiting_calls: 0, unanswered_writes: 0 });
         let shared =

@@ -1,11 +1,13 @@
-//! System calls for the memory of requests that have no safe wrapper.
+//! System calls for requests and notifications that have no safe wrapper.
 
 #![allow(unsafe_code)]
 
 use std::fs::File;
 use std::io;
+use std::os::fd::{AsFd, AsRawFd as _};
 
 use memmap2::{MmapMut, MmapOptions};
+use rustix::io::Errno;
 
 fn checked(result: libc::c_int) -> io::Result<()> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
@@ -41,4 +43,19 @@ pub(crate) fn make_resident(buffer: &mut [u8]) {
 pub(crate) fn lock_memory(memory: &[u8]) -> io::Result<()> {
     // SAFETY: the call changes no byte; the range is one allocation of this process.
     checked(unsafe { libc::mlock(memory.as_ptr().cast(), memory.len()) })
+}
+
+/// Writes these bytes, and then `unreadable_bytes` from an address that is not mapped.
+pub(crate) fn write_with_unreadable_end(
+    file: impl AsFd,
+    bytes: &[u8],
+    unreadable_bytes: usize,
+) -> rustix::io::Result<()> {
+    let parts = [
+        libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() },
+        libc::iovec { iov_base: std::ptr::null_mut(), iov_len: unreadable_bytes },
+    ];
+    // SAFETY: the kernel only reads the two parts, and fails the call at an address that is not mapped.
+    let written = unsafe { libc::writev(file.as_fd().as_raw_fd(), parts.as_ptr(), 2) };
+    checked(written as libc::c_int).map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use holdfast_types::id::VolumeId;
 use serde::{Deserialize, Serialize};
 
-/// How long the kernel keeps names and attributes, unless the user wants otherwise.
+/// How long the kernel keeps names and attributes at most, unless the user wants otherwise.
 pub const SHARE_CACHE_MS: u32 = 1000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +21,11 @@ pub struct ShareSpec {
     /// mount, for a client in another mount namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<PathBuf>,
-    /// How long the kernel keeps names and attributes.
+    /// How long the kernel keeps names and attributes at most. With zero, the agent keeps none either.
     pub cache_ms: u32,
+    /// The label of all its files on this host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selinux_context: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

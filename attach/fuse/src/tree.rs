@@ -1,24 +1,26 @@
 //! The requests of the kernel's FUSE protocol for a whole tree of files, in the terms of a share.
 //!
-//! Source and byte order as in [`crate::wire`]. A node ID is the share's [`Node`], so FORGET needs no work.
+//! Source and byte order as in [`crate::wire`]. A node ID is the share's [`Node`], so nothing counts lookups.
 
 mod answer;
 
 use bytes::{Buf, Bytes};
 use holdfast_wire_share::file::{
-    Change, NewAttributes, NewFile, NewTime, Node, Query, RenameTarget, Time, XATTR_BYTES_MAX, file_type, is_xattr_name,
+    ACL_NAMES, Change, NewAttributes, NewFile, NewTime, Node, Query, RenameTarget, Time, XATTR_BYTES_MAX, creation,
+    file_type, is_xattr_name,
 };
 use holdfast_wire_share::lock::{Lock, LockKind, Owner};
 use holdfast_wire_share::{Data, Errno, Name};
 use serde::{Deserialize, Serialize};
 
-pub use self::answer::{Answer, Opened, Shown};
+pub use self::answer::{Answer, Opened, Shown, Validity};
 use crate::wire::{IN_HEADER_BYTES, WRITE_IN_BYTES, WireError, opcodes};
 
 /// `O_*` of Linux `include/uapi/asm-generic/fcntl.h`.
 mod open_flags {
     pub const ACCESS_MODE: u32 = 0o3;
     pub const EXCL: u32 = 0o200;
+    pub const TRUNC: u32 = 0o1000;
     pub const APPEND: u32 = 0o2000;
     pub const DSYNC: u32 = 0o10_000;
     pub const DIRECT: u32 = if cfg!(target_arch = "aarch64") { 0o200_000 } else { 0o40_000 };
@@ -41,6 +43,8 @@ mod valid {
 const WRITE_CACHE: u32 = 1;
 /// `FUSE_LK_FLOCK`.
 const LOCK_FLOCK: u32 = 1;
+/// Of Linux `include/uapi/linux/fs.h`. The only other kind that the kernel passes on is `SEEK_DATA`.
+const SEEK_HOLE: u32 = 4;
 
 /// One request of the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,6 +103,8 @@ pub enum Operation {
         handle: u64,
         lock: Lock,
         waits: bool,
+        /// The caller, or 0 if the namespace of the mount does not have it.
+        process: u32,
     },
     TestLock {
         handle: u64,
@@ -108,8 +114,8 @@ pub enum Operation {
     Interrupt {
         unique: u64,
     },
-    /// The kernel expects no reply.
-    Forget,
+    /// The kernel has dropped these files from its memory, and expects no reply.
+    Forget(Vec<Node>),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,7 +167,10 @@ impl Body {
         Ok(match opcode {
             opcodes::INIT => {
                 let [_major, minor, max_readahead, flags] = self.words()?;
-                Operation::Answered(Answer::Init { minor, max_readahead, offered: flags })
+                // Kernels before 5.17 send no second word of flags.
+                let [upper_flags] = self.words().unwrap_or_default();
+                let offered = u64::from(upper_flags) << 32 | u64::from(flags);
+                Operation::Answered(Answer::Init { minor, max_readahead, offered })
             }
             opcodes::LOOKUP => query(Query::Lookup { parent: node, name: self.name()? }),
             opcodes::GETATTR => query(Query::Attributes { node }),
@@ -174,11 +183,11 @@ impl Body {
             }
             opcodes::GETXATTR | opcodes::LISTXATTR => self.xattr_query(opcode)?,
             opcodes::OPEN => Operation::Open { node, flags: open_flags_of(self.words::<1>()?[0]) },
-            // `struct fuse_create_in`.
-            opcodes::CREATE => {
-                let [flags, mode, _umask, _] = self.words()?;
-                let change = self.create(NewFile { mode, is_open: true, ..NewFile::default() })?;
-                Operation::Create { change, flags: open_flags_of(flags) }
+            opcodes::CREATE | opcodes::TMPFILE => self.create_open(opcode)?,
+            // `struct fuse_lseek_in`.
+            opcodes::LSEEK => {
+                let [_handle, offset] = self.longs()?;
+                query(Query::Seek { node, offset, finds_hole: self.words()? == [SEEK_HOLE] })
             }
             opcodes::READ => {
                 let ([handle, offset], [length]) = (self.longs()?, self.words()?);
@@ -200,7 +209,12 @@ impl Body {
             opcodes::RELEASE => Operation::Release { handle: self.longs::<1>()?[0] },
             opcodes::GETLK | opcodes::SETLK | opcodes::SETLKW => self.lock(opcode)?,
             opcodes::INTERRUPT => Operation::Interrupt { unique: self.longs::<1>()?[0] },
-            opcodes::FORGET | opcodes::BATCH_FORGET => Operation::Forget,
+            opcodes::FORGET => Operation::Forget(vec![node]),
+            // `struct fuse_batch_forget_in`, and a `struct fuse_forget_one` for each file.
+            opcodes::BATCH_FORGET => {
+                let [_count, _] = self.words()?;
+                Operation::Forget(std::iter::from_fn(|| self.longs().ok()).map(|[node, _lookups]| Node(node)).collect())
+            }
             opcodes::OPENDIR => Operation::Answered(Answer::Opened(Opened::default())),
             // A change of a directory is durable before it is answered.
             opcodes::FSYNCDIR | opcodes::RELEASEDIR | opcodes::DESTROY => Operation::Answered(Answer::Done),
@@ -213,13 +227,16 @@ impl Body {
         match opcode {
             // `struct fuse_mknod_in`.
             opcodes::MKNOD => {
-                let [mode, device, _umask, _] = self.words()?;
-                self.create(NewFile { mode, device, ..NewFile::default() })
+                let [mode, device, umask, _] = self.words()?;
+                self.create(NewFile { mode: masked(mode, umask), device, ..NewFile::default() })
             }
             // `struct fuse_mkdir_in`.
             opcodes::MKDIR => {
-                let [mode, _umask] = self.words()?;
-                self.create(NewFile { mode: mode & !file_type::MASK | file_type::DIRECTORY, ..NewFile::default() })
+                let [mode, umask] = self.words()?;
+                self.create(NewFile {
+                    mode: masked(mode, umask) & !file_type::MASK | file_type::DIRECTORY,
+                    ..NewFile::default()
+                })
             }
             opcodes::SYMLINK => {
                 let (name, target, mode) = (self.name()?, self.text()?, file_type::SYMLINK | 0o777);
@@ -250,14 +267,31 @@ impl Body {
                 let must_exist = (flags != 0).then_some(flags != 1);
                 Ok(Change::SetXattr { node, name, value: Some(Data(self.bytes)), must_exist })
             }
-            opcodes::REMOVEXATTR => Ok(Change::SetXattr {
-                node,
-                name: self.xattr_name(Errno::NODATA)?,
-                value: None,
-                must_exist: Some(true),
-            }),
+            opcodes::REMOVEXATTR => {
+                let name = self.xattr_name(Errno::NODATA)?;
+                let must_exist = (!ACL_NAMES.contains(&&*name)).then_some(true);
+                Ok(Change::SetXattr { node, name, value: None, must_exist })
+            }
             _ => Err(Errno::NOSYS),
         }
+    }
+
+    /// `struct fuse_create_in`.
+    fn create_open(&mut self, opcode: u32) -> Result<Operation, Errno> {
+        let [flags, mode, umask, _] = self.words()?;
+        let mut mode = masked(mode, umask);
+        if flags & open_flags::EXCL == 0 {
+            mode |= creation::OPENS_EXISTING;
+        }
+        if flags & open_flags::TRUNC != 0 {
+            mode |= creation::TRUNCATES;
+        }
+        let file = NewFile { mode, user: self.user, group: self.group, is_open: true, ..NewFile::default() };
+        let change = match opcode {
+            opcodes::TMPFILE => Change::CreateUnnamed { parent: self.node, file },
+            _ => self.create(file)?,
+        };
+        Ok(Operation::Create { change, flags: open_flags_of(flags) })
     }
 
     fn create(&mut self, file: NewFile) -> Result<Change, Errno> {
@@ -309,7 +343,8 @@ impl Body {
 
     /// `struct fuse_lk_in`, whose type is `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
     fn lock(&mut self, opcode: u32) -> Result<Operation, Errno> {
-        let ([handle, id, first, last], [kind, _pid, flags]) = (self.longs()?, self.words()?);
+        let [handle, id, first, last] = self.longs()?;
+        let [kind, process, flags] = self.words()?;
         let kind = *[LockKind::Read, LockKind::Write, LockKind::Unlock].get(kind as usize).ok_or(Errno::INVAL)?;
         let is_flock = flags & LOCK_FLOCK != 0;
         // The kernel's number for an open file may be that of one which has just been closed.
@@ -317,7 +352,7 @@ impl Body {
         match opcode {
             _ if !lock.is_valid() => Err(Errno::INVAL),
             opcodes::GETLK => Ok(Operation::TestLock { handle, lock }),
-            _ => Ok(Operation::Lock { handle, lock, waits: opcode == opcodes::SETLKW }),
+            _ => Ok(Operation::Lock { handle, lock, waits: opcode == opcodes::SETLKW, process }),
         }
     }
 
@@ -341,6 +376,12 @@ impl Body {
     fn longs<const N: usize>(&mut self) -> Result<[u64; N], Errno> {
         (self.bytes.len() >= 8 * N).then(|| [(); N].map(|()| self.bytes.get_u64_le())).ok_or(Errno::INVAL)
     }
+}
+
+/// The mode of a [`NewFile`].
+fn masked(mode: u32, umask: u32) -> u32 {
+    let removed = mode & umask & 0o777;
+    mode & !removed | removed << creation::UMASK_SHIFT
 }
 
 fn open_flags_of(flags: u32) -> OpenFlags {

@@ -29,7 +29,7 @@ pub const FILE_NODE: u64 = 2;
 pub const UNIQUE_RESEND: u64 = 1 << 63;
 
 /// `FUSE_NOTIFY_STORE`: writes bytes to the page cache of a file, which grows if they are beyond its end.
-const NOTIFY_STORE: i32 = 4;
+pub(crate) const NOTIFY_STORE: i32 = 4;
 /// `FUSE_NOTIFY_RESEND`: asks the kernel to send every unanswered request again.
 const NOTIFY_RESEND: i32 = 7;
 
@@ -73,6 +73,8 @@ pub(crate) mod opcodes {
     pub const FALLOCATE: u32 = 43;
     pub const READDIRPLUS: u32 = 44;
     pub const RENAME2: u32 = 45;
+    pub const LSEEK: u32 = 46;
+    pub const TMPFILE: u32 = 51;
 }
 
 /// `FUSE_*` flags of INIT, of both words.
@@ -80,15 +82,18 @@ pub mod init_flags {
     pub const ASYNC_READ: u64 = 1 << 0;
     pub const POSIX_LOCKS: u64 = 1 << 1;
     pub const BIG_WRITES: u64 = 1 << 5;
+    pub const DONT_MASK: u64 = 1 << 6;
     pub const FLOCK_LOCKS: u64 = 1 << 10;
     pub const AUTO_INVAL_DATA: u64 = 1 << 12;
     pub const DO_READDIRPLUS: u64 = 1 << 13;
     pub const READDIRPLUS_AUTO: u64 = 1 << 14;
     pub const ASYNC_DIO: u64 = 1 << 15;
     pub const PARALLEL_DIROPS: u64 = 1 << 18;
+    pub const POSIX_ACL: u64 = 1 << 20;
     pub const MAX_PAGES: u64 = 1 << 22;
     pub const CACHE_SYMLINKS: u64 = 1 << 23;
     pub const INIT_EXT: u64 = 1 << 30;
+    pub const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
     pub const HAS_RESEND: u64 = 1 << 39;
 }
 
@@ -389,7 +394,7 @@ impl Reply {
     }
 }
 
-fn header(body_bytes: usize, error: i32, unique: u64) -> BytesMut {
+pub(crate) fn header(body_bytes: usize, error: i32, unique: u64) -> BytesMut {
     let mut out = BytesMut::with_capacity(OUT_HEADER_BYTES + body_bytes.min(128));
     out.put_u32_le((OUT_HEADER_BYTES + body_bytes) as u32);
     out.put_i32_le(error);

@@ -22,6 +22,8 @@ use crate::file_system::{self, FSCK_WITHIN, FileSystem, FileSystemError};
 
 /// Exit codes of e2fsck: no errors, errors that were repaired, and two kinds of errors that remain.
 const E2FSCK_CODES: [i32; 4] = [0, 1, 4, 12];
+/// The same, and that for a file system that it cannot open.
+const E2FSCK_CHECK_CODES: [i32; 5] = [0, 1, 4, 8, 12];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Work {
@@ -53,6 +55,21 @@ pub fn repair(device: &Path) -> Result<String, FileSystemError> {
         Content::FileSystem(FileSystem::Ext4) | Content::Bytes { .. } => Work::Repair.run(device),
         _ => Err(FileSystemError::Other { device: device.to_owned(), found: "other content", desired: "ext4" }),
     }
+}
+
+/// Checks all of the file system, and changes nothing. Returns the report of e2fsck if it finds damage.
+pub fn find_damage(device: &Path) -> Result<Option<String>, FileSystemError> {
+    undo_interrupted(device)?;
+    let size_bytes = file_system::size(device)?;
+    let file = open_exclusively(device)?;
+    let check = |path: &Path, input: overlay::Input<'_>| {
+        // Only the overlay gets the replay of the journal. If that fails, the check says why.
+        run_tool(Command::new("e2fsck").args(["-p", "-E", "journal_only"]), path, input, &E2FSCK_CHECK_CODES)?;
+        run_tool(Command::new("e2fsck").arg("-fn"), path, input, &E2FSCK_CHECK_CODES)
+    };
+    let served = Overlay::new(&file, size_bytes, size_bytes).serve(check);
+    let (code, report) = served.map_err(io::Error::other).map_err(change_error(device))?.0?;
+    Ok((code != 0).then_some(report))
 }
 
 pub(crate) fn check_and_grow(device: &Path) -> Result<(), FileSystemError> {
@@ -93,30 +110,36 @@ impl Work {
 
     /// The tools open `path`, and get a standard input from `input`.
     fn run_tools(self, device: &Path, path: &Path, input: overlay::Input<'_>) -> Result<String, FileSystemError> {
-        let run = |command: &mut Command, good: &[i32]| {
-            let program = command.get_program().to_string_lossy().into_owned();
-            let input = input().map_err(|source| CommandError::Start { program, source })?;
-            command::run_with_input(command.arg(path), input, FSCK_WITHIN, good)
-        };
         let options = match self {
             Work::Check => "-p",
             // resize2fs requires a full check first.
             Work::CheckAndGrow => "-fp",
             Work::Repair => "-fy",
         };
-        let (code, report) = run(Command::new("e2fsck").arg(options), &E2FSCK_CODES)?;
-        let report = report.replace(&format!("{}: ", path.display()), "");
-        let report = report.replace(&*path.to_string_lossy(), "it");
+        let (code, report) = run_tool(Command::new("e2fsck").arg(options), path, input, &E2FSCK_CODES)?;
         if code > 1 {
             let report = format!("{:.300}", report.split_whitespace().collect::<Vec<_>>().join(" "));
             return Err(FileSystemError::Damaged { device: device.to_owned(), report });
         }
         if self == Work::CheckAndGrow {
             // Otherwise it writes all new tables of inodes if the kernel has not loaded ext4 yet.
-            run(Command::new("resize2fs").env("RESIZE2FS_FORCE_LAZY_ITABLE_INIT", "1"), &[0])?;
+            run_tool(Command::new("resize2fs").env("RESIZE2FS_FORCE_LAZY_ITABLE_INIT", "1"), path, input, &[0])?;
         }
         Ok(report)
     }
+}
+
+/// Returns the exit code, which is one of `good`, and the output without the path.
+fn run_tool(
+    command: &mut Command,
+    path: &Path,
+    input: overlay::Input<'_>,
+    good: &[i32],
+) -> Result<(i32, String), CommandError> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let input = input().map_err(|source| CommandError::Start { program, source })?;
+    let (code, report) = command::run_with_input(command.arg(path), input, FSCK_WITHIN, good)?;
+    Ok((code, report.replace(&format!("{}: ", path.display()), "").replace(&*path.to_string_lossy(), "it")))
 }
 
 /// Fails while the device is mounted in any namespace, and keeps it from being mounted.

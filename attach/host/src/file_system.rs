@@ -8,6 +8,8 @@ use std::process::Command;
 use std::str::FromStr;
 use std::time::Duration;
 
+use holdfast_service_names::SHARE_BYTES_MIN;
+
 use crate::command::{self, CommandError};
 
 /// mkfs writes little, but the storage cluster may be slow.
@@ -130,6 +132,10 @@ pub fn make(device: &Path, kind: FileSystem, before: Before, options: &[String])
         FileSystem::Ext4 => command.args(["-q", "-F", "-m", "0", "-e", "remount-ro"]),
         FileSystem::Xfs => command.args(["-q", "-f"]),
     };
+    // Below 512 MiB the default is 1 KiB, with which a clone could not become a share.
+    if kind == FileSystem::Ext4 && size(device)? >= SHARE_BYTES_MIN {
+        command.args(["-b", "4096"]);
+    }
     if kind == FileSystem::Xfs && has_usable_xfs_options() {
         command.args(["-c", &format!("options={XFS_OF_OLDEST_KERNEL}")]);
     }

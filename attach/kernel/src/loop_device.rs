@@ -72,7 +72,7 @@ pub fn open_fuse() -> Result<OwnedFd, DeviceError> {
 /// The mount is attached to no path: only the loop device keeps it alive, so it does not propagate to other namespaces,
 /// and no path can hang.
 pub fn mount(fuse: impl AsFd, read_bytes_max: u32) -> Result<OwnedFd, DeviceError> {
-    let fs = create_file_system(fuse, "holdfast", read_bytes_max, &[])?;
+    let fs = create_file_system(fuse, "holdfast", read_bytes_max, &[], None)?;
     let attributes =
         MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NOEXEC;
     rustix::mount::fsmount(&fs, FsMountFlags::FSMOUNT_CLOEXEC, attributes).map_err(step("fsmount"))
@@ -83,6 +83,7 @@ pub(crate) fn create_file_system(
     source: &str,
     read_bytes_max: u32,
     flags: &[&str],
+    selinux_context: Option<&str>,
 ) -> Result<OwnedFd, DeviceError> {
     let fs = rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC).map_err(step("fsopen"))?;
     let descriptor = fuse.as_fd().as_raw_fd().to_string();
@@ -100,6 +101,12 @@ pub(crate) fn create_file_system(
     }
     for flag in flags {
         rustix::mount::fsconfig_set_flag(&fs, *flag).map_err(step("fsconfig"))?;
+    }
+    // The program `mount` also leaves this option out on a kernel without SELinux, which refuses it.
+    if let Some(context) = selinux_context
+        && let Err(error) = rustix::mount::fsconfig_set_string(&fs, "context", context)
+    {
+        tracing::warn!(context, %error, "the kernel refuses an SELinux context; the file system gets none");
     }
     rustix::mount::fsconfig_create(&fs).map_err(step("creating the FUSE file system"))?;
     Ok(fs)

@@ -15,8 +15,14 @@ pub const SOURCE: &str = "holdfast-share";
 const READ_AHEAD_KIB: &str = "2048";
 
 /// Creates the file system of `fuse`, at no path yet. All users may use it, and the kernel checks their permissions.
-pub fn create(fuse: impl AsFd, read_bytes_max: u32) -> Result<OwnedFd, DeviceError> {
-    let fs = loop_device::create_file_system(fuse, SOURCE, read_bytes_max, &["allow_other", "default_permissions"])?;
+pub fn create(fuse: impl AsFd, read_bytes_max: u32, selinux_context: Option<&str>) -> Result<OwnedFd, DeviceError> {
+    let fs = loop_device::create_file_system(
+        fuse,
+        SOURCE,
+        read_bytes_max,
+        &["allow_other", "default_permissions"],
+        selinux_context,
+    )?;
     let attributes = MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOSUID;
     rustix::mount::fsmount(&fs, FsMountFlags::FSMOUNT_CLOEXEC, attributes).map_err(step("fsmount"))
 }

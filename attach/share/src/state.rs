@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 use holdfast_attach_fuse::tree::{Answer, OpenFlags};
-use holdfast_wire_share::file::{Change, Node, Query, Time};
+use holdfast_wire_share::file::{Change, NewAttributes, Node, Query, Time};
 use holdfast_wire_share::lock::{FileLocks, Lock, Owner};
 use holdfast_wire_share::message::{SessionId, Ticket};
 use holdfast_wire_share::{DecodeError, Errno, decode, encode};
@@ -16,6 +16,9 @@ const CALLS: u8 = 1;
 const PAYLOADS: u8 = 2;
 const HANDLES: u8 = 3;
 const LOCKS: u8 = 4;
+
+/// The slot in the ticket of a numbered write. The server has no such slot.
+pub(crate) const WRITE_SLOT: u8 = u8::MAX;
 
 /// The table of a record, and its number there.
 pub type Key = (u8, u64);
@@ -29,7 +32,7 @@ pub(crate) struct State {
     pub head: Head,
     /// What waits for the server, by the order of its arrival.
     pub calls: Table<Call>,
-    /// The data of the writes among the calls. It is apart so that it is stored once.
+    /// The data of the writes among the calls, and none for late attributes. It is apart so that it is stored once.
     pub payloads: Table<Bytes>,
     /// The open files, by the number of the request that opened them.
     pub handles: Table<Handle>,
@@ -53,16 +56,17 @@ pub(crate) struct Head {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Call {
-    /// The request of the kernel; `None` for a write that has returned.
+    /// The request of the kernel; `None` if that has its reply, or if there was none.
     pub unique: Option<u64>,
     /// The open file that it uses, with its node.
     pub handle: Option<(u64, Node)>,
     pub work: Work,
-    /// Appends that are sent as one have the same.
+    /// Writes that are sent as one have the same.
     pub ticket: Option<Ticket>,
     pub is_interrupted: bool,
 }
 
+/// New variants go to the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Work {
     Query {
@@ -91,11 +95,26 @@ pub(crate) enum Work {
     TestLock {
         lock: Lock,
     },
-    /// A lock is granted, and the kernel may have pages from before this version.
-    DropPages {
+    /// A lock is granted on a file with this version. The reply waits until the kernel has no outdated page of an open file.
+    Granted {
         node: Node,
         version: Version,
     },
+    /// Attributes of a new file that have returned, and are sent with its data.
+    LateAttributes {
+        new: NewAttributes,
+    },
+    /// The pages of a file are dropped before the call goes on.
+    DropPages {
+        node: Node,
+        then: Sequel,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Sequel {
+    Reply(Answer),
+    Query(Query),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -117,6 +136,8 @@ pub(crate) struct Handle {
 pub(crate) struct Table<V> {
     entries: BTreeMap<u64, V>,
     changed: BTreeSet<u64>,
+    /// The changed entries that have no record yet. One that ends before that needs none.
+    unstored: BTreeSet<u64>,
 }
 
 impl State {
@@ -134,6 +155,12 @@ impl State {
         Ok(state)
     }
 
+    /// The late attributes among these calls.
+    pub fn late_attributes<'a>(&self, orders: impl IntoIterator<Item = &'a u64>) -> Vec<NewAttributes> {
+        let late = |order| if let Work::LateAttributes { new } = self.calls[order].work { Some(new) } else { None };
+        orders.into_iter().filter_map(late).collect()
+    }
+
     /// The records that have changed since the last call, or all of them. They have to be stored all at once.
     pub fn take_records(&mut self, all: bool, has_head_changed: bool) -> Records {
         let mut records = Records::new();
@@ -149,13 +176,36 @@ impl State {
 }
 
 impl Call {
+    pub fn new(unique: Option<u64>, handle: Option<(u64, Node)>, work: Work) -> Call {
+        Call { unique, handle, work, ticket: None, is_interrupted: false }
+    }
+
     /// The file whose earlier writes it waits for.
     pub fn file(&self) -> Option<Node> {
         match &self.work {
             Work::Query { query, .. } => query.file(),
             Work::Change { change, .. } => change.file(),
-            Work::DropPages { .. } => None,
+            Work::Granted { .. } | Work::DropPages { .. } => None,
             _ => self.handle.map(|(_, node)| node),
+        }
+    }
+
+    pub fn is_read(&self) -> bool {
+        matches!(self.work, Work::Query { query: Query::Read { .. }, .. })
+    }
+
+    pub fn is_write(&self) -> bool {
+        matches!(self.work, Work::Write { .. } | Work::LateAttributes { .. })
+    }
+
+    /// Whether it is sent as a change. That depends on the version of the server.
+    pub fn needs_slot(&self, has_version_2: bool) -> bool {
+        match self.work {
+            Work::Change { .. } | Work::Write { offset: None } => true,
+            Work::LateAttributes { .. } => {
+                !has_version_2 || self.ticket.is_some_and(|ticket| ticket.slot != WRITE_SLOT)
+            }
+            _ => false,
         }
     }
 }
@@ -168,7 +218,7 @@ impl Handle {
 
 impl<V> Default for Table<V> {
     fn default() -> Table<V> {
-        Table { entries: BTreeMap::new(), changed: BTreeSet::new() }
+        Table { entries: BTreeMap::new(), changed: BTreeSet::new(), unstored: BTreeSet::new() }
     }
 }
 
@@ -182,12 +232,20 @@ impl<V> Deref for Table<V> {
 
 impl<V> Table<V> {
     pub fn insert(&mut self, number: u64, value: V) {
-        self.changed.insert(number);
-        self.entries.insert(number, value);
+        let is_first_change = self.changed.insert(number);
+        if self.entries.insert(number, value).is_none() && is_first_change {
+            self.unstored.insert(number);
+        }
     }
 
     pub fn remove(&mut self, number: u64) -> Option<V> {
-        self.entries.remove(&number).inspect(|_| _ = self.changed.insert(number))
+        let value = self.entries.remove(&number)?;
+        if self.unstored.remove(&number) {
+            self.changed.remove(&number);
+        } else {
+            self.changed.insert(number);
+        }
+        Some(value)
     }
 
     pub fn change(&mut self, number: u64) -> Option<&mut V> {
@@ -198,6 +256,7 @@ impl<V> Table<V> {
         if all {
             self.changed.extend(self.entries.keys());
         }
+        self.unstored.clear();
         let changed = std::mem::take(&mut self.changed).into_iter();
         records.extend(changed.map(|number| ((table, number), self.entries.get(&number).map(&encode))));
     }

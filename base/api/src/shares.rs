@@ -79,6 +79,17 @@ impl Client {
         answer(self.shares_at(server).await?.repair_share(request).await)
     }
 
+    /// As [`Client::repair_share`].
+    pub async fn check_share(
+        &self,
+        server: &str,
+        volume_id: &str,
+        again: bool,
+    ) -> Result<v1::RepairShareResponse, CallError> {
+        let request = v1::RepairShareRequest { volume_id: volume_id.to_owned(), again };
+        answer(self.shares_at(server).await?.check_share(request).await)
+    }
+
     async fn shares_at(&self, server: &str) -> Result<SharesClient<Channel>, CallError> {
         self.process(server, PeerRole::Service, ANSWER_WITHIN).await.map(SharesClient::new)
     }

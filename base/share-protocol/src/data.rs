@@ -10,11 +10,11 @@ use crate::Errno;
 
 const NAME_BYTES_MAX: usize = 255;
 
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Data(pub Bytes);
 
 /// One component of a path, in any encoding. It cannot name anything outside its directory.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Data")]
 pub struct Name(Data);
 

@@ -8,8 +8,10 @@ use crate::{Data, Name};
 pub const DATA_BYTES_MAX: usize = 1 << 20;
 /// The longest value of an extended attribute: the request has to fit into the record of a session.
 pub const XATTR_BYTES_MAX: usize = 2048;
-/// The only namespace of extended attributes that a share has.
-pub const XATTR_PREFIX: &[u8] = b"user.";
+/// The extended attributes with the POSIX ACLs of a file. Version 2.
+pub const ACL_NAMES: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
+/// The namespace of all other extended attributes.
+const XATTR_PREFIX: &[u8] = b"user.";
 const XATTR_NAME_BYTES_MAX: usize = 255;
 
 /// `S_IF*` of Linux `include/uapi/linux/stat.h`.
@@ -20,8 +22,18 @@ pub mod file_type {
     pub const SYMLINK: u32 = 0o120_000;
 }
 
+/// The upper half of [`NewFile::mode`]. A server of version 1 ignores it.
+pub mod creation {
+    /// The permissions that the umask has removed begin at this bit. A default ACL overrules the umask.
+    pub const UMASK_SHIFT: u32 = 16;
+    /// If the name has a regular file that the user may evidently read and write, that file is opened.
+    pub const OPENS_EXISTING: u32 = 1 << 25;
+    /// That file is emptied.
+    pub const TRUNCATES: u32 = 1 << 26;
+}
+
 /// Identifies a file for its whole life, to every server of the share. Its lower half is the number of the inode.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Node(pub u64);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -107,6 +119,12 @@ pub enum Query {
         offset: u64,
         length: u32,
     },
+    /// The next hole, or else the next data, from `offset` on. Version 2.
+    Seek {
+        node: Node,
+        offset: u64,
+        finds_hole: bool,
+    },
 }
 
 /// A call that has to take effect exactly once.
@@ -157,11 +175,16 @@ pub enum Change {
         node: Node,
         data: Data,
     },
+    /// Creates an open regular file without a name, as if it were in this directory. Version 2.
+    CreateUnnamed {
+        parent: Node,
+        file: NewFile,
+    },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewFile {
-    /// Type and permissions.
+    /// Type and permissions, and the bits of [`creation`].
     pub mode: u32,
     pub user: u32,
     pub group: u32,
@@ -211,6 +234,20 @@ impl Attributes {
     pub fn is_regular(&self) -> bool {
         self.mode & file_type::MASK == file_type::REGULAR
     }
+
+    pub fn is_directory(&self) -> bool {
+        self.mode & file_type::MASK == file_type::DIRECTORY
+    }
+}
+
+impl NewFile {
+    pub fn type_and_permissions(&self) -> u32 {
+        self.mode & ((1 << creation::UMASK_SHIFT) - 1)
+    }
+
+    pub fn masked_permissions(&self) -> u32 {
+        self.mode >> creation::UMASK_SHIFT & 0o777
+    }
 }
 
 impl Entry {
@@ -224,7 +261,7 @@ impl Query {
     /// The file whose content or attributes it shows.
     pub fn file(&self) -> Option<Node> {
         match self {
-            Query::Attributes { node } | Query::Read { node, .. } => Some(*node),
+            Query::Attributes { node } | Query::Read { node, .. } | Query::Seek { node, .. } => Some(*node),
             Query::Lookup { .. }
             | Query::ReadLink { .. }
             | Query::ReadDirectory { .. }
@@ -244,12 +281,32 @@ impl Change {
             | Change::SetXattr { node, .. }
             | Change::Allocate { node, .. }
             | Change::Append { node, .. } => Some(*node),
-            Change::Create { .. } | Change::Remove { .. } | Change::Rename { .. } => None,
+            Change::Create { .. } | Change::CreateUnnamed { .. } | Change::Remove { .. } | Change::Rename { .. } => {
+                None
+            }
+        }
+    }
+
+    /// The names that it changes, each with its directory.
+    pub fn names(&self) -> Vec<(Node, &Name)> {
+        match self {
+            Change::Create { parent, name, .. }
+            | Change::Link { parent, name, .. }
+            | Change::Remove { parent, name, .. } => {
+                vec![(*parent, name)]
+            }
+            Change::Rename { parent, name, new_parent, new_name, .. } => vec![(*parent, name), (*new_parent, new_name)],
+            Change::SetAttributes { .. }
+            | Change::SetXattr { .. }
+            | Change::Allocate { .. }
+            | Change::Append { .. }
+            | Change::CreateUnnamed { .. } => Vec::new(),
         }
     }
 }
 
 /// Whether a share can have an extended attribute with this name.
 pub fn is_xattr_name(name: &[u8]) -> bool {
-    name.starts_with(XATTR_PREFIX) && name.len() <= XATTR_NAME_BYTES_MAX && !name.contains(&0)
+    let is_of_user = name.starts_with(XATTR_PREFIX) && name.len() <= XATTR_NAME_BYTES_MAX && !name.contains(&0);
+    is_of_user || ACL_NAMES.contains(&name)
 }

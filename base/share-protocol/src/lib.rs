@@ -9,6 +9,7 @@
 mod data;
 mod errno;
 pub mod file;
+pub mod lease;
 pub mod lock;
 pub mod message;
 #[cfg(test)]
@@ -20,8 +21,10 @@ use serde::de::DeserializeOwned;
 pub use data::{Data, Name};
 pub use errno::Errno;
 
-/// The version of this protocol, on which the two ends of a connection agree.
-pub const VERSION: u16 = 1;
+/// The latest version of this protocol. The two ends of a connection agree on one.
+pub const VERSION: u16 = 2;
+/// The first version. It has none of the variants that are marked with "Version 2".
+pub const VERSION_MIN: u16 = 1;
 /// The kind of the transport's frames whose payload is a message.
 pub const FRAME_KIND: u16 = 0x0400;
 

@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::file::{Attributes, Change, Entry, Node, Query, Usage};
+use crate::file::{Attributes, Change, Entry, NewAttributes, Node, Query, Usage};
+use crate::lease::{Item, Lease};
 use crate::lock::Lock;
 use crate::{Data, Errno};
 
@@ -55,7 +56,7 @@ pub struct Hello {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     Hello(Hello),
-    /// The session has this file open.
+    /// The session has this file open. In version 2 it also reports an open under a lease, at any time.
     Reopen {
         node: Node,
     },
@@ -81,6 +82,10 @@ pub enum Request {
     Ping,
     /// Ends the session. The server closes the connection when that is durable.
     Goodbye,
+    /// The host has forgotten what the [`Reply::Recall`] with this number names. Version 2.
+    Recalled {
+        number: u64,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +114,20 @@ pub enum Call {
         node: Node,
         lock: Lock,
     },
+    /// Version 2.
+    NumberedWrite(NumberedWrite),
+}
+
+/// A write that the server recognises when it arrives again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NumberedWrite {
+    /// Rises with every such write of a connection, and stays the same on the next one.
+    pub sequence: u64,
+    pub node: Node,
+    pub offset: u64,
+    pub data: Data,
+    /// These are set after the data is written, in order. None has a size.
+    pub attributes: Vec<NewAttributes>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,6 +157,25 @@ pub enum Reply {
     },
     /// The epoch of the host has ended for good.
     Revoked,
+    /// An answer that also renews the term of the host's leases. This and the following are of version 2.
+    LeasedAnswer {
+        id: u64,
+        result: Result<Answer, Errno>,
+        lease: Lease,
+    },
+    /// The host has to forget these items, and then send [`Request::Recalled`].
+    Recall {
+        number: u64,
+        items: Vec<Item>,
+    },
+    /// A change of this host has made these items outdated. Its writes and appends are not reported.
+    Changed {
+        items: Vec<Item>,
+    },
+    /// The share is sure to have space for about this many bytes of this host's unanswered writes.
+    Space {
+        bytes: u64,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,6 +187,18 @@ pub enum Answer {
     Usage(Usage),
     /// The lock that is in the way, if there is one.
     Conflict(Option<Lock>),
+    /// Version 2.
+    Offset(u64),
+}
+
+impl Reply {
+    /// The call that it answers, and the result.
+    pub fn answer(&self) -> Option<(u64, &Result<Answer, Errno>)> {
+        match self {
+            Reply::Answer { id, result } | Reply::LeasedAnswer { id, result, .. } => Some((*id, result)),
+            _ => None,
+        }
+    }
 }
 
 impl Call {
@@ -160,6 +210,7 @@ impl Call {
                     *bytes as usize
                 }
                 Call::Write { data, .. } | Call::Change { change: Change::Append { data, .. }, .. } => data.len(),
+                Call::NumberedWrite(write) => write.data.len() + size_of_val(&write.attributes[..]),
                 Call::Query(_)
                 | Call::Open { .. }
                 | Call::Change { .. }

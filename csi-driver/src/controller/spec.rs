@@ -9,7 +9,7 @@ use holdfast_crds::{
 };
 use holdfast_host::file_system::FileSystem;
 use holdfast_host::trim::TrimEvery;
-use holdfast_service_names::SHARE_BYTES_MIN;
+use holdfast_service_names::{BYTES_PER_INODE, BYTES_PER_INODE_EXPECTED, BYTES_PER_INODE_LABEL, SHARE_BYTES_MIN};
 use holdfast_types::units::parse_interval;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
@@ -32,6 +32,7 @@ const MAX_READ_IOPS: &str = "holdfast.dev/maxReadIops";
 const MAX_WRITE_IOPS: &str = "holdfast.dev/maxWriteIops";
 const MAX_READ_BPS: &str = "holdfast.dev/maxReadBps";
 const MAX_WRITE_BPS: &str = "holdfast.dev/maxWriteBps";
+const SHARE_BYTES_PER_INODE: &str = "holdfast.dev/shareBytesPerInode";
 const SHARE_CACHE: &str = "holdfast.dev/shareCache";
 const WHEN_FULL: &str = "holdfast.dev/whenFull";
 const TRIM_EVERY: &str = "holdfast.dev/trimEvery";
@@ -67,8 +68,8 @@ pub enum SpecError {
     Parameter { key: String, value: String, expected: &'static str },
     #[error(
         "the StorageClass parameter {0} is not known; known ones: replicas, logicalBlockSize, spread, diskClass, \
-         locality, cluster, encryption, mkfsOptions, shareCache, whenFull, trimEvery, trashPeriod, maxReadIops, \
-         maxWriteIops, maxReadBps and maxWriteBps"
+         locality, cluster, encryption, mkfsOptions, shareBytesPerInode, shareCache, whenFull, trimEvery, \
+         trashPeriod, maxReadIops, maxWriteIops, maxReadBps and maxWriteBps"
     )]
     UnknownParameter(String),
     #[error("the StorageClass parameter {key} belongs to {whose} and is not supported; use instead: {ours}")]
@@ -99,6 +100,7 @@ pub struct Class {
     pub logical_block_size: Option<i32>,
     pub spread: Spread,
     pub encryption: Option<KeyProvider>,
+    pub share_bytes_per_inode: Option<u64>,
     pub limits: Limits,
     pub policy: Policy,
     pub volume_context: BTreeMap<String, String>,
@@ -179,6 +181,10 @@ impl DesiredVolume {
         let annotation = |(key, annotation): (&str, &str)| {
             Some((annotation.to_owned(), request.parameters.get(key).filter(|value| !value.is_empty())?.clone()))
         };
+        let inodes = class
+            .share_bytes_per_inode
+            .filter(|_| is_share)
+            .map(|bytes| (BYTES_PER_INODE_LABEL.to_owned(), bytes.to_string()));
         Ok(DesiredVolume {
             object: names::object_name(&request.name),
             spec: VolumeSpec {
@@ -198,7 +204,7 @@ impl DesiredVolume {
             },
             labels: BTreeMap::new(),
             source_bytes: None,
-            annotations: METADATA.into_iter().filter_map(annotation).collect(),
+            annotations: METADATA.into_iter().filter_map(annotation).chain(inodes).collect(),
             volume_context: class.volume_context,
             unknown: class.unknown,
             size,
@@ -299,6 +305,12 @@ impl Class {
                     }
                 }
                 MKFS_OPTIONS => drop(class.volume_context.insert(context::MKFS_OPTIONS.into(), value.clone())),
+                SHARE_BYTES_PER_INODE => {
+                    let bytes = quantity::bytes(&Quantity(value.trim().into()))
+                        .ok()
+                        .filter(|bytes| BYTES_PER_INODE.contains(bytes));
+                    class.share_bytes_per_inode = Some(bytes.ok_or_else(|| refuse(BYTES_PER_INODE_EXPECTED))?);
+                }
                 SHARE_CACHE => match value.trim().to_ascii_lowercase().as_str() {
                     "1s" => {}
                     "0s" | "0" => drop(class.volume_context.insert(context::NO_SHARE_CACHE.into(), "true".into())),

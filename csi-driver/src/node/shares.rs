@@ -49,6 +49,17 @@ pub fn stage(agent: &Agent, spec: &ShareSpec, staging: &Path, options: &[String]
     Ok(())
 }
 
+/// The value of the option `context`. It is in quotes if it has a comma.
+pub fn selinux_context(options: &[String]) -> Option<String> {
+    let options = format!(",{}", options.iter().map(|option| option.trim()).collect::<Vec<_>>().join(","));
+    let (_, value) = options.rsplit_once(",context=")?;
+    let context = match value.strip_prefix('"') {
+        Some(quoted) => quoted.split('"').next(),
+        None => value.split(',').next(),
+    };
+    context.map(str::to_owned)
+}
+
 /// Ends the mount once its writes are durable. A container of the host may still have a copy of it.
 pub fn end(agent: &Agent, volume: VolumeId) -> Result<(), NodeError> {
     wait_for(agent, volume, |share| share.is_none_or(|share| share.unanswered_writes == 0))?;
@@ -94,5 +105,18 @@ fn wait_for(
         }
         std::thread::sleep(pause);
         pause = (2 * pause).min(10 * POLL_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_context_is_found_among_other_options() {
+        let context = |option: &str| selinux_context(&[option.to_owned(), "ro".to_owned()]);
+        assert_eq!(context(r#"context="u:r:t:s0:c1,c2""#).as_deref(), Some("u:r:t:s0:c1,c2"));
+        assert_eq!(context("noexec,context=u:r:t:s0").as_deref(), Some("u:r:t:s0"));
+        assert_eq!(context("fscontext=u:r:t:s0"), None);
     }
 }

@@ -102,8 +102,14 @@ impl Volumes {
         }
         if let (Some(servers), Kind::Mount { options, .. }) = (stage.grant.servers.clone(), &stage.access.kind) {
             let Grant { volume, epoch, .. } = stage.grant;
-            let spec =
-                ShareSpec { volume, servers, epoch: Some(epoch), directory: None, cache_ms: stage.share_cache_ms };
+            let spec = ShareSpec {
+                volume,
+                servers,
+                epoch: Some(epoch),
+                directory: None,
+                cache_ms: stage.share_cache_ms,
+                selinux_context: shares::selinux_context(options),
+            };
             return shares::stage(&self.agent, &spec, &stage.staging, options);
         }
         let served = self.device(stage)?;

@@ -29,7 +29,7 @@ pub enum Serve {
     /// Serve one share from its device, on the socket that is the standard input
     #[command(hide = true)]
     ShareFiles(ShareFiles),
-    /// Drop cached pages of a share for the agent that has started this process
+    /// Drop cached pages and names of a share for the agent that has started this process
     #[command(hide = true)]
     DropPages,
 }
@@ -93,6 +93,12 @@ pub struct ShareFiles {
     /// The directory of the server
     #[arg(long)]
     pub dir: PathBuf,
+    /// Bytes for each inode of a new file system; 0 leaves it to mkfs
+    #[arg(long, default_value_t = 0)]
+    pub bytes_per_inode: u64,
+    /// Check the file system first
+    #[arg(long)]
+    pub check: bool,
     /// Repair the file system first
     #[arg(long)]
     pub repair: bool,

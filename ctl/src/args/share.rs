@@ -27,6 +27,9 @@ pub enum Share {
         /// Number of replicas, 1 to 5, each on its own node
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
         replicas: u32,
+        /// Give it one inode, and so one file, for this many bytes: 4Ki to 1Mi (default: 16Ki, or 4Ki below 512Mi)
+        #[arg(long, value_name = "SIZE", value_parser = size, conflicts_with_all = ["from_snapshot", "from_volume"])]
+        bytes_per_inode: Option<u64>,
         /// Encrypt the share; its servers need the wrapping key too, and see its files
         #[arg(long, conflicts_with = "from_snapshot")]
         encrypt: bool,
@@ -54,6 +57,18 @@ pub enum Share {
         /// Time between two trims, such as 6h; at first 1d. `off` also ends the trims that follow deletions
         #[arg(long, value_name = "TIME")]
         trim_every: Option<TrimEvery>,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Check the file system of a share, and fail if it is damaged
+    ///
+    /// Hosts keep the share mounted, and their calls wait. To avoid that pause, check a clone.
+    Check {
+        /// Name or identifier of the share
+        name: String,
+        /// If it is damaged, take a snapshot and repair it
+        #[arg(long)]
+        repair: bool,
         #[command(flatten)]
         format: Format,
     },

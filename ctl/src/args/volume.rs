@@ -240,7 +240,7 @@ pub struct Attach {
     /// Share the volume for reading only
     #[arg(long, requires = "shared", conflicts_with_all = ["mount", "take_over", "share"])]
     pub read_only: bool,
-    /// With --share: see other hosts' changes of names and attributes at once, not after up to a second; slower
+    /// With --share: cache no names and attributes, and ask the server at each use; slower
     #[arg(long, conflicts_with_all = ["device", "nbd_socket", "mount"])]
     pub no_cache: bool,
     /// Fail requests that the volume does not answer within this time; by default, they wait until it does

@@ -38,7 +38,7 @@ pub fn run(cluster: &Cluster, verb: S3Bucket) -> Result<()> {
 }
 
 /// Without a name, all.
-async fn list(store: &Store<'_>, name: &str) -> Result<Vec<v1::Bucket>> {
+pub(super) async fn list(store: &Store<'_>, name: &str) -> Result<Vec<v1::Bucket>> {
     let listing = store.call(|mut server, volume_id| async move {
         server.list_buckets(v1::S3StoreRequest { volume_id, name: name.into() }).await
     });

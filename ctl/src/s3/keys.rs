@@ -10,6 +10,7 @@ use holdfast_wire_api::v1;
 use holdfast_wire_transport::pki;
 use serde_json::json;
 
+use super::buckets;
 use super::printing::print_keys;
 use super::store::Store;
 use crate::args::{Access, Format, S3Key};
@@ -41,11 +42,14 @@ pub fn run(cluster: &Cluster, verb: S3Key) -> Result<()> {
         S3Key::Allow { store: of, name, bucket, access, format } => {
             let store = store(of);
             let mut key = block_on(get(&store, &name))?;
-            ensure!(
-                !matches!(access, Access::None) || !key.may_create_buckets || key.buckets.contains_key(&bucket),
-                "the key {name} was not given access to the bucket {bucket}; if it has created the bucket, it stays its \
-                 owner until the key is deleted"
-            );
+            if matches!(access, Access::None) && !key.buckets.contains_key(&bucket) {
+                let is_own =
+                    |listed: &v1::Bucket| listed.creator_id.as_ref().map_or(key.may_create_buckets, |id| *id == key.id);
+                ensure!(
+                    !block_on(buckets::list(&store, ""))?.iter().any(|listed| listed.name == bucket && is_own(listed)),
+                    "the key {name} has created the bucket {bucket}, and stays its owner until the key is deleted"
+                );
+            }
             match access {
                 Access::None => key.buckets.remove(&bucket),
                 Access::Read => key.buckets.insert(bucket, v1::BucketAccess::Read.into()),

@@ -50,6 +50,7 @@ pub fn mount(dir: &Path, volume: &v1::Volume, directory: &Path, cache_ms: u32, a
         epoch: None,
         directory: Some(directory.to_owned()),
         cache_ms,
+        selinux_context: None,
     };
     call_agent(dir, agent, json!({ "command": "mount-share", "share": spec }))?;
     let until = Instant::now() + SERVED_WITHIN;

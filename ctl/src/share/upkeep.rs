@@ -1,4 +1,4 @@
-//! `holdfast share set` and `holdfast share repair`, which the server of the share carries out.
+//! `holdfast share set`, `holdfast share check` and `holdfast share repair`, which the server of the share carries out.
 
 use std::time::{Duration, SystemTime};
 
@@ -28,6 +28,22 @@ pub async fn set_trim(cluster: &Cluster, name: &str, every: TrimEvery, format: F
     output::print_result(format, &message, &json!({ "name": share.name, "trimEverySeconds": every.seconds }))
 }
 
+pub async fn check(cluster: &Cluster, name: &str, repairs: bool, format: Format) -> Result<()> {
+    let share = find(cluster, name).await?;
+    let name = &share.name;
+    let request = async |server: &str, again| cluster.client().check_share(server, &share.volume_id, again).await;
+    let state = until_ended(cluster, &share.volume_id, request).await?;
+    ensure!(state.failure.is_empty(), "cannot check share {name}: {}", state.failure);
+    let is_damaged = !state.report.is_empty();
+    if is_damaged && repairs {
+        return repair(cluster, name, true, format).await;
+    }
+    let message = if is_damaged { state.report.trim().to_owned() } else { format!("share {name} has no errors") };
+    output::print_result(format, &message, &json!({ "checked": name, "damaged": is_damaged, "report": state.report }))?;
+    ensure!(!is_damaged, "share {name} is damaged; to repair it, run: holdfast share repair {name}");
+    Ok(())
+}
+
 pub async fn repair(cluster: &Cluster, name: &str, takes_snapshot: bool, format: Format) -> Result<()> {
     let share = find(cluster, name).await?;
     let name = &share.name;
@@ -38,12 +54,8 @@ pub async fn repair(cluster: &Cluster, name: &str, takes_snapshot: bool, format:
         taken.context("cannot take a snapshot first; to repair the share without one, add --no-snapshot")?;
         eprintln!("took a snapshot; when you have checked the files, run: holdfast snapshot delete {name} {snapshot}");
     }
-    let mut state = request_repair(cluster, &share.volume_id, true).await?;
-    // The tools have time limits. If the share moves meanwhile, the next request makes its new server begin again.
-    while !state.ended {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        state = request_repair(cluster, &share.volume_id, false).await?;
-    }
+    let request = async |server: &str, again| cluster.client().repair_share(server, &share.volume_id, again).await;
+    let state = until_ended(cluster, &share.volume_id, request).await?;
     ensure!(
         state.failure.is_empty(),
         "cannot repair share {name}: {}; if that happens again, restore an earlier snapshot or a backup",
@@ -53,14 +65,27 @@ pub async fn repair(cluster: &Cluster, name: &str, takes_snapshot: bool, format:
     output::print_result(format, &message, &json!({ "repaired": name, "snapshot": snapshot, "report": state.report }))
 }
 
-async fn request_repair(cluster: &Cluster, volume_id: &str, again: bool) -> Result<v1::RepairShareResponse> {
-    let request = async |share: &v1::Volume| {
+/// Repeats the request for a check or a repair, which gets the server and whether it is the first. The tools have time limits.
+/// If the share moves meanwhile, the next request makes its new server begin again.
+async fn until_ended(
+    cluster: &Cluster,
+    volume_id: &str,
+    request: impl AsyncFn(&str, bool) -> Result<v1::RepairShareResponse, CallError>,
+) -> Result<v1::RepairShareResponse> {
+    let mut is_first = true;
+    loop {
         // The holder is asked although it reports a failure.
-        let server = v1::Volume { unserved: None, ..share.clone() }.server()?;
-        cluster.client().repair_share(&server, volume_id, again).await
-    };
-    let answered = service::served("share", async || find(cluster, volume_id).await, request).await;
-    answered.map(|(_, state)| state).map_err(with_remedy)
+        let ask = async |share: &v1::Volume| {
+            request(&v1::Volume { unserved: None, ..share.clone() }.server()?, is_first).await
+        };
+        let (_, state) =
+            service::served("share", async || find(cluster, volume_id).await, ask).await.map_err(with_remedy)?;
+        if state.ended {
+            return Ok(state);
+        }
+        is_first = false;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 async fn find(cluster: &Cluster, name: &str) -> Result<v1::Volume> {

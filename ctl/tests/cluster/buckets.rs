@@ -165,6 +165,7 @@ async fn a_bad_request_stores_nothing_and_odd_keys_come_back_as_they_were_sent()
     assert_eq!(code(&client, "PUT /data/copy", &copy, "").await?, "OK");
     client.send("DELETE /data/copy", &[], "").await?.success()?;
     refused(&cluster.run(&["s3", "key", "allow", STORE, "owner", "data", "none"]), "stays its owner");
+    assert!(cluster.run(&["s3", "key", "allow", STORE, "owner", "not-its-own", "none"]).status.success());
     let listed = client.send("GET /data?list-type=2", &[], "").await?.values("Key");
     assert_eq!(listed, ["../a", "/a//b/", "&lt;&amp;&gt;\"' +%", "é&#13;&#10;€"]);
     Ok(())

@@ -1,7 +1,10 @@
 //! Shares, mounted by two agents as if they were two hosts.
 
+mod differential;
+mod features;
 mod mirror;
 mod needs_suites;
+mod races;
 mod take_over;
 mod upkeep;
 

@@ -1,6 +1,8 @@
 //! `--shares`: a share beside GlusterFS and beside ext4 on a volume, a shared device beside an exclusive one, and the pause
 //! when the server of a share is lost. All volumes have three replicas, on one cluster.
 
+mod everyday;
+
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -56,11 +58,21 @@ pub fn run(holdfast: &Path, options: &Options<'_>) -> Result<()> {
     beside_gluster(&share, options)?;
     beside_ext4([&share, &ext4], options)?;
     shared_device(&mut attached, options)?;
+    let other_mount = attached.cluster.dir().join("share-b");
+    attached.attach("share", "b", &["--share", other_mount.to_str().context("the path is not UTF-8")?])?;
+    if "everyday".contains(options.only) {
+        everyday::run(&attached.cluster, [&share, &other_mount], &ext4, options)?;
+    }
     if "pause".contains(options.only) {
-        let pauses = (0..options.turns).map(|_| pause(&attached.cluster, &share)).collect::<Result<Vec<_>>>()?;
-        let longest = pauses.iter().copied().fold(0.0, f64::max);
-        print!("\nPause when the server is lost with the leader of its volume: {:.1} s", median(pauses, |it| *it));
-        println!(", {longest:.1} s at most; must {PAUSE_SECONDS_MAX}: {}", verdict(longest <= PAUSE_SECONDS_MAX));
+        println!("\nThe server is lost, with the leader of its volume and a host that has used locks");
+        let pauses = (0..options.turns)
+            .map(|_| pauses(&attached.cluster, [&share, &other_mount]))
+            .collect::<Result<Vec<_>>>()?;
+        for (number, call) in ["a lock that nobody held", "a durable write"].into_iter().enumerate() {
+            let longest = pauses.iter().map(|pauses| pauses[number]).fold(0.0, f64::max);
+            print!("Pause of {call}: {:.1} s", median(pauses.clone(), |pauses| pauses[number])[number]);
+            println!(", {longest:.1} s at most; must {PAUSE_SECONDS_MAX}: {}", verdict(longest <= PAUSE_SECONDS_MAX));
+        }
     }
     Ok(())
 }
@@ -69,13 +81,13 @@ fn beside_gluster(share: &Path, options: &Options<'_>) -> Result<()> {
     let gluster = Gluster::start(options.dir.join("gluster"))?;
     let (mounts, length) = ([share, &gluster.mount], Duration::from_secs(options.seconds.into()));
     for (work, processes, must) in
-        [("create, write 4 KiB, close", 1, 0.8), ("create, write 4 KiB, close; 16 at once", 16, 1.0)]
+        [("create, write 4 KiB, close", 1, 1.0), ("create, write 4 KiB, close; 16 at once", 16, 1.0)]
     {
         options
             .row(work, "GlusterFS", must, &mounts, |mount| create_files(&new_directory(mount)?, processes, length))?;
     }
     let repository = concat!("file://", env!("CARGO_MANIFEST_DIR"), "/../..");
-    options.row("files of git clone", "GlusterFS", 1.0, &mounts, |mount| {
+    options.row("files of git clone", "GlusterFS", 1.2, &mounts, |mount| {
         let clone = new_directory(&mount.join("clones"))?;
         let seconds =
             seconds_of(Command::new("git").args(["clone", "--quiet", "--depth=1", repository]).arg(&clone))?.0;
@@ -180,23 +192,28 @@ fn processes_of_shares(cluster: &Cluster) -> Vec<holdfast_testkit_cluster::Proce
     cluster.processes("serve").into_iter().filter(|process| process.arguments[1] == "share-files").collect()
 }
 
-/// Freezes the server and the leader of the volume, so that no connection is closed, and measures the next durable write.
-fn pause(cluster: &Cluster, share: &Path) -> Result<f64> {
+/// Freezes the server, the leader of the volume and the second host, so that no connection is closed. Returns the seconds
+/// until a lock is granted, and until a write is durable.
+fn pauses(cluster: &Cluster, [share, other_mount]: [&Path; 2]) -> Result<[f64; 2]> {
     let file = File::create(share.join("pause"))?;
+    File::create(other_mount.join("formerly-locked"))?.lock()?;
     let (server, leader) = wait_for("the share is healthy, and has one process", || {
         let volume = cluster.json(&["volume", "get", "share", "--json"])?;
         let server = <[_; 1]>::try_from(processes_of_shares(cluster)).ok().filter(|_| volume["health"] == "healthy");
         Ok((server.context("not yet")?, cluster.pid(volume["leader"].as_str().context("it has no leader")?)?))
     })?;
     let dir = server[0].arguments.iter().skip_while(|argument| *argument != "--dir").nth(1).context("--dir")?;
-    let frozen: Vec<u32> = processes_naming(Path::new(dir)).iter().map(|process| process.pid).chain([leader]).collect();
+    let agents = cluster.processes("agent").into_iter().filter(|agent| agent.has_option("--holder", "b"));
+    let frozen: Vec<u32> =
+        processes_naming(Path::new(dir)).into_iter().chain(agents).map(|process| process.pid).chain([leader]).collect();
     let write = || file.write_all_at(&[1; 4096], 0).and_then(|()| file.sync_data());
     write()?;
     frozen.iter().try_for_each(|pid| signal(*pid, libc::SIGSTOP))?;
     let started = Instant::now();
-    let seconds = write().map(|()| started.elapsed().as_secs_f64());
+    let locked_after = file.lock().map(|()| started.elapsed().as_secs_f64());
+    let written_after = write().map(|()| started.elapsed().as_secs_f64());
     frozen.iter().try_for_each(|pid| signal(*pid, libc::SIGCONT))?;
-    Ok(seconds?)
+    Ok([locked_after?, written_after?])
 }
 
 /// The growth of all processes of the cluster, the storage nodes among them, for each further share.

@@ -40,8 +40,8 @@ const PACKAGES: [(&str, &str); 4] =
 const PASSED: &str = "the tests have passed on this kernel";
 /// Emulation is slow, and a guest that hangs must end.
 const MINUTES_MAX: &str = "60m";
-/// Tests of devices that need no server. An emulated processor is too slow for the rest.
-const TESTS: [&str; 3] = ["outlives", "was_taken_over", "without_any_storage_node"];
+/// Tests of devices that need no server, and the differential test of shares. An emulated processor is too slow for the rest.
+const TESTS: [&str; 4] = ["differential", "outlives", "was_taken_over", "without_any_storage_node"];
 
 pub fn run(workspace: &Workspace) -> Result<()> {
     packages::install_these(workspace, &PACKAGES)?;

@@ -75,7 +75,7 @@ impl Agent {
         // First of all, since the file system must outlive this process from its first request on.
         devices.ensure_keeper(self.poll.registry())?;
         devices.keeper.put(Share::keeper_id(spec.volume), Share::note(&spec), &[fuse.as_fd(), memory.as_fd()])?;
-        let mount = share_mount::create(&fuse, DATA_BYTES_MAX as u32)?;
+        let mount = share_mount::create(&fuse, DATA_BYTES_MAX as u32, spec.selinux_context.as_deref())?;
         let share = Share::start(spec.clone(), fuse, memory, self.share_host.clone())?;
         // If this fails, the file system ends with `mount`, and so does the thread.
         spec.directory.as_ref().map(|directory| share_mount::attach(&mount, directory)).transpose()?;

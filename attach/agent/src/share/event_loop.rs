@@ -5,26 +5,28 @@ use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_attach_control::ShareSpec;
 use holdfast_attach_fuse::tree::{Answer, Request};
+use holdfast_attach_fuse::wire::Reply;
 use holdfast_attach_peers::IdentityPaths;
-use holdfast_attach_share::Client;
+use holdfast_attach_share::{Client, KernelReply};
 use holdfast_wire_share::message;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use rustix::io::Errno;
+use rustix::time::{ClockId, clock_gettime};
 
 use super::Shared;
 use super::journal::Journal;
-use super::page_dropper::PageDropper;
+use super::notifier::Notifier;
 use super::server_link::ServerLink;
 
 const WAKER: Token = Token(0);
 const FUSE: Token = Token(1);
-const PAGE_DROPPER: Token = Token(2);
+const NOTIFIER: Token = Token(2);
 /// Connections that have ended keep their token for a moment.
 const TRANSPORT: std::ops::Range<usize> = 3..64;
 /// Requests of the kernel that are read before the connection has its turn.
@@ -38,9 +40,8 @@ pub(super) struct EventLoop {
     fuse: OwnedFd,
     journal: Journal,
     link: ServerLink,
-    page_dropper: PageDropper,
+    notifier: Notifier,
     client: Client,
-    cached_for: Duration,
     /// `fuse` may have requests to read.
     is_readable: bool,
     is_unmounted: bool,
@@ -58,39 +59,28 @@ impl EventLoop {
         let waker = Waker::new(poll.registry(), WAKER)?;
         poll.registry().register(&mut SourceFd(&fuse.as_raw_fd()), FUSE, Interest::READABLE)?;
         let link = ServerLink::new(spec.servers.clone(), identity, poll.registry(), TRANSPORT)?;
-        let cached_for = Duration::from_millis(spec.cache_ms.into());
-        let page_dropper = PageDropper::new(PAGE_DROPPER);
-        Ok((
-            EventLoop {
-                poll,
-                fuse,
-                journal,
-                link,
-                page_dropper,
-                client,
-                cached_for,
-                is_readable: true,
-                is_unmounted: false,
-            },
-            waker,
-        ))
+        let notifier = Notifier::new(NOTIFIER);
+        Ok((EventLoop { poll, fuse, journal, link, notifier, client, is_readable: true, is_unmounted: false }, waker))
     }
 
     /// Runs until the share is unmounted and its writes are answered, or until it is stopped.
     pub fn run(mut self, shared: &Shared) -> io::Result<()> {
-        let (started, mut events) = (Instant::now(), Events::with_capacity(16));
-        let (mut next_second, mut goodbye_until) = (SECOND, None);
+        let mut events = Events::with_capacity(16);
+        let mut next_second = since_boot() + SECOND;
+        let mut goodbye_until = None;
         self.carry_out()?;
         if let Some(request) = self.journal.last_request() {
             self.on_request(request)?;
         }
         while !shared.has_to_stop.load(Ordering::Acquire) {
-            let deadline = if self.can_read() { Duration::ZERO } else { self.link.deadline().min(next_second) };
-            match self.poll.poll(&mut events, Some(deadline.saturating_sub(started.elapsed()))) {
+            let due_at = self.client.deadline().unwrap_or(next_second).min(next_second).min(self.link.deadline());
+            let deadline = if self.can_read() { Duration::ZERO } else { due_at };
+            match self.poll.poll(&mut events, Some(deadline.saturating_sub(since_boot()))) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result?,
             }
-            let now = started.elapsed();
+            let now = since_boot();
+            self.client.on_time(now);
             for event in &events {
                 self.is_readable |= event.token() == FUSE;
                 self.link.on_ready(event, now);
@@ -105,8 +95,8 @@ impl EventLoop {
             }
             self.carry_out()?;
             self.read_requests()?;
-            while let Some(number) = self.page_dropper.advance(now, &self.fuse, self.poll.registry()) {
-                self.client.on_pages_dropped(number);
+            while let Some(number) = self.notifier.advance(now, &self.fuse, self.poll.registry()) {
+                self.client.on_notified(number, true);
                 self.carry_out()?;
             }
             if self.is_unmounted && self.client.unanswered_writes() == 0 && goodbye_until.is_none() {
@@ -149,6 +139,7 @@ impl EventLoop {
     }
 
     fn on_request(&mut self, request: Bytes) -> io::Result<()> {
+        self.client.on_time(since_boot());
         self.client.on_kernel(Request::decode(request).map_err(io::Error::other)?);
         self.carry_out()
     }
@@ -160,17 +151,32 @@ impl EventLoop {
         self.journal.store(&effects.records, needs_all)?;
         effects.replies.iter().for_each(|reply| self.reply(reply));
         effects.requests.iter().for_each(|request| self.link.send(request));
-        self.page_dropper.add(effects.page_drops);
-        Ok(())
+        let mut has_notified = false;
+        for (number, notification) in effects.notifications {
+            if notification.may_block() {
+                self.notifier.add(number, &notification);
+            } else {
+                let is_known = self.write(&notification.encode_notification(), &notification);
+                self.client.on_notified(number, is_known);
+                has_notified = true;
+            }
+        }
+        if has_notified { self.carry_out() } else { Ok(()) }
     }
 
-    fn reply(&self, (unique, answer): &(u64, Answer)) {
-        let reply = answer.encode(*unique, self.cached_for);
-        match rustix::io::writev(&self.fuse, &[IoSlice::new(&reply.header), IoSlice::new(&reply.data)]) {
+    fn reply(&self, KernelReply { unique, answer, validity }: &KernelReply) {
+        self.write(&answer.encode(*unique, *validity, since_boot()), answer);
+    }
+
+    /// Returns whether the kernel has accepted it.
+    fn write(&self, encoded: &Reply, answer: &Answer) -> bool {
+        match rustix::io::writev(&self.fuse, &[IoSlice::new(&encoded.header), IoSlice::new(&encoded.data)]) {
+            Ok(_) => return true,
             // The request has its reply already, the kernel does not have the file, or the share is unmounted.
-            Ok(_) | Err(Errno::NOENT | Errno::NODEV | Errno::PERM) => {}
+            Err(Errno::NOENT | Errno::NODEV | Errno::PERM) => {}
             Err(error) => tracing::error!(%error, ?answer, "failed to write a reply to /dev/fuse"),
         }
+        false
     }
 
     fn publish(&self, shared: &Shared) {
@@ -179,4 +185,9 @@ impl EventLoop {
         (status.waiting_calls, status.unanswered_writes) =
             (self.client.waiting_calls(), self.client.unanswered_writes());
     }
+}
+
+/// This clock also counts while the host is suspended.
+pub(super) fn since_boot() -> Duration {
+    clock_gettime(ClockId::Boottime).try_into().unwrap_or_default()
 }

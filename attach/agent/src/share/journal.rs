@@ -25,7 +25,10 @@ use rustix::fs::{FallocateFlags, MemfdFlags};
 use crate::sys;
 use crate::unanswered::REQUEST_BYTES;
 
-const FORMAT: [u8; 8] = *b"HFSHARE1";
+/// The kernel of such a mount leaves the umask to the agent, so an agent that knows only the former format must refuse it.
+const FORMAT: [u8; 8] = *b"HFSHARE2";
+/// It has the same layout.
+const FORMER_FORMAT: [u8; 8] = *b"HFSHARE1";
 const START_AT: u64 = 8;
 const INCOMING_AT: usize = 4096;
 const LOG_AT: u64 = (INCOMING_AT + REQUEST_BYTES) as u64;
@@ -54,7 +57,9 @@ impl Journal {
         let (file, mut header) = (File::from(file), [0; 16]);
         file.read_exact_at(&mut header, 0)?;
         let (start, length) = ((&header[8..]).get_u64_le(), file.metadata()?.len());
-        if header[..8] != FORMAT || !(LOG_AT..length).contains(&start) {
+        if ![FORMAT, FORMER_FORMAT].iter().any(|format| header.starts_with(format))
+            || !(LOG_AT..length).contains(&start)
+        {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "the memory file of the share has an unknown format",
@@ -78,6 +83,11 @@ impl Journal {
         let mut memory = sys::map_start(&file, LOG_AT as usize)?;
         sys::make_resident(&mut memory[INCOMING_AT..]);
         Ok((Journal { file, memory, start, end }, records))
+    }
+
+    /// Whether the kernel of this mount knows ACLs.
+    pub fn has_acls(&self) -> bool {
+        self.memory.starts_with(&FORMAT)
     }
 
     /// The request that the agent before this one has read last.

@@ -11,7 +11,7 @@ use holdfast_attach_peers::{Credentials, IdentityPaths};
 use holdfast_attach_share::Client;
 use holdfast_service_names::SHARE_POOL;
 use holdfast_wire_share::message::{Reply, Request};
-use holdfast_wire_share::{FRAME_KIND, VERSION, decode, encode};
+use holdfast_wire_share::{FRAME_KIND, VERSION, VERSION_MIN, decode, encode};
 use holdfast_wire_transport::{
     Class, ConnectionId, Frame, Options, PeerRole, SendError, Transport, TransportEvent, Versions,
 };
@@ -56,7 +56,7 @@ impl ServerLink {
         tokens: Range<usize>,
     ) -> io::Result<ServerLink> {
         let (identity, roots) = paths.load().map_err(io::Error::other)?;
-        let options = Options::new(identity, roots, 0, Versions { min: VERSION, max: VERSION });
+        let options = Options::new(identity, roots, 0, Versions { min: VERSION_MIN, max: VERSION });
         Ok(ServerLink {
             transport: Transport::new(options, registry, tokens).map_err(io::Error::other)?,
             credentials: Credentials::watch(paths)?,
@@ -126,11 +126,11 @@ impl ServerLink {
 
     fn on_event(&mut self, now: Duration, event: TransportEvent, client: &mut Client) -> Result<(), String> {
         match event {
-            TransportEvent::Connected { identity, holder, .. }
+            TransportEvent::Connected { identity, holder, version, .. }
                 if identity.role == PeerRole::Service && holder.as_deref() == Some(SHARE_POOL) =>
             {
                 self.connected_by = None;
-                client.on_connected();
+                client.on_connected(version);
             }
             TransportEvent::Connected { identity, .. } => {
                 return Err(format!(

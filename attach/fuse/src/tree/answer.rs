@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 use holdfast_wire_share::file::{Attributes, DATA_BYTES_MAX, Entry, Node, Usage};
 use holdfast_wire_share::lock::{Lock, LockKind};
-use holdfast_wire_share::{Data, Errno};
+use holdfast_wire_share::{Data, Errno, Name};
 use serde::{Deserialize, Serialize};
 
-use crate::wire::{KERNEL_MINOR_VERSION, Reply, init_flags, open_flags};
+use crate::wire::{KERNEL_MINOR_VERSION, NOTIFY_STORE, Reply, header, init_flags, open_flags};
 
 /// Without `WRITEBACK_CACHE`, with which the kernel would ignore the sizes that the server reports.
 const REQUESTED: u64 = init_flags::ASYNC_READ
@@ -21,12 +21,19 @@ const REQUESTED: u64 = init_flags::ASYNC_READ
     | init_flags::ASYNC_DIO
     | init_flags::PARALLEL_DIROPS
     | init_flags::MAX_PAGES
-    | init_flags::CACHE_SYMLINKS;
+    | init_flags::CACHE_SYMLINKS
+    | init_flags::DONT_MASK
+    | init_flags::POSIX_ACL
+    | init_flags::INIT_EXT
+    | init_flags::DIRECT_IO_ALLOW_MMAP;
 /// `FUSE_NOTIFY_INVAL_INODE`.
 const NOTIFY_INVALIDATE_INODE: i32 = 2;
+/// `FUSE_NOTIFY_INVAL_ENTRY`.
+const NOTIFY_INVALIDATE_ENTRY: i32 = 3;
 /// The highest error number of Linux.
 const ERRNO_MAX: u8 = 133;
 
+/// The records of an agent contain some, so new variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
     Error(Errno),
@@ -34,7 +41,7 @@ pub enum Answer {
     Init {
         minor: u32,
         max_readahead: u32,
-        offered: u32,
+        offered: u64,
     },
     Entry(Shown),
     Attributes(Shown),
@@ -56,6 +63,34 @@ pub enum Answer {
     ExpireAttributes(Node),
     /// The same, which also drops the pages. It blocks until the requests about them are answered.
     DropPages(Node),
+    /// A notification that drops a name of a directory, and unmounts what is mounted there. It blocks until the requests
+    /// that have locked the directory are answered.
+    DropName(Node, Name),
+    /// A notification that a regular file has at least this size. It blocks while its last page is read.
+    ///
+    /// It announces the last byte, and lacks it: the writer has to give an unreadable address for that. The kernel raises the
+    /// size before it copies, so no cached byte changes, and the write fails with `EFAULT`. Without any byte, Linux 5.16 and
+    /// later keep the size.
+    GrowFile(Node, u64),
+    /// A lookup has found no file.
+    Missing,
+    Offset(u64),
+    /// A lock of this process on this host is in the way.
+    LocalConflict(Lock, u32),
+}
+
+/// Until when the kernel may keep the names and the attributes of an answer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Validity {
+    pub names_until: Duration,
+    pub attributes_until: Duration,
+}
+
+/// The same from now on.
+#[derive(Clone, Copy)]
+struct Timeouts {
+    names: Duration,
+    attributes: Duration,
 }
 
 /// Attributes, and whether the kernel may keep them for a while.
@@ -75,8 +110,20 @@ pub struct Opened {
 }
 
 impl Answer {
-    /// `cached_for`: how long the kernel may keep names and attributes.
-    pub fn encode(&self, unique: u64, cached_for: Duration) -> Reply {
+    pub fn may_block(&self) -> bool {
+        matches!(self, Answer::DropPages(_) | Answer::DropName(..) | Answer::GrowFile(..))
+    }
+
+    pub fn encode_notification(&self) -> Reply {
+        self.encode(0, Validity::default(), Duration::ZERO)
+    }
+
+    #[allow(clippy::too_many_lines, reason = "one short arm for each struct of the protocol")]
+    pub fn encode(&self, unique: u64, validity: Validity, now: Duration) -> Reply {
+        let timeouts = Timeouts {
+            names: validity.names_until.saturating_sub(now),
+            attributes: validity.attributes_until.saturating_sub(now),
+        };
         let mut out = BytesMut::new();
         match self {
             Answer::Error(errno) => {
@@ -85,20 +132,25 @@ impl Answer {
             }
             Answer::Done => {}
             Answer::Init { minor, max_readahead, offered } => {
-                let (minor, flags) = (KERNEL_MINOR_VERSION.min(*minor), u64::from(*offered) & REQUESTED);
-                return Reply::init(unique, minor, *max_readahead, flags, DATA_BYTES_MAX as u32);
+                let minor = KERNEL_MINOR_VERSION.min(*minor);
+                return Reply::init(unique, minor, *max_readahead, offered & REQUESTED, DATA_BYTES_MAX as u32);
             }
-            Answer::Entry(shown) => put_entry(&mut out, shown, cached_for),
+            Answer::Entry(shown) => put_entry(&mut out, shown, timeouts),
+            Answer::Missing => {
+                put_entry(&mut out, &Shown { attributes: Attributes::default(), is_cached: false }, timeouts)
+            }
+            // `struct fuse_lseek_out`.
+            Answer::Offset(offset) => out.put_u64_le(*offset),
             // `struct fuse_attr_out`.
             Answer::Attributes(shown) => {
-                let valid = if shown.is_cached { cached_for } else { Duration::ZERO };
+                let valid = if shown.is_cached { timeouts.attributes } else { Duration::ZERO };
                 out.put_u64_le(valid.as_secs());
                 put_words(&mut out, [valid.subsec_nanos(), 0]);
                 put_attributes(&mut out, &shown.attributes);
             }
             Answer::Opened(opened) => put_opened(&mut out, opened),
             Answer::Created(shown, opened) => {
-                put_entry(&mut out, shown, cached_for);
+                put_entry(&mut out, shown, timeouts);
                 put_opened(&mut out, opened);
             }
             Answer::Data(data) => return Reply::data(unique, data.0.clone()),
@@ -110,7 +162,7 @@ impl Answer {
                         // With node 0, the kernel resolves the name by itself.
                         let attributes = entry.attributes.unwrap_or_default();
                         let shown = Shown { attributes, is_cached: !uncached.contains(&attributes.node) };
-                        put_entry(&mut out, &shown, cached_for);
+                        put_entry(&mut out, &shown, timeouts);
                     }
                     put_name(&mut out, entry);
                 }
@@ -123,10 +175,28 @@ impl Answer {
                 );
                 put_words(&mut out, [4096, 255, 4096, 0, 0, 0, 0, 0, 0, 0]);
             }
-            // `struct fuse_lk_out`. The holder may be on another host, so there is no process ID.
+            // `struct fuse_lk_out`. A holder on another host has no process ID.
             Answer::Conflict(lock) => {
                 put_longs(&mut out, lock.map_or([0, 0], |lock| [lock.first, lock.last]));
                 put_words(&mut out, [lock.map_or(LockKind::Unlock, |lock| lock.kind) as u32, 0]);
+            }
+            Answer::LocalConflict(lock, process) => {
+                put_longs(&mut out, [lock.first, lock.last]);
+                put_words(&mut out, [lock.kind as u32, *process]);
+            }
+            // `struct fuse_notify_inval_entry_out`.
+            Answer::DropName(parent, name) => {
+                out.put_u64_le(parent.0);
+                put_words(&mut out, [name.len() as u32, 0]);
+                out.put_slice(name);
+                out.put_u8(0);
+                return Reply::with_code(0, NOTIFY_INVALIDATE_ENTRY, &out);
+            }
+            // `struct fuse_notify_store_out`.
+            Answer::GrowFile(node, size_bytes) => {
+                put_longs(&mut out, [node.0, size_bytes - 1]);
+                put_words(&mut out, [1, 0]);
+                return Reply { header: header(out.len() + 1, NOTIFY_STORE, 0).freeze(), data: out.freeze() };
             }
             // `struct fuse_notify_inval_inode_out`; the offset -1 leaves the pages alone.
             Answer::ExpireAttributes(node) | Answer::DropPages(node) => {
@@ -139,10 +209,10 @@ impl Answer {
 }
 
 /// `struct fuse_entry_out`.
-fn put_entry(out: &mut BytesMut, shown: &Shown, cached_for: Duration) {
-    let valid = if shown.is_cached { cached_for } else { Duration::ZERO };
-    put_longs(out, [shown.attributes.node.0, 0, cached_for.as_secs(), valid.as_secs()]);
-    put_words(out, [cached_for.subsec_nanos(), valid.subsec_nanos()]);
+fn put_entry(out: &mut BytesMut, shown: &Shown, timeouts: Timeouts) {
+    let valid = if shown.is_cached { timeouts.attributes } else { Duration::ZERO };
+    put_longs(out, [shown.attributes.node.0, 0, timeouts.names.as_secs(), valid.as_secs()]);
+    put_words(out, [timeouts.names.subsec_nanos(), valid.subsec_nanos()]);
     put_attributes(out, &shown.attributes);
 }
 

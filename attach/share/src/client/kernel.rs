@@ -3,12 +3,11 @@
 use bytes::Bytes;
 use holdfast_attach_fuse::tree::{Answer, Operation, Request as KernelRequest, WriteFlags};
 use holdfast_wire_share::Errno;
-use holdfast_wire_share::file::{Node, Query};
-use holdfast_wire_share::lock::{LockKind, Owner};
-use holdfast_wire_share::message::Request;
+use holdfast_wire_share::file::{ACL_NAMES, Change, Node, Query};
+use holdfast_wire_share::lock::Owner;
 
-use super::{Client, WRITE_BEHIND_BYTES, WRITE_OVERHEAD_BYTES};
-use crate::state::{Call, Handle, Work};
+use super::{Client, KernelReply, WRITE_OVERHEAD_BYTES};
+use crate::state::{Call, Handle, Sequel, Work};
 
 impl Client {
     /// The last request of a dead agent may be passed again.
@@ -17,27 +16,42 @@ impl Client {
             return;
         }
         if let Err(errno) = self.accept(unique, operation) {
-            self.effects.replies.push((unique, Answer::Error(errno)));
+            self.effects.replies.push(KernelReply::new(unique, Answer::Error(errno)));
         }
     }
 
     fn accept(&mut self, unique: u64, operation: Operation) -> Result<(), Errno> {
         let (handle, work) = match operation {
             Operation::Answered(answer) => {
-                self.effects.early_replies.push((unique, answer));
+                self.effects.early_replies.push(KernelReply::new(unique, answer));
                 return Ok(());
             }
-            Operation::Forget => return Ok(()),
+            Operation::Forget(nodes) => {
+                for node in nodes {
+                    self.pages.on_forgotten(node);
+                    self.special_files.pop(&node);
+                }
+                return Ok(());
+            }
             Operation::Interrupt { unique } => {
                 self.on_interrupt(unique);
                 return Ok(());
             }
             Operation::Write { handle, offset, data, flags } => return self.write(unique, handle, offset, data, flags),
+            // The kernel does not write the dirty pages of a mapping first, and the server would report holes there.
+            Operation::Query { query: query @ Query::Seek { node, .. }, .. } if self.is_open_for_writing(node) => {
+                (None, Work::DropPages { node, then: Sequel::Query(query) })
+            }
             Operation::Query { query, size_max } => (None, Work::Query { query, size_max }),
             Operation::ChangeOpenFile { handle, .. }
                 if self.state.handles.get(&handle).is_some_and(|handle| handle.is_broken) =>
             {
                 return Err(Errno::IO);
+            }
+            Operation::Change(Change::SetXattr { name, .. })
+                if !self.options.has_acls && ACL_NAMES.contains(&&*name) =>
+            {
+                return Err(Errno::OPNOTSUPP);
             }
             Operation::Change(change) | Operation::ChangeOpenFile { change, .. } => {
                 (None, Work::Change { change, opens: None })
@@ -48,21 +62,27 @@ impl Client {
                 (Some(unique), Work::Open)
             }
             Operation::Read { handle, offset, length } => {
-                let query = Query::Read { node: self.node_of(handle)?, offset, length };
+                let node = self.node_of(handle)?;
+                self.pages.on_read(node);
+                let query = Query::Read { node, offset, length };
                 (Some(handle), Work::Query { query, size_max: None })
             }
             Operation::Synchronize { handle } => (Some(handle), Work::Synchronize),
             Operation::Flush { handle, owner } => (Some(handle), Work::Flush { owner }),
             Operation::Release { handle } => (Some(handle), Work::Release),
-            Operation::Lock { handle, lock, waits } => {
-                self.take_owner(handle, lock.owner)?;
+            Operation::Lock { handle, lock, waits, process } => {
+                self.take_owner(handle, lock.owner, process)?;
                 (Some(handle), Work::Lock { lock, waits })
             }
             Operation::TestLock { handle, lock } => (Some(handle), Work::TestLock { lock }),
         };
         let handle = handle.map(|handle| Ok::<_, Errno>((handle, self.node_of(handle)?))).transpose()?;
         handle.into_iter().for_each(|(handle, node)| self.pages.on_handle_used(handle, node));
-        self.add_call(Call { unique: Some(unique), handle, work, ticket: None, is_interrupted: false }, None);
+        let call = Call::new(Some(unique), handle, work);
+        match self.answer_for_new_file(&call) {
+            Some(answer) => self.reply(&call, answer),
+            None => self.add_call(call, None),
+        }
         Ok(())
     }
 
@@ -71,59 +91,61 @@ impl Client {
         if handle.is_broken {
             return Err(Errno::IO);
         }
+        self.pages.on_write(handle.node, offset + data.len() as u64);
         // Only a handle that was opened to append has its writes whole and past the page cache.
-        let (node, offset) = (handle.node, Some(offset).filter(|_| !flags.appends || !handle.flags.appends));
+        let offset = Some(offset).filter(|_| !flags.appends || !handle.flags.appends);
+        let node = handle.node;
         if let Some(errno) = handle.write_error.filter(|_| !flags.is_from_cache) {
             self.state.handles.change(number).expect("found above").write_error = None;
             return Err(errno);
         }
-        self.write_bytes += data.len() + WRITE_OVERHEAD_BYTES;
-        let waits = flags.is_synchronous || self.write_bytes > WRITE_BEHIND_BYTES;
+        let waits = flags.is_synchronous || !self.may_write_behind(data.len());
+        let length = data.len() as u32;
+        self.add_call(Call::new(waits.then_some(unique), Some((number, node)), Work::Write { offset }), Some(data));
         if !waits {
-            self.effects.replies.push((unique, Answer::Length(data.len() as u32)));
+            self.reply_to_write(unique, node, offset.is_none(), length);
         }
-        let (unique, handle, work) = (waits.then_some(unique), Some((number, node)), Work::Write { offset });
-        self.add_call(Call { unique, handle, work, ticket: None, is_interrupted: false }, Some(data));
         Ok(())
+    }
+
+    /// The reply to an append raises the kernel's size of the file, and leaves its last page as it is.
+    pub(super) fn reply_to_write(&mut self, unique: u64, node: Node, appends: bool, length: u32) {
+        let answer = Answer::Length(length);
+        if appends && self.pages.may_be_padded(node) {
+            self.add_call(Call::new(Some(unique), None, Work::DropPages { node, then: Sequel::Reply(answer) }), None);
+        } else {
+            self.effects.replies.push(KernelReply::new(unique, answer));
+        }
     }
 
     /// The kernel uses the owner of an open file again before it has sent that file's release, which must not end the new
     /// owner's locks.
-    fn take_owner(&mut self, handle: u64, owner: Owner) -> Result<(), Errno> {
-        self.forget_owner(self.node_of(handle)?, owner);
+    fn take_owner(&mut self, handle: u64, owner: Owner, process: u32) -> Result<(), Errno> {
+        let node = self.node_of(handle)?;
+        self.forget_owner(node, owner);
+        // An unlock names no process.
+        if process != 0 {
+            self.lock_processes.insert((node, owner), process);
+        }
         self.state.handles.change(handle).expect("found above").owners.insert(owner);
         Ok(())
     }
 
-    fn add_call(&mut self, call: Call, payload: Option<Bytes>) {
+    /// It gets the next order.
+    pub(super) fn add_call(&mut self, call: Call, payload: Option<Bytes>) {
         self.state.head.last_order += 1;
         let order = self.state.head.last_order;
+        self.on_call_about_file(&call, payload.as_ref().map_or(0, Bytes::len));
         self.state.calls.insert(order, call);
         if let Some(payload) = payload {
+            self.write_bytes += payload.len() + WRITE_OVERHEAD_BYTES;
             self.state.payloads.insert(order, payload);
         }
         self.enqueue(order);
     }
 
-    /// A wait for a lock ends at once, and a query after a while. A change never ends without its answer.
-    fn on_interrupt(&mut self, unique: u64) {
-        let Some((&order, call)) = self.state.calls.iter().rfind(|(_, call)| call.unique == Some(unique)) else {
-            return;
-        };
-        match call.work {
-            Work::Lock { lock, .. } if lock.kind == LockKind::Unlock => return,
-            Work::Lock { .. } if !self.progress.sent.contains_key(&order) => return self.withdraw(order),
-            Work::Lock { .. } => self.effects.requests.push(Request::Cancel { id: order }),
-            Work::Query { .. } | Work::Open | Work::TestLock { .. } => {}
-            Work::Change { .. }
-            | Work::Write { .. }
-            | Work::Synchronize
-            | Work::Flush { .. }
-            | Work::Release
-            | Work::DropPages { .. } => return,
-        }
-        self.state.calls.change(order).expect("found above").is_interrupted = true;
-        self.interrupted_for.entry(order).or_default();
+    fn is_open_for_writing(&self, node: Node) -> bool {
+        self.handles_of.get(&node).into_iter().flatten().any(|number| self.state.handles[number].flags.writes)
     }
 
     fn node_of(&self, handle: u64) -> Result<Node, Errno> {

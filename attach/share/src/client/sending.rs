@@ -1,29 +1,34 @@
 //! The way of a call to the server: behind the writes of its file, then to a slot or into the window.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use holdfast_attach_fuse::tree::Answer;
-use holdfast_wire_share::file::{Change, Node};
+use holdfast_wire_share::file::{ACL_NAMES, Change, Node, Query};
 use holdfast_wire_share::lock::{Lock, LockKind, Owner};
-use holdfast_wire_share::message::{Call as WireCall, Request, SLOTS, Ticket, WINDOW_BYTES};
+use holdfast_wire_share::message::{Call as WireCall, NumberedWrite, Request, SLOTS, Ticket, WINDOW_BYTES};
 use holdfast_wire_share::{Data, Errno};
 
 use super::{Client, Progress, Sent};
-use crate::state::Work;
+use crate::state::{WRITE_SLOT, Work};
 
 impl Client {
     /// Forgets how far the calls were, and lets them take their way again, in order.
     pub(super) fn start_again(&mut self) {
         let busy_slots = self.state.calls.values().filter_map(|call| Some(call.ticket?.slot)).collect();
-        self.progress = Progress { busy_slots, ..Progress::default() };
-        // All are in their queues before one leaves, so that appends with one ticket leave together.
-        for order in self.state.calls.keys().copied().collect::<Vec<_>>() {
-            if self.join_file_queue(order).is_none() {
-                self.dispatch(vec![order]);
-            }
-        }
+        self.progress = Progress { busy_slots, is_starting: true, ..Progress::default() };
+        // All are in their queues before one leaves, so that writes with one ticket leave together.
+        let mut orders: Vec<u64> = self.state.calls.keys().copied().collect();
+        orders.retain(|order| self.join_file_queue(*order).is_none());
+        orders.into_iter().for_each(|order| self.dispatch(vec![order]));
         for node in self.progress.files.keys().copied().collect::<Vec<_>>() {
             self.advance_file(node);
         }
+        // The server takes a write for a repetition if one with a higher number has arrived.
+        let sequence = |group: &Vec<u64>| self.state.calls[&group[0]].ticket.map_or(u64::MAX, |ticket| ticket.sequence);
+        self.progress.awaiting_window.make_contiguous().sort_by_key(sequence);
+        self.progress.is_starting = false;
+        self.send_waiting();
     }
 
     pub(super) fn enqueue(&mut self, order: u64) {
@@ -40,6 +45,9 @@ impl Client {
             queue.waiting.retain(|waiting| *waiting != order);
         }
         self.progress.awaiting_window.retain(|group| group[0] != order);
+        self.progress.awaiting_slot.retain(|group| group[0] != order);
+        self.progress.empty_reads.remove(&order);
+        self.progress.awaiting_writes.remove(&order);
         if let Some(sent) = self.progress.sent.get_mut(&order) {
             sent.group.clear();
         }
@@ -56,6 +64,12 @@ impl Client {
                 let queue = self.progress.files.entry(node).or_default();
                 let end_bytes = offset.map_or(0, |offset| offset + self.state.payloads[&order].len() as u64);
                 queue.end_bytes = queue.end_bytes.max(end_bytes);
+                queue.has_appends |= offset.is_none();
+                queue
+            }
+            Work::LateAttributes { new } => {
+                let queue = self.progress.files.entry(node).or_default();
+                queue.late_attributes.push(new);
                 queue
             }
             _ => self.progress.files.get_mut(&node)?,
@@ -65,31 +79,91 @@ impl Client {
     }
 
     pub(super) fn advance_file(&mut self, node: Node) {
-        while let Some(group) = self.progress.files.get_mut(&node).and_then(|queue| queue.pop(&self.state)) {
+        while !self.holds_writes(node)
+            && let Some(queue) = self.progress.files.get_mut(&node)
+        {
+            let group = queue.pop(&self.state, self.has_version_2);
+            if queue.under_way == 0 {
+                queue.forget_answered_writes(&self.state);
+            }
+            if queue.is_empty() {
+                self.progress.files.remove(&node);
+            }
+            let Some(group) = group else { break };
             self.dispatch(group);
         }
-        if self.progress.files.get(&node).is_some_and(|queue| queue.is_empty()) {
-            self.progress.files.remove(&node);
+    }
+
+    /// Lets the calls go on that have no earlier write to wait for any more.
+    pub(super) fn pass_answered_writes(&mut self) {
+        while let Some(&order) = self.progress.awaiting_writes.first()
+            && !self.has_earlier_write(order)
+        {
+            self.progress.awaiting_writes.remove(&order);
+            self.dispatch(vec![order]);
         }
+    }
+
+    fn has_earlier_write(&self, order: u64) -> bool {
+        self.state.payloads.first_key_value().is_some_and(|(first, _)| *first < order)
+    }
+
+    /// A rename and the release of a lock hand files over to other hosts. Calls about the locks of a file keep their order.
+    fn must_await_writes(&self, order: u64) -> bool {
+        let call = &self.state.calls[&order];
+        let follows_release = || {
+            self.progress.awaiting_writes.range(..order).any(|earlier| self.state.calls[earlier].file() == call.file())
+        };
+        let weakens = |lock: Lock| {
+            let locks = call.file().and_then(|node| self.state.locks.get(&node.0));
+            let is_weakened = |held: &Lock| {
+                held.owner == lock.owner && (lock.kind == LockKind::Unlock || held.kind == LockKind::Write)
+            };
+            lock.kind != LockKind::Write
+                && locks.is_some_and(|locks| locks.all().iter().any(|(_, held)| is_weakened(held)))
+        };
+        self.has_earlier_write(order)
+            && match call.work {
+                Work::Change { change: Change::Rename { .. }, .. } => true,
+                Work::Lock { lock, .. } if weakens(lock) => true,
+                Work::Lock { .. } | Work::TestLock { .. } if follows_release() => true,
+                _ => self.lock_to_release(order).is_some(),
+            }
     }
 
     /// The earlier writes of its file are answered. Without a server, what needs one waits for the next start.
     pub(super) fn dispatch(&mut self, group: Vec<u64>) {
         let order = group[0];
+        // A granted lock may have ended with an earlier call.
+        if !self.state.calls.contains_key(&order) {
+            return;
+        }
+        if self.must_await_writes(order) {
+            self.progress.awaiting_writes.insert(order);
+            return self.end_new_files(Duration::MAX);
+        }
         if let Some(lock) = self.lock_to_release(order) {
             return self.send_lock(order, lock, false);
         }
         if let Some(answer) = self.local_answer(order) {
             return self.finish(order, answer);
         }
+        if let Some(result) = self.cached_answer(order) {
+            return self.on_result(order, result);
+        }
         let call = &self.state.calls[&order];
         match call.work {
-            Work::DropPages { node, version } => self.drop_pages(order, node, version),
+            Work::DropPages { node, .. } => self.drop_pages(order, node),
             _ if !self.is_served => {}
-            Work::Lock { .. } if call.is_interrupted => self.finish(order, Answer::Error(Errno::INTR)),
+            Work::Granted { node, version } => self.on_granted(order, node, version),
+            _ if let Some(errno) = refusal_of_version_1(&call.work).filter(|_| !self.has_version_2) => {
+                call.ticket.into_iter().for_each(|ticket| _ = self.progress.busy_slots.remove(&ticket.slot));
+                self.finish(order, Answer::Error(errno));
+            }
+            _ if call.takes_lock() && call.is_interrupted => self.finish(order, Answer::Error(Errno::INTR)),
             Work::Lock { lock, waits } => self.send_lock(order, lock, waits),
-            Work::Change { .. } | Work::Write { offset: None } if call.ticket.is_some() => self.send(group, false),
-            Work::Change { .. } | Work::Write { offset: None } => self.progress.awaiting_slot.push_back(group),
+            _ if call.needs_slot(self.has_version_2) && call.ticket.is_some() => self.send(group, false),
+            _ if call.needs_slot(self.has_version_2) => self.progress.awaiting_slot.push_back(group),
             // It may wait for as long as a lock does.
             Work::TestLock { .. } => self.send(group, false),
             _ => self.progress.awaiting_window.push_back(group),
@@ -98,9 +172,16 @@ impl Client {
     }
 
     pub(super) fn send_waiting(&mut self) {
+        if self.progress.is_starting {
+            return;
+        }
         while self.progress.window_bytes < WINDOW_BYTES
             && let Some(group) = self.progress.awaiting_window.pop_front()
         {
+            let first = &self.state.calls[&group[0]];
+            if self.has_version_2 && first.is_write() && first.ticket.is_none() {
+                self.give_ticket(&group, WRITE_SLOT);
+            }
             self.send(group, true);
         }
         while !self.progress.awaiting_slot.is_empty()
@@ -108,11 +189,15 @@ impl Client {
         {
             let group = self.progress.awaiting_slot.pop_front().expect("checked above");
             self.progress.busy_slots.insert(slot);
-            self.state.head.last_sequence += 1;
-            let ticket = Some(Ticket { slot, sequence: self.state.head.last_sequence });
-            group.iter().for_each(|order| self.state.calls.change(*order).expect("a group has calls").ticket = ticket);
+            self.give_ticket(&group, slot);
             self.send(group, false);
         }
+    }
+
+    fn give_ticket(&mut self, group: &[u64], slot: u8) {
+        self.state.head.last_sequence += 1;
+        let ticket = Some(Ticket { slot, sequence: self.state.head.last_sequence });
+        group.iter().for_each(|order| self.state.calls.change(*order).expect("a group has calls").ticket = ticket);
     }
 
     /// What has to be unlocked before the call can go on. A close ends the locks of its process, and the last close those
@@ -139,20 +224,23 @@ impl Client {
         let (number, node) = call.handle?;
         let Some(handle) = self.state.handles.get(&number) else {
             // The kernel has released the handle of an interrupted call.
-            return (!matches!(call.work, Work::Write { .. })).then_some(Answer::Error(Errno::BADF));
+            let is_unlock = matches!(call.work, Work::Lock { .. }) && !call.takes_lock();
+            return (!call.is_write() && !is_unlock).then_some(Answer::Error(Errno::BADF));
         };
         let outcome = if handle.is_broken { Some(Errno::IO) } else { handle.sync_error };
         let error = match call.work {
             Work::Synchronize => {
-                if handle.sync_error.is_some() {
+                if handle.sync_error.is_some() && call.unique.is_some() {
                     let handle = self.state.handles.change(number).expect("found above");
-                    (handle.write_error, handle.sync_error) = (None, None);
+                    handle.write_error = None;
+                    handle.sync_error = None;
                 }
                 outcome
             }
             Work::Flush { owner } => {
                 let writes = handle.flags.writes;
                 self.forget_owner(node, owner);
+                self.lock_processes.remove(&(node, owner));
                 outcome.filter(|_| writes)
             }
             Work::Release => {
@@ -161,7 +249,7 @@ impl Client {
             }
             Work::Lock { lock, .. } if lock.kind == LockKind::Unlock && !self.state.locks.contains_key(&node.0) => None,
             Work::Lock { lock, .. } if lock.kind == LockKind::Unlock => return None,
-            Work::Query { .. } | Work::Lock { .. } | Work::TestLock { .. } | Work::DropPages { .. }
+            Work::Query { .. } | Work::Lock { .. } | Work::TestLock { .. } | Work::Granted { .. }
                 if handle.is_broken =>
             {
                 Some(Errno::IO)
@@ -181,36 +269,83 @@ impl Client {
 
     fn send_lock(&mut self, order: u64, lock: Lock, waits: bool) {
         if let Some(node) = self.state.calls[&order].file().filter(|_| self.is_served) {
-            self.progress.sent.insert(order, Sent { group: vec![order], window_bytes: 0, lock: Some(lock) });
+            self.progress
+                .sent
+                .insert(order, Sent { group: vec![order], sent_at: self.now, window_bytes: 0, lock: Some(lock) });
             self.effects.requests.push(Request::Call { id: order, call: WireCall::Lock { node, lock, waits } });
         }
     }
 
     fn send(&mut self, group: Vec<u64>, counts_for_window: bool) {
-        let (id, first) = (group[0], &self.state.calls[&group[0]]);
-        let (node, ticket) = (first.file().unwrap_or_default(), || first.ticket.expect("a change has a ticket by now"));
-        let data = || match &group[..] {
+        let id = group[0];
+        let call = self.wire_call(&group);
+        match call {
+            WireCall::Open { node } => _ = self.reported_files.insert(node),
+            WireCall::Change { change: Change::Remove { .. } | Change::Rename { .. }, .. } => {
+                self.report_open_files();
+                self.progress.removals.insert(id);
+            }
+            _ => {}
+        }
+        let window_bytes = if counts_for_window { call.weight() } else { 0 };
+        self.progress.window_bytes += window_bytes;
+        self.progress.sent.insert(id, Sent { group, sent_at: self.now, window_bytes, lock: None });
+        self.effects.requests.push(Request::Call { id, call });
+    }
+
+    fn wire_call(&self, group: &[u64]) -> WireCall {
+        let first = &self.state.calls[&group[0]];
+        let node = first.file().unwrap_or_default();
+        let ticket = || first.ticket.expect("it has a ticket by now");
+        let data = || match group {
             [order] => Data(self.state.payloads[order].clone()),
             _ => Data(Bytes::from(
                 group.iter().map(|order| &self.state.payloads[order][..]).collect::<Vec<_>>().concat(),
             )),
         };
-        let call = match first.work.clone() {
+        let numbered_write = |offset| {
+            let attributes = self.state.late_attributes(group);
+            WireCall::NumberedWrite(NumberedWrite {
+                sequence: ticket().sequence,
+                node,
+                offset,
+                data: data(),
+                attributes,
+            })
+        };
+        match first.work.clone() {
             Work::Query { query, .. } => WireCall::Query(query),
             Work::Change { change, .. } => WireCall::Change { ticket: ticket(), change },
             Work::Open => WireCall::Open { node },
+            Work::Write { offset: Some(offset) } if self.has_version_2 => numbered_write(offset),
             Work::Write { offset: Some(offset) } => WireCall::Write { node, offset, data: data() },
             Work::Write { offset: None } => {
                 WireCall::Change { ticket: ticket(), change: Change::Append { node, data: data() } }
             }
+            Work::LateAttributes { .. } if ticket().slot == WRITE_SLOT => numbered_write(0),
+            Work::LateAttributes { new } => {
+                WireCall::Change { ticket: ticket(), change: Change::SetAttributes { node, new } }
+            }
             Work::TestLock { lock } => WireCall::TestLock { node, lock },
-            Work::Lock { .. } | Work::Synchronize | Work::Flush { .. } | Work::Release | Work::DropPages { .. } => {
+            Work::Lock { .. }
+            | Work::Synchronize
+            | Work::Flush { .. }
+            | Work::Release
+            | Work::Granted { .. }
+            | Work::DropPages { .. } => {
                 unreachable!("these send locks, or nothing")
             }
-        };
-        let window_bytes = if counts_for_window { call.weight() } else { 0 };
-        self.progress.window_bytes += window_bytes;
-        self.progress.sent.insert(id, Sent { group, window_bytes, lock: None });
-        self.effects.requests.push(Request::Call { id, call });
+        }
+    }
+}
+
+/// The error for a call that a server of version 1 does not know.
+fn refusal_of_version_1(work: &Work) -> Option<Errno> {
+    match work {
+        // The kernel then takes every file of this mount for one without holes.
+        Work::Query { query: Query::Seek { .. }, .. } => Some(Errno::NOSYS),
+        Work::Query { query: Query::Xattr { name, .. }, .. } if ACL_NAMES.contains(&&**name) => Some(Errno::NODATA),
+        Work::Change { change: Change::CreateUnnamed { .. }, .. } => Some(Errno::OPNOTSUPP),
+        _ => None,
     }
 }

@@ -8279,6 +8279,9 @@ pub struct PoolVolume {
     /// Its leader knows `offered_volume_id`.
     #[prost(bool, tag = "13")]
     pub may_be_offered: bool,
+    /// The number in its label `holdfast.dev/bytes-per-inode`; zero: it has none.
+    #[prost(uint64, tag = "14")]
+    pub bytes_per_inode: u64,
 }
 /// Generated client implementations.
 pub mod pools_client {
@@ -8844,6 +8847,31 @@ pub mod shares_client {
                 .insert(GrpcMethod::new("holdfast.v1.Shares", "RepairShare"));
             self.inner.unary(req, path, codec).await
         }
+        /// As RepairShare, but only checks the file system. The report is empty unless that is damaged.
+        pub async fn check_share(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RepairShareRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RepairShareResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Shares/CheckShare",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Shares", "CheckShare"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Sets how often a share is trimmed, and returns once that is durable. Safe to repeat.
         pub async fn set_share_trim(
             &mut self,
@@ -8901,6 +8929,14 @@ pub mod shares_server {
         /// Stops serving a share, repairs its file system, and serves it again. Returns at once: repeat the call until the repair
         /// has ended. The server has to hold the share, but need not be able to serve it.
         async fn repair_share(
+            &self,
+            request: tonic::Request<super::RepairShareRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RepairShareResponse>,
+            tonic::Status,
+        >;
+        /// As RepairShare, but only checks the file system. The report is empty unless that is damaged.
+        async fn check_share(
             &self,
             request: tonic::Request<super::RepairShareRequest>,
         ) -> std::result::Result<
@@ -9150,6 +9186,51 @@ pub mod shares_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RepairShareSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Shares/CheckShare" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckShareSvc<T: Shares>(pub Arc<T>);
+                    impl<
+                        T: Shares,
+                    > tonic::server::UnaryService<super::RepairShareRequest>
+                    for CheckShareSvc<T> {
+                        type Response = super::RepairShareResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RepairShareRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Shares>::check_share(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckShareSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -10417,6 +10498,9 @@ pub struct Bucket {
     /// When it was created, in milliseconds since 1970.
     #[prost(uint64, tag = "5")]
     pub created_ms: u64,
+    /// Identifier of the access key that has created it, and so owns it; empty: none; absent: the server has a former version.
+    #[prost(string, optional, tag = "6")]
+    pub creator_id: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Buckets.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -230,6 +230,10 @@ fn a_file_system_for_several_nodes_is_a_share_with_ext4() {
     let shared = DesiredVolume::of(&request, &ours()).unwrap();
     assert_eq!((shared.spec.service, &shared.spec.size), (Some(Service::Share), &quantity::exact(SHARE_BYTES_MIN)));
     assert!(shared.differs(&present(single.spec)).is_some());
+    request.parameters = map(&[(SHARE_BYTES_PER_INODE, " 4Ki")]);
+    assert_eq!(DesiredVolume::of(&request, &ours()).unwrap().annotations, map(&[(BYTES_PER_INODE_LABEL, "4096")]));
+    request.parameters = map(&[(SHARE_BYTES_PER_INODE, "100")]);
+    assert!(DesiredVolume::of(&request, &ours()).unwrap_err().to_string().contains(BYTES_PER_INODE_EXPECTED));
     request.parameters = map(&[(FILE_SYSTEM, "xfs")]);
     assert!(DesiredVolume::of(&request, &ours()).unwrap_err().to_string().contains("not xfs"));
 }

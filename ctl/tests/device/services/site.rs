@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::Write as _;
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_service_names::Kind;
@@ -90,11 +89,7 @@ impl Site {
 
     /// The value of the series of `holdfast_service_METRIC` that the service `app` has, with these further labels.
     pub fn metric(&self, metric: &str, labels: &str) -> Result<f64> {
-        let arguments = self.cluster.processes("serve").into_iter().flat_map(|server| server.arguments);
-        let address = arguments.skip_while(|argument| argument != "--http").nth(1).context("no server runs")?;
-        let curl =
-            Command::new("curl").args(["--silent", "--noproxy", "*", &format!("http://{address}/metrics")]).output()?;
-        let page = String::from_utf8(curl.stdout)?;
+        let page = self.cluster.metrics_of_servers()?;
         let series = format!("holdfast_service_{metric}{{kind=\"{}\",name=\"app\"{labels}}} ", self.kind.command());
         Ok(page
             .lines()

@@ -109,6 +109,7 @@ fn a_damaged_share_is_repaired_in_place_as_its_advice_says_needs_root_needs_fuse
     run(cluster, "share create s --from-snapshot copy@damaged --replicas 1");
 
     let advice = cluster.advice_for(Reason::ServerFailed, "explain volume s", "share repair").unwrap();
+    assert!(refusal(cluster, "share check s").contains(advice.command("share repair")));
     let printed = run(cluster, advice.command("share repair"));
     cluster.wait_remedied([advice]).unwrap();
     assert!(printed.contains("Resize inode not valid") && printed.ends_with("repaired"), "{printed}");
@@ -116,6 +117,7 @@ fn a_damaged_share_is_repaired_in_place_as_its_advice_says_needs_root_needs_fuse
     share.mount();
     assert_written(&here.join("kept"), 100);
 
+    assert_eq!(run(cluster, "share check s --repair"), "share s has no errors");
     assert!(!run(cluster, "share repair s --no-snapshot").contains("Resize inode"));
     assert_written(&there.join("kept"), 100);
     share.check_file_system();

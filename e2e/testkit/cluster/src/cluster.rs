@@ -88,6 +88,15 @@ impl Cluster {
         processes_naming(self.dir()).into_iter().filter(|process| process.subcommand() == subcommand).collect()
     }
 
+    /// The pages of metrics of all servers of its pools, one after the other.
+    pub fn metrics_of_servers(&self) -> Result<String> {
+        let address = |server: Process| server.arguments.into_iter().skip_while(|argument| argument != "--http").nth(1);
+        let urls =
+            self.processes("serve").into_iter().filter_map(address).map(|address| format!("http://{address}/metrics"));
+        let curl = Command::new("curl").args(["--silent", "--noproxy", "*"]).args(urls).output()?;
+        Ok(String::from_utf8(curl.stdout)?)
+    }
+
     /// The endpoints of a keyspace, the first of which is its holder's, and the process of that holder.
     pub fn keyspace(&self, name: &str) -> Result<(Vec<String>, u32)> {
         let status = self.json(&["keyspace", "get", name, "--json"])?["status"].take();

@@ -62,7 +62,7 @@ pub struct Bucket {
     pub(crate) id: u64,
     pub created: Millis,
     /// The access key that has created it, which is its owner.
-    pub(crate) creator: Option<String>,
+    pub creator: Option<String>,
     /// Only claims of this namespace take it.
     pub namespace: String,
     pub versioning: Versioning,

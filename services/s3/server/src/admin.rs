@@ -241,6 +241,7 @@ fn bucket((name, bucket): (String, Bucket)) -> v1::Bucket {
         used_bytes: bucket.usage.bytes,
         objects: bucket.usage.objects,
         created_ms: bucket.created,
+        creator_id: Some(bucket.creator.unwrap_or_default()),
     }
 }
 

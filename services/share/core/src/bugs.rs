@@ -7,4 +7,10 @@ holdfast_testkit_planted::bugs! {
     SHARE_CHANGE_NOT_NOTED,
     /// It does not cut off an append that its predecessor has not finished.
     SHARE_APPEND_NOT_CUT_BACK,
+    /// It answers a change before the other hosts have forgotten what they have cached.
+    SHARE_RECALL_NOT_AWAITED,
+    /// It leases what another change has made outdated while the answer waited.
+    SHARE_OUTDATED_LEASE_GRANTED,
+    /// It answers a query about a file of the batch that it commits.
+    SHARE_QUERY_PASSES_COMMIT,
 }

@@ -1,11 +1,12 @@
 //! [`Record`]: what the tree stores about one session, and about one admission.
 //!
 //! Its bytes are a version, the encoding of the protocol, and zeroes up to [`RECORD_BYTES`]. The length never changes, so
-//! that a full file system can still write it.
+//! that a full file system can still write it. Later parts follow the former ones, and zeroes decode as their defaults. So a
+//! former server reads the record, and resets the parts that it does not know.
 
 use holdfast_wire_share::file::{Change, Node};
 use holdfast_wire_share::message::{SLOTS, SessionId, Ticket};
-use holdfast_wire_share::{Name, decode, encode};
+use holdfast_wire_share::{Errno, Name, decode, encode};
 use serde::{Deserialize, Serialize};
 
 /// The most hosts that have a share mounted.
@@ -26,7 +27,25 @@ pub(crate) struct Record {
     pub uses_locks: bool,
     pub slots: [Slot; SLOTS],
     pub begun: Option<(Ticket, Intent)>,
+    /// The third part of a stored record.
+    #[serde(skip)]
+    pub synced_writes: Writes,
+    /// The fourth part: the files on which the session may have locks. `None`: any, if it uses locks.
+    #[serde(skip)]
+    pub locked_files: Option<FileFilter>,
 }
+
+/// How far the numbered writes of a session have been carried out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Writes {
+    pub last_sequence: u64,
+    /// The last one that has failed, with its error.
+    pub last_failure: Option<(u64, Errno)>,
+}
+
+/// A set of files that may also contain others: one bit for each remainder of the inode's number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FileFilter([u8; 32]);
 
 /// The second part of a stored record. It has nothing to do with the session beside it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,13 +84,32 @@ pub(crate) enum Intent {
     Repeat(Change),
 }
 
+impl FileFilter {
+    /// A prime, because the first inodes of ext4's groups differ by powers of two.
+    const BITS: u32 = 251;
+
+    pub fn contains(&self, node: Node) -> bool {
+        self.with(node) == *self
+    }
+
+    pub fn with(mut self, node: Node) -> FileFilter {
+        let bit = node.inode() % FileFilter::BITS;
+        self.0[bit as usize / 8] |= 1 << (bit % 8);
+        self
+    }
+}
+
 impl Record {
     pub fn free(index: usize) -> Record {
         Record { index, ..Record::default() }
     }
 
+    pub fn may_lock(&self, node: Node) -> bool {
+        self.uses_locks && self.locked_files.is_none_or(|files| files.contains(node))
+    }
+
     pub fn encode(&self, grant: &Grant) -> Vec<u8> {
-        let mut bytes = encode(&(VERSION, self, grant));
+        let mut bytes = encode(&(VERSION, self, grant, self.synced_writes, self.locked_files));
         assert!(bytes.len() <= RECORD_BYTES, "the server limits what a record contains");
         bytes.resize(RECORD_BYTES, 0);
         bytes
@@ -79,7 +117,8 @@ impl Record {
 
     /// `None` if it is damaged or of a later version.
     pub fn decode(bytes: &[u8]) -> Option<(Record, Grant)> {
-        let (record, grant): (Record, Grant) = decode(bytes.strip_prefix(&[VERSION])?).ok()?;
+        let (record, grant, synced_writes, locked_files) = decode(bytes.strip_prefix(&[VERSION])?).ok()?;
+        let record = Record { synced_writes, locked_files, ..record };
         record.begun.as_ref().is_none_or(|(ticket, _)| usize::from(ticket.slot) < SLOTS).then_some((record, grant))
     }
 }
@@ -104,9 +143,18 @@ mod tests {
             uses_locks: true,
             slots: [Slot { sequence: u64::MAX, node, appends_at: Some(u64::MAX) }; SLOTS],
             begun: Some((Ticket { slot: 31, sequence: u64::MAX }, Intent::Repeat(change))),
+            synced_writes: Writes { last_sequence: u64::MAX, last_failure: Some((u64::MAX, Errno::NOSPC)) },
+            locked_files: Some(FileFilter::default().with(node)),
         };
         let admission = Admission { host: "h".repeat(HOST_BYTES_MAX), epoch: u64::MAX, is_read_only: true };
         let grant = Grant { volume: u128::MAX, latest_epoch: u64::MAX, admission: Some(admission) };
         assert_eq!(Record::decode(&record.encode(&grant)), Some((record, grant)));
+    }
+
+    #[test]
+    fn a_session_in_a_record_with_two_parts_may_lock_any_file() {
+        let mut bytes = encode(&(VERSION, Record { uses_locks: true, ..Record::free(1) }, Grant::default()));
+        bytes.resize(RECORD_BYTES, 0);
+        assert!(Record::decode(&bytes).unwrap().0.may_lock(Node(77)));
     }
 }

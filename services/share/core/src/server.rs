@@ -1,33 +1,39 @@
-//! [`Server`]: its state, the arrival of requests, and the course of a batch. The modules below have the kinds of work.
+//! [`Server`]: its state, and the arrival of requests. The modules below have the kinds of work.
 
 mod admissions;
+mod answers;
+mod batch;
 mod changes;
+mod hidden_links;
+mod leases;
 mod locks;
 mod queries;
+mod recalls;
 mod recovery;
 mod sessions;
 mod shortage;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use holdfast_wire_share::Errno;
 use holdfast_wire_share::file::Node;
 use holdfast_wire_share::message::{Answer, Call, Hello, Reply, Request};
 
+use self::answers::HeldAnswer;
+use self::batch::Batch;
+use self::hidden_links::HiddenLinks;
 use self::locks::Locks;
+use self::recalls::Recalls;
 use self::sessions::Session;
 pub use self::shortage::SMALL_CHANGES_MAX;
 use self::shortage::Shortage;
-use crate::bugs;
 use crate::record::{Admission, Grant, Record};
 use crate::tree::Tree;
 
 /// A session that has been silent for this long is not waited for any more.
 pub const SILENT_SECONDS_MAX: u32 = 20;
-/// A batch ends at this weight of calls, because queries wait for it.
-const BATCH_BYTES: usize = 8 << 20;
-/// The most files that one batch writes to: each stays open until its end.
-const BATCH_FILES_MAX: usize = 256;
 
 /// Identifies a connection; never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +67,8 @@ pub enum Failed {
 pub struct Server<T> {
     tree: T,
     volume: u128,
+    /// See [`Server::on_time`].
+    now: Duration,
     /// By the index of their records.
     sessions: BTreeMap<usize, Session>,
     /// The same, at any index.
@@ -68,16 +76,20 @@ pub struct Server<T> {
     latest_epoch: u64,
     /// The connections whose session was welcomed, with its index.
     connections: BTreeMap<Connection, usize>,
+    /// The connections that speak version 2 of the protocol.
+    leasing_connections: BTreeSet<Connection>,
     /// What waits for a batch, in the order of its arrival.
     queue: VecDeque<(Connection, Work)>,
     /// Set while the disks are full.
     shortage: Option<Shortage>,
     batch: Batch,
     locks: Locks,
-    /// The files with a hidden link.
-    kept: BTreeSet<Node>,
-    /// A hidden link may have become unneeded.
-    may_release: bool,
+    hidden_links: HiddenLinks,
+    recalls: Recalls,
+    /// In the order in which they were made.
+    held_answers: Vec<HeldAnswer>,
+    /// The space of the share may have changed without a batch, or the record of a session names files that are not locked.
+    needs_upkeep: bool,
     /// A session has gone silent for good, and somebody may wait for it.
     has_silent_session: bool,
     effects: Vec<Effect>,
@@ -101,23 +113,25 @@ enum Work {
     },
 }
 
-/// What is not durable yet.
-#[derive(Default)]
-struct Batch {
-    /// The files that were written to, each with the last session that did.
-    written: BTreeMap<Node, usize>,
-    /// The session, the slot and the file of each append, in order.
-    appends: Vec<(usize, u8, Node)>,
-    /// The record that was written last.
-    record: Option<usize>,
-    /// What follows the commit.
-    effects: Vec<Effect>,
-}
+/// The answer, or the end of the server.
+type Outcome = Result<Result<Answer, Errno>, Failed>;
 
 impl<T: Tree> Server<T> {
-    /// Whether [`Server::run_batch`] has work.
-    pub fn has_work(&self) -> bool {
-        !self.queue.is_empty() || self.may_release || self.has_silent_session
+    /// When [`Server::on_time`] has to be called at the latest.
+    pub fn deadline(&self) -> Option<Duration> {
+        self.recalls.deadline()
+    }
+
+    /// To be called before each request. The time counts from a moment after which no former server can answer.
+    pub fn on_time(&mut self, now: Duration) {
+        self.now = now;
+        self.recalls.expire(now);
+    }
+
+    pub fn on_connected(&mut self, connection: Connection, version: u16) {
+        if version > holdfast_wire_share::VERSION_MIN {
+            self.leasing_connections.insert(connection);
+        }
     }
 
     /// A request that breaks the protocol closes its connection.
@@ -135,17 +149,17 @@ impl<T: Tree> Server<T> {
         session.on_heard();
         let work = match request {
             Request::Ping => return,
-            Request::Reopen { node } if !session.is_resumed && session.open(node).is_ok() => return,
+            Request::Reopen { node } if session.reopen(node) => return,
+            Request::Recalled { number } => return self.on_recalled(index, number),
             Request::Reclaim { node, lock } if !session.is_resumed && session.record.uses_locks && lock.is_valid() => {
                 return self.locks.set(index, node, lock);
             }
             Request::Hello(_) | Request::Reopen { .. } | Request::Reclaim { .. } => return self.close(connection),
             Request::Close { node } => {
                 session.open_files.remove(&node);
-                self.may_release |= self.kept.contains(&node);
-                return;
+                return self.hidden_links.on_unused(node);
             }
-            Request::Call { id, call: Call::Query(query) } => return self.on_query(connection, id, &query),
+            Request::Call { id, call: Call::Query(query) } => return self.on_query(connection, index, id, &query),
             Request::Call { id, call: Call::Open { node } } => return self.on_open(connection, index, id, node),
             Request::Call { id, call } => Work::Call { id, call },
             Request::Resumed => Work::Resumed,
@@ -162,11 +176,14 @@ impl<T: Tree> Server<T> {
     /// Nothing that it has sent takes effect from now on. Its session stays, with its locks.
     pub fn on_closed(&mut self, connection: Connection) {
         self.queue.retain(|(queued, _)| *queued != connection);
+        self.held_answers.retain(|answer| answer.connection != connection);
+        self.leasing_connections.remove(&connection);
         if let Some(shortage) = &mut self.shortage {
             shortage.on_closed(connection);
         }
         if let Some(index) = self.connections.remove(&connection) {
             self.locks.remove_waiters(index);
+            self.session_mut(index).leases.connection = None;
         }
     }
 
@@ -179,108 +196,30 @@ impl<T: Tree> Server<T> {
         }
     }
 
-    /// Carries out some of what waits, and makes it durable.
-    ///
-    /// # Errors
-    /// The tree has failed.
-    pub fn run_batch(&mut self) -> Result<(), Failed> {
-        let mut bytes = 0;
-        while bytes < BATCH_BYTES
-            && self.batch.written.len() < BATCH_FILES_MAX
-            && let Some((connection, work)) = self.queue.pop_front()
-        {
-            let admitted = match &mut self.shortage {
-                Some(shortage) => shortage.admit(&mut self.tree, connection, work),
-                None => Some(work),
-            };
-            let Some(work) = admitted else { continue };
-            if let Work::Call { call, .. } = &work {
-                bytes += call.weight();
-            }
-            self.run(connection, work)?;
-        }
-        if std::mem::take(&mut self.has_silent_session) {
-            self.answer_all_waiters()?;
-        }
-        if std::mem::take(&mut self.may_release) {
-            self.release_unneeded_links()?;
-        }
-        self.commit()?;
-        debug_assert!(self.batch.written.is_empty(), "each written file must be durable before its answer");
-        Ok(())
-    }
-
     pub fn take_effects(&mut self) -> Vec<Effect> {
+        if self.recalls.take_has_ended() {
+            self.release_answers();
+        }
         std::mem::take(&mut self.effects)
     }
 
-    fn run(&mut self, connection: Connection, work: Work) -> Result<(), Failed> {
-        let index = self.connections.get(&connection).copied();
-        match (work, index) {
-            (Work::Hello(hello), _) => self.on_hello(connection, hello)?,
-            (_, None) => {}
-            (Work::Resumed, Some(index)) => self.on_resumed(index)?,
-            (Work::Goodbye, Some(index)) => {
-                self.end_session(index)?;
-                self.answer_all_waiters()?;
-            }
-            (Work::Cancel { id }, Some(index)) => self.on_cancel(connection, index, id),
-            (Work::Doubt { id, errno }, Some(index)) => {
-                self.write_record(index)?;
-                self.answer(connection, id, Err(errno));
-            }
-            (Work::Call { id, call }, Some(index)) => {
-                let result = match call {
-                    Call::Write { .. } | Call::Change { .. } if self.sessions[&index].is_read_only => Err(Errno::ROFS),
-                    Call::Write { node, offset, data } => self.write(index, node, offset, &data)?,
-                    Call::Change { ticket, change } => self.change(index, ticket, &change)?,
-                    Call::Lock { .. } | Call::TestLock { .. } => return self.on_lock(connection, index, id, &call),
-                    Call::Query(_) | Call::Open { .. } => unreachable!("these wait for no batch"),
-                };
-                if result == Err(Errno::STALE) {
-                    self.write_record(index)?;
-                }
-                self.answer(connection, id, result);
-            }
-        }
-        Ok(())
-    }
-
-    /// The answer leaves after the commit.
-    fn answer(&mut self, connection: Connection, id: u64, result: Result<Answer, Errno>) {
-        self.batch.effects.push(Effect::Reply(connection, Reply::Answer { id, result }));
-    }
-
-    fn commit(&mut self) -> Result<(), Failed> {
-        if bugs::SHARE_ANSWERS_BEFORE_COMMIT.is_planted() {
-            self.effects.append(&mut self.batch.effects);
-        }
-        let (written, sessions) = (std::mem::take(&mut self.batch.written), &self.sessions);
-        // Other hosts notice by the time of a file that their cached pages are outdated.
-        self.tree.sync_files(&|node| {
-            sessions.iter().any(|(index, session)| written.get(&node) != Some(index) && session.may_have_open(node))
-        })?;
-        for (index, slot, _) in std::mem::take(&mut self.batch.appends) {
-            self.record_mut(index).slots[usize::from(slot)].appends_at = None;
-            self.write_record(index)?;
-        }
-        if let Some(index) = self.batch.record.take() {
-            self.tree.commit(index)?;
-        }
-        self.effects.append(&mut self.batch.effects);
-        Ok(())
+    fn session_mut(&mut self, index: usize) -> &mut Session {
+        self.sessions.get_mut(&index).expect("the caller has a session")
     }
 
     fn record_mut(&mut self, index: usize) -> &mut Record {
-        &mut self.sessions.get_mut(&index).expect("the caller has a session").record
+        &mut self.session_mut(index).record
     }
 
     /// Writes the record of a session, or a free one if there is none.
     fn write_record(&mut self, index: usize) -> Result<(), Failed> {
         let admission = self.admissions.get(&index).cloned();
         let grant = Grant { volume: self.volume, latest_epoch: self.latest_epoch, admission };
-        let bytes = match self.sessions.get(&index) {
-            Some(session) => session.record.encode(&grant),
+        let bytes = match self.sessions.get_mut(&index) {
+            Some(session) => {
+                session.unrecorded_files.clear();
+                session.record.encode(&grant)
+            }
             None => Record::free(index).encode(&grant),
         };
         self.batch.record = Some(index);

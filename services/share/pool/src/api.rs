@@ -14,12 +14,13 @@ use holdfast_wire_share::message::HOST_BYTES_MAX;
 use tokio::net::TcpListener;
 use tonic::{Code, Request, Response, Status};
 
-use crate::server::{Repair, Server};
+use crate::server::{Fsck, FsckMode, Server};
 
 /// Time for a share that starts, or that waits for its volume.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 type Answer = Result<Response<v1::ShareStatus>, Status>;
+type FsckAnswer = Result<Response<v1::RepairShareResponse>, Status>;
 
 pub(crate) async fn serve(server: Arc<Server>, listener: TcpListener) {
     let config = server.config.clone();
@@ -56,17 +57,12 @@ impl Shares for Server {
         self.answer(&request.get_ref().volume_id, Order::Revoke { epoch: request.get_ref().epoch }).await
     }
 
-    async fn repair_share(
-        &self,
-        request: Request<v1::RepairShareRequest>,
-    ) -> Result<Response<v1::RepairShareResponse>, Status> {
-        let v1::RepairShareRequest { volume_id, again } = request.into_inner();
-        let ended = v1::RepairShareResponse { ended: true, ..Default::default() };
-        Ok(Response::new(match self.repair(parse_id(&volume_id)?, again).ok_or_else(|| self.not_served())? {
-            Repair::None | Repair::Requested => v1::RepairShareResponse::default(),
-            Repair::Succeeded { report } => v1::RepairShareResponse { report, ..ended },
-            Repair::Failed { cause } => v1::RepairShareResponse { failure: cause, ..ended },
-        }))
+    async fn repair_share(&self, request: Request<v1::RepairShareRequest>) -> FsckAnswer {
+        self.answer_fsck(request.get_ref(), FsckMode::Repair)
+    }
+
+    async fn check_share(&self, request: Request<v1::RepairShareRequest>) -> FsckAnswer {
+        self.answer_fsck(request.get_ref(), FsckMode::Check)
     }
 
     async fn set_share_trim(&self, request: Request<v1::SetShareTrimRequest>) -> Answer {
@@ -84,6 +80,16 @@ impl Server {
             return Err(refuse(Code::Unavailable, Reason::NoSpace, &device.reason.unwrap_or_default()));
         }
         Err(self.not_served())
+    }
+
+    fn answer_fsck(&self, request: &v1::RepairShareRequest, mode: FsckMode) -> FsckAnswer {
+        let fsck = self.fsck(parse_id(&request.volume_id)?, mode, request.again).ok_or_else(|| self.not_served())?;
+        let ended = v1::RepairShareResponse { ended: true, ..Default::default() };
+        Ok(Response::new(match fsck {
+            Fsck::None | Fsck::Requested(_) => v1::RepairShareResponse::default(),
+            Fsck::Ended(_, Ok(report)) => v1::RepairShareResponse { report, ..ended },
+            Fsck::Ended(_, Err(failure)) => v1::RepairShareResponse { failure, ..ended },
+        }))
     }
 
     fn not_served(&self) -> Status {

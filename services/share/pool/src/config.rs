@@ -34,8 +34,11 @@ pub struct Files {
     pub name: String,
     pub dir: PathBuf,
     pub pki: PathBuf,
-    /// Repair the file system before it is mounted.
+    /// Check the file system before it is mounted, or repair it.
+    pub check: bool,
     pub repair: bool,
+    /// For a new file system; zero leaves it to mkfs.
+    pub bytes_per_inode: u64,
 }
 
 /// The certificate of the pool. Its files have the names under which the server's agent expects them.

@@ -15,8 +15,8 @@ pub(crate) enum Request {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Report {
     Status(Status),
-    /// The repair has succeeded, with this output of e2fsck.
-    Repaired(String),
+    /// The check or the repair has ended, with this output of e2fsck. That of a check is empty without damage.
+    Examined(String),
     /// The process ends.
     Failed {
         message: String,

@@ -19,6 +19,7 @@ use holdfast_host::content::Note;
 use holdfast_host::file_system::{self, FileSystem, FileSystemError};
 use holdfast_host::mounting::Mounting;
 use holdfast_host::{ext4, mounts};
+use holdfast_service_names::BYTES_PER_INODE;
 use holdfast_share_server::{Ext4, Ext4Error, Lease, Orders, Serving, check_features, inbox};
 use serde_json::json;
 
@@ -28,6 +29,8 @@ use crate::messages::{Fault, Report, Request, line};
 
 /// From this size on, the journal would be larger than 64 MiB by default, and its replay is part of every pause.
 const LARGE_FROM_BYTES: u64 = 8 << 30;
+/// The server's own files take a quarter of these.
+const INODES_MIN: u64 = 1024;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -49,7 +52,10 @@ pub fn serve_files(files: &Files) -> Result<()> {
     Ok((&server).write_all(&line(&Report::Failed { message: format!("{error:#}"), fault }))?)
 }
 
-fn run(Files { volume, dir, pki, repair, .. }: &Files, mut server: &UnixStream) -> Result<Infallible> {
+fn run(
+    Files { volume, dir, pki, check, repair, bytes_per_inode, .. }: &Files,
+    mut server: &UnixStream,
+) -> Result<Infallible> {
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     let ((orders, inbox), (size_sender, sizes), requests) = (inbox(), channel(), server.try_clone()?);
     thread::Builder::new().name("orders".into()).spawn(move || read_requests(requests, &orders, &size_sender))?;
@@ -71,9 +77,13 @@ fn run(Files { volume, dir, pki, repair, .. }: &Files, mut server: &UnixStream) 
     // A process before this one may have died here.
     mounts::unmount_lazily(&target)?;
     if *repair {
-        server.write_all(&line(&Report::Repaired(ext4::repair(&device)?)))?;
+        server.write_all(&line(&Report::Examined(ext4::repair(&device)?)))?;
+    } else if *check {
+        let is_formatted = status.formatted.is_none_or(|noted| Note::from(noted) == Note::Carries);
+        let damage = if is_formatted { ext4::find_damage(&device)? } else { None };
+        server.write_all(&line(&Report::Examined(damage.unwrap_or_default())))?;
     }
-    let tree = mount(&agent, &status, &device, &target).and_then(|()| Ok(Ext4::open(&target)?));
+    let tree = mount(&agent, &status, &device, &target, *bytes_per_inode).and_then(|()| Ok(Ext4::open(&target)?));
     // Only the descriptors of this process keep the file system from now on, so it is unmounted however the process ends.
     mounts::unmount_lazily(&target)?;
     std::fs::remove_dir(&target).with_context(|| format!("remove {}", target.display()))?;
@@ -119,9 +129,14 @@ fn follow_size(device: PathBuf, size_bytes: u64, sizes: &Receiver<u64>, grow: im
     }
 }
 
-fn mount(agent: &Agent, status: &VolumeStatus, device: &Path, target: &Path) -> Result<()> {
+fn mount(agent: &Agent, status: &VolumeStatus, device: &Path, target: &Path, bytes_per_inode: u64) -> Result<()> {
+    let size_bytes = file_system::size(device)?;
+    let inode_ratio = bytes_per_inode.min(size_bytes / INODES_MIN).to_string();
     let mut mkfs_options = vec!["-b", "4096", "-I", "256", "-O", "has_journal"];
-    if file_system::size(device)? >= LARGE_FROM_BYTES {
+    if BYTES_PER_INODE.contains(&bytes_per_inode) {
+        mkfs_options.extend(["-i", &inode_ratio]);
+    }
+    if size_bytes >= LARGE_FROM_BYTES {
         mkfs_options.extend(["-J", "size=64"]);
     }
     let owned = |options: &[&str]| options.iter().map(|option| (*option).to_owned()).collect::<Vec<_>>();

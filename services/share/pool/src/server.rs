@@ -26,21 +26,29 @@ pub(crate) struct Server {
 
 pub(crate) struct Mailbox {
     pub calls: mpsc::Sender<Call>,
-    pub repair: watch::Sender<Repair>,
+    pub fsck: watch::Sender<Fsck>,
 }
 
-/// The last repair of a share since this server got it. The API requests it, and the task of the share ends it.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) enum Repair {
+/// The last check or repair of a share since this server got it. The API requests it, and the task of the share ends it.
+#[derive(Clone, Default)]
+pub(crate) enum Fsck {
     #[default]
     None,
-    Requested,
-    Succeeded {
-        report: String,
-    },
-    Failed {
-        cause: String,
-    },
+    Requested(FsckMode),
+    /// With its report, or with why it has failed.
+    Ended(FsckMode, Result<String, String>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FsckMode {
+    Check,
+    Repair,
+}
+
+impl Fsck {
+    pub fn requested(&self) -> Option<FsckMode> {
+        if let Fsck::Requested(mode) = self { Some(*mode) } else { None }
+    }
 }
 
 impl Server {
@@ -48,13 +56,20 @@ impl Server {
         self.shares.lock()
     }
 
-    /// Requests a repair if there was none, or `again`. `None`: this server does not hold the share.
-    pub fn repair(&self, volume: VolumeId, again: bool) -> Option<Repair> {
-        let repair = self.shares().get(&volume)?.repair.clone();
-        if again || *repair.borrow() == Repair::None {
-            repair.send_replace(Repair::Requested);
+    /// Requests a check or a repair if the last one had another mode, or `again`. One that is under way ends first.
+    /// `None`: this server does not hold the share.
+    pub fn fsck(&self, volume: VolumeId, mode: FsckMode, again: bool) -> Option<Fsck> {
+        let shares = self.shares();
+        let fsck = &shares.get(&volume)?.fsck;
+        let last = fsck.borrow().clone();
+        match last {
+            Fsck::Requested(_) => Some(last),
+            Fsck::Ended(ended, _) if ended == mode && !again => Some(last),
+            Fsck::None | Fsck::Ended(..) => {
+                fsck.send_replace(Fsck::Requested(mode));
+                Some(Fsck::Requested(mode))
+            }
         }
-        Some(repair.borrow().clone())
     }
 
     /// Waits while the share starts. `None`: this server does not hold it, or its process has ended meanwhile.

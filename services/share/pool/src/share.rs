@@ -21,7 +21,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::agent::remove_mount;
 use crate::messages::{Fault, Report, Request, line};
-use crate::server::{Call, Mailbox, Repair, Server};
+use crate::server::{Call, Fsck, FsckMode, Mailbox, Server};
 
 /// One for each volume that an agent can have.
 const PORTS: RangeInclusive<u16> = 7800..=8823;
@@ -48,9 +48,9 @@ pub(crate) struct Share {
     volume: Assignment,
     pause: Duration,
     deaths: u32,
-    repair: watch::Sender<Repair>,
-    /// The present process was started for the requested repair, and has not ended it.
-    is_repairing: bool,
+    fsck: watch::Sender<Fsck>,
+    /// The present process was started for this check or repair, and has not ended it.
+    running_fsck: Option<FsckMode>,
 }
 
 /// Whether the process works.
@@ -68,7 +68,7 @@ enum End {
     Hangs,
     /// The epoch has ended, or the server does not hold the volume.
     Deposed,
-    RepairRequested,
+    FsckRequested,
     /// A tool has reached its time limit while the disks are full. No other server would do better.
     WaitsForSpace,
     Failed(Fault, String),
@@ -76,20 +76,12 @@ enum End {
 
 impl Share {
     pub fn new(server: Arc<Server>, id: VolumeId, volume: Assignment) -> Share {
-        Share {
-            server,
-            id,
-            volume,
-            pause: PAUSES.start,
-            deaths: 0,
-            repair: watch::Sender::default(),
-            is_repairing: false,
-        }
+        Share { server, id, volume, pause: PAUSES.start, deaths: 0, fsck: watch::Sender::default(), running_fsck: None }
     }
 
     pub async fn run(mut self) {
         let (sender, mut calls) = mpsc::channel(ORDERS_MAX);
-        self.server.shares().insert(self.id, Mailbox { calls: sender, repair: self.repair.clone() });
+        self.server.shares().insert(self.id, Mailbox { calls: sender, fsck: self.fsck.clone() });
         while let Some(volume) = self.present() {
             let started = Instant::now();
             let end = self.run_process(&volume, &mut calls).await;
@@ -114,7 +106,9 @@ impl Share {
                     self.on_failure(&volume, Fault::Other, "its process or its device does not answer").await;
                 }
                 End::Deposed => tracing::info!(share = volume.name, epoch = volume.epoch, "stopped serving a share"),
-                End::RepairRequested => tracing::info!(share = volume.name, "stopped serving a share for its repair"),
+                End::FsckRequested => {
+                    tracing::info!(share = volume.name, "stopped serving a share for its check or repair")
+                }
                 End::WaitsForSpace => {
                     tracing::warn!(share = volume.name, "the mount of a share waits for space; starting it again");
                     tokio::time::sleep(PAUSES.start).await;
@@ -133,14 +127,14 @@ impl Share {
     }
 
     async fn run_process(&mut self, volume: &v1::PoolVolume, calls: &mut mpsc::Receiver<Call>) -> Result<End> {
-        self.is_repairing = *self.repair.borrow() == Repair::Requested;
-        if self.is_repairing {
-            // Otherwise the storage nodes might move the share during its repair.
+        self.running_fsck = self.fsck.borrow().requested();
+        if self.running_fsck.is_some() {
+            // Otherwise the storage nodes might move the share meanwhile.
             self.server.standby.set_failure(self.id, None);
         }
         let key = self.server.config.keys.unwrap_field(&volume.wrapped_key).await.context("unwrap its key")?;
         self.server.agent.attach(self.id, volume, key).await.context("attach its volume")?;
-        let (mut process, socket) = self.spawn(&volume.name)?;
+        let (mut process, socket) = self.spawn(volume)?;
         let mut end = self.converse(volume, socket, calls).await;
         if matches!(end, End::Failed(Fault::Other, _))
             && self.server.agent.volume(self.id).await.is_some_and(|device| device.waits_for_space)
@@ -155,7 +149,7 @@ impl Share {
         Ok(end)
     }
 
-    fn spawn(&self, name: &str) -> Result<(Child, UnixStream)> {
+    fn spawn(&self, volume: &v1::PoolVolume) -> Result<(Child, UnixStream)> {
         let config = &self.server.config;
         let listener = PORTS.into_iter().find_map(|port| TcpListener::bind((config.listen.ip(), port)).ok());
         let listener = listener.with_context(|| format!("none of the ports {PORTS:?} is free"))?;
@@ -163,9 +157,10 @@ impl Share {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         ours.set_nonblocking(true)?;
         let mut command = Command::new(std::env::current_exe().context("find the path of this program")?);
-        command.args(["serve", "share-files", "--volume", &self.id.to_string(), "--name", name]);
+        command.args(["serve", "share-files", "--volume", &self.id.to_string(), "--name", &volume.name]);
         command.arg("--dir").arg(&config.dir).arg("--pki").arg(&config.pki);
-        command.args(self.is_repairing.then_some("--repair"));
+        command.args(self.running_fsck.map(|mode| if mode == FsckMode::Check { "--check" } else { "--repair" }));
+        command.arg(format!("--bytes-per-inode={}", volume.bytes_per_inode));
         command.stdin(OwnedFd::from(listener)).stdout(OwnedFd::from(theirs));
         Ok((command.spawn().context("start its process")?, UnixStream::from_std(ours)?))
     }
@@ -203,7 +198,7 @@ impl Share {
                         request = Some(Request::Order(order));
                     }
                 }
-                () = requested(&self.repair), if !self.is_repairing => return End::RepairRequested,
+                () = requested(&self.fsck), if self.running_fsck.is_none() => return End::FsckRequested,
                 _ = probes.tick(), if probe.has_answered => {
                     if waiting.is_empty() {
                         waiting.push_back(None);
@@ -222,7 +217,7 @@ impl Share {
                             self.on_served(volume);
                         }
                     }
-                    Some(Report::Repaired(report)) => self.maybe_end_repair(Repair::Succeeded { report }),
+                    Some(Report::Examined(report)) => self.maybe_end_fsck(Ok(report)),
                     Some(Report::Failed { message, fault }) => return End::Failed(fault, message),
                     None => return End::Killed,
                 },
@@ -246,15 +241,15 @@ impl Share {
         self.server.standby.set_failure(self.id, None);
     }
 
-    fn maybe_end_repair(&mut self, outcome: Repair) {
-        if std::mem::take(&mut self.is_repairing) {
-            self.repair.send_replace(outcome);
+    fn maybe_end_fsck(&mut self, outcome: Result<String, String>) {
+        if let Some(mode) = self.running_fsck.take() {
+            self.fsck.send_replace(Fsck::Ended(mode, outcome));
         }
     }
 
     /// Reports the failure, and waits before the next attempt.
     async fn on_failure(&mut self, volume: &v1::PoolVolume, fault: Fault, cause: &str) {
-        self.maybe_end_repair(Repair::Failed { cause: cause.to_owned() });
+        self.maybe_end_fsck(Err(cause.to_owned()));
         let (reason, action) = match fault {
             Fault::Unsuitable => (Reason::UnsuitableFileSystem, String::new()),
             Fault::Damaged => (Reason::ServerFailed, format!("run `holdfast share repair {}`", volume.name)),
@@ -270,15 +265,15 @@ impl Share {
         let has_ended = self.volume.wait_for(|present| present.as_ref().is_none_or(|it| it.epoch != volume.epoch));
         tokio::select! {
             _ = tokio::time::timeout(self.pause, has_ended) => {}
-            () = requested(&self.repair) => {}
+            () = requested(&self.fsck) => {}
         }
         self.pause = PAUSES.end.min(2 * self.pause);
     }
 }
 
-async fn requested(repair: &watch::Sender<Repair>) {
+async fn requested(fsck: &watch::Sender<Fsck>) {
     // This fails only without a sender.
-    let _ = repair.subscribe().wait_for(|repair| *repair == Repair::Requested).await;
+    let _ = fsck.subscribe().wait_for(|fsck| fsck.requested().is_some()).await;
 }
 
 /// `None`: the process has ended.

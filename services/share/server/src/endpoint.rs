@@ -10,7 +10,7 @@ use holdfast_attach_peers::{Credentials, IdentityPaths};
 use holdfast_service_metrics::Requests;
 use holdfast_share_core::Connection;
 use holdfast_wire_share::message::{CALL_BYTES, Reply, Request, SLOTS, WAITERS_MAX, WINDOW_BYTES};
-use holdfast_wire_share::{FRAME_KIND, VERSION, decode, encode, file};
+use holdfast_wire_share::{FRAME_KIND, VERSION, VERSION_MIN, decode, encode, file};
 use holdfast_wire_transport::pki::PkiError;
 use holdfast_wire_transport::{
     Class, CloseReason, ConnectionId, Frame, Options, PeerRole, SendError, Transport, TransportError, TransportEvent,
@@ -40,6 +40,8 @@ pub enum EndpointError {
 }
 
 pub(crate) enum Input {
+    /// With the version of the protocol.
+    Connected(Connection, u16),
     Request(Connection, Request),
     Closed(Connection),
 }
@@ -77,7 +79,7 @@ impl Endpoint {
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), Token(0))?);
         let (certificate, roots) = identity.load()?;
-        let options = Options::new(certificate, roots, 0, Versions { min: VERSION, max: VERSION });
+        let options = Options::new(certificate, roots, 0, Versions { min: VERSION_MIN, max: VERSION });
         let mut transport = Transport::new(options, poll.registry(), TOKENS)?;
         transport.listen(listener)?;
         let endpoint = Endpoint {
@@ -118,12 +120,12 @@ impl Endpoint {
 
     pub fn send(&mut self, connection: Connection, reply: &Reply) {
         let Some(agent) = self.agents.get_mut(&connection) else { return };
-        if let Reply::Answer { id, result } = reply
-            && let Some(counted) = agent.unanswered.remove(id)
+        if let Some((id, result)) = reply.answer()
+            && let Some(counted) = agent.unanswered.remove(&id)
         {
             counted.end(result.as_ref().err().map(|errno| nix::errno::Errno::from_raw(errno.0.into())));
         }
-        let call = if let Reply::Answer { id, .. } = reply { Some(*id) } else { None };
+        let call = reply.answer().map(|(id, _)| id);
         agent.waiting.push_back((call, frame(reply)));
         agent.send_waiting(&mut self.transport);
     }
@@ -137,7 +139,7 @@ impl Endpoint {
 
     fn on_event(&mut self, event: TransportEvent) {
         match (self.connections.get(&event.connection()).copied(), event) {
-            (_, TransportEvent::Connected { connection, identity, holder: host, .. })
+            (_, TransportEvent::Connected { connection, identity, holder: host, version, .. })
                 if matches!(identity.role, PeerRole::Agent | PeerRole::Admin | PeerRole::NodeAgent) =>
             {
                 self.last_connection += 1;
@@ -152,6 +154,7 @@ impl Endpoint {
                 };
                 self.agents.insert(Connection(self.last_connection), agent);
                 self.connections.insert(connection, Connection(self.last_connection));
+                self.inputs.push(Input::Connected(Connection(self.last_connection), version));
             }
             (_, TransportEvent::Connected { connection, identity, .. }) => {
                 self.transport.refuse(connection, &CloseReason::RoleNotAllowed { role: identity.role });

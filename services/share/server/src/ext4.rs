@@ -2,7 +2,8 @@
 //!
 //! The server's own files are in a directory that no session can reach: `sessions/N` has a record as an extended
 //! attribute, and `open/NODE` is a hidden link. ext4 journals extended attributes in order with all other metadata, unless
-//! it has the feature `fast_commit`.
+//! it has the feature `fast_commit`. The blocks of `sessions/0` are a reserve, from which a full share takes space for
+//! hidden links.
 
 mod changes;
 mod files;
@@ -16,17 +17,21 @@ use std::path::Path;
 use std::sync::Arc;
 
 use holdfast_host::mounting::SHARE_RECORDS as HIDDEN_DIRECTORY;
-use holdfast_share_core::{RECORD_BYTES, SESSIONS_MAX, Tree};
-use holdfast_wire_share::file::{Attributes, Change, Node, Query};
+use holdfast_share_core::{Commit, RECORD_BYTES, SESSIONS_MAX, Tree};
+use holdfast_wire_share::file::{Attributes, Change, NewFile, Node, Query};
 use holdfast_wire_share::message::Answer;
 use holdfast_wire_share::{Errno, Name};
-use rustix::fs::{self, AtFlags, Mode, OFlags, XattrFlags};
+use rustix::fs::{self, AtFlags, FallocateFlags, Mode, OFlags, XattrFlags};
 
 pub(crate) use self::files::Files;
 use crate::sys;
 use crate::trimmer::Trimmer;
 
 const RECORD: &str = "trusted.holdfast";
+/// Enough for about 20,000 hidden links.
+const RESERVE_BYTES: u64 = 1 << 20;
+/// Enough for a directory to grow once.
+const RESERVE_STEP_BYTES: u64 = 16 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Ext4Error {
@@ -43,6 +48,13 @@ pub struct Ext4 {
     trimmer: Arc<Trimmer>,
     /// The files with writes that are not synced. Only a descriptor that was open meanwhile is sure to report a failure.
     written: BTreeMap<Node, File>,
+    is_reserve_short: bool,
+}
+
+pub struct Ext4Commit {
+    /// The written files, each with whether its time has to be durable.
+    files: Vec<(File, bool)>,
+    record: Option<OwnedFd>,
 }
 
 impl Ext4 {
@@ -77,7 +89,16 @@ impl Ext4 {
         let of_trimmer =
             rustix::io::fcntl_dupfd_cloexec(&sessions, 0).map_err(step("open the records of the sessions"))?;
         let trimmer = Arc::new(Trimmer::new(of_trimmer));
-        Ok(Ext4 { files: Arc::new(files), sessions, hidden_links, trimmer, written: BTreeMap::new() })
+        let mut tree = Ext4 {
+            files: Arc::new(files),
+            sessions,
+            hidden_links,
+            trimmer,
+            written: BTreeMap::new(),
+            is_reserve_short: true,
+        };
+        tree.maybe_fill_reserve();
+        Ok(tree)
     }
 
     /// Returns a function that grows the file system to a number of bytes while it is in use, and may be called by any
@@ -97,15 +118,54 @@ impl Ext4 {
     pub(crate) fn files(&self) -> Arc<Files> {
         Arc::clone(&self.files)
     }
+
+    /// It leaves space for the records, which a new share has not written yet.
+    fn maybe_fill_reserve(&mut self) {
+        let has_space =
+            || fs::fstatvfs(&self.sessions).is_ok_and(|usage| usage.f_bavail * usage.f_frsize > 4 * RESERVE_BYTES);
+        if self.is_reserve_short && has_space() {
+            let reserve = record_file(&self.sessions, 0, OFlags::WRONLY);
+            self.is_reserve_short =
+                reserve.and_then(|file| fs::fallocate(file, FallocateFlags::empty(), 0, RESERVE_BYTES)).is_err();
+        }
+    }
+
+    fn use_reserve(&mut self) -> rustix::io::Result<()> {
+        self.is_reserve_short = true;
+        let reserve = record_file(&self.sessions, 0, OFlags::WRONLY)?;
+        fs::ftruncate(&reserve, (fs::fstat(&reserve)?.st_size as u64).saturating_sub(RESERVE_STEP_BYTES))?;
+        // ext4 frees the blocks with the commit.
+        fs::fsync(reserve)
+    }
+
+    fn link_hidden(&self, file: &OwnedFd, node: Node) -> rustix::io::Result<()> {
+        fs::linkat(file, "", &self.hidden_links, node.0.to_string(), AtFlags::EMPTY_PATH)
+    }
+}
+
+impl Commit for Ext4Commit {
+    /// The first sync that needs the journal commits it for all.
+    fn run(self) -> Result<(), Errno> {
+        self.files.iter().skip(1).for_each(|(file, _)| sys::start_writeback(file));
+        let sync = |(file, needs_time)| if needs_time { fs::fsync(file) } else { fs::fdatasync(file) };
+        self.files.into_iter().try_for_each(sync).map_err(errno)?;
+        self.record.map_or(Ok(()), fs::fsync).map_err(errno)
+    }
 }
 
 impl Tree for Ext4 {
+    type Commit = Ext4Commit;
+
     fn lookup(&mut self, parent: Node, name: &Name) -> Result<Attributes, Errno> {
         self.files.lookup(parent, name).map_err(errno)
     }
 
     fn attributes(&mut self, node: Node) -> Result<Attributes, Errno> {
         self.files.find(node).map(|(_, attributes)| attributes).map_err(errno)
+    }
+
+    fn has_acl(&mut self, node: Node) -> Result<bool, Errno> {
+        self.files.has_acl(node).map_err(errno)
     }
 
     fn query(&mut self, query: &Query) -> Result<Answer, Errno> {
@@ -124,17 +184,19 @@ impl Tree for Ext4 {
         changes::write(&self.written[&node], offset, data).map_err(errno)
     }
 
-    fn sync_files(&mut self, needs_time: &dyn Fn(Node) -> bool) -> Result<(), Errno> {
-        let written = std::mem::take(&mut self.written);
-        // So that the files share one commit of the journal.
-        written.values().skip(1).for_each(sys::start_writeback);
-        let sync = |(node, file)| if needs_time(node) { fs::fsync(file) } else { fs::fdatasync(file) };
-        written.into_iter().try_for_each(sync).map_err(errno)
+    fn create_kept(&mut self, parent: Node, file: &NewFile) -> Result<Node, Errno> {
+        let file = changes::create_unnamed(&self.files, parent, file).map_err(errno)?;
+        let node = files::attributes_of(&file).map_err(errno)?.node;
+        self.link_hidden(&file, node).map_err(errno)?;
+        Ok(node)
     }
 
     fn keep(&mut self, node: Node) -> Result<(), Errno> {
         let (file, _) = self.files.find(node).map_err(errno)?;
-        match fs::linkat(file, "", &self.hidden_links, node.0.to_string(), AtFlags::EMPTY_PATH) {
+        match self.link_hidden(&file, node) {
+            Err(rustix::io::Errno::NOSPC) => {
+                self.use_reserve().and_then(|()| self.link_hidden(&file, node)).map_err(errno)
+            }
             Err(rustix::io::Errno::EXIST) => Ok(()),
             result => result.map_err(errno),
         }
@@ -167,9 +229,18 @@ impl Tree for Ext4 {
 
     /// ext4 skips an attribute that gets the value that it has, and the record would then wait for an earlier commit only.
     /// Setting its time always joins the running one.
-    fn commit(&mut self, index: usize) -> Result<(), Errno> {
-        let file = record_file(&self.sessions, index, OFlags::empty()).map_err(errno)?;
-        fs::futimens(&file, &changes::NOW).and_then(|()| fs::fsync(file)).map_err(errno)
+    fn prepare_commit(
+        &mut self,
+        record: Option<usize>,
+        needs_time: &dyn Fn(Node) -> bool,
+    ) -> Result<Ext4Commit, Errno> {
+        self.maybe_fill_reserve();
+        let record =
+            record.map(|index| record_file(&self.sessions, index, OFlags::empty())).transpose().map_err(errno)?;
+        record.iter().try_for_each(|file| fs::futimens(file, &changes::NOW)).map_err(errno)?;
+        let files =
+            std::mem::take(&mut self.written).into_iter().map(|(node, file)| (file, needs_time(node))).collect();
+        Ok(Ext4Commit { files, record })
     }
 }
 

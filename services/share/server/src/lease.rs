@@ -39,6 +39,11 @@ impl Lease {
         Ok(Lease { device, begins_at: now() + LEASE + MARGIN, ends_at: Duration::ZERO })
     }
 
+    /// The time since the lease of every predecessor has ended.
+    pub(crate) fn elapsed(&self) -> Duration {
+        now().saturating_sub(self.begins_at)
+    }
+
     /// Returns once this server was the only one at some moment since the call. It waits as long as the device does.
     pub(crate) fn confirm(&mut self) -> io::Result<()> {
         if now() >= self.ends_at {

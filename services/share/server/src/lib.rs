@@ -1,8 +1,8 @@
 //! The server of a share as a process: the state machine of `holdfast-share-core` over a mounted ext4 file system and the
 //! transport. And the [`Directory`] of a pool, which gives agents the port of each share.
 //!
-//! One thread has the connections, one the state machine, one trims, and a few read the data of files. It decides nothing
-//! about a file or a session, and knows nothing of volumes: it gets a directory that is mounted, and its device.
+//! One thread has the connections, one the state machine, one commits, one trims, and a few read the data of files. It
+//! decides nothing about a file or a session, and knows nothing of volumes: it gets a mounted directory and its device.
 
 #![deny(unsafe_code)]
 

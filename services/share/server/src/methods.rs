@@ -6,7 +6,7 @@ use holdfast_wire_share::message::Call;
 pub(crate) fn name_of(call: &Call) -> &'static str {
     match call {
         Call::Open { .. } => "Open",
-        Call::Write { .. } => "Write",
+        Call::Write { .. } | Call::NumberedWrite(_) => "Write",
         Call::Lock { .. } => "Lock",
         Call::TestLock { .. } => "TestLock",
         Call::Query(query) => match query {
@@ -18,9 +18,10 @@ pub(crate) fn name_of(call: &Call) -> &'static str {
             Query::XattrNames { .. } => "XattrNames",
             Query::Usage => "Usage",
             Query::Read { .. } => "Read",
+            Query::Seek { .. } => "Seek",
         },
         Call::Change { change, .. } => match change {
-            Change::Create { .. } => "Create",
+            Change::Create { .. } | Change::CreateUnnamed { .. } => "Create",
             Change::Link { .. } => "Link",
             Change::Remove { .. } => "Remove",
             Change::Rename { .. } => "Rename",

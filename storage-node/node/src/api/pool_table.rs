@@ -5,7 +5,9 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use holdfast_reasons::Reason;
 use holdfast_service_names::hold::term_of_point;
-use holdfast_service_names::{MIRROR_HOLDER_PREFIX, SERVICE_LABEL, part_in, pool_of, port_of, server_address};
+use holdfast_service_names::{
+    BYTES_PER_INODE_LABEL, MIRROR_HOLDER_PREFIX, SERVICE_LABEL, part_in, pool_of, port_of, server_address,
+};
 use holdfast_storage_node_metadata::spec::Description;
 use holdfast_storage_node_pool::{Heartbeat, Pool, Refusal, SERVERS_MAX};
 use holdfast_storage_node_shard::{AdminReply, VolumeReport};
@@ -195,6 +197,11 @@ fn pool_volume(
             report.snapshots.iter().filter_map(|snapshot| term_of_point(&snapshot.name)).max().unwrap_or(0),
         ),
         may_be_offered: true,
+        bytes_per_inode: description
+            .labels
+            .get(BYTES_PER_INODE_LABEL)
+            .and_then(|bytes| bytes.parse().ok())
+            .unwrap_or(0),
     }
 }
 

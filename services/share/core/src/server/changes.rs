@@ -1,37 +1,37 @@
-//! Writes, and the changes that take effect exactly once.
+//! The changes of names and attributes, which take effect exactly once.
 //!
 //! A change that fails has no effect and is not noted. If its answer is lost, it is simply tried again.
 
 use holdfast_wire_share::file::{
-    Attributes, Change, DATA_BYTES_MAX, NewAttributes, Node, Query, RenameTarget, XATTR_BYTES_MAX, file_type,
+    Attributes, Change, NewAttributes, NewFile, Node, Query, RenameTarget, XATTR_BYTES_MAX, creation, file_type,
     is_xattr_name,
 };
-use holdfast_wire_share::message::{Answer, Ticket};
+use holdfast_wire_share::lease::Item;
+use holdfast_wire_share::message::{Answer, Reply, Ticket};
 use holdfast_wire_share::{Errno, Name};
 
-use super::{Failed, Server, checked};
+use super::{Effect, Failed, Outcome, Server, checked};
 use crate::bugs;
 use crate::record::{Intent, Slot};
 use crate::tree::Tree;
 
-const SET_USER_ID: u32 = 0o4000;
-const SET_GROUP_ID: u32 = 0o2000;
-const GROUP_EXECUTES: u32 = 0o10;
-
-/// The answer, or the end of the server.
-type Outcome = Result<Result<Answer, Errno>, Failed>;
+/// The right to read and to write, in the lowest three bits of a mode.
+const READ_AND_WRITE: u32 = 0o6;
+/// In a directory with this bit, a kernel may refuse to open another user's file with `O_CREAT`.
+const STICKY: u32 = 0o1000;
 
 impl<T: Tree> Server<T> {
-    pub(super) fn write(&mut self, index: usize, node: Node, offset: u64, data: &[u8]) -> Outcome {
-        if data.len() > DATA_BYTES_MAX {
-            return Ok(Err(Errno::INVAL));
+    /// What this change would make outdated.
+    pub(super) fn items_of(&mut self, change: &Change) -> Result<Vec<Item>, Failed> {
+        let mut items = Vec::from_iter(change.file().map(Item::File));
+        for (parent, name) in change.names() {
+            items.extend([Item::Name(parent, name.clone()), Item::File(parent)]);
+            items.extend(checked(self.tree.lookup(parent, name))?.map(|file| Item::File(file.node)));
         }
-        self.commit_appends_to(node)?;
-        self.batch.written.insert(node, index);
-        Ok(checked(self.tree.write(node, offset, data))?.map(|()| Answer::Done))
+        Ok(items)
     }
 
-    pub(super) fn change(&mut self, index: usize, ticket: Ticket, change: &Change) -> Outcome {
+    pub(super) fn change(&mut self, index: usize, ticket: Ticket, change: &Change, items: &[Item]) -> Outcome {
         let Some(slot) = self.record_mut(index).slots.get(usize::from(ticket.slot)).copied() else {
             return Ok(Err(Errno::INVAL));
         };
@@ -42,74 +42,100 @@ impl<T: Tree> Server<T> {
             self.write_record(index)?;
             return checked(self.answer_of(index, change, slot.node));
         }
-        if let Change::Append { node, data } = change {
-            return self.append(index, ticket, *node, data);
+        let result = match change {
+            Change::Append { node, data } => return self.append(index, ticket, *node, data),
+            // If the server dies before it has noted this file, the next one removes it.
+            Change::CreateUnnamed { parent, file } => {
+                checked(self.tree.create_kept(*parent, file))?.inspect(|node| self.hidden_links.insert(*node))
+            }
+            Change::Create { parent, name, file } => match self.file_to_open(*parent, name, file) {
+                Some(node) if file.mode & creation::TRUNCATES == 0 => Ok(node),
+                Some(node) => {
+                    let new = NewAttributes { size_bytes: Some(0), ..NewAttributes::default() };
+                    self.make_change(index, ticket, &Change::SetAttributes { node, new }, &[Item::File(node)])?
+                }
+                None => self.make_change(index, ticket, change, items)?,
+            },
+            _ => self.make_change(index, ticket, change, items)?,
+        };
+        let record = self.record_mut(index);
+        let was_begun = record.begun.take().is_some();
+        if let Ok(node) = result {
+            record.slots[usize::from(ticket.slot)] = Slot { sequence: ticket.sequence, node, appends_at: None };
         }
+        if was_begun || result.is_ok() {
+            self.write_record(index)?;
+        }
+        checked(result.and_then(|node| self.answer_of(index, change, node)))
+    }
+
+    /// Notes that the change is begun, and makes it. Returns the file that it has created, or that it names.
+    fn make_change(
+        &mut self,
+        index: usize,
+        ticket: Ticket,
+        change: &Change,
+        items: &[Item],
+    ) -> Result<Result<Node, Errno>, Failed> {
         if let Some(node) = change.file() {
             self.commit_appends_to(node)?;
+            self.record_other_writers(index, node)?;
         }
-        let intent = match checked(self.prepare(change))? {
+        let intent = match checked(self.prepare(index, change))? {
             Ok(intent) => intent,
             Err(errno) => return Ok(Err(errno)),
         };
+        let is_one_step = matches!(intent, Intent::Name { .. });
         if !bugs::SHARE_CHANGE_NOT_NOTED.is_planted() {
             self.record_mut(index).begun = Some((ticket, intent));
             self.write_record(index)?;
         }
         let result = checked(self.tree.change(change))?;
-        let node = match (change, result) {
-            (Change::Create { parent, name, .. }, Ok(())) => self.tree.lookup(*parent, name)?.node,
-            _ => Node::default(),
+        if result.is_ok() || !is_one_step {
+            self.on_changed(index, items);
+            self.report_own_change(index, items);
+        }
+        match (change, result) {
+            (_, Err(errno)) => return Ok(Err(errno)),
+            (Change::Create { parent, name, .. }, _) => return Ok(Ok(self.tree.lookup(*parent, name)?.node)),
+            (Change::Link { node, .. }, _) => self.release_link(*node)?,
+            _ => {}
+        }
+        Ok(Ok(change.file().unwrap_or_default()))
+    }
+
+    fn report_own_change(&mut self, index: usize, items: &[Item]) {
+        let Some(connection) = self.sessions[&index].leases.connection else { return };
+        self.effects.push(Effect::Reply(connection, Reply::Changed { items: items.to_vec() }));
+        // Its own lease would keep the hidden link of a file that it has removed.
+        for node in items.iter().filter_map(Item::node) {
+            if self.hidden_links.contains(node) && self.session_mut(index).leases.end_file(node) {
+                self.recall(index, vec![Item::File(node)]);
+            }
+        }
+    }
+
+    /// The file that another host has created since the kernel found the name missing. The kernel checks no permission
+    /// on a file that it takes for new, and the server does not know all groups of the user.
+    fn file_to_open(&mut self, parent: Node, name: &Name, new: &NewFile) -> Option<Node> {
+        if new.mode & creation::OPENS_EXISTING == 0 {
+            return None;
+        }
+        let file = self.tree.lookup(parent, name).ok().filter(Attributes::is_regular)?;
+        let rights = if file.user == new.user {
+            file.mode >> 6
+        } else if self.tree.has_acl(file.node).ok()? || self.tree.attributes(parent).ok()?.mode & STICKY != 0 {
+            0
+        } else if file.group == new.group {
+            file.mode >> 3
+        } else {
+            file.mode >> 3 & file.mode
         };
-        let record = self.record_mut(index);
-        record.begun = None;
-        if result.is_ok() {
-            record.slots[usize::from(ticket.slot)] = Slot { sequence: ticket.sequence, node, appends_at: None };
-        }
-        self.write_record(index)?;
-        checked(result.and_then(|()| self.answer_of(index, change, node)))
-    }
-
-    /// It is noted as done when its data is durable. Until then, the next server would cut it off again.
-    fn append(&mut self, index: usize, ticket: Ticket, node: Node, data: &[u8]) -> Outcome {
-        let Attributes { size_bytes, mode, .. } = match checked(self.tree.attributes(node))? {
-            Ok(attributes) if attributes.is_regular() && data.len() <= DATA_BYTES_MAX => attributes,
-            other => return Ok(other.and(Err(Errno::INVAL))),
-        };
-        // Before other writes, the kernel takes these rights from a program by itself.
-        let privileges = mode & if mode & GROUP_EXECUTES == 0 { SET_USER_ID } else { SET_USER_ID | SET_GROUP_ID };
-        if privileges != 0 {
-            let new = NewAttributes { mode: Some(mode & !privileges), ..NewAttributes::default() };
-            self.tree.change(&Change::SetAttributes { node, new })?;
-        }
-        let begun = Slot { sequence: ticket.sequence, node, appends_at: Some(size_bytes) };
-        let former = std::mem::replace(&mut self.record_mut(index).slots[usize::from(ticket.slot)], begun);
-        self.write_record(index)?;
-        self.batch.written.insert(node, index);
-        if let Err(errno) = checked(self.tree.write(node, size_bytes, data))? {
-            self.cut_back(node, size_bytes)?;
-            self.record_mut(index).slots[usize::from(ticket.slot)] = former;
-            return self.write_record(index).map(|()| Err(errno));
-        }
-        self.batch.appends.push((index, ticket.slot, node));
-        Ok(Ok(Answer::Done))
-    }
-
-    pub(super) fn cut_back(&mut self, node: Node, size_bytes: u64) -> Result<(), Failed> {
-        if checked(self.tree.attributes(node))?.is_ok_and(|attributes| attributes.size_bytes > size_bytes) {
-            let new = NewAttributes { size_bytes: Some(size_bytes), ..NewAttributes::default() };
-            self.tree.change(&Change::SetAttributes { node, new })?;
-        }
-        Ok(())
-    }
-
-    /// Cutting an append off must not cut off anything else.
-    fn commit_appends_to(&mut self, node: Node) -> Result<(), Failed> {
-        if self.batch.appends.iter().any(|(.., appended)| *appended == node) { self.commit() } else { Ok(()) }
+        (rights & READ_AND_WRITE == READ_AND_WRITE).then_some(file.node)
     }
 
     /// Checks the conditions of a change, and keeps a file that would lose its last name.
-    fn prepare(&mut self, change: &Change) -> Result<Intent, Errno> {
+    fn prepare(&mut self, index: usize, change: &Change) -> Result<Intent, Errno> {
         let of_name = |parent: &Node, name: &Name, before| Intent::Name { parent: *parent, name: name.clone(), before };
         match change {
             Change::Create { parent, name, .. } | Change::Link { parent, name, .. } => {
@@ -117,21 +143,21 @@ impl<T: Tree> Server<T> {
                     return Err(Errno::EXIST);
                 }
                 let linked = change.file().map(|node| self.tree.attributes(node)).transpose()?;
-                if linked.is_some_and(|attributes| self.visible(attributes).links == 0) {
+                if linked.is_some_and(|attributes| self.is_out_of_reach(index, attributes)) {
                     return Err(Errno::NOENT);
                 }
                 Ok(of_name(parent, name, None))
             }
             Change::Remove { parent, name, .. } => {
                 let removed = self.tree.lookup(*parent, name)?;
-                self.keep_if_needed(&removed)?;
+                self.keep_if_needed(index, change, &removed)?;
                 Ok(of_name(parent, name, Some(removed.node)))
             }
             Change::Rename { parent, name, new_parent, new_name, target } => {
                 let moved = self.tree.lookup(*parent, name)?;
                 if let Some(replaced) = self.named(*new_parent, new_name)?.filter(|_| *target == RenameTarget::Replace)
                 {
-                    self.keep_if_needed(&replaced)?;
+                    self.keep_if_needed(index, change, &replaced)?;
                 }
                 Ok(of_name(parent, name, Some(moved.node)))
             }
@@ -147,7 +173,7 @@ impl<T: Tree> Server<T> {
             Change::SetXattr { .. } | Change::SetAttributes { .. } | Change::Allocate { .. } => {
                 Ok(Intent::Repeat(change.clone()))
             }
-            Change::Append { .. } => unreachable!("an append is noted in its slot"),
+            Change::Append { .. } | Change::CreateUnnamed { .. } => unreachable!("these have no intent"),
         }
     }
 
@@ -158,22 +184,14 @@ impl<T: Tree> Server<T> {
         }
     }
 
-    fn keep_if_needed(&mut self, file: &Attributes) -> Result<(), Errno> {
-        if file.is_regular() && file.links == 1 && self.is_needed(file.node) {
-            self.tree.keep(file.node)?;
-            self.kept.insert(file.node);
-        }
-        Ok(())
-    }
-
     /// The answer to a change that has taken effect, now or before. `created` is the file that it has created.
     fn answer_of(&mut self, index: usize, change: &Change, created: Node) -> Result<Answer, Errno> {
         let (node, mode) = match change {
-            Change::Create { file, .. } => {
+            Change::Create { file, .. } | Change::CreateUnnamed { file, .. } => {
                 if file.is_open {
-                    self.sessions.get_mut(&index).expect("the caller has a session").open_files.insert(created);
+                    self.session_mut(index).open_files.insert(created);
                 }
-                (created, file.mode)
+                (created, file.type_and_permissions())
             }
             Change::Link { node, .. } | Change::SetAttributes { node, .. } => (*node, file_type::REGULAR),
             _ => return Ok(Answer::Done),

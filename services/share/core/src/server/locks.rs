@@ -8,6 +8,7 @@ use holdfast_wire_share::lock::{FileLocks, Lock, LockKind};
 use holdfast_wire_share::message::{Answer, Call, WAITERS_MAX};
 
 use super::{Connection, Failed, Server, checked};
+use crate::record::FileFilter;
 use crate::tree::Tree;
 
 /// The most locks of a share. An unlock may split one beyond that.
@@ -123,11 +124,30 @@ impl<T: Tree> Server<T> {
         Ok(())
     }
 
+    /// Removes from the records the files that were not locked since the last call. After a take-over, only the locks of
+    /// the files in its record wait for a session.
+    pub(super) fn record_locked_files(&mut self) -> Result<(), Failed> {
+        let lockers = self.sessions.iter_mut().filter(|(_, session)| session.is_resumed && session.record.uses_locks);
+        let mut filters: BTreeMap<usize, FileFilter> =
+            lockers.map(|(index, session)| (*index, std::mem::take(&mut session.recently_locked))).collect();
+        for (node, locks) in &self.locks.held {
+            for (index, _) in locks.all() {
+                filters.entry(*index).and_modify(|files| *files = files.with(*node));
+            }
+        }
+        for (index, files) in filters {
+            if self.record_mut(index).locked_files.replace(files) != Some(files) {
+                self.write_record(index)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Answers the waiters of a file as far as possible. If one waits for a silent session, it ends that session and
     /// returns true: the waiters of all files have to be checked again.
     fn answer_waiters(&mut self, node: Node) -> Result<bool, Failed> {
         let may_hold_unknown_locks =
-            |index: &usize| self.sessions[index].record.uses_locks && !self.sessions[index].is_resumed;
+            |index: &usize| self.sessions[index].record.may_lock(node) && !self.sessions[index].is_resumed;
         let unknown: Vec<usize> = self.sessions.keys().copied().filter(may_hold_unknown_locks).collect();
         let mut position = 0;
         while let Some(waiter) = self.locks.waiters.get(&node).and_then(|waiters| waiters.get(position)).copied() {
@@ -138,6 +158,8 @@ impl<T: Tree> Server<T> {
             }
             let result = match (conflict, waiter.on_conflict) {
                 _ if unknown.iter().any(|index| *index != waiter.index) => None,
+                // Its unlock may follow.
+                (Some((holder, _)), _) if !self.sessions[&holder].is_resumed => None,
                 (Some(_), OnConflict::Wait) => None,
                 (Some(_), OnConflict::Fail) => Some(Err(Errno::AGAIN)),
                 (_, OnConflict::Report) => Some(Ok(Answer::Conflict(conflict.map(|(_, lock)| lock)))),
@@ -163,7 +185,11 @@ impl<T: Tree> Server<T> {
             Ok(attributes) => attributes,
             Err(errno) => return self.write_record(waiter.index).map(|()| Err(errno)),
         };
-        if !std::mem::replace(&mut self.record_mut(waiter.index).uses_locks, true) {
+        let session = self.session_mut(waiter.index);
+        session.recently_locked = session.recently_locked.with(node);
+        if !session.record.may_lock(node) {
+            session.record.uses_locks = true;
+            session.record.locked_files = Some(session.record.locked_files.unwrap_or_default().with(node));
             self.write_record(waiter.index)?;
         }
         self.locks.set(waiter.index, node, waiter.lock);

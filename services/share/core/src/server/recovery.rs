@@ -1,11 +1,13 @@
 //! The start of a server: it completes or takes back what its predecessor has begun. It may crash at any step of that.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
-use holdfast_wire_share::file::Node;
+use holdfast_wire_share::lease::Item;
 
+use super::leases::{Leases, TERM_AT_SERVER};
 use super::sessions::Session;
-use super::{Batch, Failed, Locks, Server, checked};
+use super::{Batch, Failed, HiddenLinks, Locks, Recalls, Server, checked};
 use crate::bugs;
 use crate::record::{Intent, Record, SESSIONS_MAX, Slot};
 use crate::tree::Tree;
@@ -17,7 +19,7 @@ impl<T: Tree> Server<T> {
     /// The tree has failed, or has a record that this version cannot read.
     pub fn start(mut tree: T, volume: u128) -> Result<Server<T>, Failed> {
         let mut server = Server {
-            kept: tree.kept()?.into_iter().collect(),
+            hidden_links: HiddenLinks::new(tree.kept()?.into_iter().collect()),
             tree,
             volume,
             sessions: BTreeMap::new(),
@@ -28,7 +30,11 @@ impl<T: Tree> Server<T> {
             shortage: None,
             batch: Batch::default(),
             locks: Locks::default(),
-            may_release: true,
+            now: Duration::ZERO,
+            leasing_connections: BTreeSet::new(),
+            recalls: Recalls::default(),
+            held_answers: Vec::new(),
+            needs_upkeep: false,
             has_silent_session: false,
             effects: Vec::new(),
         };
@@ -39,7 +45,7 @@ impl<T: Tree> Server<T> {
             };
             let (record, grant) = Record::decode(&bytes).ok_or(Failed::Record(index))?;
             if record.session.is_some() {
-                server.sessions.insert(index, Session::new(record));
+                server.sessions.insert(index, Session::new(record, Leases::new(None, TERM_AT_SERVER)));
             }
             if grant.volume == volume {
                 server.latest_epoch = server.latest_epoch.max(grant.latest_epoch);
@@ -54,6 +60,9 @@ impl<T: Tree> Server<T> {
         for index in indexes {
             server.sessions.retain(|other, session| *other != index || session.record.volume == volume);
             server.write_record(index)?;
+        }
+        for index in server.sessions.keys().copied().collect::<Vec<_>>() {
+            server.recall(index, vec![Item::Everything]);
         }
         server.commit()?;
         Ok(server)
@@ -73,7 +82,9 @@ impl<T: Tree> Server<T> {
                 let now = checked(self.named(parent, &name))?.ok().flatten().map(|attributes| attributes.node);
                 (now != before).then(|| now.unwrap_or_default())
             }
-            Intent::Repeat(change) => checked(self.tree.change(&change))?.ok().map(|()| Node::default()),
+            Intent::Repeat(change) => {
+                checked(self.tree.change(&change))?.ok().map(|()| change.file().unwrap_or_default())
+            }
         };
         if let Some(node) = done {
             self.record_mut(index).slots[usize::from(ticket.slot)] =

@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use holdfast_wire_share::file::{Attributes, Change, Node};
-use holdfast_wire_share::message::Call;
+use holdfast_wire_share::message::{Call, NumberedWrite};
 
 use super::{Connection, Work};
 use crate::tree::Tree;
@@ -29,7 +29,10 @@ impl Shortage {
     pub(super) fn admit(&mut self, tree: &mut impl Tree, connection: Connection, work: Work) -> Option<Work> {
         let must_wait = match &work {
             Work::Call {
-                call: Call::Write { node, .. } | Call::Change { change: Change::Append { node, .. }, .. },
+                call:
+                    Call::Write { node, .. }
+                    | Call::NumberedWrite(NumberedWrite { node, .. })
+                    | Call::Change { change: Change::Append { node, .. }, .. },
                 ..
             } => {
                 self.written_files.insert((connection, *node));

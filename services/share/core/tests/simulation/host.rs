@@ -1,29 +1,24 @@
 //! A host: its kernel, its agent with the memory file, and the system calls of its processes.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_attach_fuse::tree::{Answer, OpenFlags, Operation, Request as KernelRequest, WriteFlags};
 use holdfast_attach_share::{Client, Key, Options};
 use holdfast_testkit_random::Prng;
-use holdfast_wire_share::file::{Change, NewFile, Node, Query, file_type};
+use holdfast_wire_share::file::{Attributes, Change, NewFile, Node, Query, RenameTarget, file_type};
 use holdfast_wire_share::lock::{Lock, LockKind, Owner};
 use holdfast_wire_share::message::{Request, SessionId};
 use holdfast_wire_share::{Data, Errno, Name};
 
-pub const VOLUME: u128 = 7;
+use crate::kernel::Kernel;
 
-#[derive(Default)]
-pub struct Kernel {
-    requests: VecDeque<KernelRequest>,
-    /// The requests that have no reply, or whose process has not seen it.
-    answers: BTreeMap<u64, Option<Answer>>,
-    last_unique: u64,
-}
+pub const VOLUME: u128 = 7;
 
 pub struct Host {
     pub kernel: Rc<RefCell<Kernel>>,
@@ -31,6 +26,8 @@ pub struct Host {
     options: Options,
     records: BTreeMap<Key, Bytes>,
     incoming: Option<KernelRequest>,
+    /// Those that block in the kernel.
+    notifications: Vec<(u64, Answer)>,
 }
 
 #[derive(Clone)]
@@ -39,31 +36,24 @@ pub struct Process {
     pub kernel: Rc<RefCell<Kernel>>,
 }
 
-impl Kernel {
-    pub fn submit(&mut self, operation: Operation) -> u64 {
-        self.last_unique += 1;
-        self.answers.insert(self.last_unique, None);
-        self.requests.push_back(KernelRequest { unique: self.last_unique, operation });
-        self.last_unique
-    }
-
-    pub fn take_answer(&mut self, unique: u64) -> Option<Answer> {
-        self.answers[&unique].is_some().then(|| self.answers.remove(&unique)).flatten().flatten()
-    }
-
-    /// A second reply to a request is ignored.
-    fn reply(&mut self, replies: Vec<(u64, Answer)>) {
-        for (unique, answer) in replies {
-            self.answers.entry(unique).and_modify(|first| _ = first.get_or_insert(answer));
-        }
-    }
-}
-
 impl Host {
     pub fn new(number: usize, epoch: Option<u64>) -> Host {
-        let options = Options { volume: VOLUME, host: format!("host-{number}"), epoch };
+        let options = Options {
+            volume: VOLUME,
+            host: format!("host-{number}"),
+            epoch,
+            cached_for: Duration::from_secs(1),
+            has_acls: false,
+        };
         let client = Client::new(options.clone(), SessionId((number as u128) << 64));
-        let mut host = Host { kernel: Rc::default(), client, options, records: BTreeMap::new(), incoming: None };
+        let mut host = Host {
+            kernel: Rc::default(),
+            client,
+            options,
+            records: BTreeMap::new(),
+            incoming: None,
+            notifications: Vec::new(),
+        };
         host.carry_out(None, true);
         host
     }
@@ -73,12 +63,20 @@ impl Host {
         self.incoming.clone().into_iter().for_each(|request| self.client.on_kernel(request));
     }
 
+    pub fn write_notifications(&mut self) {
+        for (number, _) in
+            self.notifications.extract_if(.., |(_, notification)| self.kernel.borrow_mut().notify(notification))
+        {
+            self.client.on_notified(number, true);
+        }
+    }
+
     /// Returns the requests for the server. With `killed`, the agent dies at some point, and the next one starts.
     pub fn carry_out(&mut self, killed: Option<&mut Prng>, all_records: bool) -> Vec<Request> {
         let (effects, steps) = (self.client.take_effects(all_records), killed.map(|prng| prng.below(4)));
         let reaches = |step| steps.is_none_or(|steps| steps >= step);
         if reaches(1) {
-            self.kernel.borrow_mut().reply(effects.early_replies);
+            effects.early_replies.into_iter().for_each(|reply| self.kernel.borrow_mut().reply(reply));
         }
         if reaches(2) {
             self.records.retain(|_, _| !all_records);
@@ -90,17 +88,21 @@ impl Host {
             }
         }
         if reaches(3) {
-            self.kernel.borrow_mut().reply(effects.replies);
+            effects.replies.into_iter().for_each(|reply| self.kernel.borrow_mut().reply(reply));
         }
         if steps.is_none() {
-            let mut requests = effects.requests;
-            for (number, _) in effects.page_drops {
-                self.client.on_pages_dropped(number);
-                requests.extend(self.carry_out(None, false));
+            for (number, notification) in effects.notifications {
+                if notification.may_block() {
+                    self.notifications.push((number, notification));
+                } else {
+                    self.kernel.borrow_mut().notify(&notification);
+                    self.client.on_notified(number, true);
+                }
             }
-            return requests;
+            return effects.requests;
         }
-        self.client = Client::restore(self.options.clone(), self.records.clone()).unwrap();
+        self.notifications.clear();
+        self.client = Client::restore(self.options.clone(), self.records.clone(), self.kernel.borrow().now).unwrap();
         self.carry_out(None, false);
         self.incoming.clone().into_iter().for_each(|request| self.client.on_kernel(request));
         self.carry_out(None, false)
@@ -117,6 +119,17 @@ pub fn creation(text: &str, is_open: bool) -> Change {
         name: name(text),
         file: NewFile { mode: file_type::REGULAR, is_open, ..NewFile::default() },
     }
+}
+
+pub fn renaming(from: &str, to: &str) -> Operation {
+    let parent = Node::ROOT;
+    Operation::Change(Change::Rename {
+        parent,
+        name: name(from),
+        new_parent: parent,
+        new_name: name(to),
+        target: RenameTarget::Replace,
+    })
 }
 
 impl Process {
@@ -156,6 +169,21 @@ impl Process {
         }
     }
 
+    /// It uses the caches of the kernel.
+    pub async fn status(&self, text: &str) -> Result<Attributes, Errno> {
+        let cached = self.kernel.borrow().cached_name(&name(text));
+        let query = match cached {
+            Some(None) => return Err(Errno::NOENT),
+            Some(Some(node)) if let Some(attributes) = self.kernel.borrow().cached_file(node) => return Ok(attributes),
+            Some(Some(node)) => Query::Attributes { node },
+            None => Query::Lookup { parent: Node::ROOT, name: name(text) },
+        };
+        match self.call(Operation::Query { query, size_max: None }).await? {
+            Answer::Entry(shown) | Answer::Attributes(shown) => Ok(shown.attributes),
+            _ => Err(Errno::NOENT),
+        }
+    }
+
     pub async fn read(&self, handle: u64) -> Result<String, Errno> {
         let Answer::Data(data) = self.call(Operation::Read { handle, offset: 0, length: 1 << 20 }).await? else {
             panic!()
@@ -171,7 +199,12 @@ impl Process {
     }
 
     pub fn locking(&self, handle: u64, kind: LockKind) -> Operation {
-        Operation::Lock { handle, lock: Lock::whole_file(Owner { id: self.id, is_flock: false }, kind), waits: true }
+        Operation::Lock {
+            handle,
+            lock: Lock::whole_file(Owner { id: self.id, is_flock: false }, kind),
+            waits: true,
+            process: 0,
+        }
     }
 
     pub fn flushing(&self, handle: u64) -> Operation {

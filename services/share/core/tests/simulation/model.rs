@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use holdfast_share_core::Tree;
+use holdfast_share_core::{Commit, Tree};
 use holdfast_testkit_random::Prng;
-use holdfast_wire_share::file::{Attributes, Change, Node, Query, file_type};
+use holdfast_wire_share::file::{Attributes, Change, NewFile, Node, Query, Usage, file_type};
 use holdfast_wire_share::message::Answer;
 use holdfast_wire_share::{Data, Errno, Name};
 
@@ -14,6 +14,7 @@ use holdfast_wire_share::{Data, Errno, Name};
 struct File {
     data: Rc<Vec<u8>>,
     synced: Rc<Vec<u8>>,
+    user: u32,
 }
 
 #[derive(Clone, Default)]
@@ -33,10 +34,18 @@ pub struct Disk {
     /// Everything fails after this many further steps.
     pub steps_left: Option<u64>,
     pub is_full: bool,
+    /// The server learns nothing about its space unless this is set.
+    pub usage: Option<Usage>,
+    pub commits: u32,
 }
 
 #[derive(Clone, Default)]
 pub struct Model(pub Rc<RefCell<Disk>>);
+
+pub struct ModelCommit {
+    model: Model,
+    has_record: bool,
+}
 
 impl State {
     fn links(&self, node: Node) -> u32 {
@@ -85,6 +94,8 @@ impl Model {
 }
 
 impl Tree for Model {
+    type Commit = ModelCommit;
+
     fn lookup(&mut self, _: Node, name: &Name) -> Result<Attributes, Errno> {
         let node = *self.0.borrow().state.names.get(name).ok_or(Errno::NOENT)?;
         self.attributes(node)
@@ -93,11 +104,33 @@ impl Tree for Model {
     fn attributes(&mut self, node: Node) -> Result<Attributes, Errno> {
         let state = &self.0.borrow().state;
         let size_bytes = state.files.get(&node).ok_or(Errno::STALE)?.data.len() as u64;
-        Ok(Attributes { node, size_bytes, mode: file_type::REGULAR, links: state.links(node), ..Attributes::default() })
+        Ok(Attributes {
+            node,
+            size_bytes,
+            mode: file_type::REGULAR,
+            user: state.files[&node].user,
+            links: state.links(node),
+            ..Attributes::default()
+        })
     }
 
     fn query(&mut self, _: &Query) -> Result<Answer, Errno> {
-        Err(Errno::NOSYS)
+        self.0.borrow().usage.map(Answer::Usage).ok_or(Errno::NOSYS)
+    }
+
+    fn has_acl(&mut self, node: Node) -> Result<bool, Errno> {
+        self.attributes(node).map(|_| false)
+    }
+
+    fn create_kept(&mut self, _: Node, _: &NewFile) -> Result<Node, Errno> {
+        self.0.borrow_mut().last_node += 1;
+        let node = Node(1 + self.0.borrow().last_node);
+        self.change_state(|state| {
+            state.files.insert(node, File::default());
+            state.kept.insert(node);
+            Ok(())
+        })?;
+        Ok(node)
     }
 
     fn change(&mut self, change: &Change) -> Result<(), Errno> {
@@ -115,9 +148,13 @@ impl Tree for Model {
                     state.names.insert(new_name.clone(), node);
                 }
                 Change::SetAttributes { node, new } => {
-                    let (file, size) =
-                        (state.files.get_mut(node).ok_or(Errno::STALE)?, new.size_bytes.unwrap() as usize);
-                    [&mut file.data, &mut file.synced].into_iter().for_each(|data| Rc::make_mut(data).resize(size, 0));
+                    let file = state.files.get_mut(node).ok_or(Errno::STALE)?;
+                    file.user = new.user.unwrap_or(file.user);
+                    if let Some(size) = new.size_bytes {
+                        [&mut file.data, &mut file.synced]
+                            .into_iter()
+                            .for_each(|data| Rc::make_mut(data).resize(size as usize, 0));
+                    }
                 }
                 _ => return Err(Errno::NOSYS),
             }
@@ -137,23 +174,6 @@ impl Tree for Model {
             })?;
             if self.0.borrow().is_full {
                 return Err(Errno::NOSPC);
-            }
-        }
-        Ok(())
-    }
-
-    /// Only a new size commits the journal.
-    fn sync_files(&mut self, _: &dyn Fn(Node) -> bool) -> Result<(), Errno> {
-        let disk = &mut *self.0.borrow_mut();
-        let dirty = disk.state.files.iter().filter(|(_, file)| file.data != file.synced);
-        for (node, data) in dirty.map(|(node, file)| (*node, file.data.clone())).collect::<Vec<_>>() {
-            disk.step()?;
-            if disk.journal.iter().any(|state| state.files.get(&node).is_none_or(|file| file.data.len() != data.len()))
-            {
-                disk.journal = vec![disk.state.clone()];
-            }
-            for state in disk.journal.iter_mut().chain([&mut disk.state]) {
-                state.files.insert(node, File { data: data.clone(), synced: data.clone() });
             }
         }
         Ok(())
@@ -185,10 +205,33 @@ impl Tree for Model {
         })
     }
 
-    fn commit(&mut self, _: usize) -> Result<(), Errno> {
-        let disk = &mut *self.0.borrow_mut();
-        disk.step()?;
-        disk.journal = vec![disk.state.clone()];
+    fn prepare_commit(&mut self, record: Option<usize>, _: &dyn Fn(Node) -> bool) -> Result<ModelCommit, Errno> {
+        Ok(ModelCommit { model: self.clone(), has_record: record.is_some() })
+    }
+}
+
+impl Commit for ModelCommit {
+    /// Of the writes, only a new size commits the journal.
+    fn run(self) -> Result<(), Errno> {
+        let disk = &mut *self.model.0.borrow_mut();
+        disk.commits += 1;
+        let dirty = disk.state.files.iter().filter(|(_, file)| file.data != file.synced);
+        for (node, data) in dirty.map(|(node, file)| (*node, file.data.clone())).collect::<Vec<_>>() {
+            disk.step()?;
+            if disk.journal.iter().any(|state| state.files.get(&node).is_none_or(|file| file.data.len() != data.len()))
+            {
+                disk.journal = vec![disk.state.clone()];
+            }
+            for state in disk.journal.iter_mut().chain([&mut disk.state]) {
+                state
+                    .files
+                    .insert(node, File { data: data.clone(), synced: data.clone(), user: state.files[&node].user });
+            }
+        }
+        if self.has_record {
+            disk.step()?;
+            disk.journal = vec![disk.state.clone()];
+        }
         Ok(())
     }
 }

@@ -4,15 +4,15 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use holdfast_attach_fuse::tree::{OpenFlags, Operation};
+use holdfast_attach_fuse::tree::{Answer, OpenFlags, Operation};
 use holdfast_wire_share::Errno;
-use holdfast_wire_share::file::{Change, Node, RenameTarget};
+use holdfast_wire_share::file::{Change, NewAttributes};
 use holdfast_wire_share::lock::LockKind;
 
-use crate::host::{Process, creation, name};
+use crate::host::{Process, creation, renaming};
 
 pub const ROUNDS: usize = 6;
-const EXCLUSIVE: OpenFlags = OpenFlags { writes: true, appends: false, is_exclusive: true };
+pub const EXCLUSIVE: OpenFlags = OpenFlags { writes: true, appends: false, is_exclusive: true };
 
 /// All append to one log, and what each has read of it stays there.
 pub async fn append_lines(process: Process) {
@@ -37,10 +37,12 @@ pub async fn replace_files(process: Process) {
         for (offset, part) in [(0, "xx"), (2, "xx"), (1, &format!("{round}{round}")), (4, "y")] {
             process.write(handle, Some(offset), part).await.unwrap();
         }
+        let node = process.status(&new).await.unwrap().node;
+        let owner = NewAttributes { user: Some(1 + round as u32), ..NewAttributes::default() };
+        process.call(Operation::Change(Change::SetAttributes { node, new: owner })).await.unwrap();
         process.close(handle).await.unwrap();
-        let (parent, target) = (Node::ROOT, RenameTarget::Replace);
-        let rename = Change::Rename { parent, name: name(&new), new_parent: parent, new_name: name(&current), target };
-        process.call(Operation::Change(rename)).await.unwrap();
+        process.call(renaming(&new, &current)).await.unwrap();
+        assert_eq!(Some(process.status(&current).await.unwrap().user), owner.user);
         let handle = process.open(&current, false).await;
         assert_eq!(process.read(handle).await.unwrap(), format!("x{round}{round}xy"));
         process.close(handle).await.unwrap();
@@ -81,6 +83,42 @@ pub async fn lock_by_name(process: Process, is_held: Rc<Cell<bool>>) {
         process.close(process.open("counter", false).await).await.unwrap();
         is_held.set(false);
         process.remove("lock").await.unwrap();
+    }
+}
+
+/// The last size of the file `published`.
+const PUBLISHED_BYTES: u64 = 4 * ROUNDS as u64;
+
+/// Makes a file one byte longer at a time, by appends and by renames of a file that is still open.
+pub async fn publish(process: Process, size_bytes: Rc<Cell<u64>>) {
+    while size_bytes.get() < PUBLISHED_BYTES {
+        let replaces = size_bytes.get().is_multiple_of(2);
+        let handle = process.open(if replaces { "draft" } else { "published" }, !replaces).await;
+        if replaces {
+            for offset in 0..=size_bytes.get() {
+                process.write(handle, Some(offset), "x").await.unwrap();
+            }
+            process.call(renaming("draft", "published")).await.unwrap();
+        } else {
+            process.write(handle, None, "x").await.unwrap();
+        }
+        process.close(handle).await.unwrap();
+        size_bytes.update(|bytes| bytes + 1);
+    }
+}
+
+/// It sees every change that has returned on another host, and none that is taken back.
+pub async fn watch(process: Process, size_bytes: Rc<Cell<u64>>) {
+    let mut seen_bytes = 0;
+    while seen_bytes < PUBLISHED_BYTES {
+        let least_bytes = size_bytes.get().max(seen_bytes);
+        seen_bytes = match process.status("published").await {
+            // The kernel resolves the name again.
+            Err(Errno::STALE) => continue,
+            status => status.map_or(0, |attributes| attributes.size_bytes),
+        };
+        assert!(seen_bytes >= least_bytes, "{seen_bytes} bytes are shown after {least_bytes}");
+        process.call(Operation::Answered(Answer::Done)).await.unwrap();
     }
 }
 

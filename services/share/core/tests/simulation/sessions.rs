@@ -3,7 +3,7 @@
 use holdfast_attach_fuse::tree::{Answer, Operation};
 use holdfast_share_core::SILENT_SECONDS_MAX;
 use holdfast_wire_share::Errno;
-use holdfast_wire_share::file::{Change, NewAttributes, Node, Query};
+use holdfast_wire_share::file::{Change, NewAttributes, Node, Query, Usage};
 use holdfast_wire_share::lock::LockKind;
 
 use crate::host::{Process, name};
@@ -101,4 +101,82 @@ fn a_refused_write_fails_every_close_until_a_sync_has_reported_it() {
     assert_eq!(world.run(process.call(Operation::Synchronize { handle })), Err(Errno::NOSPC));
     assert_eq!(world.run(process.read(handle)).unwrap(), "kept");
     assert_eq!(world.run(process.close(handle)), Ok(()));
+}
+
+#[test]
+fn a_write_whose_answer_is_lost_does_not_undo_a_later_one_of_another_host() {
+    for restarts in [false, true] {
+        let (mut world, [(first, early), (second, late)]) = locked();
+        world.deaf.insert(0);
+        world.run(first.write(early, Some(0), "todo")).unwrap();
+        world.run_until_idle();
+        assert_eq!(world.run(second.read(late)).unwrap(), "todo");
+        world.run(second.write(late, Some(0), "done")).unwrap();
+        world.run(second.call(second.flushing(late))).unwrap();
+        if restarts {
+            world.cut_power();
+        }
+        world.disconnect(0);
+        world.deaf.clear();
+        world.run(first.close(early)).unwrap();
+        assert_eq!(world.run(second.read(late)).unwrap(), "done");
+    }
+}
+
+#[test]
+fn a_refused_write_whose_answer_is_lost_fails_its_close() {
+    let (mut world, [(process, handle), _]) = locked();
+    world.deaf.insert(0);
+    world.model.0.borrow_mut().is_full = true;
+    world.run(process.write(handle, Some(0), "lost")).unwrap();
+    world.run_until_idle();
+    world.disconnect(0);
+    world.deaf.clear();
+    assert_eq!(world.run(process.close(handle)), Err(Errno::NOSPC));
+}
+
+#[test]
+fn a_write_to_a_share_without_space_fails_itself() {
+    let (mut world, [(process, handle), _]) = locked();
+    world.model.0.borrow_mut().is_full = true;
+    world.model.0.borrow_mut().usage = Some(Usage::default());
+    world.pass_seconds(1);
+    assert_eq!(world.run(process.write(handle, Some(0), "lost")), Err(Errno::NOSPC));
+}
+
+#[test]
+fn after_a_take_over_only_the_locks_of_a_lost_host_wait_for_it() {
+    let (mut world, [(first, _), (second, held)]) = locked();
+    let [former, free] = [&first, &second].map(|process| world.run(process.open("g", false)));
+    world.run(first.call(first.locking(former, LockKind::Write))).unwrap();
+    world.run(first.close(former)).unwrap();
+    world.pass_seconds(2);
+    world.cut_off.insert(0);
+    world.cut_power();
+    let calls = [held, free].map(|handle| second.kernel.borrow_mut().submit(second.locking(handle, LockKind::Write)));
+    world.pass_seconds(1);
+    assert_eq!(calls.map(|call| second.kernel.borrow_mut().take_answer(call)), [None, Some(Answer::Done)]);
+}
+
+#[test]
+fn a_close_fails_without_a_server_sooner_after_a_signal_and_its_data_still_arrives() {
+    for (is_interrupted, seconds) in [(true, 30), (false, 300)] {
+        let (mut world, [(first, handle), (second, other)]) = locked();
+        world.cut_off.insert(0);
+        world.disconnect(0);
+        world.run(first.write(handle, Some(0), "late")).unwrap();
+        let unique = first.kernel.borrow_mut().submit(first.flushing(handle));
+        if is_interrupted {
+            first.kernel.borrow_mut().submit(Operation::Interrupt { unique });
+        }
+        world.pass_seconds(seconds);
+        assert_eq!(first.kernel.borrow_mut().take_answer(unique), None);
+        world.pass_seconds(2);
+        assert_eq!(first.kernel.borrow_mut().take_answer(unique), Some(Answer::Error(Errno::IO)));
+        first.kernel.borrow_mut().submit(Operation::Release { handle });
+        world.cut_off.clear();
+        world.run_until_idle();
+        world.run(second.call(second.locking(other, LockKind::Write))).unwrap();
+        assert_eq!(world.run(second.read(other)).unwrap(), "late");
+    }
 }

@@ -2,9 +2,8 @@
 
 use holdfast_attach_fuse::tree::Operation;
 use holdfast_share_core::SMALL_CHANGES_MAX;
-use holdfast_wire_share::file::{Change, Node, RenameTarget};
 
-use crate::host::{creation, name};
+use crate::host::{creation, renaming};
 use crate::world::World;
 
 #[test]
@@ -17,18 +16,11 @@ fn removals_and_reads_pass_a_write_that_waits_and_a_rename_of_its_file_does_not(
         world.server.set_disks_full(true);
         let written_file = world.run(writer.open("new", offset.is_none()));
         world.run(writer.write(written_file, offset, "text")).unwrap();
-        let rename = |from, to| Change::Rename {
-            parent: Node::ROOT,
-            name: name(from),
-            new_parent: Node::ROOT,
-            new_name: name(to),
-            target: RenameTarget::Replace,
-        };
-        let calls = [writer.flushing(written_file), Operation::Change(rename("new", "final"))];
+        let calls = [writer.flushing(written_file), renaming("new", "final")];
         let calls = calls.map(|call| writer.kernel.borrow_mut().submit(call));
         let are_answered = || calls.map(|call| writer.kernel.borrow_mut().take_answer(call).is_some());
         world.run_until_idle();
-        world.run(writer.call(Operation::Change(rename("old", "older")))).unwrap();
+        world.run(reader.call(renaming("old", "older"))).unwrap();
         world.run(writer.remove("older")).unwrap();
         let read_file = world.run(reader.open("new", false));
         assert_eq!(world.run(reader.read(read_file)).unwrap(), "");

@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
-use holdfast_share_core::{Connection, Effect, Server};
+use holdfast_share_core::{Commit as _, Connection, Effect, Server};
 use holdfast_testkit_random::Prng;
 use holdfast_wire_share::file::Node;
 use holdfast_wire_share::message::{Reply, Request};
+use holdfast_wire_share::{VERSION, VERSION_MIN};
 
 use crate::host::{Host, Process, VOLUME};
-use crate::model::Model;
+use crate::model::{Model, ModelCommit};
 
 const STEPS_MAX: u32 = 500_000;
 
@@ -25,12 +27,25 @@ struct Link {
 
 pub struct World {
     pub has_faults: bool,
+    /// Some connections have version 1 of the protocol, as during an upgrade.
+    pub mixes_versions: bool,
+    /// The time of one step.
+    pub tick: Duration,
+    pub now: Duration,
+    /// The calls that the servers have got.
+    pub calls: u32,
+    /// Hosts whose agents read no reply.
+    pub deaf: BTreeSet<usize>,
+    /// No commit ends.
+    pub is_volume_stalled: bool,
     /// Hosts that cannot connect.
     pub cut_off: BTreeSet<usize>,
     pub model: Model,
     hosts: Vec<Host>,
     prng: Prng,
     pub server: Server<Model>,
+    server_started_at: Duration,
+    commit: Option<ModelCommit>,
     links: BTreeMap<Connection, Link>,
     /// The connection that each host uses.
     connections: Vec<Option<Connection>>,
@@ -44,6 +59,14 @@ impl World {
         let model = Model::default();
         World {
             has_faults: false,
+            mixes_versions: false,
+            tick: Duration::from_micros(10),
+            now: Duration::ZERO,
+            calls: 0,
+            deaf: BTreeSet::new(),
+            is_volume_stalled: false,
+            server_started_at: Duration::ZERO,
+            commit: None,
             hosts: (0..hosts).map(|number| Host::new(number, None)).collect(),
             cut_off: BTreeSet::new(),
             server: Server::start(model.clone(), VOLUME).unwrap(),
@@ -103,9 +126,8 @@ impl World {
 
     pub fn pass_seconds(&mut self, seconds: u32) {
         for _ in 0..seconds {
-            self.connections.iter().flatten().for_each(|connection| self.server.on_request(*connection, Request::Ping));
-            self.server.on_second();
-            self.hosts.iter_mut().for_each(|host| host.client.on_second());
+            self.now += Duration::from_secs(1);
+            self.on_second();
             self.run_until_idle();
         }
     }
@@ -119,10 +141,31 @@ impl World {
         self.restart(true);
     }
 
+    fn on_second(&mut self) {
+        self.connections.iter().flatten().for_each(|connection| self.server.on_request(*connection, Request::Ping));
+        self.server.on_second();
+        self.hosts.iter_mut().for_each(|host| host.client.on_second());
+    }
+
+    fn advance_time(&mut self) {
+        self.now += self.tick;
+        self.server.on_time(self.now - self.server_started_at);
+        self.take_effects();
+        for host in &mut self.hosts {
+            host.kernel.borrow_mut().now = self.now;
+            host.client.on_time(self.now);
+        }
+        if self.has_faults && self.now.as_secs() > (self.now - self.tick).as_secs() {
+            self.on_second();
+        }
+    }
+
     /// The next server may crash while it recovers.
     fn restart(&mut self, mut is_power_loss: bool) {
         self.links.values_mut().for_each(|link| link.is_closed_by_server = true);
         self.reads.clear();
+        self.commit = None;
+        self.server_started_at = self.now;
         self.server = loop {
             self.model.0.borrow_mut().mount(is_power_loss.then_some(&mut self.prng));
             self.model.0.borrow_mut().steps_left = (self.has_faults && self.prng.one_in(3)).then(|| self.prng.below(8));
@@ -134,12 +177,15 @@ impl World {
     }
 
     fn step(&mut self) {
+        self.advance_time();
         let host = self.prng.below(self.hosts.len() as u64) as usize;
-        match self.prng.below(16) {
+        match self.prng.below(18) {
             0..=3 => self.hosts[host].read_request(),
+            4..=8 if self.deaf.contains(&host) => {}
             4..=8 => self.receive_reply(host),
             9..=13 => self.receive_request(),
-            14 => self.run_batch(),
+            14 | 15 => self.run_batch(),
+            16 => self.hosts[host].write_notifications(),
             _ if self.reads.is_empty() => {}
             _ => {
                 let (connection, id, node, offset, length) =
@@ -148,7 +194,8 @@ impl World {
                 self.links.entry(connection).and_modify(|link| link.replies.push_back(Reply::Answer { id, result }));
             }
         }
-        let fault = self.has_faults.then(|| self.prng.below(1500));
+        // After each fault, changes wait for the end of the leases.
+        let fault = self.has_faults.then(|| self.prng.below(1500.max(6_000_000 / self.tick.as_micros() as u64)));
         let (is_killed, all_records) = (matches!(fault, Some(0..3)), self.prng.one_in(100));
         let requests = self.hosts[host].carry_out(is_killed.then_some(&mut self.prng), all_records);
         if is_killed {
@@ -172,7 +219,9 @@ impl World {
                 self.last_number += 1;
                 self.connections[host] = Some(Connection(self.last_number));
                 self.links.insert(Connection(self.last_number), Link::default());
-                self.hosts[host].client.on_connected();
+                let version = if self.mixes_versions && self.prng.one_in(2) { VERSION_MIN } else { VERSION };
+                self.server.on_connected(Connection(self.last_number), version);
+                self.hosts[host].client.on_connected(version);
             }
             return;
         };
@@ -191,7 +240,10 @@ impl World {
         };
         let (link, is_used) = (self.links.get_mut(&connection).unwrap(), self.connections.contains(&Some(connection)));
         match link.requests.pop_front().filter(|_| !link.is_closed_by_server) {
-            Some(request) => self.server.on_request(connection, request),
+            Some(request) => {
+                self.calls += u32::from(matches!(request, Request::Call { .. }));
+                self.server.on_request(connection, request);
+            }
             None if !is_used && self.prng.one_in(4) => {
                 self.links.remove(&connection);
                 self.server.on_closed(connection);
@@ -203,9 +255,15 @@ impl World {
 
     /// Whatever the server has emitted before it fails has left.
     fn run_batch(&mut self) {
-        let result = self.server.run_batch();
+        let result = match self.commit.take_if(|_| !self.is_volume_stalled) {
+            Some(commit) => self.server.on_committed(commit.run()),
+            None if self.server.has_work() => self.server.run_batch(),
+            None => return,
+        };
         self.take_effects();
-        if result.is_err() {
+        if let Ok(commit) = result {
+            self.commit = commit;
+        } else {
             let is_power_loss = self.prng.one_in(2);
             self.restart(is_power_loss);
         }

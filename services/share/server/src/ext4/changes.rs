@@ -1,7 +1,7 @@
 //! Changes and writes as system calls. The kernel of the agent's host has checked the permissions.
 
 use std::fs::File;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 
 use holdfast_wire_share::Name;
 use holdfast_wire_share::file::{Change, NewAttributes, NewFile, NewTime, Node, RenameTarget, file_type};
@@ -11,7 +11,7 @@ use rustix::fs::{
 };
 use rustix::io::{Errno, Result};
 
-use super::Files;
+use super::files::{Files, path_of};
 use crate::sys;
 
 const UNCHANGED: Timespec = Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT };
@@ -44,10 +44,10 @@ pub(super) fn make(files: &Files, change: &Change) -> Result<()> {
         }
         Change::SetAttributes { node, new } => set_attributes(files, *node, new),
         Change::SetXattr { node, name, value, .. } => {
-            let file = files.open_for_xattrs(*node, Errno::PERM)?;
+            let file = files.find_for_xattrs(*node, Errno::PERM)?;
             match value {
-                Some(value) => fs::fsetxattr(file, &name[..], value, XattrFlags::empty()),
-                None => fs::fremovexattr(file, &name[..])
+                Some(value) => fs::setxattr(path_of(&file), &name[..], value, XattrFlags::empty()),
+                None => fs::removexattr(path_of(&file), &name[..])
                     .or_else(|error| if error == Errno::NODATA { Ok(()) } else { Err(error) }),
             }
         }
@@ -61,15 +61,19 @@ pub(super) fn make(files: &Files, change: &Change) -> Result<()> {
             // The zeroes in a part of a block are data, which the journal does not have.
             fs::fdatasync(&file).map_err(|_| Errno::IO)
         }
-        Change::Append { .. } => unreachable!("the server makes a write of it"),
+        Change::Append { .. } | Change::CreateUnnamed { .. } => unreachable!("these have functions"),
     }
 }
 
 pub(super) fn write(file: &File, mut offset: u64, mut data: &[u8]) -> Result<()> {
+    if data.is_empty() {
+        return Ok(());
+    }
     with_new_time(file, || {
         while !data.is_empty() {
             let written = rustix::io::pwrite(file, data, offset)?;
-            (data, offset) = (&data[written..], offset + written as u64);
+            data = &data[written..];
+            offset += written as u64;
         }
         Ok(())
     })
@@ -92,12 +96,27 @@ fn with_new_time(file: &File, change: impl FnOnce() -> Result<()>) -> Result<()>
 
 /// One system call, so that a crash leaves no file with another owner.
 fn create(parent: &OwnedFd, name: &Name, file: &NewFile) -> Result<()> {
-    let (name, permissions) = (&name[..], Mode::from_raw_mode(file.mode));
-    sys::as_user(file.user, file.group, || match file.mode & file_type::MASK {
+    let name = &name[..];
+    as_creator(file, |permissions| match file.mode & file_type::MASK {
         file_type::DIRECTORY => fs::mkdirat(parent, name, permissions),
         file_type::SYMLINK => fs::symlinkat(&file.target[..], parent, name),
         _ => fs::mknodat(parent, name, FileType::from_raw_mode(file.mode), permissions, file.device.into()),
     })
+}
+
+pub(super) fn create_unnamed(files: &Files, parent: Node, file: &NewFile) -> Result<OwnedFd> {
+    let (parent, _) = files.find(parent)?;
+    as_creator(file, |permissions| {
+        fs::openat(parent, ".", OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, permissions)
+    })
+}
+
+/// Calls `create` with the owner, the umask and the permissions of the process that creates the file. ext4 decides between
+/// that umask and a default ACL. No other thread creates files.
+fn as_creator<T>(file: &NewFile, create: impl FnOnce(Mode) -> T) -> T {
+    rustix::process::umask(Mode::from_raw_mode(file.masked_permissions()));
+    let permissions = Mode::from_raw_mode(file.type_and_permissions() | file.masked_permissions());
+    sys::as_user(file.user, file.group, || create(permissions))
 }
 
 fn set_attributes(files: &Files, node: Node, new: &NewAttributes) -> Result<()> {
@@ -115,7 +134,7 @@ fn set_attributes(files: &Files, node: Node, new: &NewAttributes) -> Result<()> 
         if attributes.mode & file_type::MASK == file_type::SYMLINK {
             return Err(Errno::OPNOTSUPP);
         }
-        fs::chmod(format!("/proc/self/fd/{}", path.as_raw_fd()), Mode::from_raw_mode(mode))?;
+        fs::chmod(path_of(&path), Mode::from_raw_mode(mode))?;
     }
     // A change of the size has set a later time than `Now` would.
     let modified = new.modified.filter(|time| *time != NewTime::Now || new.size_bytes.is_none());

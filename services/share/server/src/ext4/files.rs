@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 
-use holdfast_wire_share::file::{Attributes, Entry, Node, Query, Time, Usage, XATTR_PREFIX, file_type};
+use holdfast_wire_share::file::{ACL_NAMES, Attributes, Entry, Node, Query, Time, Usage, file_type, is_xattr_name};
 use holdfast_wire_share::message::Answer;
 use holdfast_wire_share::{Data, Name};
 use rustix::fs::{self, Mode, OFlags, RawDir, SeekFrom, Stat};
@@ -18,7 +18,7 @@ use super::HIDDEN_DIRECTORY;
 use crate::sys;
 
 const ROOT_INODE: u32 = 2;
-/// `XATTR_SIZE_MAX` and `XATTR_LIST_MAX` of Linux.
+/// `XATTR_SIZE_MAX` of Linux.
 const XATTR_BUFFER_BYTES: usize = 64 << 10;
 
 pub(crate) struct Files {
@@ -47,12 +47,14 @@ impl Files {
         if self.find(node)?.1.is_regular() { self.open(node, flags).map(File::from) } else { Err(Errno::INVAL) }
     }
 
-    /// Only these have extended attributes of users.
-    pub fn open_for_xattrs(&self, node: Node, otherwise: Errno) -> Result<OwnedFd> {
-        match self.find(node)?.1.mode & file_type::MASK {
-            file_type::REGULAR | file_type::DIRECTORY => self.open(node, OFlags::RDONLY),
-            _ => Err(otherwise),
-        }
+    /// The file as a path. A symbolic link has no extended attributes, and gives this error.
+    pub fn find_for_xattrs(&self, node: Node, otherwise: Errno) -> Result<OwnedFd> {
+        let (file, attributes) = self.find(node)?;
+        if attributes.mode & file_type::MASK == file_type::SYMLINK { Err(otherwise) } else { Ok(file) }
+    }
+
+    pub fn has_acl(&self, node: Node) -> Result<bool> {
+        Ok(self.xattr_names(node)?.split(|byte| *byte == 0).any(|name| ACL_NAMES.contains(&name)))
     }
 
     /// The directory in which this name is to change.
@@ -85,17 +87,19 @@ impl Files {
             }
             Query::Xattr { node, ref name } => {
                 let mut value = vec![0; XATTR_BUFFER_BYTES];
-                let length = fs::fgetxattr(self.open_for_xattrs(node, Errno::NODATA)?, &name[..], &mut value[..])?;
+                let file = self.find_for_xattrs(node, Errno::NODATA)?;
+                let length = fs::getxattr(path_of(&file), &name[..], &mut value[..])?;
                 Ok(data(&value[..length]))
             }
             Query::XattrNames { node } => {
-                let mut names = vec![0; XATTR_BUFFER_BYTES];
-                let length = match self.open_for_xattrs(node, Errno::NODATA) {
-                    Err(Errno::NODATA) => 0,
-                    file => fs::flistxattr(file?, &mut names[..])?,
-                };
-                let names = names[..length].split_inclusive(|byte| *byte == 0);
-                Ok(data(&names.filter(|name| name.starts_with(XATTR_PREFIX)).collect::<Vec<_>>().concat()))
+                let names = self.xattr_names(node)?;
+                let shown =
+                    names.split_inclusive(|byte| *byte == 0).filter(|name| is_xattr_name(&name[..name.len() - 1]));
+                Ok(data(&shown.collect::<Vec<_>>().concat()))
+            }
+            Query::Seek { node, offset, finds_hole } => {
+                let from = if finds_hole { SeekFrom::Hole(offset) } else { SeekFrom::Data(offset) };
+                fs::seek(self.open_regular(node, OFlags::RDONLY)?, from).map(Answer::Offset)
             }
             Query::Usage => fs::fstatvfs(&self.root).map(|usage| {
                 let (blocks, free_blocks, available_blocks) = (usage.f_blocks, usage.f_bfree, usage.f_bavail);
@@ -111,6 +115,20 @@ impl Files {
                 unreachable!("these have functions")
             }
         }
+    }
+
+    /// Each name ends with a zero byte.
+    fn xattr_names(&self, node: Node) -> Result<Vec<u8>> {
+        let file = match self.find_for_xattrs(node, Errno::NODATA) {
+            Err(Errno::NODATA) => return Ok(Vec::new()),
+            file => file?,
+        };
+        let path = path_of(&file);
+        let mut names = vec![0; fs::listxattr_query(&path)?];
+        if !names.is_empty() {
+            fs::listxattr(&path, &mut names[..])?;
+        }
+        Ok(names)
     }
 
     /// The offsets are hashes of the names, so every server of the share understands them.
@@ -153,9 +171,17 @@ fn is_hidden(parent: Node, name: &[u8]) -> bool {
 }
 
 fn attributes_at(directory: impl AsFd, name: &[u8]) -> Result<Attributes> {
-    let file = fs::openat(directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
-    let status = fs::fstat(&file)?;
-    Ok(attributes(Node(u64::from(sys::generation(&file)?) << 32 | status.st_ino), &status))
+    attributes_of(&fs::openat(directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?)
+}
+
+pub(super) fn attributes_of(file: &OwnedFd) -> Result<Attributes> {
+    let status = fs::fstat(file)?;
+    Ok(attributes(Node(u64::from(sys::generation(file)?) << 32 | status.st_ino), &status))
+}
+
+/// For the system calls that take no descriptor of a path.
+pub(super) fn path_of(file: &OwnedFd) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
 #[allow(clippy::unnecessary_cast, reason = "the types of the fields differ between architectures")]

@@ -163,22 +163,7 @@ pub async fn join(
 /// The metadata plane has no leader.
 pub async fn catalogue(client: &Client) -> Result<Catalogue, CallError> {
     let listed = client.call(|mut cluster| async move { cluster.list_nodes(v1::ListNodesRequest {}).await }).await?;
-    let mut volumes = Vec::new();
-    let mut after = String::new();
-    for _ in 0..PAGES_MAX {
-        let request = v1::ListVolumesRequest { after: after.clone(), limit: PAGE, with_replicas: true };
-        let page = client
-            .call(|mut cluster| {
-                let request = request.clone();
-                async move { cluster.list_volumes(request).await }
-            })
-            .await?;
-        volumes.extend(page.volumes);
-        after = page.next;
-        if after.is_empty() {
-            break;
-        }
-    }
+    let volumes = volumes(client, true).await?;
     // Older storage nodes do not report the ratio, and use 100.
     let overcommit_percent = listed.overcommit_percent.max(100);
     let lacks = listed.catalogue.map(|reason| reason.message);
@@ -191,6 +176,27 @@ pub async fn catalogue(client: &Client) -> Result<Catalogue, CallError> {
         lacks,
         is_at_risk: listed.catalogue_at_risk,
     })
+}
+
+/// Lists all volumes. `with_replicas` adds their health and holders, for which every storage node is asked.
+pub async fn volumes(client: &Client, with_replicas: bool) -> Result<Vec<v1::Volume>, CallError> {
+    let mut volumes = Vec::new();
+    let mut after = String::new();
+    for _ in 0..PAGES_MAX {
+        let request = v1::ListVolumesRequest { after: after.clone(), limit: PAGE, with_replicas };
+        let page = client
+            .call(|mut cluster| {
+                let request = request.clone();
+                async move { cluster.list_volumes(request).await }
+            })
+            .await?;
+        volumes.extend(page.volumes);
+        after = page.next;
+        if after.is_empty() {
+            break;
+        }
+    }
+    Ok(volumes)
 }
 
 /// Sets the overcommit ratio of the disks.

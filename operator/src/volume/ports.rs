@@ -14,7 +14,7 @@ use crate::context::Context;
 
 /// Volumes are created concurrently, so a port is reserved in this process before the catalogue has it.
 pub async fn reserve(context: &Context, cluster: &ClusterRef, client: &Client, name: &str) -> Result<u16, CallError> {
-    let volumes = storage::catalogue(client).await?.volumes;
+    let volumes = storage::volumes(client, false).await?;
     let stored = volumes.iter().filter_map(|volume| Some((volume.name.clone(), port_of(&volume.labels)?))).collect();
     let has_object =
         |name: &str| context.volumes.get().is_none_or(|objects| objects.get(&ObjectRef::new(name)).is_some());

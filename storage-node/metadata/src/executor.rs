@@ -48,9 +48,12 @@ pub fn due(catalogue: &Catalogue) -> Vec<Intent> {
     intents
 }
 
-/// Instructs a group to have the catalogue's members, whatever earlier replacements have made of it.
-pub fn return_to_members(catalogue: &Catalogue, placement: &Placement<'_>) -> Vec<Intent> {
-    change_members(catalogue, placement, &members_action(catalogue, placement))
+/// Instructs the groups of these volumes to have the catalogue's members, whatever earlier replacements have made of them.
+pub fn return_to_members(catalogue: &Catalogue, volumes: &BTreeSet<VolumeId>) -> Vec<Intent> {
+    let placements = volumes.iter().filter_map(|volume| catalogue.placement(*volume));
+    placements
+        .flat_map(|placement| change_members(catalogue, &placement, &members_action(catalogue, &placement)))
+        .collect()
 }
 
 /// Whether this answers [`return_to_members`] for the group's present generation, and reports that it is done.

@@ -411,8 +411,7 @@ impl MetadataGroup {
         let unconfirmed = self.observations(core).unconfirmed;
         let catalogue = self.catalogue();
         let mut due = executor::due(catalogue);
-        let unconfirmed = unconfirmed.into_iter().filter_map(|volume| catalogue.placement(volume));
-        due.extend(unconfirmed.flat_map(|placement| executor::return_to_members(catalogue, &placement)));
+        due.extend(executor::return_to_members(catalogue, &unconfirmed));
         // A node of an older version does not know this intent, nor the log entry that follows from it. Computed again
         // when the node is back.
         if core.connected.iter().any(|node| core.versions.get(node).is_some_and(|version| *version < 2)) {

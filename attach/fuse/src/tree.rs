@@ -6,8 +6,8 @@ mod answer;
 
 use bytes::{Buf, Bytes};
 use holdfast_wire_share::file::{
-    ACL_NAMES, Change, NewAttributes, NewFile, NewTime, Node, Query, RenameTarget, Time, XATTR_BYTES_MAX, creation,
-    file_type, is_xattr_name,
+    Change, NewAttributes, NewFile, NewTime, Node, Query, RenameTarget, Time, XATTR_BYTES_MAX, creation, file_type,
+    is_acl_name, is_xattr_name,
 };
 use holdfast_wire_share::lock::{Lock, LockKind, Owner};
 use holdfast_wire_share::{Data, Errno, Name};
@@ -269,7 +269,7 @@ impl Body {
             }
             opcodes::REMOVEXATTR => {
                 let name = self.xattr_name(Errno::NODATA)?;
-                let must_exist = (!ACL_NAMES.contains(&&*name)).then_some(true);
+                let must_exist = (!is_acl_name(&name)).then_some(true);
                 Ok(Change::SetXattr { node, name, value: None, must_exist })
             }
             _ => Err(Errno::NOSYS),

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_wire_share::file::{ACL_NAMES, Attributes, Node};
+use holdfast_wire_share::file::{ACCESS_ACL, Attributes, Node};
 use holdfast_wire_share::lease::{Item, LeasedFile, TERM};
 use holdfast_wire_share::{Data, Name};
 use lru::LruCache;
@@ -80,11 +80,7 @@ impl Cache {
     /// The inner `None`: the file has no such ACL.
     pub fn acl(&self, node: Node, name: &[u8]) -> Option<Option<Data>> {
         let file = self.files.get(&node)?;
-        if file.leased.has_acl {
-            file.access_acl.clone().filter(|_| name == ACL_NAMES[0]).map(Some)
-        } else {
-            Some(None)
-        }
+        if file.leased.has_acl { file.access_acl.clone().filter(|_| name == ACCESS_ACL).map(Some) } else { Some(None) }
     }
 
     /// The inner `None`: no file has the name.

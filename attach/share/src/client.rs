@@ -10,6 +10,7 @@ mod pages;
 mod sending;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +38,8 @@ const WRITE_BYTES_MAX: usize = 64 << 20;
 const WRITE_OVERHEAD_BYTES: usize = 256;
 /// What a write may take of the share besides its data: two blocks that it only begins.
 const WRITE_OVERHEAD_SPACE_BYTES: usize = 8192;
+/// The most directories and FIFOs whose last attributes are kept.
+const SPECIAL_FILES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 14).expect("it is not zero");
 
 #[derive(Clone, Debug, Default)]
 pub struct Options {
@@ -193,7 +196,7 @@ impl Client {
             former_term_ends_at: now + TERM,
             recalls: Recalls::new(),
             new_files: NewFiles::new(),
-            special_files: LruCache::unbounded(),
+            special_files: LruCache::new(SPECIAL_FILES_MAX),
             lock_processes: BTreeMap::new(),
             notifications: BTreeMap::new(),
             last_notification: 0,

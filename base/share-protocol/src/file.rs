@@ -8,8 +8,10 @@ use crate::{Data, Name};
 pub const DATA_BYTES_MAX: usize = 1 << 20;
 /// The longest value of an extended attribute: the request has to fit into the record of a session.
 pub const XATTR_BYTES_MAX: usize = 2048;
-/// The extended attributes with the POSIX ACLs of a file. Version 2.
-pub const ACL_NAMES: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
+/// The extended attribute with the POSIX ACL of a file. Version 2.
+pub const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+/// The same for the ACL that a directory gives to new files.
+const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 /// The namespace of all other extended attributes.
 const XATTR_PREFIX: &[u8] = b"user.";
 const XATTR_NAME_BYTES_MAX: usize = 255;
@@ -308,5 +310,9 @@ impl Change {
 /// Whether a share can have an extended attribute with this name.
 pub fn is_xattr_name(name: &[u8]) -> bool {
     let is_of_user = name.starts_with(XATTR_PREFIX) && name.len() <= XATTR_NAME_BYTES_MAX && !name.contains(&0);
-    is_of_user || ACL_NAMES.contains(&name)
+    is_of_user || is_acl_name(name)
+}
+
+pub fn is_acl_name(name: &[u8]) -> bool {
+    name == ACCESS_ACL || name == DEFAULT_ACL
 }

@@ -10,9 +10,6 @@ use holdfast_wire_share::{Data, Errno};
 use super::{Client, KernelReply, Sent};
 use crate::state::{Handle, Sequel, Work};
 
-/// The most directories and FIFOs whose last attributes are kept.
-const SPECIAL_FILES_MAX: usize = 1 << 14;
-
 impl Client {
     pub(super) fn on_answer(&mut self, id: u64, result: Result<WireAnswer, Errno>) {
         let Some(Sent { group, window_bytes, lock, .. }) = self.progress.sent.remove(&id) else { return };
@@ -120,6 +117,7 @@ impl Client {
             other => return self.finish(order, Answer::Error(other.err().unwrap_or(Errno::IO))),
         };
         let mut locks = self.state.locks.remove(node.0).unwrap_or_default();
+        let had_lock = locks.all().iter().any(|(_, held)| held.owner == lock.owner);
         locks.set((), lock);
         if !locks.all().is_empty() {
             self.state.locks.insert(node.0, locks);
@@ -128,8 +126,8 @@ impl Client {
             return self.dispatch(vec![order]);
         }
         let Some(attributes) = granted else { return self.finish(order, Answer::Done) };
-        // Its request was given up, so nobody would release it.
-        if self.state.calls[&order].unique.is_none() {
+        // Its request was given up, so nobody would release it. If it may have replaced a lock, it stays until the close.
+        if self.state.calls[&order].unique.is_none() && !had_lock {
             return self.continue_as(order, Work::Lock { lock: Lock { kind: LockKind::Unlock, ..lock }, waits: false });
         }
         self.state.handles.change(handle).into_iter().for_each(|handle| _ = handle.owners.insert(lock.owner));
@@ -252,9 +250,6 @@ impl Client {
         let node = attributes.node;
         if !attributes.is_regular() {
             self.special_files.put(node, attributes);
-            if self.special_files.len() > SPECIAL_FILES_MAX {
-                self.special_files.pop_lru();
-            }
         }
         // The server has not seen the writes that wait here. With its size, the kernel would cut them off its cache.
         if let Some(queue) = self.progress.files.get(&node) {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use holdfast_attach_fuse::tree::{Answer, Operation, Request as KernelRequest, WriteFlags};
 use holdfast_wire_share::Errno;
-use holdfast_wire_share::file::{ACL_NAMES, Change, Node, Query};
+use holdfast_wire_share::file::{Change, Node, Query, is_acl_name};
 use holdfast_wire_share::lock::Owner;
 
 use super::{Client, KernelReply, WRITE_OVERHEAD_BYTES};
@@ -48,9 +48,7 @@ impl Client {
             {
                 return Err(Errno::IO);
             }
-            Operation::Change(Change::SetXattr { name, .. })
-                if !self.options.has_acls && ACL_NAMES.contains(&&*name) =>
-            {
+            Operation::Change(Change::SetXattr { name, .. }) if !self.options.has_acls && is_acl_name(&name) => {
                 return Err(Errno::OPNOTSUPP);
             }
             Operation::Change(change) | Operation::ChangeOpenFile { change, .. } => {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_attach_fuse::tree::{Answer, Shown, Validity};
-use holdfast_wire_share::file::{ACL_NAMES, Attributes, Change, Entry, Node, Query};
+use holdfast_wire_share::file::{ACCESS_ACL, Attributes, Change, Entry, Node, Query, is_acl_name};
 use holdfast_wire_share::lease::{Item, Lease, TERM};
 use holdfast_wire_share::message::{Answer as WireAnswer, Request};
 use holdfast_wire_share::{Errno, Name};
@@ -36,7 +36,7 @@ impl Client {
         let Some(call) = self.state.calls.get(&id) else { return };
         match (&call.work, named_by(&call.work), result) {
             (Work::Query { query: Query::Xattr { node, name }, .. }, _, Ok(WireAnswer::Data(acl)))
-                if &**name == ACL_NAMES[0] && !lease.files.is_empty() =>
+                if &**name == ACCESS_ACL && !lease.files.is_empty() =>
             {
                 self.cache.insert_access_acl(*node, acl.clone());
             }
@@ -132,7 +132,7 @@ impl Client {
             Work::Query { query: Query::Attributes { node }, .. } => {
                 Some(Ok(WireAnswer::Attributes(self.cache.file(*node)?.attributes)))
             }
-            Work::Query { query: Query::Xattr { node, name }, .. } if ACL_NAMES.contains(&&**name) => {
+            Work::Query { query: Query::Xattr { node, name }, .. } if is_acl_name(name) => {
                 Some(self.cache.acl(*node, name)?.map(WireAnswer::Data).ok_or(Errno::NODATA))
             }
             Work::Open if self.progress.removals.is_empty() => {

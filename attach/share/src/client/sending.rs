@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_attach_fuse::tree::Answer;
-use holdfast_wire_share::file::{ACL_NAMES, Change, Node, Query};
+use holdfast_wire_share::file::{Change, Node, Query, is_acl_name};
 use holdfast_wire_share::lock::{Lock, LockKind, Owner};
 use holdfast_wire_share::message::{Call as WireCall, NumberedWrite, Request, SLOTS, Ticket, WINDOW_BYTES};
 use holdfast_wire_share::{Data, Errno};
@@ -344,7 +344,7 @@ fn refusal_of_version_1(work: &Work) -> Option<Errno> {
     match work {
         // The kernel then takes every file of this mount for one without holes.
         Work::Query { query: Query::Seek { .. }, .. } => Some(Errno::NOSYS),
-        Work::Query { query: Query::Xattr { name, .. }, .. } if ACL_NAMES.contains(&&**name) => Some(Errno::NODATA),
+        Work::Query { query: Query::Xattr { name, .. }, .. } if is_acl_name(name) => Some(Errno::NODATA),
         Work::Change { change: Change::CreateUnnamed { .. }, .. } => Some(Errno::OPNOTSUPP),
         _ => None,
     }

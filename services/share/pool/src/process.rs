@@ -32,6 +32,21 @@ const LARGE_FROM_BYTES: u64 = 8 << 30;
 /// The server's own files take a quarter of these.
 const INODES_MIN: u64 = 1024;
 
+const MOUNT_OPTIONS: [&str; 9] = [
+    "noatime",
+    "nodev",
+    "nosuid",
+    "noexec",
+    "errors=remount-ro",
+    "data=ordered",
+    // New blocks are not first marked as unwritten, so their data can be written at the same time as the journal.
+    "dioread_lock",
+    // A new block whose write has failed must not become part of a file: it has the data of a removed one.
+    "data_err=abort",
+    // A write to a volume is durable when it completes, so a flush would only cost a change of threads.
+    "barrier=0",
+];
+
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Serves until the process has to end.
@@ -140,15 +155,13 @@ fn mount(agent: &Agent, status: &VolumeStatus, device: &Path, target: &Path, byt
         mkfs_options.extend(["-J", "size=64"]);
     }
     let owned = |options: &[&str]| options.iter().map(|option| (*option).to_owned()).collect::<Vec<_>>();
-    // A write to a volume is durable when it completes, so a flush would only cost a change of threads.
-    let mount_options = ["noatime", "nodev", "nosuid", "noexec", "errors=remount-ro", "data=ordered", "barrier=0"];
     let mounting = Mounting {
         device,
         target,
         desired: Some(FileSystem::Ext4),
         overwrite: false,
         mkfs_options: &owned(&mkfs_options),
-        mount_options: &owned(&mount_options),
+        mount_options: &owned(&MOUNT_OPTIONS),
         read_only: false,
     };
     let noted = status.formatted.context("the agent does not know yet whether the volume was formatted")?;

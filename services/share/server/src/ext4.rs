@@ -8,6 +8,7 @@
 mod changes;
 mod files;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
@@ -47,13 +48,19 @@ pub struct Ext4 {
     hidden_links: OwnedFd,
     trimmer: Arc<Trimmer>,
     /// The files with writes that are not synced. Only a descriptor that was open meanwhile is sure to report a failure.
-    written: BTreeMap<Node, File>,
+    written: BTreeMap<Node, WrittenFile>,
     is_reserve_short: bool,
+}
+
+struct WrittenFile {
+    file: File,
+    has_new_blocks: bool,
 }
 
 pub struct Ext4Commit {
     /// The written files, each with whether its time has to be durable.
     files: Vec<(File, bool)>,
+    /// A file that has changed in the running transaction, if that has to be committed.
     record: Option<OwnedFd>,
 }
 
@@ -65,7 +72,6 @@ impl Ext4 {
     pub fn open(mount: &Path) -> Result<Ext4, Ext4Error> {
         let step = |step| move |source: rustix::io::Errno| Ext4Error::Step { step, source: source.into() };
         sys::keep_capabilities().map_err(step("keep the capabilities of root, for which CAP_SETPCAP is needed"))?;
-        rustix::process::umask(Mode::empty());
         let root =
             fs::open(mount, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).map_err(step("open the mount"))?;
         let own_files = || {
@@ -144,12 +150,13 @@ impl Ext4 {
 }
 
 impl Commit for Ext4Commit {
-    /// The first sync that needs the journal commits it for all.
+    /// The data and the journal are written at the same time. With `data=ordered` and `dioread_lock`, only the commit block
+    /// waits for the data of new blocks. The syncs of the files wait for the rest, and report errors.
     fn run(self) -> Result<(), Errno> {
-        self.files.iter().skip(1).for_each(|(file, _)| sys::start_writeback(file));
+        self.files.iter().for_each(|(file, _)| sys::start_writeback(file));
+        self.record.map_or(Ok(()), fs::fsync).map_err(errno)?;
         let sync = |(file, needs_time)| if needs_time { fs::fsync(file) } else { fs::fdatasync(file) };
-        self.files.into_iter().try_for_each(sync).map_err(errno)?;
-        self.record.map_or(Ok(()), fs::fsync).map_err(errno)
+        self.files.into_iter().try_for_each(sync).map_err(errno)
     }
 }
 
@@ -178,10 +185,15 @@ impl Tree for Ext4 {
     }
 
     fn write(&mut self, node: Node, offset: u64, data: &[u8]) -> Result<(), Errno> {
-        if !self.written.contains_key(&node) {
-            self.written.insert(node, self.files.open_regular(node, OFlags::WRONLY).map_err(errno)?);
-        }
-        changes::write(&self.written[&node], offset, data).map_err(errno)
+        let written = match self.written.entry(node) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let file = self.files.open_regular(node, OFlags::WRONLY).map_err(errno)?;
+                entry.insert(WrittenFile { file, has_new_blocks: false })
+            }
+        };
+        written.has_new_blocks |= changes::write(&written.file, offset, data).map_err(errno)?;
+        Ok(())
     }
 
     fn create_kept(&mut self, parent: Node, file: &NewFile) -> Result<Node, Errno> {
@@ -235,11 +247,15 @@ impl Tree for Ext4 {
         needs_time: &dyn Fn(Node) -> bool,
     ) -> Result<Ext4Commit, Errno> {
         self.maybe_fill_reserve();
+        // New blocks need a commit anyway, and any record can begin it before their data has arrived.
+        let record = record.or_else(|| self.written.values().any(|written| written.has_new_blocks).then_some(0));
         let record =
             record.map(|index| record_file(&self.sessions, index, OFlags::empty())).transpose().map_err(errno)?;
         record.iter().try_for_each(|file| fs::futimens(file, &changes::NOW)).map_err(errno)?;
-        let files =
-            std::mem::take(&mut self.written).into_iter().map(|(node, file)| (file, needs_time(node))).collect();
+        let files = std::mem::take(&mut self.written)
+            .into_iter()
+            .map(|(node, written)| (written.file, needs_time(node)))
+            .collect();
         Ok(Ext4Commit { files, record })
     }
 }

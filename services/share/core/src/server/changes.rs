@@ -48,13 +48,16 @@ impl<T: Tree> Server<T> {
             Change::CreateUnnamed { parent, file } => {
                 checked(self.tree.create_kept(*parent, file))?.inspect(|node| self.hidden_links.insert(*node))
             }
-            Change::Create { parent, name, file } => match self.file_to_open(*parent, name, file) {
-                Some(node) if file.mode & creation::TRUNCATES == 0 => Ok(node),
-                Some(node) => {
-                    let new = NewAttributes { size_bytes: Some(0), ..NewAttributes::default() };
-                    self.make_change(index, ticket, &Change::SetAttributes { node, new }, &[Item::File(node)])?
+            Change::Create { parent, name, file } => match self.make_change(index, ticket, change, items)? {
+                Err(Errno::EXIST) if let Some(node) = self.file_to_open(*parent, name, file) => {
+                    if file.mode & creation::TRUNCATES == 0 {
+                        Ok(node)
+                    } else {
+                        let new = NewAttributes { size_bytes: Some(0), ..NewAttributes::default() };
+                        self.make_change(index, ticket, &Change::SetAttributes { node, new }, &[Item::File(node)])?
+                    }
                 }
-                None => self.make_change(index, ticket, change, items)?,
+                result => result,
             },
             _ => self.make_change(index, ticket, change, items)?,
         };

@@ -3,7 +3,7 @@
 use holdfast_attach_fuse::tree::{Answer, Operation};
 use holdfast_share_core::Server;
 use holdfast_wire_share::Errno;
-use holdfast_wire_share::file::{ACL_NAMES, Change, Node};
+use holdfast_wire_share::file::{ACCESS_ACL, Change, Node};
 use holdfast_wire_share::lock::LockKind;
 
 use crate::world::World;
@@ -66,6 +66,6 @@ fn the_server_refuses_the_writes_of_a_reader() {
 fn a_mount_whose_kernel_checks_no_acls_sets_none() {
     let mut world = World::new(1, 1);
     let process = world.process(0);
-    let change = Change::SetXattr { node: Node::ROOT, name: ACL_NAMES[0].into(), value: None, must_exist: None };
+    let change = Change::SetXattr { node: Node::ROOT, name: ACCESS_ACL.into(), value: None, must_exist: None };
     assert_eq!(world.run(process.call(Operation::Change(change))), Err(Errno::OPNOTSUPP));
 }

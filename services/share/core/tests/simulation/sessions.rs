@@ -180,3 +180,27 @@ fn a_close_fails_without_a_server_sooner_after_a_signal_and_its_data_still_arriv
         assert_eq!(world.run(second.read(other)).unwrap(), "late");
     }
 }
+
+#[test]
+fn a_lock_that_is_granted_after_it_was_given_up_is_released_unless_its_owner_had_one_before() {
+    for had_lock in [false, true] {
+        let (mut world, [(first, handle), (second, other)]) = locked();
+        let former = if had_lock { LockKind::Read } else { LockKind::Unlock };
+        world.run(first.call(first.locking(handle, former))).unwrap();
+        world.deaf.insert(0);
+        let unique = first.kernel.borrow_mut().submit(first.locking(handle, LockKind::Write));
+        world.run_until_idle();
+        first.kernel.borrow_mut().submit(Operation::Interrupt { unique });
+        world.pass_seconds(32);
+        assert_eq!(first.kernel.borrow_mut().take_answer(unique), Some(Answer::Error(Errno::IO)));
+        world.deaf.clear();
+        let waiting = second.kernel.borrow_mut().submit(second.locking(other, LockKind::Write));
+        world.pass_seconds(1);
+        if had_lock {
+            assert_eq!(second.kernel.borrow_mut().take_answer(waiting), None);
+            world.run(first.close(handle)).unwrap();
+            world.pass_seconds(1);
+        }
+        assert_eq!(second.kernel.borrow_mut().take_answer(waiting), Some(Answer::Done));
+    }
+}

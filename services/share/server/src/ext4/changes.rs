@@ -65,10 +65,12 @@ pub(super) fn make(files: &Files, change: &Change) -> Result<()> {
     }
 }
 
-pub(super) fn write(file: &File, mut offset: u64, mut data: &[u8]) -> Result<()> {
+/// Returns whether the file has got new blocks.
+pub(super) fn write(file: &File, mut offset: u64, mut data: &[u8]) -> Result<bool> {
     if data.is_empty() {
-        return Ok(());
+        return Ok(false);
     }
+    let former_blocks = fs::fstat(file)?.st_blocks;
     with_new_time(file, || {
         while !data.is_empty() {
             let written = rustix::io::pwrite(file, data, offset)?;
@@ -76,7 +78,8 @@ pub(super) fn write(file: &File, mut offset: u64, mut data: &[u8]) -> Result<()>
             offset += written as u64;
         }
         Ok(())
-    })
+    })?;
+    Ok(fs::fstat(file)?.st_blocks > former_blocks)
 }
 
 /// The clock of ext4 moves once in some milliseconds, and other hosts notice a change of the data by the time alone.

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 
-use holdfast_wire_share::file::{ACL_NAMES, Attributes, Entry, Node, Query, Time, Usage, file_type, is_xattr_name};
+use holdfast_wire_share::file::{Attributes, Entry, Node, Query, Time, Usage, file_type, is_acl_name, is_xattr_name};
 use holdfast_wire_share::message::Answer;
 use holdfast_wire_share::{Data, Name};
 use rustix::fs::{self, Mode, OFlags, RawDir, SeekFrom, Stat};
@@ -54,7 +54,7 @@ impl Files {
     }
 
     pub fn has_acl(&self, node: Node) -> Result<bool> {
-        Ok(self.xattr_names(node)?.split(|byte| *byte == 0).any(|name| ACL_NAMES.contains(&name)))
+        Ok(self.xattr_names(node)?.split(|byte| *byte == 0).any(is_acl_name))
     }
 
     /// The directory in which this name is to change.
@@ -119,10 +119,7 @@ impl Files {
 
     /// Each name ends with a zero byte.
     fn xattr_names(&self, node: Node) -> Result<Vec<u8>> {
-        let file = match self.find_for_xattrs(node, Errno::NODATA) {
-            Err(Errno::NODATA) => return Ok(Vec::new()),
-            file => file?,
-        };
+        let file = self.open(node, OFlags::PATH)?;
         let path = path_of(&file);
         let mut names = vec![0; fs::listxattr_query(&path)?];
         if !names.is_empty() {

@@ -4,7 +4,7 @@
 //! a call may itself wait for another host's kernel. The end of the term resolves that. To make it rare, the kernel gets no
 //! names of a directory that other hosts change, except those of its lasting subdirectories.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_wire_share::file::{ACCESS_ACL, Attributes, Node};
@@ -30,6 +30,9 @@ pub(crate) struct Cache {
     directories: BTreeMap<Node, BTreeMap<Name, CachedName>>,
     /// The keys of `directories`, in the order of their use.
     name_order: LruCache<(Node, Name), ()>,
+    /// The directories that were leased while they were empty, and the only names that they may have since.
+    new_directories: BTreeSet<Node>,
+    new_names: BTreeSet<(Node, Name)>,
     /// Until when the kernel may have each name.
     kernel_names: BTreeMap<Node, BTreeMap<Name, Duration>>,
     /// The same for attributes that came with a name. The kernel may not have made an inode of them yet.
@@ -57,6 +60,8 @@ impl Cache {
             files: BTreeMap::new(),
             directories: BTreeMap::new(),
             name_order: LruCache::unbounded(),
+            new_directories: BTreeSet::new(),
+            new_names: BTreeSet::new(),
             kernel_names: BTreeMap::new(),
             kernel_files: BTreeMap::new(),
             contended_directories: BTreeMap::new(),
@@ -84,9 +89,13 @@ impl Cache {
     }
 
     /// The inner `None`: no file has the name.
-    pub fn look_up(&mut self, parent: Node, name: &Name) -> Option<Option<Attributes>> {
+    pub fn look_up(&mut self, parent: Node, name: &Name, now: Duration) -> Option<Option<Attributes>> {
+        let key = (parent, name.clone());
+        if self.new_directories.contains(&parent) && !self.new_names.contains(&key) {
+            self.insert_name(parent, name, None, now);
+        }
         let cached = self.directories.get(&parent)?.get(name)?;
-        self.name_order.promote(&(parent, name.clone()));
+        self.name_order.promote(&key);
         match cached.node {
             Some(node) => Some(Some(self.file(node)?.attributes)),
             None => Some(None),
@@ -156,6 +165,10 @@ impl Cache {
         self.files.insert(leased.attributes.node, CachedFile { leased, access_acl: None });
     }
 
+    pub fn insert_empty_directory(&mut self, node: Node) {
+        self.new_directories.insert(node);
+    }
+
     pub fn insert_access_acl(&mut self, node: Node, acl: Data) {
         self.files.entry(node).and_modify(|file| file.access_acl = Some(acl));
     }
@@ -185,9 +198,16 @@ impl Cache {
     }
 
     pub fn remove(&mut self, item: &Item) {
+        if *item == Item::Everything || self.new_directories.len() + self.new_names.len() > NAMES_MAX {
+            self.new_directories.clear();
+            self.new_names.clear();
+        }
         match item {
             Item::File(node) => drop(self.files.remove(node)),
             Item::Name(parent, name) => {
+                if self.new_directories.contains(parent) {
+                    self.new_names.insert((*parent, name.clone()));
+                }
                 let Some(names) = self.directories.get_mut(parent) else { return };
                 names.remove(name);
                 if names.is_empty() {
@@ -196,6 +216,7 @@ impl Cache {
                 self.name_order.pop(&(*parent, name.clone()));
             }
             Item::Names(parent) => {
+                self.new_directories.remove(parent);
                 for name in self.directories.remove(parent).unwrap_or_default().into_keys() {
                     self.name_order.pop(&(*parent, name));
                 }

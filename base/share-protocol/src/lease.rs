@@ -18,6 +18,8 @@ pub struct Lease {
     pub files: Vec<LeasedFile>,
     /// The name that was looked up or created, or the listed names.
     pub covers_names: bool,
+    /// The directory that the call has created. It has no names but those that are recalled or reported as changed later.
+    pub empty_directory: Option<Node>,
 }
 
 /// The host may also open this file without a call. It has to report that before it confirms a recall or removes a name.

@@ -117,7 +117,10 @@ impl Client {
             other => return self.finish(order, Answer::Error(other.err().unwrap_or(Errno::IO))),
         };
         let mut locks = self.state.locks.remove(node.0).unwrap_or_default();
-        let had_lock = locks.all().iter().any(|(_, held)| held.owner == lock.owner);
+        let had_lock = locks
+            .all()
+            .iter()
+            .any(|(_, held)| held.owner == lock.owner && held.first <= lock.last && lock.first <= held.last);
         locks.set((), lock);
         if !locks.all().is_empty() {
             self.state.locks.insert(node.0, locks);
@@ -126,7 +129,7 @@ impl Client {
             return self.dispatch(vec![order]);
         }
         let Some(attributes) = granted else { return self.finish(order, Answer::Done) };
-        // Its request was given up, so nobody would release it. If it may have replaced a lock, it stays until the close.
+        // Its request was given up, so nobody would release it. If it has replaced a lock, it stays until the close.
         if self.state.calls[&order].unique.is_none() && !had_lock {
             return self.continue_as(order, Work::Lock { lock: Lock { kind: LockKind::Unlock, ..lock }, waits: false });
         }

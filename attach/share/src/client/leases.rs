@@ -33,6 +33,9 @@ impl Client {
         let Some(sent) = self.progress.sent.get(&id).filter(|_| !self.options.cached_for.is_zero()) else { return };
         self.cache.ends_at = self.cache.ends_at.max(sent.sent_at + TERM);
         lease.files.iter().for_each(|file| self.cache.insert_file(*file));
+        if let Some(node) = lease.empty_directory {
+            self.cache.insert_empty_directory(node);
+        }
         let Some(call) = self.state.calls.get(&id) else { return };
         match (&call.work, named_by(&call.work), result) {
             (Work::Query { query: Query::Xattr { node, name }, .. }, _, Ok(WireAnswer::Data(acl)))
@@ -127,7 +130,7 @@ impl Client {
         let call = &self.state.calls[&order];
         match &call.work {
             Work::Query { query: Query::Lookup { parent, name }, .. } => {
-                Some(self.cache.look_up(*parent, name)?.map(WireAnswer::Attributes).ok_or(Errno::NOENT))
+                Some(self.cache.look_up(*parent, name, self.now)?.map(WireAnswer::Attributes).ok_or(Errno::NOENT))
             }
             Work::Query { query: Query::Attributes { node }, .. } => {
                 Some(Ok(WireAnswer::Attributes(self.cache.file(*node)?.attributes)))

@@ -38,6 +38,28 @@ fn a_name_opens_while_others_replace_or_remove_its_file_needs_root_needs_fuse() 
 }
 
 #[test]
+fn the_creator_of_a_directory_finds_every_name_that_it_gets_needs_root_needs_fuse() {
+    let share = Share::new("256Mi");
+    for round in 0..ROUNDS / 10 {
+        let [here, there] = &share.paths(&round.to_string());
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                fs::create_dir_all(there).unwrap();
+                fs::write(there.join("created"), "").unwrap();
+                fs::write(there.with_extension("new"), "").unwrap();
+                fs::rename(there.with_extension("new"), there.join("moved")).unwrap();
+            });
+            fs::create_dir_all(here).unwrap();
+            fs::write(here.join("own"), "").unwrap();
+        });
+        assert_eq!(
+            ["created", "moved", "own", "missing"].map(|name| here.join(name).exists()),
+            [true, true, true, false]
+        );
+    }
+}
+
+#[test]
 fn readers_of_a_growing_file_get_only_what_was_written_needs_root_needs_fuse() {
     const LINE: &[u8] = &[b'x'; 37];
     let share = Share::new("256Mi");

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use holdfast_host::mounting::SHARE_RECORDS as HIDDEN_DIRECTORY;
 use holdfast_share_core::{Commit, RECORD_BYTES, SESSIONS_MAX, Tree};
-use holdfast_wire_share::file::{Attributes, Change, NewFile, Node, Query};
+use holdfast_wire_share::file::{Attributes, BLOCK_BYTES, Change, NewFile, Node, Query};
 use holdfast_wire_share::message::Answer;
 use holdfast_wire_share::{Errno, Name};
 use rustix::fs::{self, AtFlags, FallocateFlags, Mode, OFlags, XattrFlags};
@@ -54,14 +54,18 @@ pub struct Ext4 {
 
 struct WrittenFile {
     file: File,
-    has_new_blocks: bool,
+    /// Its size before these writes.
+    former_bytes: u64,
+    has_grown: bool,
 }
 
 pub struct Ext4Commit {
     /// The written files, each with whether its time has to be durable.
     files: Vec<(File, bool)>,
-    /// A file that has changed in the running transaction, if that has to be committed.
+    /// Its sync commits the journal.
     record: Option<OwnedFd>,
+    /// A file has grown within its last block. The commit of its size would not wait for that data.
+    fills_former_block: bool,
 }
 
 impl Ext4 {
@@ -154,9 +158,17 @@ impl Commit for Ext4Commit {
     /// waits for the data of new blocks. The syncs of the files wait for the rest, and report errors.
     fn run(self) -> Result<(), Errno> {
         self.files.iter().for_each(|(file, _)| sys::start_writeback(file));
-        self.record.map_or(Ok(()), fs::fsync).map_err(errno)?;
-        let sync = |(file, needs_time)| if needs_time { fs::fsync(file) } else { fs::fdatasync(file) };
-        self.files.into_iter().try_for_each(sync).map_err(errno)
+        let sync_journal = || self.record.as_ref().map_or(Ok(()), fs::fsync);
+        let sync_files = || {
+            self.files
+                .iter()
+                .try_for_each(|(file, needs_time)| if *needs_time { fs::fsync(file) } else { fs::fdatasync(file) })
+        };
+        if self.fills_former_block {
+            sync_files().and_then(|()| sync_journal()).map_err(errno)
+        } else {
+            sync_journal().and_then(|()| sync_files()).map_err(errno)
+        }
     }
 }
 
@@ -189,11 +201,12 @@ impl Tree for Ext4 {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
                 let file = self.files.open_regular(node, OFlags::WRONLY).map_err(errno)?;
-                entry.insert(WrittenFile { file, has_new_blocks: false })
+                let former_bytes = fs::fstat(&file).map_err(errno)?.st_size as u64;
+                entry.insert(WrittenFile { file, former_bytes, has_grown: false })
             }
         };
-        written.has_new_blocks |= changes::write(&written.file, offset, data).map_err(errno)?;
-        Ok(())
+        written.has_grown |= offset.saturating_add(data.len() as u64) > written.former_bytes;
+        changes::write(&written.file, offset, data).map_err(errno)
     }
 
     fn create_kept(&mut self, parent: Node, file: &NewFile) -> Result<Node, Errno> {
@@ -247,16 +260,20 @@ impl Tree for Ext4 {
         needs_time: &dyn Fn(Node) -> bool,
     ) -> Result<Ext4Commit, Errno> {
         self.maybe_fill_reserve();
-        // New blocks need a commit anyway, and any record can begin it before their data has arrived.
-        let record = record.or_else(|| self.written.values().any(|written| written.has_new_blocks).then_some(0));
-        let record =
+        let mut record =
             record.map(|index| record_file(&self.sessions, index, OFlags::empty())).transpose().map_err(errno)?;
         record.iter().try_for_each(|file| fs::futimens(file, &changes::NOW)).map_err(errno)?;
+        let grown_files = || self.written.values().filter(|written| written.has_grown);
+        let fills_former_block = grown_files().any(|written| !written.former_bytes.is_multiple_of(BLOCK_BYTES.into()));
+        // A new size needs a commit anyway. On recent kernels the sync of any directory begins it, without a wait for the data.
+        if record.is_none() && !fills_former_block && grown_files().next().is_some() {
+            record = Some(rustix::io::fcntl_dupfd_cloexec(&self.sessions, 0).map_err(errno)?);
+        }
         let files = std::mem::take(&mut self.written)
             .into_iter()
             .map(|(node, written)| (written.file, needs_time(node)))
             .collect();
-        Ok(Ext4Commit { files, record })
+        Ok(Ext4Commit { files, record, fills_former_block })
     }
 }
 

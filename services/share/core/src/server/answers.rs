@@ -61,7 +61,7 @@ impl<T: Tree> Server<T> {
     ) {
         let lease = match call {
             Call::Change { change, .. } if result.is_ok() && !matches!(change, Change::Append { .. }) => {
-                self.lease_after(index, change, files_of(&result), &directories_of(&items))
+                self.lease_after(index, change, files_of(&result), &items)
             }
             _ => None,
         };
@@ -90,6 +90,7 @@ impl<T: Tree> Server<T> {
         for answer in &mut self.held_answers {
             let Effect::Reply(_, Reply::LeasedAnswer { lease, .. }) = &mut answer.effect else { continue };
             for item in outdated {
+                lease.empty_directory.take_if(|directory| item.node() == Some(*directory));
                 match item {
                     Item::File(node) => lease.files.retain(|file| file.attributes.node != *node),
                     _ => lease.covers_names &= !answer.items.iter().any(|shown| shown.overlaps(item)),
@@ -117,7 +118,7 @@ impl<T: Tree> Server<T> {
         index: usize,
         change: &Change,
         mut files: Vec<Attributes>,
-        directories: &[Node],
+        items: &[Item],
     ) -> Option<Lease> {
         // If the change is answered for the second time, another one may have taken the name since.
         let is_named = match (change, files.first()) {
@@ -126,8 +127,14 @@ impl<T: Tree> Server<T> {
             }
             _ => false,
         };
+        // The items have the file that had the name before this call.
+        let is_new_directory =
+            |file: &&Attributes| is_named && file.is_directory() && !items.contains(&Item::File(file.node));
+        let empty_directory = files.first().filter(is_new_directory).map(|file| file.node);
+        let mut directories = directories_of(items);
         files.extend(directories.iter().filter_map(|directory| self.tree.attributes(*directory).ok()));
-        Some(Lease { covers_names: is_named, ..self.lease(index, &files, directories)? })
+        directories.extend(empty_directory);
+        Some(Lease { covers_names: is_named, empty_directory, ..self.lease(index, &files, &directories)? })
     }
 }
 

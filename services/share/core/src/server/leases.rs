@@ -96,7 +96,7 @@ impl<T: Tree> Server<T> {
             self.void_held_leases(&items);
             self.recall(index, items);
         }
-        let mut lease = Lease { files: Vec::new(), covers_names: !directories.is_empty() };
+        let mut lease = Lease { covers_names: !directories.is_empty(), ..Lease::default() };
         // A lease on a file with a hidden link would keep that link.
         for &attributes in files.iter().filter(|file| !self.hidden_links.contains(file.node)) {
             lease.files.extend(self.tree.has_acl(attributes.node).map(|has_acl| LeasedFile { attributes, has_acl }));

@@ -65,12 +65,10 @@ pub(super) fn make(files: &Files, change: &Change) -> Result<()> {
     }
 }
 
-/// Returns whether the file has got new blocks.
-pub(super) fn write(file: &File, mut offset: u64, mut data: &[u8]) -> Result<bool> {
+pub(super) fn write(file: &File, mut offset: u64, mut data: &[u8]) -> Result<()> {
     if data.is_empty() {
-        return Ok(false);
+        return Ok(());
     }
-    let former_blocks = fs::fstat(file)?.st_blocks;
     with_new_time(file, || {
         while !data.is_empty() {
             let written = rustix::io::pwrite(file, data, offset)?;
@@ -78,8 +76,7 @@ pub(super) fn write(file: &File, mut offset: u64, mut data: &[u8]) -> Result<boo
             offset += written as u64;
         }
         Ok(())
-    })?;
-    Ok(fs::fstat(file)?.st_blocks > former_blocks)
+    })
 }
 
 /// The clock of ext4 moves once in some milliseconds, and other hosts notice a change of the data by the time alone.

@@ -1,5 +1,6 @@
 //! Keyspaces, through etcd's API.
 
+mod clients;
 mod coordination;
 
 use std::cell::Cell;

@@ -2,23 +2,24 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 use holdfast_service_journal::{
-    BLOCK_BYTES, Changes, Checkpoint, Header, HeaderError, Journal, Kind, Limits, Replay, Request, Round, Ticket, Tree,
-    View,
+    BLOCK_BYTES, Changes, Checkpoint, Header, HeaderError, Journal, Kind, Limits, Replay, Request, Round, Ticket, View,
 };
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::spawn_blocking;
 
-use crate::backend::Backend;
-use crate::device::Device;
+use crate::cache::Cache;
+use crate::device::{Device, WRITE_PAUSE};
 use crate::error::Error;
-use crate::tree::Database;
+use crate::tree::Reports;
+use crate::tree_writer::{Step, TreeWriter};
 use crate::waiting_device::{Phase, WaitingDevice};
 
 /// A volume whose opening ends the process would take all other services of the pool with it, on one server after the other.
@@ -28,13 +29,18 @@ const OPENING_PAUSE_MAX: Duration = Duration::from_secs(600);
 const LOCK_ATTEMPTS_MAX: u32 = 100;
 /// An index that has had no transaction for this long takes a checkpoint, which frees memory and shortens the next opening.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
-/// A shorter journal takes less memory than redb.
+/// A shorter journal waits for six such pauses. It may still have deletions that free much space.
 const IDLE_JOURNAL_BYTES_MIN: u64 = 1 << 20;
+const SHORT_JOURNAL_PAUSES: u32 = 6;
+const VIEWS_CHECKED_EVERY: Duration = Duration::from_millis(50);
 
 /// Its waits end only while [`Index::run`] is polled. Whatever uses it has to end with that.
 pub struct Index {
     device: Arc<WaitingDevice>,
-    database: Arc<Database>,
+    /// Locked by the one step that runs.
+    writer: Arc<Mutex<TreeWriter>>,
+    reports: Arc<Reports>,
+    lacks_space: AtomicBool,
     journal: Mutex<Journal>,
     has_work: Notify,
     has_advanced: Notify,
@@ -46,40 +52,39 @@ pub struct Config {
     /// For a new volume.
     pub ring_bytes: u64,
     pub limits: Limits,
-    /// Memory for pages of the tree.
-    pub cache_bytes: usize,
-}
-
-enum Done {
-    Request(Round),
-    Checkpoint(Tree),
 }
 
 impl Index {
     /// A volume whose first block is empty gets an empty map.
-    pub async fn open(device: Arc<dyn Device>, config: Config) -> Result<Index, Error> {
+    pub async fn open(device: Arc<dyn Device>, config: Config, cache: Cache) -> Result<Index, Error> {
         let device = Arc::new(WaitingDevice::new(device));
         let header = begin_opening(&*device, &config).await?;
-        let database = Arc::new(Database::new(Backend::new(Arc::clone(&device) as _, header), config.cache_bytes));
-        let opening = Arc::clone(&database);
-        let (tree, position) =
-            spawn_blocking(move || opening.open(header.tree_bytes > 0)).await.map_err(|_| Error::Stopped)??;
-        if database.needed_repair() {
-            tracing::warn!("the whole tree of an index had to be read to open it");
-        }
-        let mut replay = Replay::new(header, position);
+        let of_tree = Arc::clone(&device);
+        let opening = spawn_blocking(move || TreeWriter::open(of_tree, cache, header, config.limits.checkpoint_bytes));
+        let writer = opening.await.map_err(|_| Error::Stopped)??;
+        let tree = writer.tree();
+        let reports = Arc::clone(&tree.reports);
+        let mut replay = Replay::new(header, tree.position);
         while let Some(reads) = replay.next_reads() {
             let results = try_join_all(reads.into_iter().map(|(offset, length)| device.read(offset, length))).await?;
             tokio::task::block_in_place(|| replay.on_read(&results));
         }
         let journal = Mutex::new(replay.finish(tree, config.limits, getrandom::u64()?));
         device.enter(Phase::Open);
-        Ok(Index { device, database, journal, has_work: Notify::new(), has_advanced: Notify::new() })
+        Ok(Index {
+            device,
+            writer: Arc::new(Mutex::new(writer)),
+            reports,
+            lacks_space: AtomicBool::new(false),
+            journal,
+            has_work: Notify::new(),
+            has_advanced: Notify::new(),
+        })
     }
 
-    /// Whether the opening had to read the whole tree.
-    pub fn needed_repair(&self) -> bool {
-        self.database.needed_repair()
+    /// Whether the tree waits for its volume to grow. The service then has to refuse what adds rows, and report itself full.
+    pub fn lacks_space(&self) -> bool {
+        self.lacks_space.load(Ordering::Relaxed)
     }
 
     /// See [`Journal::latest_view`]. The caller lets one transaction run at a time.
@@ -128,46 +133,109 @@ impl Index {
     ///
     /// # Errors
     /// The index is useless from then on. What was not acknowledged may be there at the next opening, or not.
-    pub async fn run(&self) -> Result<Infallible, Error> {
+    pub async fn run(&self, are_disks_full: impl Fn() -> bool) -> Result<Infallible, Error> {
         let mut requests = FuturesUnordered::new();
-        let mut checkpoints = FuturesUnordered::new();
-        let mut idle_checks = std::pin::pin!(self.checkpoint_when_idle());
+        let (checkpoint_sender, checkpoints) = mpsc::channel(1);
+        let mut upkeep = std::pin::pin!(async {
+            tokio::select! {
+                ended = self.write_tree(checkpoints, are_disks_full) => ended,
+                never = self.checkpoint_when_idle() => match never {},
+                failure = self.reports.failure.wait() => Err(Error::Read(failure.clone())),
+            }
+        });
         loop {
             {
                 let mut journal = self.journal();
                 requests.extend(std::iter::from_fn(|| journal.take_request()).map(|request| self.perform(request)));
-                checkpoints.extend(journal.take_checkpoint().map(|checkpoint| self.store(checkpoint)));
+                if let Some(checkpoint) = journal.take_checkpoint() {
+                    checkpoint_sender.try_send(checkpoint).expect("there is one checkpoint at a time");
+                    // A frozen table counts less.
+                    self.has_advanced.notify_waiters();
+                }
             }
-            let done = tokio::select! {
-                () = self.has_work.notified() => continue,
+            tokio::select! {
+                () = self.has_work.notified() => {}
+                // Reads may count on the waiting write to confirm the holder, so they need a request of their own.
                 () = self.device.refusals.notified() => {
-                    // Reads may count on the waiting write to confirm the holder, so they need a request of their own.
                     self.journal().confirm();
-                    continue;
                 }
-                Some(round) = requests.next() => Done::Request(round?),
-                Some(tree) = checkpoints.next() => Done::Checkpoint(tree?),
-                never = &mut idle_checks => match never {},
-            };
-            match done {
-                Done::Request(round) => self.journal().on_done(round),
-                Done::Checkpoint(tree) => {
-                    // Freeing the frozen table takes milliseconds.
-                    let former = self.latest_view();
-                    self.journal().on_checkpoint(tree);
-                    spawn_blocking(move || drop(former));
+                Some(round) = requests.next() => {
+                    self.journal().on_done(round?);
+                    self.has_advanced.notify_waiters();
                 }
+                ended = &mut upkeep => return ended,
             }
-            self.has_advanced.notify_waiters();
         }
     }
 
+    async fn write_tree(
+        &self,
+        mut checkpoints: mpsc::Receiver<Checkpoint>,
+        are_disks_full: impl Fn() -> bool,
+    ) -> Result<Infallible, Error> {
+        let has_work = move || {
+            let mut writer = self.writer.lock();
+            writer.set_disks_full(are_disks_full());
+            writer.has_work()
+        };
+        loop {
+            let mut checkpoint = checkpoints.try_recv().ok();
+            while !has_work() && checkpoint.is_none() {
+                checkpoint = tokio::time::timeout(IDLE_AFTER, checkpoints.recv()).await.ok().flatten();
+            }
+            let writer = Arc::clone(&self.writer);
+            let span = tracing::Span::current();
+            let step = spawn_blocking(move || {
+                let mut writer = writer.lock();
+                if let Some(checkpoint) = checkpoint {
+                    writer.add_checkpoint(checkpoint);
+                }
+                span.in_scope(|| writer.step())
+            });
+            self.on_step(step.await.map_err(|_| Error::Stopped)??).await?;
+        }
+    }
+
+    async fn on_step(&self, step: Step) -> Result<(), Error> {
+        let lacked_space = self.lacks_space.swap(matches!(step, Step::AwaitsGrowth), Ordering::Relaxed);
+        match step {
+            Step::Idle => {}
+            Step::Merged(tree) => self.journal().on_merge(tree),
+            Step::Stored(tree, released) => {
+                // So that the ring takes little space in the cluster and in backups.
+                try_join_all(released.into_iter().map(|(offset, length)| self.device.discard(offset, length.into())))
+                    .await?;
+                let former = self.latest_view();
+                self.journal().on_checkpoint(tree);
+                self.has_work.notify_one();
+                self.has_advanced.notify_waiters();
+                // Freeing the frozen table takes milliseconds.
+                spawn_blocking(move || drop(former)).await.map_err(|_| Error::Stopped)?;
+            }
+            Step::AwaitsViews => tokio::time::sleep(VIEWS_CHECKED_EVERY).await,
+            Step::AwaitsDisks => tokio::time::sleep(WRITE_PAUSE).await,
+            Step::AwaitsGrowth => {
+                if !lacked_space {
+                    tracing::warn!("an index does not fit into its volume; raise the size of its service");
+                }
+                tokio::time::sleep(WRITE_PAUSE).await;
+                // An idle handle learns of a new size only with its next request.
+                self.device.confirm().await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn checkpoint_when_idle(&self) -> Infallible {
+        let mut pauses: u32 = 0;
         loop {
             let sequence = self.durable_sequence();
             tokio::time::sleep(IDLE_AFTER).await;
+            let has_levels = self.writer.try_lock().is_none_or(|writer| !writer.tree().levels.is_empty());
             let mut journal = self.journal();
-            if sequence == journal.durable_sequence() && journal.active_bytes() >= IDLE_JOURNAL_BYTES_MIN {
+            pauses = if sequence == journal.durable_sequence() { pauses.saturating_add(1) } else { 0 };
+            let is_long = journal.active_bytes() >= IDLE_JOURNAL_BYTES_MIN;
+            if is_long && pauses > 0 || has_levels && pauses == SHORT_JOURNAL_PAUSES {
                 journal.request_checkpoint();
                 self.has_work.notify_one();
             }
@@ -202,14 +270,6 @@ impl Index {
         try_join_all(writes.into_iter().map(|(offset, data)| self.device.write(offset, data))).await?;
         Ok(round)
     }
-
-    async fn store(&self, mut checkpoint: Checkpoint) -> Result<Tree, Error> {
-        let (database, released) = (Arc::clone(&self.database), std::mem::take(&mut checkpoint.released));
-        let tree = spawn_blocking(move || database.store(&checkpoint)).await.map_err(|_| Error::Stopped)??;
-        // So that the ring takes little space in the cluster and in backups.
-        try_join_all(released.into_iter().map(|(offset, length)| self.device.discard(offset, length.into()))).await?;
-        Ok(tree)
-    }
 }
 
 /// The thread of a checkpoint would otherwise go on waiting for space.
@@ -226,7 +286,8 @@ async fn begin_opening(device: &dyn Device, config: &Config) -> Result<Header, E
         kind: config.kind,
         salt: getrandom::u64()?,
         ring_bytes: config.ring_bytes,
-        tree_bytes: 0,
+        redb_bytes: 0,
+        has_root: false,
     };
     let mut header = Header::decode(&device.read(0, BLOCK_BYTES as u32).await?, config.kind)?.unwrap_or(new);
     if device.size() <= header.tree_offset() {

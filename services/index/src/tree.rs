@@ -1,117 +1,190 @@
-//! [`Database`]: the checkpoints, in redb. All calls block.
+//! [`Tree`]: one version of the log-structured merge tree that has the checkpoints. Its reads block.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::cell::{Cell, OnceCell};
+use std::collections::HashSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use holdfast_service_journal::{Checkpoint, Position, ReadError, Rows, Tree, Visit};
-use redb::{ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, TableDefinition};
+use holdfast_service_journal::{Direction, Position, ReadError, Rows, Visit, scan_with_changes};
+use tokio::sync::SetOnce;
 
-use crate::backend::Backend;
+use crate::cursor::{Cursors, Slice};
 use crate::error::Error;
+use crate::filter::KeyHash;
+use crate::gaps::Gaps;
+use crate::redb_tree::RedbTree;
+use crate::sorted_file::{ReadAhead, Run, SortedFile};
 
-const ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
-/// One row: the offset and the checksum at which the replay begins.
-const POSITION: TableDefinition<'_, (), (u64, u64)> = TableDefinition::new("position");
-
-pub(crate) struct Database {
-    backend: Backend,
-    cache_bytes: usize,
-    /// Created by the first checkpoint, so that a service with little data needs no memory for it.
-    redb: OnceLock<redb::Database>,
-    needed_repair: Arc<AtomicBool>,
+#[derive(Clone, Default)]
+pub(crate) struct Tree {
+    /// It has the journal up to here.
+    pub position: Position,
+    /// From the latest to the oldest. The first row that has a key counts.
+    pub levels: Vec<Level>,
+    /// Below all levels.
+    pub conversion: Option<Conversion>,
+    pub reports: Arc<Reports>,
+    pub gaps: Arc<Gaps>,
 }
 
-struct Snapshot(ReadOnlyTable<&'static [u8], &'static [u8]>);
-
-impl Database {
-    pub fn new(backend: Backend, cache_bytes: usize) -> Database {
-        Database { backend, cache_bytes, redb: OnceLock::new(), needed_repair: Arc::default() }
-    }
-
-    /// Whether redb had to read the whole tree to open it. Every commit is made so that it need not.
-    pub fn needed_repair(&self) -> bool {
-        self.needed_repair.load(Ordering::Relaxed)
-    }
-
-    /// The last checkpoint.
-    pub fn open(&self, has_tree: bool) -> Result<(Tree, Position), Error> {
-        self.backend.read_extents()?;
-        let checkpoint = if has_tree { self.read()? } else { (Arc::new(BTreeMap::new()) as Tree, Position::default()) };
-        self.backend.note_finished_opening()?;
-        Ok(checkpoint)
-    }
-
-    pub fn store(&self, checkpoint: &Checkpoint) -> Result<Tree, Error> {
-        self.commit(checkpoint)?;
-        self.backend.publish()?;
-        Ok(self.read()?.0)
-    }
-
-    fn redb(&self) -> Result<&redb::Database, redb::Error> {
-        if let Some(redb) = self.redb.get() {
-            return Ok(redb);
-        }
-        let needed_repair = Arc::clone(&self.needed_repair);
-        let mut builder = redb::Builder::new();
-        builder
-            .set_cache_size(self.cache_bytes)
-            .set_repair_callback(move |_| needed_repair.store(true, Ordering::Relaxed));
-        let redb = builder.create_with_backend(self.backend.clone())?;
-        Ok(self.redb.get_or_init(|| redb))
-    }
-
-    fn read(&self) -> Result<(Tree, Position), redb::Error> {
-        let transaction = self.redb()?.begin_read()?;
-        let position = transaction.open_table(POSITION)?.get(())?.map(|position| position.value());
-        let (offset, checksum) = position.ok_or_else(|| redb::Error::Corrupted("it names no position".into()))?;
-        Ok((Arc::new(Snapshot(transaction.open_table(ROWS)?)), Position { offset, checksum }))
-    }
-
-    fn commit(&self, checkpoint: &Checkpoint) -> Result<(), redb::Error> {
-        let mut transaction = self.redb()?.begin_write()?;
-        transaction.set_quick_repair(true);
-        {
-            let mut rows = transaction.open_table(ROWS)?;
-            for (key, value) in checkpoint.changes() {
-                match value {
-                    Some(value) => rows.insert(&key[..], &value[..])?,
-                    None => rows.remove(&key[..])?,
-                };
-            }
-            transaction.open_table(POSITION)?.insert((), (checkpoint.position.offset, checkpoint.position.checksum))?;
-        }
-        Ok(transaction.commit()?)
-    }
+/// One run, or several that are being merged into one.
+#[derive(Clone, Default)]
+pub(crate) struct Level {
+    pub run: Run,
+    /// `run` has the keys before this one, and the rows of `inputs` count from it on.
+    pub next_key: Bytes,
+    /// From the latest to the oldest.
+    pub inputs: Vec<Run>,
 }
 
-/// redb would write when it is dropped. The next opening does not need that, and the volume may not answer.
-impl Drop for Database {
-    fn drop(&mut self) {
-        self.backend.disconnect();
-    }
+/// A tree of format 1, which answers all reads until its copy is complete.
+#[derive(Clone)]
+pub(crate) struct Conversion {
+    pub source: Arc<RedbTree>,
+    /// It has no inputs.
+    pub copy: Level,
 }
 
-impl Rows for Snapshot {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        Ok(self.0.get(key).map_err(read_error)?.map(|value| Bytes::copy_from_slice(value.value())))
+/// What the readers of all versions have found.
+#[derive(Default)]
+pub(crate) struct Reports {
+    /// The bytes of deleted rows that scans have passed since the last merge into the oldest level.
+    pub wasted_bytes: AtomicU64,
+    pub failure: SetOnce<ReadError>,
+}
+
+impl Tree {
+    pub fn runs(&self) -> impl Iterator<Item = &Run> {
+        let copy = self.conversion.iter().map(|conversion| &conversion.copy.run);
+        self.slices(0).map(|slice| slice.run).chain(copy)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError> {
-        if from >= to {
-            return Ok(());
-        }
-        for row in self.0.range(from..to).map_err(read_error)? {
-            let (key, value) = row.map_err(read_error)?;
-            if visit(key.value(), value.value()).is_break() {
-                break;
+    pub fn files(&self) -> impl Iterator<Item = &Arc<SortedFile>> {
+        self.runs().flat_map(|run| &run.files)
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.runs().map(Run::bytes).sum()
+    }
+
+    pub fn area_ids(&self) -> HashSet<u64> {
+        let of_redb = self.conversion.iter().map(|conversion| conversion.source.area().id);
+        self.files().map(|file| file.area.id).chain(of_redb).collect()
+    }
+
+    /// About the bytes that a deletion above this level hides. `None`: it is needless.
+    pub fn hidden_bytes(&self, level: usize, key: &[u8]) -> Result<Option<u64>, Error> {
+        let hash = KeyHash::of(key);
+        for slice in self.slices(level).filter(|slice| slice.from <= key) {
+            if let Some(candidate) = slice.run.candidate(key, hash)? {
+                return Ok(Some(candidate.mean_row_bytes));
             }
         }
+        Ok(self.conversion.as_ref().map(|_| key.len() as u64))
+    }
+
+    fn slices(&self, first_level: usize) -> impl Iterator<Item = Slice<'_>> {
+        self.levels[first_level..]
+            .iter()
+            .flat_map(|level| std::iter::once(Slice { run: &level.run, from: &[], to: None }).chain(level.unmerged()))
+    }
+
+    fn find(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let hash = KeyHash::of(key);
+        for slice in self.slices(0).filter(|slice| slice.from <= key) {
+            let Some(candidate) = slice.run.candidate(key, hash)? else { continue };
+            let block = candidate.file.block(candidate.block)?;
+            let (nearest_key, value) = block.row(block.rows_before(key));
+            if nearest_key == key {
+                return Ok(value.map(Bytes::copy_from_slice));
+            }
+        }
+        self.conversion.as_ref().map_or(Ok(None), |conversion| conversion.source.get(key))
+    }
+
+    fn visit_behind_gap(&self, direction: Direction, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), Error> {
+        let end_of_gap = self.gaps.end_of_gap_at(from);
+        let wasted_bytes = Cell::new(0);
+        let mut is_in_gap = direction == Direction::Forward;
+        let mut end_gap_at = |key: &[u8]| {
+            if std::mem::take(&mut is_in_gap) {
+                self.gaps.maybe_insert(from, key, wasted_bytes.get());
+            }
+        };
+        self.visit_rows(direction, end_of_gap.as_deref().unwrap_or(from), to, &wasted_bytes, |key, value| {
+            end_gap_at(key);
+            visit(key, value)
+        })?;
+        end_gap_at(to);
+        self.reports.wasted_bytes.fetch_add(wasted_bytes.get(), Ordering::Relaxed);
         Ok(())
     }
+
+    fn visit_rows(
+        &self,
+        direction: Direction,
+        from: &[u8],
+        to: &[u8],
+        wasted_bytes: &Cell<u64>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), Error> {
+        let slices = self.slices(0).map(|slice| Slice { from: slice.from.max(from), to: Some(to), ..slice });
+        let mut cursors = Cursors::open(slices, ReadAhead { direction, bytes: 0, fills_cache: true })?;
+        let advance = |cursors: &mut Cursors<'_>, is_deletion: bool| {
+            cursors.advance().map(|bytes| wasted_bytes.update(|sum| if is_deletion { sum + bytes } else { sum }))
+        };
+        let Some(conversion) = &self.conversion else {
+            while let Some((key, value)) = cursors.row()
+                && value.is_none_or(|value| visit(key, value).is_continue())
+            {
+                let is_deletion = value.is_none();
+                advance(&mut cursors, is_deletion)?;
+            }
+            return Ok(());
+        };
+        let failure = OnceCell::new();
+        let changes = std::iter::from_fn(|| {
+            let (key, value) = cursors.row()?;
+            let key = Bytes::copy_from_slice(key);
+            let value = value.map(Bytes::copy_from_slice);
+            advance(&mut cursors, value.is_none()).map_err(|error| _ = failure.set(error)).ok()?;
+            Some((key, value))
+        });
+        let scan_below = |visit: Visit<'_>| conversion.source.scan(direction, from, Some(to), visit);
+        scan_with_changes(direction, changes.fuse(), scan_below, &mut |key, value| {
+            if failure.get().is_some() { ControlFlow::Break(()) } else { visit(key, value) }
+        })?;
+        failure.into_inner().map_or(Ok(()), Err)
+    }
+
+    /// An expired view concerns only its reader. After any other error, the index is opened again.
+    fn report(&self, error: &Error) -> ReadError {
+        let reported = ReadError(format!("cannot read the index: {error}"));
+        if !matches!(error, Error::ViewExpired) {
+            let _ = self.reports.failure.set(reported.clone());
+        }
+        reported
+    }
 }
 
-fn read_error(error: redb::StorageError) -> ReadError {
-    ReadError(format!("cannot read the checkpoint: {error}"))
+impl Rows for Tree {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        self.find(key).map_err(|error| self.report(&error))
+    }
+
+    fn scan_in(&self, direction: Direction, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError> {
+        self.visit_behind_gap(direction, from, to, visit).map_err(|error| self.report(&error))
+    }
+}
+
+impl Level {
+    pub fn is_merging(&self) -> bool {
+        !self.inputs.is_empty()
+    }
+
+    pub fn unmerged(&self) -> impl Iterator<Item = Slice<'_>> {
+        self.inputs.iter().map(|run| Slice { run, from: &self.next_key, to: None })
+    }
 }

@@ -67,6 +67,11 @@ impl WaitingDevice {
         if self.phase() == Phase::Opening {
             return self.send_or_defer(change).await;
         }
+        self.send_deferred().await?;
+        self.send_when_there_is_space(&change).await
+    }
+
+    async fn send_deferred(&self) -> Result<(), Error> {
         if self.first_deferred().is_some() {
             let _sender = self.sender.lock().await;
             while let Some(deferred) = self.first_deferred() {
@@ -74,7 +79,7 @@ impl WaitingDevice {
                 self.deferred.lock().pop_front();
             }
         }
-        self.send_when_there_is_space(&change).await
+        Ok(())
     }
 
     async fn send_or_defer(&self, change: Change) -> Result<(), Error> {
@@ -134,6 +139,13 @@ impl Device for WaitingDevice {
 
     fn confirm(&self) -> BoxFuture<'_, Result<(), Error>> {
         self.device.confirm()
+    }
+
+    fn try_write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.send_deferred().await?;
+            if self.phase() == Phase::Closed { Err(Error::Released) } else { self.device.write(offset, data).await }
+        })
     }
 }
 

@@ -3,12 +3,12 @@
 //! | Offset | Bytes | Field; numbers are little-endian |
 //! |--:|--:|---|
 //! | 0 | 8 | `HFINDEX` and a zero byte |
-//! | 8 | 4 | format: 1 |
+//! | 8 | 4 | format: 2 if the root of the tree follows this block, otherwise 1 |
 //! | 12 | 4 | openings that were begun and not finished, in a row |
 //! | 16 | 8 | kind of the service, which also names the format of its rows |
 //! | 24 | 8 | salt of the checksums of the journal |
 //! | 32 | 8 | length of the ring, which begins at 1 MiB |
-//! | 40 | 8 | length of the tree, which follows the ring; zero: there is none yet |
+//! | 40 | 8 | length of the file of redb, the tree of format 1; zero: there is none |
 //! | 48 | 8 | XXH3 of the bytes before |
 
 use std::ops::Range;
@@ -19,7 +19,8 @@ use twox_hash::XxHash3_64;
 pub const BLOCK_BYTES: u64 = 4096;
 pub const RING_OFFSET: u64 = 1 << 20;
 const MAGIC: [u8; 8] = *b"HFINDEX\0";
-const FORMAT: u32 = 1;
+const FORMAT_WITHOUT_ROOT: u32 = 1;
+const FORMAT: u32 = 2;
 const CHECKED_BYTES: usize = 48;
 /// A replay may have to keep this much in memory.
 const RING_BYTES_MAX: u64 = 256 << 20;
@@ -35,7 +36,8 @@ pub struct Header {
     /// Unknown to users, so that no value of theirs can pass for a record.
     pub salt: u64,
     pub ring_bytes: u64,
-    pub tree_bytes: u64,
+    pub redb_bytes: u64,
+    pub has_root: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,7 +69,8 @@ impl Header {
             kind: fields.get_u64_le().to_le_bytes(),
             salt: fields.get_u64_le(),
             ring_bytes: fields.get_u64_le(),
-            tree_bytes: fields.get_u64_le(),
+            redb_bytes: fields.get_u64_le(),
+            has_root: format == FORMAT,
         };
         let has_ring = (BLOCK_BYTES..=RING_BYTES_MAX).contains(&header.ring_bytes)
             && header.ring_bytes.is_multiple_of(BLOCK_BYTES);
@@ -79,10 +82,10 @@ impl Header {
 
     pub fn encode(&self) -> Bytes {
         let mut block = MAGIC.to_vec();
-        block.put_u32_le(FORMAT);
+        block.put_u32_le(if self.has_root { FORMAT } else { FORMAT_WITHOUT_ROOT });
         block.put_u32_le(self.unfinished_openings);
         block.put_slice(&self.kind);
-        [self.salt, self.ring_bytes, self.tree_bytes].into_iter().for_each(|field| block.put_u64_le(field));
+        [self.salt, self.ring_bytes, self.redb_bytes].into_iter().for_each(|field| block.put_u64_le(field));
         block.put_u64_le(XxHash3_64::oneshot(&block));
         block.resize(BLOCK_BYTES as usize, 0);
         block.into()
@@ -109,8 +112,14 @@ impl Header {
 mod tests {
     use super::*;
 
-    const HEADER: Header =
-        Header { unfinished_openings: 2, kind: *b"testing1", salt: 7, ring_bytes: 2 << 20, tree_bytes: 9 };
+    const HEADER: Header = Header {
+        unfinished_openings: 2,
+        kind: *b"testing1",
+        salt: 7,
+        ring_bytes: 2 << 20,
+        redb_bytes: 9,
+        has_root: false,
+    };
 
     #[test]
     fn only_an_intact_header_of_this_kind_and_format_is_accepted() {
@@ -123,7 +132,7 @@ mod tests {
         assert_eq!(Header::decode(&[0; 4096], HEADER.kind), Ok(None));
         assert_eq!(Header::decode(&HEADER.encode(), *b"another1"), Err(HeaderError::Foreign));
         assert_eq!(changed(0, 0), Err(HeaderError::Foreign));
-        assert_eq!(changed(8, 2), Err(HeaderError::Later(2)));
+        assert_eq!(changed(8, 3), Err(HeaderError::Later(3)));
         assert_eq!(changed(24, 8), Err(HeaderError::Damaged));
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::bugs;
 use crate::header::{BLOCK_BYTES, Header};
 use crate::record::{self, Position};
-use crate::rows::Tree;
+use crate::rows::{Direction, Tree};
 use crate::table::Table;
 use crate::transaction::Changes;
 use crate::view::{Layers, View};
@@ -145,13 +145,18 @@ impl Journal {
         self.head.offset - self.active_from
     }
 
-    /// Whether [`Journal::commit`] takes changes now.
+    /// Whether [`Journal::commit`] takes changes now. However large the frozen table is, it leaves room for one checkpoint.
     pub fn has_room(&self) -> bool {
         let tail = if bugs::JOURNAL_REUSES_RING_EARLY.is_planted() { self.active_from } else { self.tail };
-        let bytes = self.head.offset - tail + self.unwritten.len() as u64;
-        let rows = self.layers.active.len() + self.layers.frozen.as_ref().map_or(0, |table| table.len());
-        bytes < CHECKPOINTS_BEHIND_MAX * self.limits.checkpoint_bytes
-            && (rows as u64) < CHECKPOINTS_BEHIND_MAX * self.limits.checkpoint_rows
+        let frozen_bytes = self.active_from - tail;
+        let active_bytes = self.active_bytes() + self.unwritten.len() as u64;
+        let frozen_rows = self.layers.frozen.as_ref().map_or(0, |table| table.len() as u64);
+        let is_within = |active: u64, frozen: u64, of_checkpoint: u64| {
+            active < of_checkpoint || active + frozen < CHECKPOINTS_BEHIND_MAX * of_checkpoint
+        };
+        frozen_bytes + active_bytes + self.limits.record_bytes_max() < self.header.ring_bytes
+            && is_within(active_bytes, frozen_bytes, self.limits.checkpoint_bytes)
+            && is_within(self.layers.active.len() as u64, frozen_rows, self.limits.checkpoint_rows)
     }
 
     pub fn has_reached(&self, ticket: Ticket) -> bool {
@@ -175,6 +180,12 @@ impl Journal {
         assert!(self.layers.frozen.is_some() && self.untaken.is_none(), "a checkpoint was taken");
         self.layers = Arc::new(Layers { active: Arc::clone(&self.layers.active), frozen: None, tree });
         self.tail = self.active_from;
+    }
+
+    /// `tree` has the same rows as the present one.
+    pub fn on_merge(&mut self, tree: Tree) {
+        self.layers =
+            Arc::new(Layers { active: Arc::clone(&self.layers.active), frozen: self.layers.frozen.clone(), tree });
     }
 
     /// Ends a transaction that began with [`Journal::latest_view`]. One without changes needs its ticket too.
@@ -252,9 +263,14 @@ impl Journal {
 }
 
 impl Limits {
-    /// What may be waiting for a checkpoint, one more transaction, and the head and padding of its record.
+    /// What may be waiting for a checkpoint, and one more transaction.
     pub const fn ring_bytes_min(&self) -> u64 {
-        CHECKPOINTS_BEHIND_MAX * self.checkpoint_bytes + self.transaction_bytes_max + 2 * BLOCK_BYTES
+        CHECKPOINTS_BEHIND_MAX * self.checkpoint_bytes + self.record_bytes_max()
+    }
+
+    /// A transaction with the head and the padding of its record.
+    const fn record_bytes_max(&self) -> u64 {
+        self.transaction_bytes_max + 2 * BLOCK_BYTES
     }
 }
 
@@ -265,6 +281,6 @@ impl Round {
 impl Checkpoint {
     /// In the order of their keys. `None` is a deletion.
     pub fn changes(&self) -> impl Iterator<Item = (Bytes, Option<Bytes>)> + '_ {
-        self.table.changes(&[], None, u64::MAX)
+        self.table.changes(Direction::Forward, &[], None, u64::MAX)
     }
 }

@@ -27,6 +27,6 @@ pub use header::{BLOCK_BYTES, Header, HeaderError, Kind, RING_OFFSET};
 pub use journal::{Checkpoint, Journal, Limits, Request, Round, Ticket};
 pub use record::Position;
 pub use replay::Replay;
-pub use rows::{ReadError, Rows, Tree, Visit};
+pub use rows::{Direction, ReadError, Rows, Tree, Visit, scan_with_changes};
 pub use transaction::{Changes, Transaction};
 pub use view::View;

@@ -9,6 +9,8 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 
+use crate::rows::Direction;
+
 /// Each with the number of its transaction, which rises. `None` is a deletion.
 type Versions = Vec<(u64, Option<Bytes>)>;
 
@@ -30,17 +32,23 @@ impl Table {
     /// The rows of `[from, to)` that were changed up to this transaction. Without `to`, all from `from` on.
     pub fn changes<'a>(
         &'a self,
+        direction: Direction,
         from: &'a [u8],
         to: Option<&'a [u8]>,
         sequence: u64,
     ) -> impl Iterator<Item = (Bytes, Option<Bytes>)> + 'a {
         let mut last_key: Option<Bytes> = None;
         std::iter::from_fn(move || {
-            let start = last_key.as_deref().map_or(Bound::Included(from), Bound::Excluded);
+            let mut start = Bound::Included(from);
+            let mut end = to.map_or(Bound::Unbounded, |to| Bound::Excluded(to.max(from)));
+            match (last_key.as_deref(), direction) {
+                (None, _) => {}
+                (Some(key), Direction::Forward) => start = Bound::Excluded(key),
+                (Some(key), Direction::Backward) => end = Bound::Excluded(key),
+            }
             let rows = self.rows();
-            let change = rows
-                .range::<[u8], _>((start, Bound::Unbounded))
-                .take_while(|(key, _)| to.is_none_or(|to| ***key < *to))
+            let change = direction
+                .order(rows.range::<[u8], _>((start, end)))
                 .find_map(|(key, versions)| Some((key.clone(), as_of(versions, sequence)?)))?;
             last_key = Some(change.0.clone());
             Some(change)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::record::CHANGE_BYTES;
-use crate::rows::{ReadError, Rows, Visit, bounds, scan_with_changes};
+use crate::rows::{Direction, ReadError, Rows, Visit, bounds, scan_with_changes};
 
 /// It reads its own changes.
 pub struct Transaction<'a> {
@@ -73,9 +73,9 @@ impl Rows for Transaction<'_> {
         self.changes.rows.get(key).cloned().map_or_else(|| self.below.get(key), Ok)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError> {
+    fn scan_in(&self, direction: Direction, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError> {
         let changes = self.changes.rows.range::<[u8], _>(bounds(from, to));
-        let changes = changes.map(|(key, value)| (key.clone(), value.clone()));
-        scan_with_changes(changes, |visit| self.below.scan(from, to, visit), visit)
+        let changes = direction.order(changes).map(|(key, value)| (key.clone(), value.clone()));
+        scan_with_changes(direction, changes, |visit| self.below.scan_in(direction, from, to, visit), visit)
     }
 }

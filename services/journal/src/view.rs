@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::rows::{ReadError, Rows, Tree, Visit, scan_with_changes};
+use crate::rows::{Direction, ReadError, Rows, Tree, Visit, scan_with_changes};
 use crate::table::Table;
 
-/// It never changes. For as long as it lives, the tree cannot use the pages again that it may read.
+/// It never changes. It keeps the space of its rows, and its reads fail if that is needed for new ones.
 #[derive(Clone)]
 pub struct View {
     pub(crate) layers: Arc<Layers>,
@@ -29,10 +29,12 @@ impl Rows for View {
         changed.map_or_else(|| tree.get(key), Ok)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError> {
+    fn scan_in(&self, direction: Direction, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError> {
         let Layers { active, frozen, tree } = &*self.layers;
-        let frozen = frozen.iter().flat_map(|table| table.changes(from, Some(to), self.sequence));
-        let below = |visit: Visit<'_>| scan_with_changes(frozen, |visit| tree.scan(from, to, visit), visit);
-        scan_with_changes(active.changes(from, Some(to), self.sequence), below, visit)
+        let frozen = frozen.iter().flat_map(|table| table.changes(direction, from, Some(to), self.sequence));
+        let below = |visit: Visit<'_>| {
+            scan_with_changes(direction, frozen, |visit| tree.scan_in(direction, from, to, visit), visit)
+        };
+        scan_with_changes(direction, active.changes(direction, from, Some(to), self.sequence), below, visit)
     }
 }

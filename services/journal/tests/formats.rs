@@ -17,7 +17,8 @@ const HEADER: Header = Header {
     kind: *b"testing1",
     salt: 0x1112_1314_1516_1718,
     ring_bytes: 64 << 10,
-    tree_bytes: 0x21_2223_2000,
+    redb_bytes: 0x21_2223_2000,
+    has_root: false,
 };
 const LIMITS: Limits = Limits { checkpoint_bytes: 8 << 10, checkpoint_rows: 100, transaction_bytes_max: 8 << 10 };
 /// The last block of the third lap, so that the second record is the first of the ring.

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_service_journal::{Checkpoint, Journal, Round, Rows, Ticket, Transaction, View};
+use holdfast_service_journal::{Checkpoint, Direction, Journal, Round, Rows, Ticket, Transaction, View};
 use holdfast_testkit_random::Prng;
 
 use crate::history::{History, NUMBER, number_of};
@@ -222,8 +222,9 @@ impl Holder {
     fn check_rows(&mut self, rows: &dyn Rows, expected: &Map) {
         let (from, to, limit) = (draw_key(&mut self.random), draw_key(&mut self.random), 1 + self.random.index(20));
         assert!(rows.get(&from).unwrap().as_ref() == expected.get(&from), "the row {from:?} differs");
-        let expected = expected.iter().filter(|(key, _)| (&from..&to).contains(key)).take(limit);
-        let scanned = scan(rows, &from, &to, limit);
+        let direction = if limit % 2 == 0 { Direction::Forward } else { Direction::Backward };
+        let scanned = scan(rows, direction, &from, &to, limit);
+        let expected = direction.order(expected.iter()).filter(|(key, _)| (&from..&to).contains(key)).take(limit);
         assert!(scanned.iter().map(|(key, value)| (key, value)).eq(expected), "the rows [{from:?}, {to:?}) differ");
     }
 }
@@ -237,12 +238,12 @@ fn take_any<T>(items: &mut Vec<T>, random: &mut Prng) -> Option<T> {
 }
 
 fn content(view: &View) -> Map {
-    scan(view, b"", b"z", usize::MAX).into_iter().collect()
+    scan(view, Direction::Forward, b"", b"z", usize::MAX).into_iter().collect()
 }
 
-fn scan(rows: &dyn Rows, from: &[u8], to: &[u8], limit: usize) -> Vec<(Bytes, Bytes)> {
+fn scan(rows: &dyn Rows, direction: Direction, from: &[u8], to: &[u8], limit: usize) -> Vec<(Bytes, Bytes)> {
     let mut found = Vec::new();
-    let scanned = rows.scan(from, to, &mut |key, value| {
+    let scanned = rows.scan_in(direction, from, to, &mut |key, value| {
         found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });

@@ -9,8 +9,14 @@ use holdfast_service_journal::{BLOCK_BYTES, Checkpoint, Header, Journal, Limits,
 
 pub const LIMITS: Limits = Limits { checkpoint_bytes: 16 << 10, checkpoint_rows: 12, transaction_bytes_max: 20 << 10 };
 /// The shortest ring that the limits allow.
-pub const HEADER: Header =
-    Header { unfinished_openings: 0, kind: *b"testing1", salt: 7, ring_bytes: LIMITS.ring_bytes_min(), tree_bytes: 0 };
+pub const HEADER: Header = Header {
+    unfinished_openings: 0,
+    kind: *b"testing1",
+    salt: 7,
+    ring_bytes: LIMITS.ring_bytes_min(),
+    redb_bytes: 0,
+    has_root: false,
+};
 
 pub type Map = BTreeMap<Bytes, Bytes>;
 

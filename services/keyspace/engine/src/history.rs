@@ -19,6 +19,11 @@ use crate::store::{ITEM_BYTES, Store};
 const STEP_BYTES: usize = 64 << 10;
 /// A copy gets this many revisions more than its origin had, if that was ahead of the clock.
 const REVISIONS_SKIPPED: i64 = 1_000_000_000;
+/// The revision of a copy counts units of 20 µs since 2026, which is faster than a keyspace is written.
+const CLOCK_START_MICROS: i64 = 1_767_225_600_000_000;
+const MICROS_PER_REVISION: i64 = 20;
+/// Clients in Lua print numbers with 14 digits. That clock stays below this until 2089.
+const SHORT_REVISIONS_END: i64 = 100_000_000_000_000;
 
 /// The keys that some revisions have changed.
 #[derive(Debug)]
@@ -59,13 +64,18 @@ impl Store<'_> {
     }
 
     /// For a clone or a restore. Clients may have seen later revisions of its origin, or of another copy, and must not take
-    /// theirs for these. So the revision jumps to the microseconds of the wall clock, and all watchers have to read again.
+    /// theirs for these. So the revision jumps to the wall clock, and all watchers have to read again.
     pub fn continue_as_copy(&mut self, now_micros: i64) {
         if !self.state.is_importing {
-            // A jump beyond the clock would be the same for all copies of one state.
             let revision = self.state.revision;
-            self.state.revision =
-                if now_micros > revision { now_micros } else { revision.saturating_add(REVISIONS_SKIPPED) };
+            // Earlier versions counted microseconds since 1970, and their copies have to keep to that.
+            let clock = if revision < SHORT_REVISIONS_END {
+                (now_micros - CLOCK_START_MICROS) / MICROS_PER_REVISION
+            } else {
+                now_micros
+            };
+            // A jump beyond the clock would be the same for all copies of one state.
+            self.state.revision = if clock > revision { clock } else { revision.saturating_add(REVISIONS_SKIPPED) };
             self.state.compacted = self.state.revision;
         }
     }
@@ -90,13 +100,16 @@ impl Store<'_> {
 
     /// One step of the sweep. If none is under way, it begins one up to this revision.
     pub fn sweep(&mut self, up_to: i64) -> Result<(), Error> {
-        let (swept, up_to) = (self.state.swept, up_to.min(self.state.compacted));
+        let swept = self.state.swept;
+        let up_to = up_to.min(self.state.compacted);
         if self.state.sweep.is_none() && up_to > swept {
-            (self.state.sweep, self.state.swept) =
-                (Some(Sweep { formerly_swept: swept, revision: swept, index: 0 }), up_to);
+            self.state.sweep = Some(Sweep { formerly_swept: swept, revision: swept, index: 0 });
+            self.state.swept = up_to;
         }
-        let Some(sweep) = self.state.sweep.take() else { return Ok(()) };
-        let (mut changes, mut bytes, mut rest) = (Vec::new(), 0, None);
+        let Some(sweep) = self.state.sweep.take() else { return self.maybe_compact_last_deletions() };
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        let mut rest = None;
         let span = (change_row(sweep.revision, sweep.index), changes_span(0, self.state.swept).1);
         self.scan(span, |_, change| {
             let change: ChangeHead = decode(change)?;
@@ -104,12 +117,13 @@ impl Store<'_> {
                 rest = Some(Sweep { revision: change.version.modified, index: change.version.index, ..sweep });
                 return Ok(false);
             }
-            bytes += change.key.len() + change.version.value_bytes as usize / 64 + ITEM_BYTES;
+            bytes += work_bytes(&change);
             changes.push(change);
             Ok(true)
         })?;
         self.state.sweep = rest;
-        changes.iter().try_for_each(|change| self.sweep_change(change, sweep.formerly_swept))
+        changes.iter().try_for_each(|change| self.sweep_change(change, sweep.formerly_swept))?;
+        self.maybe_compact_last_deletions()
     }
 
     /// The hash of the keys and values at a revision. It does not depend on compactions, and differs from that of etcd.
@@ -126,17 +140,56 @@ impl Store<'_> {
         Ok(pb::HashResponse { header: self.header(), hash: hasher.finish() as u32, compact_revision, hash_revision })
     }
 
-    /// What the revisions after this one have changed.
+    /// What the first revisions after this one have changed.
     pub fn changed_keys(&self, after: i64) -> Result<ChangedKeys, Error> {
-        let (mut keys, mut bytes, through) = (BTreeSet::new(), 0, self.state.revision);
-        self.scan(changes_span(after + 1, through), |_, change| {
-            let ChangeHead { key, .. } = decode(change)?;
-            bytes += key.len() + ITEM_BYTES;
-            keys.insert(key);
-            Ok(bytes < 16 * STEP_BYTES)
+        if after + 1 < self.state.swept {
+            return Ok(ChangedKeys { through: self.state.revision, keys: None });
+        }
+        let mut keys = BTreeSet::new();
+        let through = self.visit_first_changes(after + 1, self.state.revision, |change| _ = keys.insert(change.key))?;
+        Ok(ChangedKeys { through, keys: Some(keys) })
+    }
+
+    /// Visits some thousand changes of the revisions `[from, through]`, in whole revisions. Returns the last of those.
+    pub(crate) fn visit_first_changes(
+        &self,
+        from: i64,
+        mut through: i64,
+        mut visit: impl FnMut(ChangeHead),
+    ) -> Result<i64, Error> {
+        let mut bytes = 0;
+        let mut revision = from;
+        self.scan(changes_span(from, through), |_, change| {
+            let change: ChangeHead = decode(change)?;
+            if change.version.modified > revision && bytes >= 16 * STEP_BYTES {
+                through = revision;
+                return Ok(false);
+            }
+            bytes += work_bytes(&change);
+            revision = change.version.modified;
+            visit(change);
+            Ok(true)
         })?;
-        let is_complete = bytes < 16 * STEP_BYTES && after + 1 >= self.state.swept;
-        Ok(ChangedKeys { through, keys: is_complete.then_some(keys) })
+        Ok(through)
+    }
+
+    /// The deletions of the latest revision outlast any compaction, and a full keyspace may never get another revision. So
+    /// it adds an empty one, and compacts that.
+    fn maybe_compact_last_deletions(&mut self) -> Result<(), Error> {
+        let revision = self.state.revision;
+        if self.state.used_bytes < self.context.quota_bytes || !self.state.has_swept(revision) {
+            return Ok(());
+        }
+        let mut has_deletion = false;
+        self.scan(changes_span(revision, revision), |_, change| {
+            has_deletion = decode::<ChangeHead>(change)?.version.is_deletion();
+            Ok(!has_deletion)
+        })?;
+        if has_deletion {
+            self.state.revision += 1;
+            self.state.compacted = self.state.revision;
+        }
+        Ok(())
     }
 
     /// The changes of the revision `swept` itself stay, since a watcher may begin there. The next sweep visits them again.
@@ -166,4 +219,9 @@ impl Store<'_> {
         self.rows.delete(history_row(key, version.modified, version.index));
         self.free(version.cost(key));
     }
+}
+
+/// What visiting a change counts. Its value is read, but not copied.
+fn work_bytes(change: &ChangeHead) -> usize {
+    change.key.len() + change.version.value_bytes as usize / 64 + ITEM_BYTES
 }

@@ -36,6 +36,10 @@ impl KeyRange {
         }
     }
 
+    pub fn bytes(&self) -> usize {
+        self.start.len() + self.end.as_ref().map_or(0, Bytes::len)
+    }
+
     pub fn is_single(&self) -> bool {
         self.end.as_ref().and_then(|end| end.strip_suffix(&[0])) == Some(&self.start)
     }

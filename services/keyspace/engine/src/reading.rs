@@ -85,15 +85,30 @@ impl Store<'_> {
     pub(crate) fn read_range(&mut self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
         let revision = self.readable_revision(request.revision)?;
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        let (mut items, mut items_bytes, mut count, mut matches) = (Vec::new(), 0, 0, 0);
-        self.visit_versions(&KeyRange::new(&request.key, &request.range_end), revision, |key, version| {
+        let range = KeyRange::new(&request.key, &request.range_end);
+        // The revision of this request's own changes may still be undone.
+        let is_page =
+            request.limit > 0 && is_in_key_order(request) && !has_filters(request) && revision <= self.initial.revision;
+        let cache = &self.context.read_cache;
+        let mut items = Vec::new();
+        let mut items_bytes = 0;
+        let mut count = 0;
+        let mut matches = 0;
+        let mut known_count = None;
+        let mut next_page = None;
+        self.visit_versions(&range, revision, |key, version| {
+            // Some clients begin a page with the last key of the former one.
+            if is_page && count < 2 && known_count.is_none() {
+                known_count = cache.count(revision, key, range.end.as_ref()).map(|following| count + following);
+            }
             count += 1;
             if request.count_only || !passes_filters(request, &version) {
                 return Ok(true);
             }
             matches += 1;
             if matches > limit && is_in_key_order(request) {
-                return Ok(true);
+                next_page.get_or_insert_with(|| Bytes::copy_from_slice(key));
+                return Ok(known_count.is_none());
             }
             let value = (request.sort_target() == SortTarget::Value).then(|| self.value(&version)).transpose()?;
             let item = Item { key: Bytes::copy_from_slice(key), version, value };
@@ -105,6 +120,10 @@ impl Store<'_> {
             }
             self.check_response(items_bytes).map(|()| true)
         })?;
+        let count = known_count.unwrap_or(count);
+        if let Some(start) = next_page.filter(|_| is_page) {
+            cache.insert_count(revision, KeyRange { start, end: range.end }, count - request.limit);
+        }
         keep_first(&mut items, request, limit);
         let value_bytes = |item: &Item| if request.keys_only { 0 } else { item.version.value_bytes as usize };
         self.add_to_response(items.iter().map(|item| item.key.len() + value_bytes(item) + ITEM_BYTES).sum())?;

@@ -1,6 +1,7 @@
 //! [`Store`]: a keyspace during one request.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_service_journal::{Changes, ReadError, Rows, Transaction};
@@ -8,6 +9,7 @@ use holdfast_wire_etcd::{Error, pb};
 use prost::Message;
 
 use crate::memory::Effect;
+use crate::read_cache::ReadCache;
 use crate::rows::{SETTINGS, STATE, Span, State, decode};
 
 /// The most that one request changes: the deletion of about 250,000 keys of 50 bytes.
@@ -36,6 +38,7 @@ pub struct Context {
     pub header: pb::ResponseHeader,
     pub quota_bytes: u64,
     pub response_bytes_max: usize,
+    pub read_cache: Arc<ReadCache>,
 }
 
 /// Who asks, as far as the server has verified it. It counts only while authentication is enabled.

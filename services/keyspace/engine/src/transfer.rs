@@ -135,6 +135,11 @@ impl Store<'_> {
         else {
             return Ok(None);
         };
+        // `etcdutl snapshot restore --bump-revision` leaves such a row.
+        if kv == pb::KeyValue::default() {
+            self.state.marked_revision = self.state.marked_revision.max(modified);
+            return Ok(Some(()));
+        }
         let previous: Option<Version> = self.get(&row(KEYS, &kv.key))?;
         let follows = previous.is_none_or(|previous| (previous.modified, previous.index) < (modified, index));
         let is_valid = is_deletion || kv.mod_revision == modified && (1..REVISION_MAX).contains(&kv.version);

@@ -60,9 +60,16 @@ fn validate_nested(request: &pb::TxnRequest, operations_max: usize, all_operatio
     })
 }
 
-/// Refuses a key that is put by one operation, and put or deleted by another.
+/// Refuses a key that is put by one operation, and put or deleted by another. Like etcd, it lets a nested transaction
+/// delete what an earlier nested one has put.
 fn writes(operations: &[pb::RequestOp]) -> Result<Writes<'_>, Error> {
     let mut all = Writes::default();
+    let mut operations: Vec<&pb::RequestOp> = operations.iter().collect();
+    operations.sort_by_key(|operation| match operation.request {
+        Some(Request::RequestDeleteRange(_)) => 0,
+        Some(Request::RequestTxn(_)) => 1,
+        _ => 2,
+    });
     for operation in operations {
         let mut own = Writes::default();
         match &operation.request {
@@ -77,7 +84,7 @@ fn writes(operations: &[pb::RequestOp]) -> Result<Writes<'_>, Error> {
             }
             Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => continue,
         }
-        if !own.puts.is_disjoint(&all.puts) || own.deletes_put_of(&all) || all.deletes_put_of(&own) {
+        if !own.puts.is_disjoint(&all.puts) || all.deletes_put_of(&own) {
             return Err(Error::DuplicateKey);
         }
         all.join(own);

@@ -3,35 +3,31 @@
 //! It keeps no events. A change only marks the watchers that it concerns, and each stream reads their events from the history
 //! when its client takes more. So a client that does not read costs no memory, and delays nobody.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-use bytes::Bytes;
 
 use crate::bugs;
 use crate::history::ChangedKeys;
 use crate::key_range::KeyRange;
+use crate::subscribers::{StreamId, Subscribers};
 use crate::watch::Watch;
 
 pub const WATCHERS_MAX: usize = 250_000;
 /// Of the keys of all watchers.
 const KEYS_BYTES_MAX: usize = 64 << 20;
 
-type Subscribers = BTreeSet<(StreamId, i64)>;
-
+#[derive(Default)]
 pub struct Watchers {
     /// Every watcher that lacks an event up to this revision is marked.
     revision: i64,
     streams: BTreeMap<StreamId, Stream>,
     latest_stream: u64,
-    of_keys: BTreeMap<Bytes, Subscribers>,
-    of_ranges: BTreeMap<KeyRange, Subscribers>,
+    subscribers: Subscribers,
+    /// The streams whose progress waits for a later revision.
+    awaiting_revision: BTreeSet<StreamId>,
     count: usize,
     keys_bytes: usize,
 }
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct StreamId(u64);
 
 /// What a stream has to do next.
 #[derive(Debug)]
@@ -46,8 +42,9 @@ pub enum Step {
 struct Stream {
     watchers: BTreeMap<i64, Watcher>,
     next_id: i64,
-    /// The watchers that lack events, each once. They take turns.
-    behind: VecDeque<i64>,
+    /// The watchers that lack events, each once. They take turns, by these numbers.
+    behind: BTreeMap<u64, i64>,
+    last_turn: u64,
     /// Progress that is due once that revision is reached, and all watchers have caught up.
     progress: BTreeMap<Option<i64>, i64>,
 }
@@ -56,14 +53,15 @@ struct Watcher {
     watch: Arc<Watch>,
     /// The revisions `[from, through]` may have events that it lacks.
     lacks: Option<(i64, i64)>,
+    /// Its number in `behind`, or a former one.
+    turn: u64,
     /// Since the last call of [`Watchers::request_periodic_progress`].
     had_events: bool,
 }
 
 impl Watchers {
     pub fn new(revision: i64) -> Watchers {
-        let (streams, of_keys, of_ranges) = Default::default();
-        Watchers { revision, streams, latest_stream: 0, of_keys, of_ranges, count: 0, keys_bytes: 0 }
+        Watchers { revision, ..Watchers::default() }
     }
 
     pub fn revision(&self) -> i64 {
@@ -76,7 +74,8 @@ impl Watchers {
 
     /// Whether a watcher may still need a change before this revision, or the value that the one at it replaced.
     pub fn needs_history_up_to(&self, revision: i64) -> bool {
-        let mut watchers = self.streams.values().flat_map(|stream| stream.behind.iter().map(|id| &stream.watchers[id]));
+        let mut watchers =
+            self.streams.values().flat_map(|stream| stream.behind.values().map(|id| &stream.watchers[id]));
         self.revision < revision || watchers.any(|watcher| watcher.lacks.is_some_and(|(from, _)| from <= revision))
     }
 
@@ -86,25 +85,14 @@ impl Watchers {
 
     /// Takes the changes after [`Watchers::revision`]. Returns the streams that have a step now.
     pub fn on_changes(&mut self, ChangedKeys { through, keys }: &ChangedKeys) -> BTreeSet<StreamId> {
-        let (from, mut woken) = (self.revision + 1, BTreeSet::new());
-        self.revision = *through;
-        let concerned: Vec<&Subscribers> = match keys {
-            None => self.of_keys.values().chain(self.of_ranges.values()).collect(),
-            Some(keys) => {
-                let has_key = |range: &KeyRange| {
-                    keys.range::<Bytes, _>(&range.start..).next().is_some_and(|key| range.contains(key))
-                };
-                let of_ranges =
-                    self.of_ranges.iter().filter(|(range, _)| has_key(range)).map(|(_, subscribers)| subscribers);
-                keys.iter().filter_map(|key| self.of_keys.get(key)).chain(of_ranges).collect()
-            }
-        };
-        for (stream, id) in concerned.into_iter().flatten() {
-            if self.streams.get_mut(stream).expect("a subscriber has a stream").mark(*id, from, *through) {
-                woken.insert(*stream);
+        let from = std::mem::replace(&mut self.revision, *through) + 1;
+        let mut woken = std::mem::take(&mut self.awaiting_revision);
+        for (stream, id) in keys.as_ref().map_or_else(|| self.subscribers.all(), |keys| self.subscribers.of_keys(keys))
+        {
+            if self.stream(stream).mark(id, from, *through) {
+                woken.insert(stream);
             }
         }
-        woken.extend(self.streams.iter().filter(|(_, stream)| !stream.progress.is_empty()).map(|(id, _)| *id));
         woken
     }
 
@@ -112,10 +100,10 @@ impl Watchers {
     pub fn on_read(&mut self, stream: StreamId, id: i64, through: i64, had_events: bool) {
         let stream = self.stream(stream);
         let watcher = stream.watchers.get_mut(&id).expect("only its own stream removes a watcher");
-        watcher.lacks = watcher.lacks.map(|(_, last)| (through + 1, last)).filter(|(from, last)| from <= last);
+        let (_, last) = watcher.lacks.take().expect("it is the watcher of the last step");
         watcher.had_events |= had_events;
-        assert_eq!(stream.behind.pop_front(), Some(id), "it is the watcher of the last step");
-        stream.behind.extend(watcher.lacks.map(|_| id));
+        stream.behind.remove(&watcher.turn);
+        stream.mark(id, through + 1, last);
     }
 
     pub fn open_stream(&mut self) -> StreamId {
@@ -125,6 +113,7 @@ impl Watchers {
     }
 
     pub fn close_stream(&mut self, stream: StreamId) {
+        self.awaiting_revision.remove(&stream);
         for (id, watcher) in self.streams.remove(&stream).unwrap_or_default().watchers {
             self.unsubscribe(stream, id, &watcher.watch.range);
         }
@@ -135,11 +124,12 @@ impl Watchers {
     /// # Errors
     /// The `cancel_reason`.
     pub fn add(&mut self, stream_id: StreamId, mut id: i64, watch: Watch) -> Result<i64, &'static str> {
-        let (range, revision) = (watch.range.clone(), self.revision);
+        let range = watch.range.clone();
+        let revision = self.revision;
         if range.is_empty() {
             return Err("mvcc: watcher range is empty");
         }
-        if self.count >= WATCHERS_MAX || self.keys_bytes + bytes_of(&range) > KEYS_BYTES_MAX {
+        if self.count >= WATCHERS_MAX || self.keys_bytes + range.bytes() > KEYS_BYTES_MAX {
             return Err("holdfast: the keyspace has too many watchers; watch prefixes instead of single keys");
         }
         let stream = self.stream(stream_id);
@@ -149,15 +139,11 @@ impl Watchers {
         } else if stream.watchers.contains_key(&id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream");
         }
-        stream.watchers.insert(id, Watcher { watch: Arc::new(watch), lacks: None, had_events: false });
+        stream.watchers.insert(id, Watcher { watch: Arc::new(watch), lacks: None, turn: 0, had_events: false });
         stream.mark(id, 0, revision);
-        (self.count, self.keys_bytes) = (self.count + 1, self.keys_bytes + bytes_of(&range));
-        let subscribers = if range.is_single() {
-            self.of_keys.entry(range.start).or_default()
-        } else {
-            self.of_ranges.entry(range).or_default()
-        };
-        subscribers.insert((stream_id, id));
+        self.count += 1;
+        self.keys_bytes += range.bytes();
+        self.subscribers.insert(&range, (stream_id, id));
         Ok(id)
     }
 
@@ -165,9 +151,7 @@ impl Watchers {
     pub fn remove(&mut self, stream_id: StreamId, id: i64) -> bool {
         let stream = self.stream(stream_id);
         let Some(watcher) = stream.watchers.remove(&id) else { return false };
-        if let Some(place) = watcher.lacks.and_then(|_| stream.behind.iter().position(|behind| *behind == id)) {
-            stream.behind.remove(place);
-        }
+        stream.behind.remove(&watcher.turn);
         stream.progress.remove(&Some(id));
         self.unsubscribe(stream_id, id, &watcher.watch.range);
         true
@@ -205,7 +189,12 @@ impl Watchers {
                 return Some(Step::Progress { id, revision });
             }
         }
-        let id = *behind.front()?;
+        let Some((_, &id)) = behind.first_key_value() else {
+            if !progress.is_empty() {
+                self.awaiting_revision.insert(stream);
+            }
+            return None;
+        };
         let (from, through) = watchers[&id].lacks.expect("it is behind");
         Some(Step::Read { id, watch: Arc::clone(&watchers[&id].watch), from, through })
     }
@@ -215,13 +204,9 @@ impl Watchers {
     }
 
     fn unsubscribe(&mut self, stream: StreamId, id: i64, range: &KeyRange) {
-        let is_last = |subscribers: &mut Subscribers| subscribers.remove(&(stream, id)) && subscribers.is_empty();
-        if range.is_single() && self.of_keys.get_mut(&range.start).is_some_and(is_last) {
-            self.of_keys.remove(&range.start);
-        } else if self.of_ranges.get_mut(range).is_some_and(is_last) {
-            self.of_ranges.remove(range);
-        }
-        (self.count, self.keys_bytes) = (self.count - 1, self.keys_bytes - bytes_of(range));
+        self.subscribers.remove(range, (stream, id));
+        self.count -= 1;
+        self.keys_bytes -= range.bytes();
     }
 }
 
@@ -231,12 +216,10 @@ impl Stream {
         let watcher = self.watchers.get_mut(&id).expect("a subscriber is a watcher");
         let from = watcher.lacks.map_or(from.max(watcher.watch.start), |(from, _)| from);
         if from <= through && watcher.lacks.replace((from, through)).is_none() {
-            self.behind.push_back(id);
+            self.last_turn += 1;
+            watcher.turn = self.last_turn;
+            self.behind.insert(watcher.turn, id);
         }
         from <= through
     }
-}
-
-fn bytes_of(range: &KeyRange) -> usize {
-    range.start.len() + range.end.as_ref().map_or(0, Bytes::len)
 }

@@ -17,6 +17,9 @@ macro_rules! methods {
             }
 
             pub fn grpc_path(self) -> &'static str {
+                if self == Method::HealthWatch {
+                    return "/grpc.health.v1.Health/Watch";
+                }
                 match self {
                     $($(Method::$name => concat!("/", $service, "/", stringify!($name)),)*)*
                 }
@@ -96,6 +99,7 @@ methods! {
     }
     "grpc.health.v1.Health" {
         Check: Empty -> HealthCheckResponse,
+        HealthWatch: Empty -> HealthCheckResponse,
     }
     "v3lockpb.Lock" {
         Lock "lock/lock": LockRequest -> LockResponse,

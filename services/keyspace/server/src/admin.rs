@@ -101,12 +101,12 @@ impl KeyspaceChecks for Admin {
         request: Request<v1::GetKeyspaceRequest>,
     ) -> Result<Response<v1::KeyspaceCheck>, Status> {
         let client = self.client(&request.get_ref().volume_id).await?;
-        // Like a snapshot, it keeps old pages of the tree, so only one of them runs.
+        // Like a snapshot, it keeps the space of former rows, so only one of them runs.
         let _turn = in_time(client.keyspace.exporting.acquire()).await.map_err(status)?;
         client.read(|_| Ok(())).await.map_err(status)?;
         let view = client.keyspace.index.durable_view();
         let checked = tokio::task::block_in_place(|| Store::open(&view, &client.context())?.check());
-        let Check { problems, keys, versions, leases, .. } = client.noting_failure(checked).map_err(status)?;
+        let Check { problems, keys, versions, leases, .. } = checked.map_err(status)?;
         Ok(Response::new(v1::KeyspaceCheck { problems, keys, versions, leases }))
     }
 }
@@ -131,7 +131,11 @@ pub(crate) fn keyspace_status(keyspace: &Keyspace, state: State) -> v1::Keyspace
         urls: keyspace.members().into_iter().map(|member| keyspace.url_of(member)).collect(),
         revision: state.revision,
         compacted_revision: state.compacted,
-        used_bytes: state.used_bytes,
+        used_bytes: if keyspace.index.lacks_space() {
+            state.used_bytes.max(keyspace.quota_bytes())
+        } else {
+            state.used_bytes
+        },
         quota_bytes: keyspace.quota_bytes(),
         leases: state.leases,
         watchers: keyspace.hub().watchers.count() as u64,

@@ -1,14 +1,16 @@
-//! [`Budget`]: how much of something the clients of one keyspace use.
+//! [`Budget`]: how much of something a server uses, and how much of that each keyspace and connection does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 #[derive(Clone)]
-pub(crate) struct Budget {
-    used: Arc<AtomicUsize>,
-    /// What was charged through this part.
-    own: Arc<AtomicUsize>,
+pub(crate) struct Budget(Arc<Account>);
+
+struct Account {
+    used: AtomicUsize,
     limit: usize,
+    /// It is charged too.
+    whole: Option<Budget>,
 }
 
 /// Counts until it is dropped.
@@ -19,35 +21,34 @@ pub(crate) struct Charge {
 
 impl Budget {
     pub fn new(limit: usize) -> Budget {
-        Budget { used: Arc::default(), own: Arc::default(), limit }
+        Budget(Arc::new(Account { used: AtomicUsize::new(0), limit, whole: None }))
     }
 
-    /// The same budget, which also counts what is charged through it.
-    pub fn part(&self) -> Budget {
-        Budget { own: Arc::default(), ..self.clone() }
-    }
-
-    pub fn used_by_part(&self) -> usize {
-        self.own.load(Ordering::Relaxed)
+    /// A part may use this much even while others have used up the whole, and more while they have not.
+    pub fn part(&self, guaranteed: usize) -> Budget {
+        Budget(Arc::new(Account { used: AtomicUsize::new(0), limit: guaranteed, whole: Some(self.clone()) }))
     }
 
     pub fn used(&self) -> usize {
-        self.used.load(Ordering::Relaxed)
+        self.0.used.load(Ordering::Relaxed)
     }
 
     pub fn is_exceeded(&self) -> bool {
-        self.used() > self.limit
+        self.accounts().all(|account| account.used.load(Ordering::Relaxed) > account.limit)
     }
 
     pub fn is_exceeded_twice(&self) -> bool {
-        self.used() > 2 * self.limit
+        self.accounts().all(|account| account.used.load(Ordering::Relaxed) > 2 * account.limit)
     }
 
     /// Also beyond the limit. The caller decides what follows from that.
     pub fn charge(&self, amount: usize) -> Charge {
-        self.used.fetch_add(amount, Ordering::Relaxed);
-        self.own.fetch_add(amount, Ordering::Relaxed);
+        self.accounts().for_each(|account| _ = account.used.fetch_add(amount, Ordering::Relaxed));
         Charge { budget: self.clone(), amount }
+    }
+
+    fn accounts(&self) -> impl Iterator<Item = &Account> {
+        std::iter::successors(Some(self), |budget| budget.0.whole.as_ref()).map(|budget| &*budget.0)
     }
 }
 
@@ -61,7 +62,6 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.budget.used.fetch_sub(self.amount, Ordering::Relaxed);
-        self.budget.own.fetch_sub(self.amount, Ordering::Relaxed);
+        self.budget.accounts().for_each(|account| _ = account.used.fetch_sub(self.amount, Ordering::Relaxed));
     }
 }

@@ -9,7 +9,7 @@ mod watches;
 
 use bytes::{Buf as _, BufMut as _};
 use futures::StreamExt as _;
-use futures::stream::{BoxStream, Stream};
+use futures::stream::{self, BoxStream, Stream};
 use holdfast_attach_peers::clock;
 use holdfast_keyspace_engine::Store;
 use holdfast_wire_etcd::pb::health_check_response::ServingStatus;
@@ -21,6 +21,7 @@ use crate::messages::{GRPC_PREFIX_BYTES, Messages};
 
 /// A longer message is encoded on a thread of its own.
 const SHORT_BYTES_MAX: usize = 256 << 10;
+const SERVING: pb::HealthCheckResponse = pb::HealthCheckResponse { status: ServingStatus::Serving as i32 };
 const MEMBERS: &str = "members cannot be changed: the storage cluster places the replicas, and chooses the server";
 
 /// One or more responses, each with its prefix of gRPC.
@@ -32,7 +33,8 @@ pub(crate) enum Reply {
 }
 
 pub(crate) async fn run(client: Client, method: Method, mut messages: Messages) -> Result<Reply, Error> {
-    let (client, requests) = (&client, &mut messages);
+    let client = &client;
+    let requests = &mut messages;
     match method {
         Method::Range => one(ranges::range(client, requests.only().await?).await),
         Method::RangeStream => many(keeping(ranges::stream(client.clone(), requests.only().await?), messages)),
@@ -40,13 +42,10 @@ pub(crate) async fn run(client: Client, method: Method, mut messages: Messages) 
         Method::DeleteRange => write(client, requests, |store, request| store.delete_range(request)).await,
         Method::Txn => one(ranges::txn(client, requests.only().await?).await),
         Method::Compact => one(maintenance::compact(client, requests.only().await?).await),
-        Method::Watch => {
-            let batches = watches::stream(client.clone(), messages);
-            Ok(Reply::Many(batches.map(|batch| batch.map(|batch| encode_all(&batch))).boxed()))
-        }
+        Method::Watch => in_batches(watches::stream(client.clone(), messages)),
         Method::LeaseGrant => write(client, requests, |store, request| store.grant(request, random())).await,
         Method::LeaseRevoke => one(leases::revoke(client, requests.only().await?).await),
-        Method::LeaseKeepAlive => many(leases::keep_alive(client.clone(), messages)),
+        Method::LeaseKeepAlive => in_batches(leases::keep_alive(client.clone(), messages)),
         Method::LeaseTimeToLive => {
             let request = requests.only().await?;
             one(client.write(|store, memory| store.time_to_live(&request, memory, clock::now())).await)
@@ -92,12 +91,9 @@ pub(crate) async fn run(client: Client, method: Method, mut messages: Messages) 
         Method::RoleRevokePermission => {
             write(client, requests, |store, request| store.revoke_permission(request)).await
         }
-        Method::Check => {
-            read(client, requests, |_, pb::Empty {}| {
-                Ok(pb::HealthCheckResponse { status: ServingStatus::Serving.into() })
-            })
-            .await
-        }
+        Method::Check => read(client, requests, |_, pb::Empty {}| Ok(SERVING)).await,
+        // The stream ends with the connection when the keyspace is no longer served here.
+        Method::HealthWatch => many(stream::iter([client.read(|_| Ok(SERVING)).await]).chain(stream::pending())),
         Method::Lock => one(queues::lock(client, requests.only().await?).await),
         Method::Unlock => write(client, requests, queues::unlock).await,
         Method::Campaign => one(queues::campaign(client, requests.only().await?).await),
@@ -141,6 +137,10 @@ fn one(response: Result<impl Message, Error>) -> Result<Reply, Error> {
 
 fn many<A: Message>(responses: impl Stream<Item = Result<A, Error>> + Send + 'static) -> Result<Reply, Error> {
     Ok(Reply::Many(responses.map(|response| response.map(encode)).boxed()))
+}
+
+fn in_batches<A: Message>(batches: impl Stream<Item = Result<Vec<A>, Error>> + Send + 'static) -> Result<Reply, Error> {
+    Ok(Reply::Many(batches.map(|batch| batch.map(|batch| encode_all(&batch))).boxed()))
 }
 
 /// The stream has parts of its request, so that counts against the keyspace until the stream ends.

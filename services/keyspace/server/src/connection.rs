@@ -2,37 +2,39 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use futures::FutureExt as _;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use holdfast_keyspace_engine::Caller;
 use holdfast_wire_api::channel::accept_tls;
 use holdfast_wire_transport::clients::user_of;
+use http_body_util::BodyExt as _;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto::Builder;
+use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, rustls, server};
-use tracing::Instrument as _;
 
 use crate::budget::Budget;
 use crate::client::Client;
-use crate::http;
+use crate::client_stream::ClientStream;
 use crate::keyspace::{Phase, members_in};
 use crate::settings::Settings;
+use crate::{http, http2};
 
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
-/// Calls on one connection. A client waits with further ones.
-const STREAMS_MAX: u32 = 8192;
-/// What a client may send ahead, for one call and for all.
-const STREAM_WINDOW_BYTES: u32 = 256 << 10;
-const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
+/// What is read of a client that does not speak TLS.
+const REFUSED_BYTES_MAX: u64 = 256 << 10;
 /// How long a client may leave long responses unread while the keyspace has no room for further ones.
 const READ_WITHIN: Duration = Duration::from_secs(15);
+/// More than the answers to its pings.
+const READ_BYTES_MIN: usize = 64 << 10;
 const TLS_HANDSHAKE: u8 = 22;
 const NEEDS_TLS: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nthis keyspace needs TLS: use https and its credentials\n";
@@ -67,7 +69,7 @@ async fn handshake(config: Arc<rustls::ServerConfig>, mut stream: TcpStream) -> 
         stream.write_all(NEEDS_TLS).await?;
         stream.shutdown().await?;
         // Unread input would make the kernel drop the answer.
-        tokio::io::copy(&mut stream.take(STREAM_WINDOW_BYTES.into()), &mut tokio::io::sink()).await?;
+        tokio::io::copy(&mut stream.take(REFUSED_BYTES_MAX), &mut tokio::io::sink()).await?;
         bail!("the client does not speak TLS");
     }
     Ok(accept_tls(TlsAcceptor::from(config), stream).await?)
@@ -78,24 +80,11 @@ async fn serve_http(
     settings: &Settings,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
 ) -> Result<()> {
-    let (keyspace, member) = (Arc::clone(&client.keyspace), client.member);
-    let response_bytes = client.response_bytes.clone();
-    let mut builder = Builder::new(TokioExecutor::new());
-    builder
-        .http2()
-        .max_concurrent_streams(STREAMS_MAX)
-        // After a pause, a client may have given up all its calls at once.
-        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .auto_date_header(false);
-    let service = service_fn(move |request| {
-        let client = client.clone();
-        async { Ok::<_, Infallible>(http::answer(client, request).await) }.in_current_span()
-    });
-    let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
-    let (mut phase, mut pool, mut later_settings) =
-        (keyspace.phase.subscribe(), keyspace.pool.clone(), keyspace.settings.subscribe());
+    let keyspace = &client.keyspace;
+    let member = client.member;
+    let mut phase = keyspace.phase.subscribe();
+    let mut pool = keyspace.pool.clone();
+    let mut later_settings = keyspace.settings.subscribe();
     let has_to_end = async {
         let mut phase = keyspace.phase.subscribe();
         tokio::select! {
@@ -111,26 +100,44 @@ async fn serve_http(
             _ = has_left.map(drop) => {}
         }
     };
+    let sent_bytes = AtomicUsize::new(0);
     let serving = async {
-        tokio::select! {
-            ended = &mut connection => return ended,
-            () = has_to_drain => connection.as_mut().graceful_shutdown(),
+        let stream = ClientStream::open(stream, &sent_bytes).await?;
+        if stream.is_http2() {
+            Ok(http2::serve(&client, stream, has_to_drain).await?)
+        } else {
+            Ok(serve_http1(&client, stream, has_to_drain).await?)
         }
-        connection.await
     };
     tokio::select! {
-        ended = serving => ended.map_err(anyhow::Error::from_boxed),
+        ended = serving => ended,
         () = has_to_end => Ok(()),
-        () = has_stopped_reading(&response_bytes) => bail!("the client does not read, and others need the memory of its responses"),
+        () = has_stopped_reading(&client.response_bytes, &sent_bytes) => bail!("the client does not read, and others need the memory of its responses"),
     }
 }
 
-async fn has_stopped_reading(response_bytes: &Budget) {
-    let mut former = 0;
+async fn serve_http1(
+    client: &Client,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    has_to_drain: impl Future<Output = ()>,
+) -> hyper::Result<()> {
+    let service = service_fn(|request: Request<Incoming>| {
+        let request = request.map(|body| body.into_data_stream().err_into().boxed());
+        http::answer(client.clone(), request).map(Ok::<_, Infallible>).boxed()
+    });
+    let mut connection = std::pin::pin!(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+    tokio::select! {
+        ended = &mut connection => return ended,
+        () = has_to_drain => connection.as_mut().graceful_shutdown(),
+    }
+    connection.await
+}
+
+async fn has_stopped_reading(response_bytes: &Budget, sent_bytes: &AtomicUsize) {
     loop {
+        let was_exceeded = response_bytes.is_exceeded();
         tokio::time::sleep(READ_WITHIN).await;
-        let unread = if response_bytes.is_exceeded() { response_bytes.used_by_part() } else { 0 };
-        if unread == std::mem::replace(&mut former, unread) && unread > STREAM_WINDOW_BYTES as usize {
+        if sent_bytes.swap(0, Ordering::Relaxed) < READ_BYTES_MIN && was_exceeded && response_bytes.is_exceeded() {
             return;
         }
     }
@@ -143,11 +150,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_client_that_does_not_read_is_cut_off_and_only_when_memory_is_short() {
         let all = Budget::new(10 << 20);
-        let (hung, idle) = (all.part(), all.part());
-        let is_cut_off = async |part| timeout(10 * READ_WITHIN, has_stopped_reading(part)).await.is_ok();
+        let hung = all.part(0);
+        let idle = all.part(0);
+        let is_cut_off =
+            async |part| timeout(10 * READ_WITHIN, has_stopped_reading(part, &AtomicUsize::new(0))).await.is_ok();
         let _first = hung.charge(8 << 20);
         assert!(!is_cut_off(&hung).await);
         let _second = hung.charge(8 << 20);
         assert!(is_cut_off(&hung).await && !is_cut_off(&idle).await);
+        let slow_reading = AtomicUsize::new(READ_BYTES_MIN);
+        assert!(timeout(READ_WITHIN * 3 / 2, has_stopped_reading(&hung, &slow_reading)).await.is_err());
     }
 }

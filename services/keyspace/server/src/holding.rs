@@ -12,24 +12,31 @@ use tracing::Instrument as _;
 
 use crate::client::Client;
 use crate::keyspace::{Keyspace, Phase};
+use crate::resources::Resources;
 use crate::{DRAINED_WITHIN, upkeep};
 
 const INDEX: Config = Config {
     kind: *b"keyspac1",
     ring_bytes: 128 << 20,
     limits: Limits { checkpoint_bytes: 8 << 20, checkpoint_rows: 25_000, transaction_bytes_max: CHANGES_BYTES_MAX },
-    cache_bytes: 32 << 20,
 };
 
 /// Ends the connections of the keyspace, however its task ends.
 struct Closing(Arc<Keyspace>);
 
-pub(crate) async fn hold(attached: Attached<'_, Keyspace>) -> Result<Infallible> {
+pub(crate) async fn hold(attached: Attached<'_, Keyspace>, resources: &Resources) -> Result<Infallible> {
     let Attached { server, route, volume, handle, .. } = &attached;
-    let index = Index::open(Arc::clone(handle) as _, INDEX).await.context("open its index")?;
+    let index = Index::open(Arc::clone(handle) as _, INDEX, resources.cache.clone()).await.context("open its index")?;
     let own_address = server.config.listen.ip();
-    let keyspace =
-        Arc::new(Keyspace::new(route.id, volume, Arc::clone(handle), index, server.standby.view(), own_address));
+    let keyspace = Arc::new(Keyspace::new(
+        route.id,
+        volume,
+        Arc::clone(handle),
+        index,
+        server.standby.view(),
+        own_address,
+        resources,
+    ));
     let _closing = Closing(Arc::clone(&keyspace));
     let serving = async {
         let client = Client::of_server(&keyspace);
@@ -43,7 +50,7 @@ pub(crate) async fn hold(attached: Attached<'_, Keyspace>) -> Result<Infallible>
     // A task of its own, since a read that blocks would keep the journal from being written.
     let mut journal = tokio::task::JoinSet::new();
     let of_journal = Arc::clone(&keyspace);
-    journal.spawn(async move { of_journal.index.run().await }.in_current_span());
+    journal.spawn(async move { of_journal.index.run(|| of_journal.are_disks_full()).await }.in_current_span());
     tokio::select! {
         Some(ended) = journal.join_next() => Ok(ended??),
         cause = keyspace.failure() => Err(anyhow::Error::msg(cause)),

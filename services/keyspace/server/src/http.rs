@@ -9,7 +9,7 @@ use futures::stream::{self, BoxStream};
 use holdfast_keyspace_engine::Caller;
 use holdfast_wire_etcd::{Code, Error, Method, VERSION};
 use http_body_util::{Either, Full, StreamBody};
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Request, Response, StatusCode};
 use serde_json::json;
@@ -17,13 +17,23 @@ use serde_json::json;
 use crate::budget::{Budget, Charge};
 use crate::calls::{self, Encoded, Reply};
 use crate::client::Client;
-use crate::messages::{Format, Messages};
+use crate::messages::{Format, Messages, RequestBody};
 use crate::{json, token};
 
 const GRPC: &str = "application/grpc";
 const JSON: &str = "application/json";
+/// Those of etcd 3.6. All make the same check here.
+const PROBES: [&str; 7] = [
+    "/livez",
+    "/livez/serializable_read",
+    "/readyz",
+    "/readyz/data_corruption",
+    "/readyz/linearizable_read",
+    "/readyz/non_learner",
+    "/readyz/serializable_read",
+];
 
-type Body = Either<Full<Bytes>, StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>>;
+pub(crate) type Body = Either<Full<Bytes>, StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>>;
 
 /// Bytes that count against the keyspace until the connection has sent them.
 struct Charged {
@@ -31,7 +41,7 @@ struct Charged {
     _charge: Charge,
 }
 
-pub(crate) async fn answer(mut client: Client, request: Request<Incoming>) -> Response<Body> {
+pub(crate) async fn answer(mut client: Client, request: Request<RequestBody>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(GRPC.as_bytes()));
     let (format, method) = match head.uri.path() {
@@ -48,7 +58,13 @@ pub(crate) async fn answer(mut client: Client, request: Request<Incoming>) -> Re
     keyspace.calls_total.fetch_add(1, Ordering::Relaxed);
     let mut counted = keyspace.requests.begin(method.name());
     let call = keyspace.calls.charge(1);
-    if keyspace.calls.is_exceeded() || keyspace.response_bytes.is_exceeded_twice() {
+    // Other calls must not keep a client from renewing its leases.
+    let has_too_many_calls = if method == Method::LeaseKeepAlive {
+        keyspace.calls.is_exceeded_twice()
+    } else {
+        keyspace.calls.is_exceeded()
+    };
+    if has_too_many_calls || method != Method::LeaseKeepAlive && client.response_bytes.is_exceeded_twice() {
         counted.end(Some(Error::TooManyRequests.code()));
         return refusal(format, &Error::TooManyRequests);
     }
@@ -65,9 +81,10 @@ pub(crate) async fn answer(mut client: Client, request: Request<Incoming>) -> Re
     counted.end(reply.as_ref().err().map(Error::code));
     match (reply, format) {
         (Err(error), _) => refusal(format, &error),
-        (Ok(Reply::One(message)), Format::Json) => {
-            whole(StatusCode::OK, charged(&budget, as_json(method, &message, "", "")))
-        }
+        (Ok(Reply::One(message)), Format::Json) => whole(
+            StatusCode::OK,
+            charged(&budget, as_json(method, message.responses().next().unwrap_or_default(), "", "")),
+        ),
         (Ok(Reply::One(message)), Format::Grpc) => {
             streamed(format, method, budget, call, stream::iter([Ok(message)]).boxed())
         }
@@ -85,31 +102,32 @@ fn streamed(
 ) -> Response<Body> {
     let frames = stream::unfold(Some((messages, budget, call)), move |state| async move {
         let (mut messages, budget, call) = state?;
-        let bytes = match (messages.next().await.transpose(), format) {
-            (Ok(Some(Encoded(bytes))), Format::Grpc) => bytes,
-            (Ok(Some(message)), Format::Json) => as_json(method, &message, "{\"result\":", "}\n"),
-            (ended, Format::Grpc) => return Some((Ok(Frame::trailers(grpc_status(ended.err().as_ref()))), None)),
-            (Ok(None), Format::Json) => return None,
-            (Err(error), Format::Json) => {
-                return Some((Ok(Frame::data(format!("{}\n", json!({ "error": json::error(&error) })).into())), None));
+        let data = |bytes| Frame::data(charged(&budget, bytes));
+        let next = messages.next().await.transpose();
+        let goes_on = matches!(next, Ok(Some(_)));
+        let frames = match (next, format) {
+            (Ok(Some(Encoded(bytes))), Format::Grpc) => vec![data(bytes)],
+            // Some clients parse each chunk as one object.
+            (Ok(Some(batch)), Format::Json) => {
+                batch.responses().map(|response| data(as_json(method, response, "{\"result\":", "}\n"))).collect()
             }
+            (ended, Format::Grpc) => vec![Frame::trailers(grpc_status(ended.err().as_ref()))],
+            (Ok(None), Format::Json) => Vec::new(),
+            (Err(error), Format::Json) => vec![data(format!("{}\n", json!({ "error": json::error(&error) })).into())],
         };
-        Some((Ok(Frame::data(charged(&budget, bytes))), Some((messages, budget, call))))
+        Some((stream::iter(frames), goes_on.then_some((messages, budget, call))))
     });
-    let mut response = Response::new(Either::Right(StreamBody::new(frames.boxed())));
+    let mut response = Response::new(Either::Right(StreamBody::new(frames.flatten().map(Ok).boxed())));
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static(if format == Format::Grpc { GRPC } else { JSON }));
     response
 }
 
-fn as_json(method: Method, encoded: &Encoded, before: &str, after: &str) -> Vec<u8> {
-    let mut text = Vec::new();
-    for response in encoded.responses() {
-        text.extend_from_slice(before.as_bytes());
-        calls::sized(response.len(), || json::append(&mut text, method.messages()[1], response));
-        text.extend_from_slice(after.as_bytes());
-    }
+fn as_json(method: Method, response: &[u8], before: &str, after: &str) -> Vec<u8> {
+    let mut text = before.as_bytes().to_vec();
+    calls::sized(response.len(), || json::append(&mut text, method.messages()[1], response));
+    text.extend_from_slice(after.as_bytes());
     text
 }
 
@@ -144,12 +162,13 @@ fn grpc_status(error: Option<&Error>) -> HeaderMap {
 async fn page(client: &Client, path: &str) -> Response<Body> {
     let (status, page) = match path {
         "/version" => (StatusCode::OK, json!({ "etcdserver": VERSION, "etcdcluster": VERSION, "storage": VERSION })),
-        "/health" | "/livez" | "/readyz" => {
+        _ if path == "/health" || PROBES.contains(&path) => {
             let client = Client { caller: Caller::Anonymous, ..client.clone() };
             match client
                 .read(|store| if store.is_full() && path == "/health" { Err(Error::NoSpace) } else { Ok(()) })
                 .await
             {
+                Ok(()) if path != "/health" => return Response::new(Either::Left(Full::from("ok\n"))),
                 Ok(()) => (StatusCode::OK, json!({ "health": "true", "reason": "" })),
                 Err(error) => {
                     (StatusCode::SERVICE_UNAVAILABLE, json!({ "health": "false", "reason": error.to_string() }))

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use holdfast_wire_etcd::{DESCRIPTORS, Error};
 use prost::Message as _;
-use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
 use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Value, json};
 
@@ -21,11 +21,16 @@ pub(crate) fn first_length(text: &[u8]) -> Result<Option<usize>, Error> {
     }
 }
 
-/// Like etcd, it ignores fields that it does not know.
+/// Like etcd, it ignores fields that it does not know, and line breaks in base64.
 pub(crate) fn to_protobuf(message: &str, text: &[u8]) -> Result<Vec<u8>, Error> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let parsed =
         DynamicMessage::deserialize_with_options(descriptor(message), &mut Deserializer::from_slice(text), &options);
+    let parsed = parsed.or_else(|_| {
+        let mut value = serde_json::from_slice(text)?;
+        join_lines(&mut value, &Kind::Message(descriptor(message)));
+        DynamicMessage::deserialize_with_options(descriptor(message), value, &options)
+    });
     parsed.map(|parsed| parsed.encode_to_vec()).map_err(|error| invalid(&error))
 }
 
@@ -39,6 +44,22 @@ pub(crate) fn append(text: &mut Vec<u8>, message: &str, protobuf: &[u8]) {
 pub(crate) fn error(error: &Error) -> Value {
     let (text, code) = (error.to_string(), error.code() as u8);
     json!({ "error": text, "code": code, "grpc_code": code, "message": text })
+}
+
+/// Removes the line breaks from all fields of bytes.
+fn join_lines(value: &mut Value, kind: &Kind) {
+    match (value, kind) {
+        (Value::String(text), Kind::Bytes) => text.retain(|character| !matches!(character, '\r' | '\n')),
+        (Value::Array(items), _) => items.iter_mut().for_each(|item| join_lines(item, kind)),
+        (Value::Object(members), Kind::Message(message)) => {
+            for (name, member) in members {
+                if let Some(field) = message.get_field_by_name(name).or_else(|| message.get_field_by_json_name(name)) {
+                    join_lines(member, &field.kind());
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
 fn descriptor(message: &str) -> MessageDescriptor {
@@ -72,5 +93,16 @@ mod tests {
         let mut text = Vec::new();
         append(&mut text, "etcd.RangeRequest", &to_protobuf("etcd.RangeRequest", request).unwrap());
         assert_eq!(text, br#"{"key":"YQ==","range_end":"Yg==","limit":"3","revision":"4","sort_order":"DESCEND"}"#);
+    }
+
+    #[test]
+    fn base64_may_have_line_breaks_and_a_name_keeps_them() {
+        let parse = |key| {
+            to_protobuf(
+                Method::RoleGrantPermission.messages()[0],
+                json!({ "name": "a\n", "perm": { "key": key } }).to_string().as_bytes(),
+            )
+        };
+        assert_eq!(parse("YW\r\nJj\n").unwrap(), parse("YWJj").unwrap());
     }
 }

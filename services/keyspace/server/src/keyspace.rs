@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_attach_handle::Handle;
 use holdfast_daemon_standby::View;
-use holdfast_keyspace_engine::{Memory, State, StreamId, Watchers};
+use holdfast_keyspace_engine::{Memory, ReadCache, State, StreamId, Watchers};
 use holdfast_service_index::Index;
 use holdfast_service_metrics::Requests;
 use holdfast_service_names::{KEYSPACE_POOL, keyspace_quota_bytes, server_address};
@@ -18,6 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::budget::Budget;
+use crate::resources::{KEYSPACE_BYTES_MIN, Resources};
 use crate::settings::Settings;
 
 /// Reads that run at once. Each blocks a thread while it waits for a page.
@@ -36,6 +37,7 @@ pub(crate) struct Keyspace {
     pub settings: watch::Sender<Option<Arc<Settings>>>,
     pub handle: Arc<Handle>,
     pub index: Index,
+    pub read_cache: Arc<ReadCache>,
     /// Locked by the one transaction that runs.
     pub memory: tokio::sync::Mutex<Memory>,
     pub has_leases: Notify,
@@ -95,6 +97,7 @@ impl Keyspace {
         index: Index,
         pool: watch::Receiver<View>,
         own_address: IpAddr,
+        resources: &Resources,
     ) -> Keyspace {
         Keyspace {
             id,
@@ -105,6 +108,7 @@ impl Keyspace {
             settings: watch::Sender::new(None),
             handle,
             index,
+            read_cache: Arc::default(),
             memory: Default::default(),
             has_leases: Notify::new(),
             compaction: Default::default(),
@@ -118,8 +122,8 @@ impl Keyspace {
             connections: Budget::new(8192),
             calls: Budget::new(65_536),
             short_calls: Budget::new(65_536),
-            request_bytes: Budget::new(256 << 20),
-            response_bytes: Budget::new(512 << 20),
+            request_bytes: resources.request_bytes.part(KEYSPACE_BYTES_MIN),
+            response_bytes: resources.response_bytes.part(KEYSPACE_BYTES_MIN),
             requests: Requests::default(),
             calls_total: AtomicU64::new(0),
             refused_connections_total: AtomicU64::new(0),

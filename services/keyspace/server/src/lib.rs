@@ -10,14 +10,17 @@ mod admin;
 mod budget;
 mod calls;
 mod client;
+mod client_stream;
 mod connection;
 mod holding;
 mod http;
+mod http2;
 mod json;
 mod keyspace;
 mod listener;
 mod messages;
 mod metrics;
+mod resources;
 mod settings;
 mod subscription;
 mod token;
@@ -31,6 +34,7 @@ use futures::future::join_all;
 use holdfast_service_server::{Config, Listeners};
 
 use crate::keyspace::Keyspace;
+use crate::resources::Resources;
 
 /// How long a server that ends waits for the calls that it serves, and again for those that it passes on.
 const DRAINED_WITHIN: Duration = Duration::from_millis(500);
@@ -52,8 +56,11 @@ async fn serve(server: Arc<Server>, Listeners { api, probes }: Listeners) -> Res
     if let Some(probes) = probes {
         tokio::spawn(holdfast_wire_api::http::serve(probes, Arc::new(metrics::Probes(Arc::clone(&server)))));
     }
+    let resources = Resources::new();
     let of_view = Arc::clone(&server);
-    tokio::spawn(Arc::clone(&server).follow_view(move |route| serve_volume(Arc::clone(&of_view), route)));
+    tokio::spawn(
+        Arc::clone(&server).follow_view(move |route| serve_volume(Arc::clone(&of_view), route, resources.clone())),
+    );
     stop.await;
     join_all(server.begin_to_stop().iter().map(|keyspace| keyspace.drain(DRAINED_WITHIN))).await;
     server.standby.leave().await;
@@ -62,7 +69,10 @@ async fn serve(server: Arc<Server>, Listeners { api, probes }: Listeners) -> Res
     Ok(())
 }
 
-async fn serve_volume(server: Arc<Server>, route: Arc<Route>) {
+async fn serve_volume(server: Arc<Server>, route: Arc<Route>, resources: Resources) {
     let socket = server.bind(&route).await;
-    tokio::join!(listener::accept(&server, &route, socket), server.hold(&route, holding::hold));
+    tokio::join!(
+        listener::accept(&server, &route, socket),
+        server.hold(&route, |attached| holding::hold(attached, &resources))
+    );
 }

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _};
 use holdfast_wire_etcd::{Error, Method, REQUEST_BYTES_MAX};
-use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
 use prost::Message;
 use tokio::sync::Semaphore;
 
@@ -24,6 +24,8 @@ const SHORT_BYTES_MAX: usize = 4096;
 /// Longer JSON is parsed on a thread of its own, one request of a keyspace at a time.
 const SHORT_JSON_BYTES_MAX: usize = 32 << 10;
 
+pub(crate) type RequestBody = BoxStream<'static, anyhow::Result<Bytes>>;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Grpc,
@@ -32,7 +34,7 @@ pub(crate) enum Format {
 
 pub(crate) struct Messages {
     /// `None` after its end.
-    body: Option<Incoming>,
+    body: Option<RequestBody>,
     format: Format,
     method: Method,
     received: BytesMut,
@@ -41,7 +43,7 @@ pub(crate) struct Messages {
 }
 
 impl Messages {
-    pub fn new(body: Incoming, format: Format, method: Method, keyspace: &Keyspace) -> Messages {
+    pub fn new(body: RequestBody, format: Format, method: Method, keyspace: &Keyspace) -> Messages {
         let (charge, parsing) = (keyspace.request_bytes.charge(0), Arc::clone(&keyspace.parsing));
         Messages { body: Some(body), format, method, received: BytesMut::new(), charge, parsing }
     }
@@ -84,7 +86,15 @@ impl Messages {
 
     /// The next request, if it has arrived and takes no time.
     pub fn next_received<T: Message + Default>(&mut self) -> Result<Option<T>, Error> {
-        if self.has_long_json() { Ok(None) } else { self.decode_first() }
+        while !self.has_long_json() {
+            if let Some(request) = self.decode_first()? {
+                return Ok(Some(request));
+            }
+            if self.body.is_none() || self.receive().now_or_never().transpose()?.is_none() {
+                break;
+            }
+        }
+        Ok(None)
     }
 
     fn has_long_json(&self) -> bool {
@@ -107,15 +117,14 @@ impl Messages {
 
     async fn receive(&mut self) -> Result<(), Error> {
         let Some(body) = &mut self.body else { return Ok(()) };
-        match body.frame().await {
+        match body.next().await {
             None => self.body = None,
             Some(Err(error)) => return Err(Error::Invalid(format!("the request is cut off: {error}"))),
-            Some(Ok(frame)) => {
-                self.received.extend_from_slice(&frame.into_data().unwrap_or_default());
-                if !self.received.is_empty()
-                    && !self.charge.set(self.received.len())
-                    && self.received.len() > SHORT_BYTES_MAX
-                {
+            Some(Ok(bytes)) => {
+                self.received.extend_from_slice(&bytes);
+                let is_short = self.received.len() <= SHORT_BYTES_MAX
+                    || self.method == Method::LeaseKeepAlive && self.received.len() - bytes.len() <= SHORT_BYTES_MAX;
+                if !self.charge.set(self.received.len()) && !is_short {
                     return Err(Error::TooManyRequests);
                 }
             }

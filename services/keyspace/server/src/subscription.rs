@@ -1,18 +1,15 @@
 //! [`Subscription`]: the watchers of one stream, or of one call that waits.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use holdfast_keyspace_engine::{Caller, Events, Step, StreamId, Watch};
 use holdfast_wire_etcd::{Error, pb};
 use tokio::sync::Notify;
 
-use crate::client::{Client, RESPONSE_BYTES_MAX};
+use crate::client::Client;
 
 /// The identifier in a response that concerns no single watcher.
 pub(crate) const NO_WATCHER: i64 = -1;
-/// How often a stream checks whether the responses of the keyspace leave room for its events.
-const ROOM_CHECKED_EVERY: Duration = Duration::from_millis(500);
 
 pub(crate) struct Subscription {
     pub stream: StreamId,
@@ -56,16 +53,7 @@ impl Subscription {
                 }
                 Some(Step::Read { id, watch, from, through }) => (id, watch, from, through),
             };
-            let read = self.client.read_unconfirmed(|store| {
-                if keyspace.response_bytes.is_exceeded_twice() {
-                    return Err(Error::TooManyRequests);
-                }
-                let lacks_room = store.context().response_bytes_max < RESPONSE_BYTES_MAX;
-                let events = store.events(&watch, from, through);
-                events.map_err(|error| {
-                    if lacks_room && error == Error::ResponseTooLarge { Error::TooManyRequests } else { error }
-                })
-            });
+            let read = self.client.read_unconfirmed(|store| store.events(&watch, from, through));
             let (compact_revision, cancel_reason) = match read.await {
                 Ok(Events::Read { events, through }) => {
                     keyspace.hub().watchers.on_read(self.stream, id, through, !events.is_empty());
@@ -75,10 +63,7 @@ impl Subscription {
                     return Ok((pb::WatchResponse { events, ..response(id, through) }, watch.allows_fragments));
                 }
                 Ok(Events::Compacted(revision)) => (revision, String::new()),
-                Err(Error::TooManyRequests | Error::Timeout) => {
-                    tokio::time::sleep(ROOM_CHECKED_EVERY).await;
-                    continue;
-                }
+                Err(Error::TooManyRequests | Error::Timeout) => continue,
                 Err(error @ Error::ResponseTooLarge) => (0, error.cancel_reason()),
                 Err(error) => return Err(error),
             };

@@ -10,6 +10,7 @@ use holdfast_attach_peers::clock;
 use holdfast_daemon_standby::View;
 use holdfast_keyspace_engine::{ChangedKeys, State, Watchers};
 use holdfast_types::id::VolumeId;
+use holdfast_wire_api::v1::KeyspaceSettings;
 use holdfast_wire_etcd::Error;
 use prost::Message as _;
 use tokio::task::JoinSet;
@@ -29,6 +30,8 @@ const REVOCATIONS_AT_ONCE: usize = 32;
 /// How long a sweep waits for watchers that are behind. Those that still are then get `compact_revision`.
 const WATCHERS_CATCH_UP_WITHIN: Duration = Duration::from_secs(1);
 const AGE_CHECKED_EVERY: Duration = Duration::from_secs(5);
+/// Watchers catch up much sooner, so a keyspace keeps that memory only while it needs it.
+const READ_CACHE_CLEARED_EVERY: Duration = Duration::from_secs(30);
 
 /// Prepares a keyspace that was just opened for its clients.
 pub(crate) async fn begin(client: &Client) -> Result<()> {
@@ -38,7 +41,13 @@ pub(crate) async fn begin(client: &Client) -> Result<()> {
     let stored = match stored.context("read its settings")? {
         Some(stored) if stored.volume_id == keyspace.id.to_string() => stored,
         of_origin => {
-            let stored = Stored::new(keyspace.id, Default::default())?;
+            // The other settings say who may connect, which a copy decides by itself.
+            let KeyspaceSettings { history_seconds, progress_interval_ms, .. } =
+                of_origin.clone().unwrap_or_default().values;
+            let stored = Stored::new(
+                keyspace.id,
+                KeyspaceSettings { history_seconds, progress_interval_ms, ..Default::default() },
+            )?;
             let adoption = client.write(|store, _| {
                 if of_origin.is_some() {
                     store.continue_as_copy(now_micros());
@@ -68,6 +77,7 @@ pub(crate) async fn run(client: &Client) -> Result<Infallible> {
     jobs.spawn(repeat(client.clone(), end_leases).in_current_span());
     jobs.spawn(repeat(client.clone(), sweep).in_current_span());
     jobs.spawn(repeat(client.clone(), compact_by_age).in_current_span());
+    jobs.spawn(repeat(client.clone(), clear_read_cache).in_current_span());
     jobs.spawn(repeat(client.clone(), follow_mirror).in_current_span());
     Err(jobs.join_next().await.expect("there are jobs")?.into())
 }
@@ -101,13 +111,16 @@ async fn notify_watchers(client: Client) -> Result<Infallible, Error> {
         }
         let progress = |state: &State| (state.compacted, state.swept, state.is_sweeping());
         keyspace.compaction.send_if_modified(|known| progress(&std::mem::replace(known, state)) != progress(&state));
-        keyspace.index.wait_for_change(sequence).await;
+        if changed.through >= state.revision {
+            keyspace.index.wait_for_change(sequence).await;
+        }
     }
 }
 
 /// The time of the leases passes only while clients could renew them.
 async fn end_leases(client: Client) -> Result<Infallible, Error> {
-    let (keyspace, mut checked_at) = (&client.keyspace, clock::now());
+    let keyspace = &client.keyspace;
+    let mut checked_at = clock::now();
     loop {
         let remaining = keyspace.memory.lock().await.first_remaining(checked_at);
         let Some(pause) = remaining.map(|remaining| remaining.min(LEASES_CHECKED_EVERY)) else {
@@ -127,10 +140,12 @@ async fn end_leases(client: Client) -> Result<Infallible, Error> {
         let workers = if memory.first_expired(now).is_some() { REVOCATIONS_AT_ONCE } else { 0 };
         drop(memory);
         let revoke_expired = || async {
-            while client
-                .write(|store, memory| memory.first_expired(now).map(|lease| store.revoke(lease)).transpose())
-                .await?
-                .is_some()
+            // The next check must not take a long row of revocations for a stall.
+            while clock::now().since(now) < STALL_FROM / 2
+                && client
+                    .write(|store, memory| memory.first_expired(now).map(|lease| store.revoke(lease)).transpose())
+                    .await?
+                    .is_some()
             {}
             Ok(())
         };
@@ -148,7 +163,12 @@ fn counted_despite_stall(pause: Duration) -> Duration {
 }
 
 async fn sweep(client: Client) -> Result<Infallible, Error> {
-    let (keyspace, mut swept) = (&client.keyspace, 0);
+    let keyspace = &client.keyspace;
+    let mut swept = 0;
+    // An earlier version may have left the keyspace full of its last deletions.
+    if !keyspace.are_disks_full() {
+        client.write(|store, _| store.sweep(0)).await?;
+    }
     loop {
         let is_due = |state: &State| state.compacted > swept && !state.has_swept(state.compacted);
         let up_to = keyspace.compaction.subscribe().wait_for(is_due).await.map_or(0, |state| state.compacted);
@@ -174,6 +194,13 @@ async fn compact_by_age(client: Client) -> Result<Infallible, Error> {
             compaction.await?;
         }
         sleep(AGE_CHECKED_EVERY).await;
+    }
+}
+
+async fn clear_read_cache(client: Client) -> Result<Infallible, Error> {
+    loop {
+        sleep(READ_CACHE_CLEARED_EVERY).await;
+        client.keyspace.read_cache.clear();
     }
 }
 

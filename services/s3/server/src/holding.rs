@@ -26,7 +26,8 @@ pub(crate) async fn hold_index(
     store: &str,
     attached: Attached<'_, Held>,
 ) -> Result<Infallible> {
-    let index = Arc::new(HeldIndex::open(store, &attached).await.context("open its index")?);
+    let index =
+        Arc::new(HeldIndex::open(store, &attached, process.index_cache.clone()).await.context("open its index")?);
     let held = Arc::new(Held::Index(Arc::clone(&index)));
     let id = attached.route.id;
     let opening = Some(Arc::clone(&held));

@@ -12,7 +12,7 @@ use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::lifecycle::advance_date;
 use holdfast_s3_engine::state::{GetStatus, Status};
 use holdfast_s3_engine::{CHANGES_BYTES_MAX, Context, Millis, Report, Request, decode, execute};
-use holdfast_service_index::{Config, Index};
+use holdfast_service_index::{Cache, Config, Index};
 use holdfast_service_journal::{Changes, Limits, View};
 use holdfast_service_names::s3::index_quota_bytes;
 use holdfast_service_names::{S3_POOL, part_in};
@@ -24,9 +24,7 @@ use tokio::task::{block_in_place, spawn_blocking};
 
 const LIMITS: Limits =
     Limits { checkpoint_bytes: 8 << 20, checkpoint_rows: 25_000, transaction_bytes_max: CHANGES_BYTES_MAX };
-/// For the pages of one index, as far as it has so many. The pages of 300,000 small objects take about 110 MiB.
-const CACHE_BYTES: usize = 384 << 20;
-const INDEX: Config = Config { kind: *b"s3store1", ring_bytes: 48 << 20, limits: LIMITS, cache_bytes: CACHE_BYTES };
+const INDEX: Config = Config { kind: *b"s3store1", ring_bytes: 48 << 20, limits: LIMITS };
 /// Each blocks a thread while it waits for a page.
 const READS_MAX: usize = 16;
 /// A longer call, such as the completion of many parts, runs where it delays no other store.
@@ -50,8 +48,8 @@ pub(crate) struct HeldIndex {
 }
 
 impl HeldIndex {
-    pub async fn open<H>(store: &str, attached: &Attached<'_, H>) -> anyhow::Result<HeldIndex> {
-        let index = Index::open(Arc::clone(&attached.handle) as _, INDEX).await?;
+    pub async fn open<H>(store: &str, attached: &Attached<'_, H>, cache: Cache) -> anyhow::Result<HeldIndex> {
+        let index = Index::open(Arc::clone(&attached.handle) as _, INDEX, cache).await?;
         let request = Request { caller: Caller::Server, turn: None, call: GetStatus.into() };
         let status = decode::<holdfast_s3_engine::Result<Status>>(
             &execute(&index.durable_view(), Context::default(), &request)?.0,
@@ -75,8 +73,9 @@ impl HeldIndex {
     /// Writes the journal, until the index has to be opened again.
     pub async fn run(&self) -> anyhow::Result<Infallible> {
         let mut failure = self.failure.subscribe();
+        let are_disks_full = || self.pool.borrow().volumes.get(&self.id).is_some_and(|volume| volume.disks_full);
         tokio::select! {
-            ended = self.index.run() => Ok(ended?),
+            ended = self.index.run(are_disks_full) => Ok(ended?),
             cause = failure.wait_for(Option::is_some) => Err(anyhow!(cause?.clone().unwrap_or_default())),
         }
     }
@@ -99,7 +98,7 @@ impl HeldIndex {
         Ok(Message { content: answer.into(), ..Message::default() })
     }
 
-    /// One at a time, since its view keeps the tree from using pages again.
+    /// One at a time, since its view keeps the space of former rows.
     pub async fn check(&self) -> anyhow::Result<Report> {
         let turn = Arc::clone(&self.checks).acquire_owned().await?;
         self.index.confirm().await;
@@ -131,7 +130,7 @@ impl HeldIndex {
         Ok(answer)
     }
 
-    /// redb answers no further read after one has failed.
+    /// After a read has failed, the index is opened again.
     fn execute(&self, view: &View, request: &Request) -> Result<(Vec<u8>, Changes), Unanswered> {
         execute(view, self.context(), request).map_err(|error| {
             self.failure.send_replace(Some(error.to_string()));
@@ -155,7 +154,8 @@ impl HeldIndex {
             now,
             date: date.0,
             random,
-            index_quota_bytes: index_quota_bytes(size),
+            // With this quota the store is full, whatever rows it has.
+            index_quota_bytes: if self.index.lacks_space() { 1 } else { index_quota_bytes(size) },
             is_index_on_full_disks: own_volume.is_some_and(|volume| volume.disks_full),
             is_any_part_on_full_disks: full_parts.any(|(store, _)| store == self.store),
         }

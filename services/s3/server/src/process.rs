@@ -12,11 +12,15 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::peers::Peers;
 use crate::{Route, Server};
 
+/// For the blocks of all indexes that the server holds, as far as they have so many.
+const INDEX_CACHE_BYTES: u64 = 384 << 20;
+
 pub(crate) struct Process {
     pub server: Arc<Server>,
     pub peers: Peers,
     pub resources: Arc<Resources>,
     pub cache: Option<Arc<Cache>>,
+    pub index_cache: holdfast_service_index::Cache,
     /// Each connection of a client has a receiver.
     pub connections: watch::Sender<()>,
     volumes: Mutex<BTreeMap<Part, Volume>>,
@@ -42,6 +46,7 @@ impl Process {
             peers,
             resources: Arc::default(),
             cache,
+            index_cache: holdfast_service_index::Cache::new(INDEX_CACHE_BYTES),
             connections: watch::Sender::new(()),
             volumes: Mutex::default(),
         }

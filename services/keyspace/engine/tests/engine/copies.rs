@@ -38,5 +38,21 @@ fn the_later_of_two_copies_of_a_recent_copy_has_the_higher_revision() {
         });
         copy.unwrap()
     });
-    assert_eq!(later - earlier, 10_000_000);
+    assert_eq!(later - earlier, 500_000);
+    assert!(later.to_string().len() <= 14, "clients in Lua would round it");
+}
+
+#[test]
+fn the_copy_of_a_keyspace_with_16_digits_follows_the_clock_of_its_origin() {
+    const MICROS: i64 = 1_800_000_000_000_000;
+    let mut keyspace = Keyspace::new();
+    let bumped = [&MICROS.to_be_bytes()[..], b"_", &[0; 8]].concat();
+    // `etcdutl snapshot restore --bump-revision` writes such a row.
+    keyspace.import(&[(b"key".into(), bumped, Vec::new())]).unwrap();
+    assert_eq!(keyspace.state().revision, MICROS);
+    let copy = keyspace.run(|store| {
+        store.continue_as_copy(MICROS + 7);
+        Ok(store.state().revision)
+    });
+    assert_eq!(copy, Ok(MICROS + 7));
 }

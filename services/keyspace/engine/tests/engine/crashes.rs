@@ -14,8 +14,14 @@ use crate::requests;
 
 const BLOCK: usize = 4096;
 const LIMITS: Limits = Limits { checkpoint_bytes: 16 << 10, checkpoint_rows: 1000, transaction_bytes_max: 64 << 10 };
-const HEADER: Header =
-    Header { unfinished_openings: 0, kind: *b"testing1", salt: 7, ring_bytes: LIMITS.ring_bytes_min(), tree_bytes: 0 };
+const HEADER: Header = Header {
+    unfinished_openings: 0,
+    kind: *b"testing1",
+    salt: 7,
+    ring_bytes: LIMITS.ring_bytes_min(),
+    redb_bytes: 0,
+    has_root: false,
+};
 
 struct Holder {
     journal: Journal,

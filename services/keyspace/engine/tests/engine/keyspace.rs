@@ -1,10 +1,11 @@
 //! [`Keyspace`]: the rows and the memory of one holder, whose changes are durable at once.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_keyspace_engine::{Caller, Context, Events, Memory, State, Store, validate_txn};
+use holdfast_keyspace_engine::{Caller, Context, Events, Memory, ReadCache, State, Store, validate_txn};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_etcd::{Error, pb};
 
@@ -40,7 +41,8 @@ impl Keyspace {
 
     /// With the rights of the server.
     pub fn read<T>(&self, request: impl FnOnce(&mut Store<'_>) -> T) -> T {
-        request(&mut Store::open(&self.rows, &context()).unwrap())
+        let context = Context { read_cache: Arc::clone(&self.context.read_cache), ..context() };
+        request(&mut Store::open(&self.rows, &context).unwrap())
     }
 
     pub fn keys(&self) -> Vec<Bytes> {
@@ -141,5 +143,11 @@ impl Keyspace {
 }
 
 pub fn context() -> Context {
-    Context { caller: Caller::Server, header: Default::default(), quota_bytes: u64::MAX, response_bytes_max: 256 << 20 }
+    Context {
+        caller: Caller::Server,
+        header: Default::default(),
+        quota_bytes: u64::MAX,
+        response_bytes_max: 256 << 20,
+        read_cache: Arc::new(ReadCache::new(0)),
+    }
 }

@@ -33,6 +33,17 @@ fn a_full_keyspace_still_reads_deletes_and_compacts_and_then_has_room_again() {
 }
 
 #[test]
+fn a_keyspace_that_is_full_of_empty_values_has_room_after_their_deletion_is_compacted() {
+    let mut keyspace = Keyspace::new();
+    keyspace.txn(&puts(100)).unwrap();
+    keyspace.context.quota_bytes = keyspace.state().used_bytes;
+    keyspace.delete("key", "kez");
+    keyspace.compact(keyspace.state().revision);
+    assert_eq!(keyspace.state().used_bytes, 0);
+    keyspace.txn(&puts(1)).unwrap();
+}
+
+#[test]
 fn a_transaction_has_at_most_128_conditions_and_128_operations_in_a_branch() {
     let mut keyspace = Keyspace::new();
     for (count, expected) in [(129, Err(Error::TooManyOperations)), (128, Ok(()))] {

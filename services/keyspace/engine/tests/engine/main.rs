@@ -5,6 +5,7 @@
 mod access;
 mod check;
 mod copies;
+mod costs;
 mod crashes;
 mod formats;
 mod keyspace;

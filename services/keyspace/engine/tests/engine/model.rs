@@ -270,10 +270,19 @@ fn has_duplicates(operations: &[pb::RequestOp]) -> bool {
         _ => false,
     };
     operations.iter().enumerate().any(|(place, operation)| {
-        let earlier: Vec<&Request> = operations[..place].iter().flat_map(leaves).collect();
+        let is_nested = |operation: &pb::RequestOp| matches!(operation.request, Some(Request::RequestTxn(_)));
+        let conflicts_with = |earlier| {
+            let is_checked = |one: &&Request| {
+                !(is_nested(operation) && is_nested(earlier) && matches!(one, Request::RequestDeleteRange(_)))
+            };
+            leaves(operation)
+                .into_iter()
+                .filter(is_checked)
+                .any(|one| leaves(earlier).iter().any(|other| conflict(one, other)))
+        };
         let has_nested = matches!(&operation.request, Some(Request::RequestTxn(nested))
             if has_duplicates(&nested.success) || has_duplicates(&nested.failure));
-        has_nested || leaves(operation).iter().any(|one| earlier.iter().any(|other| conflict(one, other)))
+        has_nested || operations[..place].iter().any(conflicts_with)
     })
 }
 

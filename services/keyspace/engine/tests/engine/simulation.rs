@@ -163,7 +163,9 @@ impl World {
             let kvs = self.keyspace.run(|store| store.range(&request)).unwrap().kvs;
             assert_same(kvs, self.model.keys_at(revision).cloned().collect(), &request);
         }
-        self.notify_watchers();
+        while self.watchers.revision() < self.model.revision() {
+            self.notify_watchers();
+        }
         for stream in &mut self.streams {
             stream.catch_up(&self.keyspace, &mut self.watchers, &self.model);
         }

@@ -1,13 +1,14 @@
 //! The calls on leases that take several steps.
 
 use futures::{Stream, TryStreamExt as _};
+use holdfast_keyspace_engine::Store;
 use holdfast_wire_etcd::{Error, pb};
 
 use crate::client::Client;
 use crate::messages::Messages;
 
-/// Renewals of one stream that share a confirmation.
-const RENEWALS_AT_ONCE: usize = 64;
+/// Renewals of one stream that share a confirmation. They are still a short request.
+const RENEWALS_AT_ONCE: usize = 500;
 
 pub(super) async fn revoke(client: &Client, request: pb::LeaseRequest) -> Result<pb::HeaderResponse, Error> {
     let step = || client.write(|store, _| Ok((store.revoke(request.id)?, store.header_response())));
@@ -23,7 +24,10 @@ pub(super) async fn revoke(client: &Client, request: pb::LeaseRequest) -> Result
 }
 
 /// It holds no lock between two responses, since a client that does not read keeps the stream from being polled.
-pub(super) fn keep_alive(client: Client, messages: Messages) -> impl Stream<Item = Result<pb::LeaseResponse, Error>> {
+pub(super) fn keep_alive(
+    client: Client,
+    messages: Messages,
+) -> impl Stream<Item = Result<Vec<pb::LeaseResponse>, Error>> {
     let batches = futures::stream::try_unfold((client, messages), |(client, mut messages)| async {
         let Some(first) = messages.next::<pb::LeaseRequest>().await? else { return Ok(None) };
         let mut requests = vec![first];
@@ -32,10 +36,22 @@ pub(super) fn keep_alive(client: Client, messages: Messages) -> impl Stream<Item
         {
             requests.push(request);
         }
-        let responses = client
-            .write(|store, _| requests.iter().map(|request| store.renew(request.id)).collect::<Result<Vec<_>, _>>())
-            .await?;
-        Ok(Some((futures::stream::iter(responses.into_iter().map(Ok)), (client, messages))))
+        let (responses, refusal) = client.write(|store, _| Ok(renew_each(store, &requests))).await?;
+        let results = (!responses.is_empty()).then_some(Ok(responses)).into_iter().chain(refusal.map(Err));
+        Ok(Some((futures::stream::iter(results), (client, messages))))
     });
     batches.try_flatten()
+}
+
+/// A refusal ends the stream, but the other leases of the batch are renewed.
+fn renew_each(store: &mut Store<'_>, requests: &[pb::LeaseRequest]) -> (Vec<pb::LeaseResponse>, Option<Error>) {
+    let mut responses = Vec::new();
+    let mut refusal = None;
+    for request in requests {
+        match store.renew(request.id) {
+            Ok(response) => responses.push(response),
+            Err(error) => refusal = Some(error),
+        }
+    }
+    (responses, refusal)
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::Stream;
-use holdfast_keyspace_engine::Store;
+use holdfast_keyspace_engine::{State, Store};
 use holdfast_keyspace_snapshot::Writer;
 use holdfast_wire_etcd::pb::alarm_member::AlarmType;
 use holdfast_wire_etcd::pb::alarm_request::AlarmAction;
@@ -17,13 +17,15 @@ use crate::keyspace::{Alarm, member_id};
 /// Scripts for etcd list the alarm, make room, and expect to find the alarm still there when they disarm it.
 const ALARM_LISTED_FOR: Duration = Duration::from_secs(60);
 const SNAPSHOT_PART_BYTES: usize = 256 << 10;
-/// A snapshot keeps the tree from using pages again, so a client that does not read it is cut off.
+/// A snapshot keeps the space of former rows, so a client that does not read it is cut off.
 const SNAPSHOT_PART_READ_WITHIN: Duration = Duration::from_secs(30);
 
 pub(super) async fn compact(client: &Client, request: pb::CompactionRequest) -> Result<pb::HeaderResponse, Error> {
     let response = client.write(|store, _| store.compact(request.revision)).await?;
     if request.physical {
-        let _ = client.keyspace.compaction.subscribe().wait_for(|state| state.has_swept(request.revision)).await;
+        // A full keyspace may have compacted one further revision by itself.
+        let is_swept = |state: &State| state.has_swept(state.compacted.clamp(request.revision, request.revision + 1));
+        let _ = client.keyspace.compaction.subscribe().wait_for(is_swept).await;
     }
     Ok(response)
 }
@@ -100,7 +102,7 @@ pub(super) async fn snapshot(client: Client) -> Result<impl Stream<Item = Result
         let _turn = turn;
         let send =
             |part| runtime.block_on(sender.send_timeout(part, SNAPSHOT_PART_READ_WITHIN)).map_err(|_| Error::Timeout);
-        client.noting_failure(write_snapshot(&client, || sender.is_closed(), send))
+        write_snapshot(&client, || sender.is_closed(), send)
     });
     Ok(futures::stream::try_unfold((parts, export), |(mut parts, export)| async {
         match parts.recv().await {

@@ -1,0 +1,269 @@
+//! [`TreeWriter`]: chooses the next step, and commits it. It is the only one to change the tree, and its calls block.
+//!
+//! A checkpoint is written only if it leaves the space that merges need, and merges free what is outdated. So the index
+//! lacks space only if its present rows and one checkpoint do not fit.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use holdfast_attach_handle::Error as VolumeError;
+use holdfast_service_journal::{BLOCK_BYTES, Checkpoint, Header};
+
+use crate::area::Areas;
+use crate::block::row_bytes;
+use crate::cache::Cache;
+use crate::device::{Device, wait};
+use crate::error::Error;
+use crate::manifest::Committed;
+use crate::policy::{Circumstances, LevelSize, Sizes, may_merge_on_full_disks, next_merge};
+use crate::run_writer::RunWriter;
+use crate::sorted_file::Run;
+use crate::tree::{Level, Tree};
+
+/// Between two checkpoints, each merge advances by this many times the length of the first, so that it ends.
+const MERGE_PACE: u64 = 3;
+/// How long a step waits for views of former versions, if it needs their space.
+const VIEWS_END_WITHIN: Duration = Duration::from_secs(2);
+/// Without a checkpoint, format 1 is converted after this time. By then no former server is left to take the volume over.
+const CONVERTED_AFTER: Duration = Duration::from_secs(600);
+
+pub(crate) struct TreeWriter {
+    areas: Areas,
+    committed: Committed,
+    checkpoint_bytes: u64,
+    /// The checkpoint that waits, with the most space that it takes.
+    checkpoint: Option<(Checkpoint, u64)>,
+    /// The steps that come before the next checkpoint, if there are merges.
+    owed_steps: u64,
+    /// Merges take turns by this count.
+    steps: usize,
+    opened_at: Instant,
+    short_of_space_since: Option<Instant>,
+    /// The shortest holes that each further attempt takes from the file of redb. Short ones scatter the new files.
+    redb_holes: std::array::IntoIter<u64, 2>,
+    are_disks_full: bool,
+}
+
+pub(crate) enum Step {
+    Idle,
+    /// The tree has the same rows as the former one.
+    Merged(Arc<Tree>),
+    /// The tree has the checkpoint, which has released these parts of the ring.
+    Stored(Arc<Tree>, Vec<(u64, u32)>),
+    AwaitsViews,
+    AwaitsDisks,
+    AwaitsGrowth,
+}
+
+impl TreeWriter {
+    pub fn open(
+        device: Arc<dyn Device>,
+        cache: Cache,
+        header: Header,
+        checkpoint_bytes: u64,
+    ) -> Result<TreeWriter, Error> {
+        let unit_bytes = Sizes::new(checkpoint_bytes, 0).unit_bytes;
+        let mut areas = Areas::new(device, cache, header.tree_offset(), unit_bytes);
+        let committed = Committed::read(&mut areas, Header { unfinished_openings: 0, ..header })?;
+        wait(areas.device.write(0, committed.header.encode()))?;
+        Ok(TreeWriter {
+            areas,
+            committed,
+            checkpoint_bytes,
+            checkpoint: None,
+            owed_steps: 0,
+            steps: 0,
+            opened_at: Instant::now(),
+            short_of_space_since: None,
+            redb_holes: [unit_bytes, BLOCK_BYTES].into_iter(),
+            are_disks_full: false,
+        })
+    }
+
+    pub fn tree(&self) -> Arc<Tree> {
+        Arc::clone(&self.committed.tree)
+    }
+
+    /// It does not block.
+    pub fn has_work(&self) -> bool {
+        let mut tree = Tree::clone(&self.committed.tree);
+        self.begin_merges(&mut tree, false);
+        let may_begin = self.committed.header.has_root || self.opened_at.elapsed() >= CONVERTED_AFTER;
+        self.checkpoint.is_some()
+            || self.areas.has_unreferenced()
+            || may_begin && !self.unfinished_levels(&tree, false).is_empty()
+    }
+
+    pub fn set_disks_full(&mut self, are_full: bool) {
+        self.are_disks_full = are_full;
+    }
+
+    /// There is one at a time.
+    pub fn add_checkpoint(&mut self, checkpoint: Checkpoint) {
+        let bytes: u64 = checkpoint.changes().map(|(key, value)| row_bytes((&key, value.as_deref()))).sum();
+        // Branches, filters and the last unit of each file take less than a quarter.
+        let former = self.checkpoint.replace((checkpoint, bytes + bytes / 4));
+        assert!(former.is_none(), "the former checkpoint is stored");
+    }
+
+    /// New views have to show the tree of a step before the next one begins. After an error, none may follow.
+    pub fn step(&mut self) -> Result<Step, Error> {
+        self.areas.follow_size();
+        self.areas.reclaim()?;
+        match self.try_step() {
+            Err(Error::VolumeFull) => self.make_room(),
+            Err(Error::Volume(VolumeError::NoSpace)) => self.free_former_versions().map(|_| Step::AwaitsDisks),
+            result => {
+                self.short_of_space_since = None;
+                result
+            }
+        }
+    }
+
+    fn try_step(&mut self) -> Result<Step, Error> {
+        let mut tree = Tree::clone(&self.committed.tree);
+        // From this commit on, no former server writes to the file of redb.
+        if tree.conversion.is_some() && !self.committed.header.has_root {
+            return self.commit(tree).map(Step::Merged);
+        }
+        let sizes = self.sizes();
+        let needed_bytes = self.checkpoint.as_ref().map_or(0, |(_, bytes)| bytes + self.reserve_bytes(*bytes));
+        let missing_bytes = needed_bytes.saturating_sub(self.areas.free_bytes());
+        if missing_bytes > 0 && missing_bytes <= self.bytes_of_views() {
+            return Err(Error::VolumeFull);
+        }
+        self.begin_merges(&mut tree, missing_bytes > 0);
+        let unfinished = self.unfinished_levels(&tree, missing_bytes > 0);
+        if let Some((checkpoint, bytes)) = &self.checkpoint
+            && missing_bytes == 0
+            && (self.owed_steps == 0 || unfinished.is_empty())
+        {
+            // The steps of a conversion are slow, and it is in no hurry while the whole copy still fits.
+            let can_wait = tree
+                .conversion
+                .as_ref()
+                .is_some_and(|conversion| conversion.source.area().bytes() < self.areas.free_bytes());
+            let steps = if can_wait { 1 } else { (MERGE_PACE * bytes).div_ceil(sizes.step_bytes) };
+            tree.add_checkpoint(checkpoint, RunWriter::new(&mut self.areas, sizes, true))?;
+            let tree = self.commit(tree)?;
+            self.owed_steps = steps * (unfinished.len() as u64 + 1);
+            let (checkpoint, _) = self.checkpoint.take().expect("it was just written");
+            return Ok(Step::Stored(tree, checkpoint.released));
+        }
+        if unfinished.is_empty() {
+            self.owed_steps = 0;
+            return if missing_bytes > 0 { Err(Error::VolumeFull) } else { Ok(Step::Idle) };
+        }
+        self.steps += 1;
+        self.owed_steps = self.owed_steps.saturating_sub(1);
+        let level = unfinished[self.steps % unfinished.len()];
+        let fits_cache = 2 * tree.bytes() <= self.areas.cache.capacity_bytes();
+        let output = RunWriter::new(&mut self.areas, sizes, fits_cache);
+        if level + 1 == tree.levels.len() {
+            tree.reports.wasted_bytes.store(0, Ordering::Relaxed);
+        }
+        if level == tree.levels.len() {
+            tree.convert_part(output)?;
+        } else {
+            tree.merge_part(level, sizes, output)?;
+        }
+        self.commit(tree).map(Step::Merged)
+    }
+
+    fn sizes(&self) -> Sizes {
+        Sizes::new(self.checkpoint_bytes, self.committed.tree.bytes())
+    }
+
+    /// What merges need beside a tree with a further checkpoint: a file of each run that is merged only in part, the output
+    /// of a step, and manifests.
+    fn reserve_bytes(&self, checkpoint_bytes: u64) -> u64 {
+        let tree = &self.committed.tree;
+        let sizes = self.sizes();
+        let longest_files = tree.runs().filter_map(|run| run.files.iter().map(|file| file.area.bytes()).max());
+        let of_merges = longest_files.sum::<u64>() + 2 * (sizes.step_bytes + sizes.file_bytes);
+        of_merges.min(tree.bytes() + checkpoint_bytes) + 4 * self.committed.manifest_bytes().max(sizes.unit_bytes)
+    }
+
+    /// The space that only views of former versions keep.
+    fn bytes_of_views(&self) -> u64 {
+        self.areas.other_than(&self.committed.area_ids()).map(|area| area.bytes()).sum()
+    }
+
+    fn begin_merges(&self, tree: &mut Tree, needs_space: bool) {
+        while let Some(range) = self.due_merge(tree, needs_space) {
+            let inputs = tree.levels.drain(range.clone()).map(|level| level.run).collect();
+            tree.levels.insert(range.start, Level { inputs, ..Level::default() });
+        }
+    }
+
+    fn due_merge(&self, tree: &Tree, needs_space: bool) -> Option<Range<usize>> {
+        let circumstances = Circumstances {
+            sizes: self.sizes(),
+            capacity_bytes: self.areas.capacity_bytes(),
+            wasted_bytes: tree.reports.wasted_bytes.load(Ordering::Relaxed),
+            needs_space,
+        };
+        next_merge(&level_sizes(tree), &circumstances)
+    }
+
+    fn commit(&mut self, mut tree: Tree) -> Result<Arc<Tree>, Error> {
+        tree.levels.retain(|level| level.is_merging() || !level.run.files.is_empty());
+        self.committed.replace(&mut self.areas, tree)?;
+        Ok(self.tree())
+    }
+
+    /// Those that may take a step. A conversion has the number after the last level.
+    fn unfinished_levels(&self, tree: &Tree, needs_space: bool) -> Vec<usize> {
+        let has_room = needs_space || !self.are_disks_full;
+        let may_step = |level: &Level| {
+            level.is_merging() && (has_room || may_merge_on_full_disks(size_of_runs(&level.inputs), self.sizes()))
+        };
+        let merges = (0..tree.levels.len()).filter(|number| may_step(&tree.levels[*number]));
+        merges.chain((has_room && tree.conversion.is_some()).then_some(tree.levels.len())).collect()
+    }
+
+    fn make_room(&mut self) -> Result<Step, Error> {
+        if self.free_former_versions()? {
+            return Ok(Step::AwaitsViews);
+        }
+        if let Some(conversion) = &self.committed.tree.conversion
+            && self.committed.header.has_root
+            && let Some(hole_bytes_min) = self.redb_holes.next()
+        {
+            self.areas.shrink(conversion.source.area(), conversion.source.needed_extents()?, hole_bytes_min)?;
+            return Ok(Step::Merged(self.tree()));
+        }
+        Ok(Step::AwaitsGrowth)
+    }
+
+    /// After a step has found no space. Returns whether the next attempt may find some.
+    fn free_former_versions(&mut self) -> Result<bool, Error> {
+        self.owed_steps = 0;
+        self.areas.reclaim()?;
+        let is_waiting = self.short_of_space_since.get_or_insert_with(Instant::now).elapsed() < VIEWS_END_WITHIN;
+        if is_waiting || self.bytes_of_views() == 0 {
+            return Ok(is_waiting);
+        }
+        tracing::warn!("an index needs the space of its former rows, so a long read of them will fail");
+        self.areas.revoke_other_than(&self.committed.area_ids());
+        Ok(true)
+    }
+}
+
+/// A conversion counts as a further level that is being merged.
+fn level_sizes(tree: &Tree) -> Vec<LevelSize> {
+    let size =
+        |level: &Level| LevelSize { is_merging: level.is_merging(), ..size_of_runs(std::slice::from_ref(&level.run)) };
+    let conversion = tree.conversion.iter().map(|_| LevelSize { is_merging: true, ..LevelSize::default() });
+    tree.levels.iter().map(size).chain(conversion).collect()
+}
+
+fn size_of_runs(runs: &[Run]) -> LevelSize {
+    LevelSize {
+        bytes: runs.iter().map(Run::bytes).sum(),
+        deleted_bytes: runs.iter().flat_map(|run| &run.files).map(|file| file.summary.deleted_bytes).sum(),
+        is_merging: false,
+    }
+}

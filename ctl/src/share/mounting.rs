@@ -21,6 +21,8 @@ use crate::volume::local_agent::{agent_dir, agent_names, call_agent, ensure_agen
 const SERVED_WITHIN: Duration = Duration::from_secs(60);
 /// Time for the last writes after an unmount.
 const ENDED_WITHIN: Duration = Duration::from_secs(20);
+/// Enough for a take-over, or for the start of a server after a check.
+const RESTARTED_WITHIN: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Mounts the share, and waits until its server answers.
@@ -77,8 +79,10 @@ pub fn unmount(dir: &Path, share: &ShareStatus, agent: &str, force: bool) -> Res
     let volume = share.spec.volume.to_string();
     let directory = directory_of(share)?;
     let is_mounted = is_mounted(directory)?;
-    if let Some(reason) = share.reason.as_ref().filter(|_| !force) {
-        bail!("{reason}; to detach it anyway, add --force");
+    let until = Instant::now() + RESTARTED_WITHIN;
+    while !force && let Some(reason) = status(dir, &volume, agent)?.and_then(|share| share.reason) {
+        ensure!(Instant::now() < until, "{reason}; to detach it anyway, add --force");
+        std::thread::sleep(POLL_INTERVAL);
     }
     if force {
         call_agent(dir, agent, json!({ "command": "stop-share", "volume": volume }))?;
@@ -87,11 +91,14 @@ pub fn unmount(dir: &Path, share: &ShareStatus, agent: &str, force: bool) -> Res
     }
     let until = Instant::now() + ENDED_WITHIN;
     while let Some(share) = status(dir, &volume, agent)? {
-        ensure!(
-            Instant::now() < until,
-            "the share is still mounted elsewhere, or {} of its writes have no answer; to detach it anyway, add --force",
-            share.unanswered_writes
-        );
+        match share.unanswered_writes {
+            _ if Instant::now() < until => {}
+            0 => bail!(
+                "a container or a bind mount on this host still has the share, which is detached when that ends; to \
+                 detach it now, add --force"
+            ),
+            writes => bail!("{writes} writes to the share have no answer; to give them up, add --force"),
+        }
         std::thread::sleep(POLL_INTERVAL);
     }
     if force && is_mounted {

@@ -3,13 +3,14 @@
 use std::fs;
 
 use anyhow::Result;
-use holdfast_testkit_cluster::Cluster;
+use holdfast_testkit_cluster::{Cluster, wait_for};
+use holdfast_testkit_etcd::{Method, pb};
 use holdfast_testkit_stored::{buckets, keyspace, mirror, share};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{Unpacked, archives, unpack};
-use crate::harness::{HOLDFAST, temporary_directory, until};
+use crate::harness::{HOLDFAST, signal, temporary_directory, until};
 
 /// Starts each archived cluster with the servers of a service.
 async fn with_each_archive(service: &str, test: impl AsyncFn(&Cluster, &Value) -> Result<()>) -> Result<()> {
@@ -42,7 +43,19 @@ async fn a_keyspace_has_its_history_and_continues_it() -> Result<()> {
         assert_eq!(keyspace::read(cluster, &client).await?, expected["keyspace"]);
         let (revision, _) = client.get("/").await?;
         assert_eq!(client.put("/new", "value").await?, revision + 1);
-        Ok(())
+
+        // These make two checkpoints, between which a tree of format 1 is converted.
+        let keys = keyspace::keys_at(&client, 0).await;
+        for _ in 0..20 {
+            let revision = client.put("other", vec![7; 1 << 20]).await?;
+            client
+                .call::<pb::HeaderResponse>(Method::Compact, pb::CompactionRequest { revision, physical: true })
+                .await?;
+        }
+        let (_, holder) = cluster.keyspace("default")?;
+        signal(holder, libc::SIGKILL);
+        until("the successor has the same keys", async || keyspace::keys_at(&client, 0).await == keys).await?;
+        wait_for("the keyspace passes its check", || cluster.run(&["keyspace", "check", "default"])).map(drop)
     })
     .await
 }

@@ -93,3 +93,21 @@ fn on_a_full_share_the_write_itself_fails_and_open_files_can_be_removed_needs_ro
     assert_eq!(files[3].write(&[1; 64 << 10]).unwrap_err().kind(), ErrorKind::StorageFull);
     (0..files.len()).for_each(|number| fs::remove_file(path(number)).unwrap());
 }
+
+#[test]
+fn a_share_without_inodes_is_full_and_is_detached_right_after_a_check_needs_root_needs_fuse() {
+    let share = Share::on(start_cluster("1", &[]), &["--size", "32Mi", "--replicas", "1", "--bytes-per-inode", "64Ki"]);
+    let path = |number: u32| share.mounts[0].join(number.to_string());
+    let refusal = (0..1024).find_map(|number| File::create(path(number)).err()).unwrap();
+    assert_eq!(refusal.kind(), std::io::ErrorKind::StorageFull);
+    let is_full = || share.run(&["share", "get", "s"]).contains("full");
+    assert!(is_full());
+    fs::remove_file(path(0)).unwrap();
+    holdfast_testkit_cluster::wait_for("the share has room", || {
+        anyhow::ensure!(!is_full());
+        Ok(())
+    })
+    .unwrap();
+    share.run(&["share", "check", "s"]);
+    share.run(&["detach", "s", "--agent", "b"]);
+}

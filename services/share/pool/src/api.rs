@@ -110,11 +110,13 @@ pub(crate) fn share_status(ShareStatus { admissions, connected_hosts, usage, .. 
         epoch: admission.epoch,
         access: if admission.is_read_only { v1::Access::Reader } else { v1::Access::Writer }.into(),
     });
-    let (blocks, available_blocks) = usage.map_or((0, 0), |usage| (usage.blocks, usage.available_blocks));
+    let usage = usage.unwrap_or_default();
+    // A share that can have no further file is full, and the same remedies apply.
+    let available_blocks = if usage.free_inodes == 0 { 0 } else { usage.available_blocks };
     v1::ShareStatus {
         admissions: admissions.collect(),
         connected_hosts,
-        capacity_bytes: blocks * u64::from(BLOCK_BYTES),
+        capacity_bytes: usage.blocks * u64::from(BLOCK_BYTES),
         available_bytes: available_blocks * u64::from(BLOCK_BYTES),
     }
 }

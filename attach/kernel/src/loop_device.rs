@@ -217,11 +217,11 @@ pub fn remove(number: u32, name: &str, removal: Removal) -> Result<(), DeviceErr
     }
     // The device node may exist in another container's /dev only.
     make_node(&path, FileType::BlockDevice, device_number(number))?;
-    let device = open_for(&path, removal)?;
-    match sys::loop_clear(&device) {
-        Err(error) if error.raw_os_error() != Some(libc::ENXIO) => return Err(step("clearing the loop device")(error)),
-        _ => drop(device),
-    }
+    let clear = || match sys::loop_clear(&open_for(&path, removal)?) {
+        Err(error) if error.raw_os_error() != Some(libc::ENXIO) => Err(step("clearing the loop device")(error)),
+        _ => Ok(()),
+    };
+    sys::without_descriptors(clear).map_err(step("starting a thread"))??;
     if removal == Removal::Force { Ok(()) } else { wait_closed(path, || carries(number, name)) }
 }
 
@@ -252,8 +252,11 @@ pub(crate) fn wait_closed(path: PathBuf, exists: impl Fn() -> bool) -> Result<()
 
 /// Grows the device to the size of its file.
 pub fn grow(number: u32) -> Result<(), DeviceError> {
-    let device = File::open(path(number)).map_err(step("opening the loop device"))?;
-    sys::loop_resize(&device).map_err(step("growing the loop device"))
+    let resize = || {
+        let device = File::open(path(number)).map_err(step("opening the loop device"))?;
+        sys::loop_resize(&device).map_err(step("growing the loop device"))
+    };
+    sys::without_descriptors(resize).map_err(step("starting a thread"))?
 }
 
 /// Removes a device whose FUSE server no longer exists: its requests fail immediately, so nothing here waits.
@@ -301,5 +304,14 @@ mod tests {
         assert_eq!(mount_of(line, Path::new("/dev/loop1")), Some(PathBuf::from("/mnt/a b")));
         assert_eq!(mount_of(line, Path::new("/dev/loop11")), None);
         assert_eq!(mount_of("36 35 7:1 / /mnt", Path::new("/dev/loop1")), None);
+    }
+
+    #[test]
+    fn a_thread_that_waits_for_a_device_keeps_no_descriptor_of_its_process() {
+        let file = File::open("/dev/null").unwrap();
+        let link = format!("/proc/thread-self/fd/{}", file.as_raw_fd());
+        let is_open = || fs::read_link(&link).is_ok();
+        assert!(!sys::without_descriptors(is_open).unwrap());
+        assert!(is_open());
     }
 }

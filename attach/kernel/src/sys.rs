@@ -89,3 +89,19 @@ pub(crate) fn enter_network(namespace: &File) -> io::Result<()> {
     // SAFETY: the call touches no memory of this process.
     checked(unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) }).map(drop)
 }
+
+/// Runs the work on a thread that has only the standard descriptors of this process. Before Linux 5.9 it has all.
+/// The work must use none but those that it opens, and must return none.
+///
+/// No signal ends the wait to open or close a device. A killed agent with a thread in that wait would keep `/dev/fuse`
+/// open, so the requests that the thread waits for would never fail, and every `sync` of the host would hang.
+pub(crate) fn without_descriptors<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, || {
+            // SAFETY: it closes only this new thread's copies, which the work does not use.
+            unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_UNSHARE) };
+            work()
+        })?;
+        Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}

@@ -30,7 +30,7 @@ impl User {
         }
         let name = match self.object {
             KEYSPACE => KEYSPACE.get(site)["status"]["volume"].take(),
-            _ => STORE.get(site)["status"]["volumes"][0].take(),
+            _ => STORE.get(site)["status"]["volumes"][0].clone(),
         };
         site.storage.volumes().into_iter().find(|volume| name == *volume.name && volume.server().is_ok())
     }

@@ -49,10 +49,6 @@ impl Cache {
         )))
     }
 
-    pub fn used_bytes(&self) -> u64 {
-        self.0.weight()
-    }
-
     pub(crate) fn capacity_bytes(&self) -> u64 {
         self.0.capacity()
     }

@@ -1,6 +1,6 @@
 //! The three steps that make a new version of the tree. They write its files, and leave the commit to the caller.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,6 +27,12 @@ impl Tree {
         self.position = checkpoint.position;
         self.gaps = Arc::default();
         Ok(())
+    }
+
+    /// None of these levels is being merged.
+    pub fn begin_merge(&mut self, levels: Range<usize>) {
+        let inputs = self.levels.drain(levels.clone()).map(|level| level.run).collect();
+        self.levels.insert(levels.start, Level { inputs, ..Level::default() });
     }
 
     /// Merges the next keys of this level. A file of its inputs is given up as soon as all its keys are merged.
@@ -85,10 +91,9 @@ impl Tree {
                 self.conversion = Some(conversion);
             }
             None => {
+                self.levels.push(conversion.copy);
                 let plain_levels = self.levels.iter().rev().take_while(|level| !level.is_merging()).count();
-                let above = self.levels.drain(self.levels.len() - plain_levels..).map(|level| level.run);
-                let inputs = above.chain([conversion.copy.run]).collect();
-                self.levels.push(Level { inputs, ..Level::default() });
+                self.begin_merge(self.levels.len() - plain_levels..self.levels.len());
             }
         }
         Ok(())

@@ -3,7 +3,6 @@
 //! A checkpoint is written only if it leaves the space that merges need, and merges free what is outdated. So the index
 //! lacks space only if its present rows and one checkpoint do not fit.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -88,12 +87,13 @@ impl TreeWriter {
 
     /// It does not block.
     pub fn has_work(&self) -> bool {
+        if self.checkpoint.is_some() || self.areas.has_unreferenced() {
+            return true;
+        }
         let mut tree = Tree::clone(&self.committed.tree);
         self.begin_merges(&mut tree, false);
         let may_begin = self.committed.header.has_root || self.opened_at.elapsed() >= CONVERTED_AFTER;
-        self.checkpoint.is_some()
-            || self.areas.has_unreferenced()
-            || may_begin && !self.unfinished_levels(&tree, false).is_empty()
+        may_begin && !self.unfinished_levels(&tree, false).is_empty()
     }
 
     pub fn set_disks_full(&mut self, are_full: bool) {
@@ -192,20 +192,15 @@ impl TreeWriter {
     }
 
     fn begin_merges(&self, tree: &mut Tree, needs_space: bool) {
-        while let Some(range) = self.due_merge(tree, needs_space) {
-            let inputs = tree.levels.drain(range.clone()).map(|level| level.run).collect();
-            tree.levels.insert(range.start, Level { inputs, ..Level::default() });
-        }
-    }
-
-    fn due_merge(&self, tree: &Tree, needs_space: bool) -> Option<Range<usize>> {
         let circumstances = Circumstances {
             sizes: self.sizes(),
             capacity_bytes: self.areas.capacity_bytes(),
             wasted_bytes: tree.reports.wasted_bytes.load(Ordering::Relaxed),
             needs_space,
         };
-        next_merge(&level_sizes(tree), &circumstances)
+        while let Some(levels) = next_merge(&level_sizes(tree), &circumstances) {
+            tree.begin_merge(levels);
+        }
     }
 
     fn commit(&mut self, mut tree: Tree) -> Result<Arc<Tree>, Error> {

@@ -23,15 +23,19 @@ async fn run(blocks: Blocks, transactions: usize, random: Prng) -> (Vec<Event>, 
     let device = Recorder::new(blocks, TREE_BYTES);
     let index = open(&device).await;
     let states = Mutex::new(vec![content(&index)]);
-    let (index, states_so_far, recorder, random) = (&index, &states, &device, &random);
+    let index = &index;
+    let states_so_far = &states;
+    let recorder = &device;
+    let random = &random;
     let commit = |number: usize| async move {
         loop {
-            let (view, mut random) = (index.latest_view(), random.split("transaction", number as u64));
+            let view = index.latest_view();
+            let mut random = random.split("transaction", number as u64);
             let mut transaction = Transaction::new(&view);
             let mut state = states_so_far.lock().expect("no test has panicked").last().cloned().unwrap_or_default();
             for _ in 0..random.between(1, 3) {
-                let (key, length) =
-                    (Bytes::from(format!("key {}", random.below(200))), *random.pick(&[0, 20, 300, 15_000]));
+                let key = Bytes::from(format!("key {}", random.below(200)));
+                let length = *random.pick(&[0, 20, 300, 15_000]);
                 let value = Bytes::from(random.bytes(length));
                 if random.percent(25) {
                     state.remove(&key);

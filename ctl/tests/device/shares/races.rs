@@ -41,7 +41,7 @@ fn a_name_opens_while_others_replace_or_remove_its_file_needs_root_needs_fuse() 
 fn the_creator_of_a_directory_finds_every_name_that_it_gets_needs_root_needs_fuse() {
     let share = Share::new("256Mi");
     for round in 0..ROUNDS / 10 {
-        let [here, there] = &share.paths(&round.to_string());
+        let [here, there] = &share.paths(round.to_string());
         thread::scope(|scope| {
             scope.spawn(|| {
                 fs::create_dir_all(there).unwrap();

@@ -59,9 +59,26 @@ impl Area {
 
     /// `part` counts from the start of the area.
     pub fn read(&self, part: Range<u64>) -> Result<Bytes, Error> {
-        let blocks = whole_blocks(part.clone());
-        let bytes = self.read_volume(&self.locate(blocks.clone())?)?;
-        Ok(bytes.slice((part.start - blocks.start) as usize..(part.end - blocks.start) as usize))
+        Ok(Area::read_each(&[(self, part)])?.swap_remove(0))
+    }
+
+    /// The areas have to be of one volume.
+    pub fn read_each(parts: &[(&Area, Range<u64>)]) -> Result<Vec<Bytes>, Error> {
+        let Some((first, _)) = parts.first() else { return Ok(Vec::new()) };
+        let mut extents = Vec::new();
+        for (area, part) in parts {
+            extents.extend(area.locate(whole_blocks(part.clone()))?);
+        }
+        let mut rest = first.read_volume(&extents)?;
+        let take = |(area, part): &(&Area, Range<u64>)| {
+            if area.is_revoked() {
+                return Err(Error::ViewExpired);
+            }
+            let blocks = whole_blocks(part.clone());
+            let bytes = rest.split_to((blocks.end - blocks.start) as usize);
+            Ok(bytes.slice((part.start - blocks.start) as usize..(part.end - blocks.start) as usize))
+        };
+        parts.iter().map(take).collect()
     }
 
     pub fn read_volume(&self, extents: &[Extent]) -> Result<Bytes, Error> {

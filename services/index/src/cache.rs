@@ -18,7 +18,7 @@ const ENTRY_BYTES: usize = 160;
 #[derive(Clone)]
 pub struct Cache(Arc<quick_cache::sync::Cache<PageId, Page, ByMemory>>);
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct PageId {
     pub area: u64,
     pub offset: u64,
@@ -51,6 +51,10 @@ impl Cache {
 
     pub(crate) fn capacity_bytes(&self) -> u64 {
         self.0.capacity()
+    }
+
+    pub(crate) fn contains(&self, id: PageId) -> bool {
+        self.0.contains_key(&id)
     }
 
     pub(crate) fn get(&self, id: PageId) -> Option<Page> {

@@ -100,6 +100,17 @@ impl Index {
         self.journal().durable_sequence()
     }
 
+    /// See [`Journal::memory_bytes`].
+    pub fn memory_bytes(&self) -> usize {
+        self.journal().memory_bytes()
+    }
+
+    /// Frees that memory soon.
+    pub fn request_checkpoint(&self) {
+        self.journal().request_checkpoint();
+        self.has_work.notify_one();
+    }
+
     /// `None`: nothing was changed for lack of room. The transaction has to begin again after [`Index::wait_for_room`].
     pub fn commit(&self, changes: Changes) -> Option<Ticket> {
         let mut journal = self.journal();
@@ -181,6 +192,8 @@ impl Index {
         loop {
             let mut checkpoint = checkpoints.try_recv().ok();
             while !has_work() && checkpoint.is_none() {
+                // Full disks may have suspended the merge that lacked space.
+                self.lacks_space.store(false, Ordering::Relaxed);
                 checkpoint = tokio::time::timeout(IDLE_AFTER, checkpoints.recv()).await.ok().flatten();
             }
             let writer = Arc::clone(&self.writer);
@@ -212,7 +225,12 @@ impl Index {
                 // Freeing the frozen table takes milliseconds.
                 spawn_blocking(move || drop(former)).await.map_err(|_| Error::Stopped)?;
             }
-            Step::AwaitsViews => tokio::time::sleep(VIEWS_CHECKED_EVERY).await,
+            Step::AwaitsViews => {
+                tokio::time::sleep(VIEWS_CHECKED_EVERY).await;
+                while self.writer.lock().awaits_views() {
+                    tokio::time::sleep(VIEWS_CHECKED_EVERY).await;
+                }
+            }
             Step::AwaitsDisks => tokio::time::sleep(WRITE_PAUSE).await,
             Step::AwaitsGrowth => {
                 if !lacked_space {

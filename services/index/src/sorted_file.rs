@@ -1,7 +1,7 @@
 //! [`SortedFile`]: rows that never change, and [`Run`]: such files whose keys follow each other. Their reads block.
 
 use std::cmp::Ordering;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use holdfast_service_journal::Direction;
@@ -12,6 +12,9 @@ use crate::cache::{Page, PageId};
 use crate::error::Error;
 use crate::filter::KeyHash;
 use crate::format::{Branch, FileSummary, Pointer, SECTION_BLOCKS, compare_cut, decode};
+
+/// Longer blocks gain little by being read together, and would displace each other in the cache.
+const FETCHED_BLOCK_BYTES_MAX: u64 = 32 << 10;
 
 pub(crate) struct SortedFile {
     pub summary: FileSummary,
@@ -70,7 +73,7 @@ impl SortedFile {
 
     /// This block, and perhaps some that follow it in the direction.
     pub fn read_blocks(&self, number: usize, ahead: ReadAhead) -> Result<VecDeque<Arc<Block>>, Error> {
-        let section = self.branch(&self.branch(&self.summary.top)?.children[number / SECTION_BLOCKS])?;
+        let section = self.section_of(number)?;
         let child = number % SECTION_BLOCKS;
         let first = &section.children[child];
         if let Some(Page::Block(block)) = self.area.cache.get(self.page_id(first)) {
@@ -95,6 +98,10 @@ impl SortedFile {
             Ok(block)
         };
         pointers.into_iter().map(decode_block).collect()
+    }
+
+    fn section_of(&self, block: usize) -> Result<Arc<Branch>, Error> {
+        self.branch(&self.branch(&self.summary.top)?.children[block / SECTION_BLOCKS])
     }
 
     /// With the number of its first block.
@@ -156,6 +163,23 @@ impl Run {
         let pointer = &section.children[child];
         Ok(Some(Candidate { file, block: first_block + child, mean_row_bytes: pointer.length / pointer.rows }))
     }
+}
+
+/// Brings these blocks into the cache, with all reads under way at once.
+pub(crate) fn fetch_blocks(candidates: &[Candidate<'_>]) -> Result<(), Error> {
+    let mut missing = BTreeMap::new();
+    for Candidate { file, block, .. } in candidates {
+        let section = file.section_of(*block)?;
+        let pointer = &section.children[block % SECTION_BLOCKS];
+        if pointer.length <= FETCHED_BLOCK_BYTES_MAX && !file.area.cache.contains(file.page_id(pointer)) {
+            missing.insert(file.page_id(pointer), (&*file.area, pointer.clone()));
+        }
+    }
+    let parts: Vec<_> = missing.values().map(|(area, pointer)| (*area, pointer.offset..pointer.end())).collect();
+    for ((id, (area, pointer)), bytes) in missing.iter().zip(Area::read_each(&parts)?) {
+        area.cache.insert(*id, Page::Block(Arc::new(Block::decode(pointer.verify(&bytes)?)?)));
+    }
+    Ok(())
 }
 
 /// As that of slices, for a predicate that can fail.

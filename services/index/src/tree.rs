@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::filter::KeyHash;
 use crate::gaps::Gaps;
 use crate::redb_tree::RedbTree;
-use crate::sorted_file::{ReadAhead, Run, SortedFile};
+use crate::sorted_file::{Candidate, ReadAhead, Run, SortedFile, fetch_blocks};
 
 #[derive(Clone, Default)]
 pub(crate) struct Tree {
@@ -76,13 +76,14 @@ impl Tree {
 
     /// About the bytes that a deletion above this level hides. `None`: it is needless.
     pub fn hidden_bytes(&self, level: usize, key: &[u8]) -> Result<Option<u64>, Error> {
+        let in_levels = self.first_candidate(level, key)?.map(|candidate| candidate.mean_row_bytes);
+        Ok(in_levels.or(self.conversion.as_ref().map(|_| key.len() as u64)))
+    }
+
+    fn first_candidate(&self, first_level: usize, key: &[u8]) -> Result<Option<Candidate<'_>>, Error> {
         let hash = KeyHash::of(key);
-        for slice in self.slices(level).filter(|slice| slice.from <= key) {
-            if let Some(candidate) = slice.run.candidate(key, hash)? {
-                return Ok(Some(candidate.mean_row_bytes));
-            }
-        }
-        Ok(self.conversion.as_ref().map(|_| key.len() as u64))
+        let mut slices = self.slices(first_level).filter(|slice| slice.from <= key);
+        slices.find_map(|slice| slice.run.candidate(key, hash).transpose()).transpose()
     }
 
     fn slices(&self, first_level: usize) -> impl Iterator<Item = Slice<'_>> {
@@ -102,6 +103,11 @@ impl Tree {
             }
         }
         self.conversion.as_ref().map_or(Ok(None), |conversion| conversion.source.get(key))
+    }
+
+    fn fetch_blocks_of(&self, keys: &[Vec<u8>]) -> Result<(), Error> {
+        let candidates = keys.iter().filter_map(|key| self.first_candidate(0, key).transpose());
+        fetch_blocks(&candidates.collect::<Result<Vec<_>, _>>()?)
     }
 
     fn visit_behind_gap(&self, direction: Direction, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), Error> {
@@ -172,6 +178,10 @@ impl Tree {
 impl Rows for Tree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         self.find(key).map_err(|error| self.report(&error))
+    }
+
+    fn prefetch(&self, keys: &[Vec<u8>]) -> Result<(), ReadError> {
+        self.fetch_blocks_of(keys).map_err(|error| self.report(&error))
     }
 
     fn scan_in(&self, direction: Direction, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError> {

@@ -96,6 +96,12 @@ impl TreeWriter {
         may_begin && !self.unfinished_levels(&tree, false).is_empty()
     }
 
+    /// After [`Step::AwaitsViews`]: whether another attempt would still find no more space than the last one.
+    pub fn awaits_views(&self) -> bool {
+        let is_waiting = self.short_of_space_since.is_some_and(|since| since.elapsed() < VIEWS_END_WITHIN);
+        is_waiting && !self.areas.has_unreferenced() && self.bytes_of_views() > 0
+    }
+
     pub fn set_disks_full(&mut self, are_full: bool) {
         self.are_disks_full = are_full;
     }

@@ -17,6 +17,8 @@ use crate::view::{Layers, View};
 const RECORDS_IN_FLIGHT_MAX: usize = 2;
 /// Transactions wait when this many checkpoints would be due. That bounds the memory and the time of a replay.
 const CHECKPOINTS_BEHIND_MAX: u64 = 4;
+/// The memory of a row of a table beside its key and its value.
+const TABLE_ROW_BYTES: usize = 200;
 
 pub struct Journal {
     header: Header,
@@ -143,6 +145,12 @@ impl Journal {
     /// The length of the journal since the last checkpoint began.
     pub fn active_bytes(&self) -> u64 {
         self.head.offset - self.active_from
+    }
+
+    /// About the memory of the changes that the tree does not have yet.
+    pub fn memory_bytes(&self) -> usize {
+        let rows = self.layers.active.len() + self.layers.frozen.as_ref().map_or(0, |table| table.len());
+        (self.head.offset - self.tail) as usize + 2 * self.unwritten.len() + rows * TABLE_ROW_BYTES
     }
 
     /// Whether [`Journal::commit`] takes changes now. However large the frozen table is, it leaves room for one checkpoint.

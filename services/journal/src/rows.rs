@@ -17,6 +17,11 @@ pub type Tree = Arc<dyn Rows + Send + Sync>;
 pub trait Rows {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
 
+    /// Says that these rows will be read next, so that the volume is asked for all of them at once.
+    fn prefetch(&self, _keys: &[Vec<u8>]) -> Result<(), ReadError> {
+        Ok(())
+    }
+
     /// Visits the rows of `[from, to)`.
     fn scan_in(&self, direction: Direction, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError>;
 

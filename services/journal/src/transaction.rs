@@ -73,6 +73,10 @@ impl Rows for Transaction<'_> {
         self.changes.rows.get(key).cloned().map_or_else(|| self.below.get(key), Ok)
     }
 
+    fn prefetch(&self, keys: &[Vec<u8>]) -> Result<(), ReadError> {
+        self.below.prefetch(keys)
+    }
+
     fn scan_in(&self, direction: Direction, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError> {
         let changes = self.changes.rows.range::<[u8], _>(bounds(from, to));
         let changes = direction.order(changes).map(|(key, value)| (key.clone(), value.clone()));

@@ -29,6 +29,10 @@ impl Rows for View {
         changed.map_or_else(|| tree.get(key), Ok)
     }
 
+    fn prefetch(&self, keys: &[Vec<u8>]) -> Result<(), ReadError> {
+        self.layers.tree.prefetch(keys)
+    }
+
     fn scan_in(&self, direction: Direction, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError> {
         let Layers { active, frozen, tree } = &*self.layers;
         let frozen = frozen.iter().flat_map(|table| table.changes(direction, from, Some(to), self.sequence));

@@ -5,6 +5,7 @@
 mod crashes;
 mod formats;
 mod holder;
+mod prefetching;
 mod recorder;
 mod simulation;
 mod space;

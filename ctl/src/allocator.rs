@@ -19,6 +19,8 @@ const KEPT_WHILE_BUSY: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// An idle process uses less processor time than this between two checks. A follower that waits for a slow disk uses more.
 const IDLE_PROCESSOR_TIME_MAX: Duration = Duration::from_millis(100);
+/// How often a process with a limit checks its memory: below half of the limit, and above.
+const LIMIT_CHECK_INTERVALS: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(20)];
 
 /// The data path allocates buffers at page boundaries and frees them in another order, which glibc's allocator is slow at.
 #[global_allocator]
@@ -73,19 +75,43 @@ pub fn count_if_measured() {
 pub fn return_free_memory_when_idle() {
     let delay_ms = KEPT_WHILE_BUSY.as_millis() as libc::c_long;
     mimalloc::option_set(mi_option_purge_delay, delay_ms / mimalloc::option_get(mi_option_arena_purge_mult).max(1));
-    let returning = std::thread::Builder::new().name("allocator".into()).spawn(|| {
+    start_returning(|| {
+        let used_before = processor_time();
+        std::thread::sleep(CHECK_INTERVAL);
+        huge_pages::turn_off_if_unused();
+        let is_idle = processor_time() - used_before < IDLE_PROCESSOR_TIME_MAX;
+        // A busy process returns only what has been free for `KEPT_WHILE_BUSY`.
+        mimalloc::collect(is_idle);
+    });
+}
+
+/// Free memory that the allocator keeps is in no budget, and cannot always be used for a buffer of another length. So above half
+/// of this limit it keeps none.
+pub fn return_free_memory_near(limit_bytes: u64) {
+    start_returning(move || {
+        let is_near = resident_bytes().is_some_and(|bytes| bytes > limit_bytes / 2);
+        if is_near {
+            mimalloc::collect(true);
+        }
+        std::thread::sleep(LIMIT_CHECK_INTERVALS[usize::from(is_near)]);
+    });
+}
+
+fn start_returning(step: impl Fn() + Send + 'static) {
+    let returning = std::thread::Builder::new().name("allocator".into()).spawn(move || {
         loop {
-            let used_before = processor_time();
-            std::thread::sleep(CHECK_INTERVAL);
-            huge_pages::turn_off_if_unused();
-            let is_idle = processor_time() - used_before < IDLE_PROCESSOR_TIME_MAX;
-            // A busy process returns only what has been free for `KEPT_WHILE_BUSY`.
-            mimalloc::collect(is_idle);
+            step();
         }
     });
     if let Err(error) = returning {
         tracing::warn!(%error, "cannot start the thread that returns free memory");
     }
+}
+
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let kibibytes: u64 = status.split_once("VmRSS:")?.1.split_whitespace().next()?.parse().ok()?;
+    Some(kibibytes << 10)
 }
 
 fn count() {

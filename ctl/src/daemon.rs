@@ -116,7 +116,9 @@ pub fn serve(verb: Serve) -> Result<()> {
             sockets: options.sockets,
             keys: keys::sources(&options.server.keys),
         }),
-        Serve::Etcd(options) => holdfast_keyspace_server::run(pool_server(options, Kind::Keyspace)),
+        Serve::Etcd(options) => {
+            holdfast_keyspace_server::run(pool_server(options.server, Kind::Keyspace), options.memory)
+        }
         Serve::S3(options) => {
             let mut config = pool_server(options.server, Kind::S3Store);
             config.takes_volumes = !options.gateway_only;

@@ -71,6 +71,9 @@ fn main() -> ExitCode {
     if matches!(arguments.verb, Verb::StorageNode(_) | Verb::Serve(Serve::Etcd(_) | Serve::S3(_))) {
         allocator::return_free_memory_when_idle();
     }
+    if let Verb::Serve(Serve::Etcd(options)) = &arguments.verb {
+        allocator::return_free_memory_near(options.memory);
+    }
     let result = match arguments.verb {
         Verb::Demo(options) => demo::run(options),
         Verb::Dev(verb) => dev::run(arguments.cluster, verb),

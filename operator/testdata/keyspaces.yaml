@@ -92,6 +92,11 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: status.podIP
+        - name: HOLDFAST_KEYSPACE_MEMORY
+          valueFrom:
+            resourceFieldRef:
+              divisor: "1"
+              resource: requests.memory
         image: holdfast:1
         imagePullPolicy: IfNotPresent
         livenessProbe:
@@ -118,7 +123,7 @@ spec:
         resources:
           requests:
             cpu: 50m
-            memory: 128Mi
+            memory: 1Gi
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:

@@ -15,12 +15,12 @@ pub enum Serve {
     ///
     /// The operator and `dev up --serve share` start it. It also listens on the port after that of its API, and on 7800 to 8823.
     Share(ShareServer),
-    /// Stand by for the keyspaces of a cluster, serve those that this process gets, and pass on the clients of the others
+    /// Stand by for the keyspaces of a cluster, serve those that this process gets, and pass on the calls for the others
     ///
     /// The operator and `dev up --serve etcd` start it. It also listens on the port of each keyspace, so every server needs
     /// an address of its own.
     #[command(alias = "keyspace")]
-    Etcd(PoolServer),
+    Etcd(KeyspaceServer),
     /// Be a gateway of all S3 stores of a cluster, stand by for their volumes, and serve those that this process gets
     ///
     /// The operator and `dev up --serve s3` start it. It also listens on the port of each store, so every server needs an
@@ -65,6 +65,15 @@ pub struct ShareServer {
     /// Directory with the Unix sockets of the storage nodes on this host
     #[arg(long, value_name = "DIR")]
     pub sockets: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub struct KeyspaceServer {
+    #[command(flatten)]
+    pub server: PoolServer,
+    /// Memory that the server keeps within, for all its keyspaces together; less than 256Mi counts as that
+    #[arg(long, env = "HOLDFAST_KEYSPACE_MEMORY", default_value = "1Gi", value_parser = size)]
+    pub memory: u64,
 }
 
 #[derive(Args)]

@@ -2,6 +2,7 @@
 
 mod clients;
 mod coordination;
+mod relaying;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{start, value};
+use super::{start_with, value};
 
 /// Types of frames and a flag, of RFC 9113.
 const DATA: u8 = 0;
@@ -25,11 +25,21 @@ struct Connection(BufReader<TcpStream>);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn bursts_of_renewals_and_watchers_in_json_are_served_beside_a_client_that_does_not_read() -> Result<()> {
-    let cluster = start();
+    check_beside_unread_events(0).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_client_that_does_not_read_blocks_no_other_on_the_link_to_the_holder() -> Result<()> {
+    check_beside_unread_events(1).await
+}
+
+/// The first server is the holder.
+async fn check_beside_unread_events(server: usize) -> Result<()> {
+    let cluster = start_with(&[("HOLDFAST_KEYSPACE_MEMORY", "256Mi")]);
     cluster.must(&["keyspace", "create", "open", "--size", "8Mi", "--tls", "none"]);
-    let (urls, holder) = cluster.keyspace("open");
-    let address = urls[0].trim_start_matches("http://").to_owned();
-    let client = Target::without_tls(urls).client(0)?;
+    let (urls, _) = cluster.keyspace("open");
+    let address = urls[server].trim_start_matches("http://").to_owned();
+    let client = Target::without_tls(urls).client(server)?;
     assert_eq!(value(&client, "key").await?, None);
     client.call::<pb::LeaseResponse>(Method::LeaseGrant, pb::LeaseGrantRequest { ttl: 3600, id: LEASE.id }).await?;
     let checks = async {
@@ -40,10 +50,12 @@ async fn bursts_of_renewals_and_watchers_in_json_are_served_beside_a_client_that
         anyhow::Ok(())
     };
     timeout(WAIT_TIMEOUT, checks).await.context("a call hangs")??;
-    let status = std::fs::read_to_string(format!("/proc/{holder}/status"))?;
-    let peak_kib: u64 =
-        status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1).context("VmHWM")?.parse()?;
-    assert!(peak_kib < 700 << 10, "the server has taken {peak_kib} KiB");
+    for pid in cluster.servers() {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+        let peak_kib: u64 =
+            status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1).context("VmHWM")?.parse()?;
+        assert!(peak_kib < 256 << 10, "a server has taken {peak_kib} KiB");
+    }
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 //! of a KMS plugin.
 
 use holdfast_crds::names::{LABEL_S3_GATEWAY, S3_CACHE};
+use holdfast_service_names::KEYSPACE_POOL;
 use serde_json::{Value, json};
 
 use super::Inputs;
@@ -12,10 +13,28 @@ use crate::object::{Object, labels, selector};
 
 const USER: u32 = 65_532;
 const CACHE_MEBIBYTES_DEFAULT: i32 = 256;
+/// With this much, a keyspace reaches each of its limits.
+const KEYSPACE_MEMORY_DEFAULT: &str = "1Gi";
 
 pub(super) fn build(pool: &Pool<'_>) -> Vec<Object> {
-    let container = pool.container(&[], &[], Vec::new());
+    let mut container = pool.container(&[], &[], Vec::new());
+    if pool.name == KEYSPACE_POOL {
+        pass_memory_request(pool, &mut container);
+    }
     pool.objects_with([pool.deployment(pod(pool, container, uses_kms(pool.inputs)))])
+}
+
+/// A server of keyspaces keeps within the memory that it requests.
+fn pass_memory_request(pool: &Pool<'_>, container: &mut Value) {
+    if pool.spec.resources.is_none() {
+        container["resources"]["requests"]["memory"] = json!(KEYSPACE_MEMORY_DEFAULT);
+    }
+    // Without a request, Kubernetes takes the limit for it.
+    let has_memory = ["requests", "limits"].iter().any(|kind| !container["resources"][kind]["memory"].is_null());
+    if let Some(variables) = container["env"].as_array_mut().filter(|_| has_memory) {
+        let request = json!({ "resourceFieldRef": { "resource": "requests.memory", "divisor": "1" } });
+        variables.push(json!({ "name": "HOLDFAST_KEYSPACE_MEMORY", "valueFrom": request }));
+    }
 }
 
 /// Its servers are also gateways, and have a cache.

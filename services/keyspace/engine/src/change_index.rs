@@ -38,6 +38,10 @@ pub(crate) struct ChangeId {
 }
 
 impl ChangeIndex {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub fn part_with(&mut self, revision: i64) -> Option<Arc<Part>> {
         let (_, (part, last_use)) =
             self.parts.range_mut(..=revision).next_back().filter(|(_, (part, _))| part.through >= revision)?;

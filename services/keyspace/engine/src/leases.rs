@@ -30,7 +30,7 @@ impl Store<'_> {
             return Err(Error::LeaseExists);
         }
         if self.state.leases >= LEASES_MAX {
-            return Err(Error::TooManyRequests);
+            return Err(Error::TooManyLeases);
         }
         let ttl = request.ttl.max(*SECONDS.start());
         self.add_lease(pb::Lease { id, ttl });
@@ -104,7 +104,9 @@ impl Store<'_> {
     }
 
     pub fn leases(&self) -> Result<pb::LeaseLeasesResponse, Error> {
-        let (rights, leases) = (self.rights()?, self.all_leases()?);
+        let rights = self.rights()?;
+        self.check_response(self.state.leases as usize * size_of::<pb::Lease>())?;
+        let leases = self.all_leases()?;
         leases.iter().try_for_each(|lease| self.check_keys_of_lease(&rights, lease.id, Rights::check_read))?;
         let leases = leases.into_iter().map(|lease| pb::LeaseStatus { id: lease.id }).collect();
         Ok(pb::LeaseLeasesResponse { header: self.header(), leases })

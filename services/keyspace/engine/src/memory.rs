@@ -2,18 +2,17 @@
 //!
 //! A successor gives every lease its whole time again. A lease therefore never ends before its time since the last renewal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_types::time::Timestamp;
 
+use crate::deadlines::Deadlines;
+
 #[derive(Default)]
 pub struct Memory {
-    /// On a clock that stands still during stalls.
-    deadlines: BTreeMap<i64, Timestamp>,
-    by_deadline: BTreeSet<(Timestamp, i64)>,
-    stalled: Duration,
+    pub deadlines: Deadlines,
     /// The keys in queues that nobody was granted yet, each with the latest call that waits with it.
     waiting: BTreeMap<Bytes, u64>,
 }
@@ -30,16 +29,16 @@ pub enum Effect {
 impl Memory {
     /// `None`: there is no such lease.
     pub fn remaining(&self, lease: i64, now: Timestamp) -> Option<Duration> {
-        Some(self.deadlines.get(&lease)?.since(self.lease_time(now)))
+        self.deadlines.lock().remaining(lease, now)
     }
 
     /// How long it is until the first lease ends.
     pub fn first_remaining(&self, now: Timestamp) -> Option<Duration> {
-        self.remaining(self.by_deadline.first()?.1, now)
+        self.deadlines.lock().first_remaining(now)
     }
 
     pub fn first_expired(&self, now: Timestamp) -> Option<i64> {
-        self.by_deadline.first().filter(|(deadline, _)| *deadline <= self.lease_time(now)).map(|(_, lease)| *lease)
+        self.deadlines.lock().first_expired(now)
     }
 
     pub(crate) fn is_latest_call(&self, key: &[u8], call: u64) -> bool {
@@ -48,32 +47,17 @@ impl Memory {
 
     /// For this long no client could renew: the process was paused, or the volume did not answer.
     pub fn on_stall(&mut self, duration: Duration) {
-        self.stalled += duration;
+        self.deadlines.lock().on_stall(duration);
     }
 
     pub fn apply(&mut self, now: Timestamp, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
-                Effect::Renewed { lease, seconds } => {
-                    let deadline = self.lease_time(now) + Duration::from_secs(seconds.unsigned_abs());
-                    self.forget(lease);
-                    self.deadlines.insert(lease, deadline);
-                    self.by_deadline.insert((deadline, lease));
-                }
-                Effect::Ended { lease } => self.forget(lease),
+                Effect::Renewed { lease, seconds } => self.deadlines.lock().renew(lease, seconds, now),
+                Effect::Ended { lease } => self.deadlines.lock().forget(lease),
                 Effect::Waiting { key, call } => drop(self.waiting.insert(key, call)),
                 Effect::NotWaiting { key } => drop(self.waiting.remove(&key)),
             }
-        }
-    }
-
-    fn lease_time(&self, now: Timestamp) -> Timestamp {
-        Timestamp::ZERO + now.since(Timestamp::ZERO + self.stalled)
-    }
-
-    fn forget(&mut self, lease: i64) {
-        if let Some(deadline) = self.deadlines.remove(&lease) {
-            self.by_deadline.remove(&(deadline, lease));
         }
     }
 }

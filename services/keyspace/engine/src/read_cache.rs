@@ -41,6 +41,10 @@ impl ReadCache {
         ReadCache { changes: Mutex::default(), foreign_changes_max, counts: Mutex::default() }
     }
 
+    pub fn memory_bytes(&self) -> usize {
+        self.changes().bytes()
+    }
+
     /// Frees its memory.
     pub fn clear(&self) {
         *self.changes() = ChangeIndex::default();

@@ -5,12 +5,14 @@ use holdfast_wire_etcd::pb::range_request::{SortOrder, SortTarget};
 use holdfast_wire_etcd::{Error, pb};
 
 use crate::key_range::KeyRange;
-use crate::rows::{Change, KEYS, Version, change_row, decode, history_row, row, span};
+use crate::rows::{ChangeValue, KEYS, Version, change_row, decode, history_row, row, span};
 use crate::store::{ITEM_BYTES, Store};
 use crate::validation::validate_range;
 
 /// A part of a streamed range ends with the key that reaches this.
 const PART_BYTES: usize = 512 << 10;
+/// Values lie in the order of their revisions, so those of a range are scattered.
+const VALUES_FETCHED_AT_ONCE: usize = 128;
 
 /// Where a streamed range goes on.
 #[derive(Clone, Debug)]
@@ -21,7 +23,7 @@ pub struct RangeCursor {
     count: i64,
 }
 
-/// The value is there only if the order needs it.
+/// Its value is read last, unless the order needs it.
 struct Item {
     key: Bytes,
     version: Version,
@@ -53,7 +55,9 @@ impl Store<'_> {
         self.rights()?.check_read(&rest)?;
         let revision = self.readable_revision(cursor.map_or(request.revision, |cursor| cursor.revision))?;
         let (header, mut count) = cursor.map_or((self.header(), 0), |cursor| (cursor.header, cursor.count));
-        let (mut kvs, mut bytes, mut next) = (Vec::new(), 0, None);
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        let mut next = None;
         self.visit_versions(&rest, revision, |key, version| {
             if !request.count_only && (request.limit <= 0 || count < request.limit) {
                 let key = Bytes::copy_from_slice(key);
@@ -66,9 +70,10 @@ impl Store<'_> {
                     });
                     return Ok(false);
                 }
-                let value = if request.keys_only { Bytes::new() } else { self.value(&version)? };
-                bytes += key.len() + value.len() + ITEM_BYTES;
-                kvs.push(version.with(key, value));
+                let item = Item { key, version, value: None };
+                bytes += item.response_bytes(request);
+                self.check_response(bytes)?;
+                items.push(item);
             }
             count += 1;
             Ok(true)
@@ -79,7 +84,7 @@ impl Store<'_> {
         } else {
             Default::default()
         };
-        Ok((pb::RangeResponse { kvs, ..last }, next))
+        Ok((pb::RangeResponse { kvs: self.with_values(items, request)?, ..last }, next))
     }
 
     pub(crate) fn read_range(&mut self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
@@ -125,19 +130,34 @@ impl Store<'_> {
             cache.insert_count(revision, KeyRange { start, end: range.end }, count - request.limit);
         }
         keep_first(&mut items, request, limit);
-        let value_bytes = |item: &Item| if request.keys_only { 0 } else { item.version.value_bytes as usize };
-        self.add_to_response(items.iter().map(|item| item.key.len() + value_bytes(item) + ITEM_BYTES).sum())?;
-        let kvs = items.into_iter().map(|Item { key, version, value }| match value {
-            _ if request.keys_only => Ok(version.with(key, Bytes::new())),
-            Some(value) => Ok(version.with(key, value)),
-            None => Ok(version.with(key, self.value(&version)?)),
-        });
+        self.add_to_response(items.iter().map(|item| item.response_bytes(request)).sum())?;
         Ok(pb::RangeResponse {
             header: self.header(),
-            kvs: kvs.collect::<Result<_, Error>>()?,
+            kvs: self.with_values(items, request)?,
             more: matches > limit,
             count,
         })
+    }
+
+    fn with_values(&self, mut items: Vec<Item>, request: &pb::RangeRequest) -> Result<Vec<pb::KeyValue>, Error> {
+        if !request.keys_only {
+            items.chunks_mut(VALUES_FETCHED_AT_ONCE).try_for_each(|some| self.read_values(some))?;
+        }
+        let whole =
+            |Item { key, version, value }| version.with(key, value.filter(|_| !request.keys_only).unwrap_or_default());
+        Ok(items.into_iter().map(whole).collect())
+    }
+
+    fn read_values(&self, items: &mut [Item]) -> Result<(), Error> {
+        let lacks_value = |item: &Item| item.value.is_none() && item.version.value_bytes > 0;
+        if items.len() > 1 {
+            let versions = items.iter().filter(|item| lacks_value(item)).map(|item| item.version);
+            self.prefetch(&versions.map(|version| change_row(version.modified, version.index)).collect::<Vec<_>>())?;
+        }
+        for item in items.iter_mut().filter(|item| lacks_value(item)) {
+            item.value = Some(self.value(&item.version)?);
+        }
+        Ok(())
     }
 
     /// The revision that a request means.
@@ -159,7 +179,7 @@ impl Store<'_> {
         if version.value_bytes == 0 {
             return Ok(Bytes::new());
         }
-        Ok(self.get::<Change>(&change_row(version.modified, version.index))?.ok_or(Error::Damaged)?.value)
+        Ok(self.get::<ChangeValue>(&change_row(version.modified, version.index))?.ok_or(Error::Damaged)?.value)
     }
 
     /// Visits the keys that exist at this revision, for as long as `visit` returns true.
@@ -192,6 +212,10 @@ impl Store<'_> {
 }
 
 impl Item {
+    fn response_bytes(&self, request: &pb::RangeRequest) -> usize {
+        self.key.len() + ITEM_BYTES + if request.keys_only { 0 } else { self.version.value_bytes as usize }
+    }
+
     fn bytes(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, Bytes::len) + ITEM_BYTES
     }

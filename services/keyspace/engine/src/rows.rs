@@ -129,6 +129,13 @@ pub(crate) struct ChangeHead {
     pub previous: Option<Version>,
 }
 
+/// The rest of a [`Change`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ChangeValue {
+    #[prost(bytes = "bytes", tag = "4")]
+    pub value: Bytes,
+}
+
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct User {
     #[prost(message, required, tag = "1")]

@@ -31,14 +31,21 @@ pub struct Store<'a> {
 }
 
 /// What a request needs to know beside the rows.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Context {
     pub caller: Caller,
     /// Without the revision.
     pub header: pb::ResponseHeader,
     pub quota_bytes: u64,
     pub response_bytes_max: usize,
+    pub allowance: Arc<dyn Allowance>,
     pub read_cache: Arc<ReadCache>,
+}
+
+/// The memory of a request. It is asked while the request grows.
+pub trait Allowance: Send + Sync {
+    /// Whether the request may have a response and changes of these lengths.
+    fn reserve(&self, response_bytes: usize, changes_bytes: usize) -> bool;
 }
 
 /// Who asks, as far as the server has verified it. It counts only while authentication is enabled.
@@ -68,10 +75,6 @@ impl<'a> Store<'a> {
 
     pub fn state(&self) -> State {
         self.state
-    }
-
-    pub fn context(&self) -> &Context {
-        self.context
     }
 
     pub fn header(&self) -> Option<pb::ResponseHeader> {
@@ -109,6 +112,10 @@ impl<'a> Store<'a> {
         self.rows.get(row).map_err(unreadable)?.map(decode).transpose()
     }
 
+    pub(crate) fn prefetch(&self, rows: &[Vec<u8>]) -> Result<(), Error> {
+        self.rows.prefetch(rows).map_err(unreadable)
+    }
+
     /// `visit` returns whether to go on.
     pub(crate) fn scan(
         &self,
@@ -124,7 +131,10 @@ impl<'a> Store<'a> {
     }
 
     pub(crate) fn check_size(&self) -> Result<(), Error> {
-        if self.rows.bytes() <= CHANGES_BYTES_MAX { Ok(()) } else { Err(Error::ChangeTooLarge) }
+        if self.rows.bytes() > CHANGES_BYTES_MAX {
+            return Err(Error::ChangeTooLarge);
+        }
+        self.check_response(0)
     }
 
     pub(crate) fn check_space(&self) -> Result<(), Error> {
@@ -133,11 +143,12 @@ impl<'a> Store<'a> {
 
     /// Checks that the response has room for this much more.
     pub(crate) fn check_response(&self, bytes: usize) -> Result<(), Error> {
-        if self.response_bytes + bytes <= self.context.response_bytes_max {
-            Ok(())
-        } else {
-            Err(Error::ResponseTooLarge)
+        let response_bytes = self.response_bytes + bytes;
+        if response_bytes > self.context.response_bytes_max {
+            return Err(Error::ResponseTooLarge);
         }
+        let is_allowed = self.context.allowance.reserve(response_bytes, self.rows.bytes() as usize);
+        if is_allowed { Ok(()) } else { Err(Error::NoMemory) }
     }
 
     pub(crate) fn add_to_response(&mut self, bytes: usize) -> Result<(), Error> {

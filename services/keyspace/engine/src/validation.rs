@@ -26,6 +26,11 @@ pub fn validate_txn(request: &pb::TxnRequest) -> Result<(), Error> {
     writes(&request.success).and(writes(&request.failure)).map(drop)
 }
 
+pub fn only_reads(request: &pb::TxnRequest) -> bool {
+    let is_range = |operation: &pb::RequestOp| matches!(operation.request, Some(Request::RequestRange(_)));
+    request.success.iter().chain(&request.failure).all(is_range)
+}
+
 pub(crate) fn validate_key(key: &[u8]) -> Result<(), Error> {
     if key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
 }

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use holdfast_wire_etcd::pb::event::EventType;
 use holdfast_wire_etcd::pb::watch_create_request::FilterType;
 use holdfast_wire_etcd::{Error, pb};
 
 use crate::change_index::{ChangeId, Part};
 use crate::key_range::KeyRange;
-use crate::rows::{Change, ChangeHead, change_row, changes_span, decode};
+use crate::rows::{Change, ChangeHead, ChangeValue, change_row, changes_span, decode};
 use crate::store::{ITEM_BYTES, Store};
 
 /// One read of events ends with the revision that reaches this many bytes of events, or after so many parts of the index.
@@ -45,7 +46,6 @@ pub enum Events {
 struct Batch {
     events: Vec<pb::Event>,
     bytes: usize,
-    enough_bytes: usize,
     /// The changes of the watcher's keys that its filters have removed.
     filtered: usize,
     /// That of the last change.
@@ -53,13 +53,17 @@ struct Batch {
 }
 
 impl Batch {
-    /// While only short responses have room, each has one revision.
-    fn new(response_bytes_max: usize) -> Batch {
-        Batch { enough_bytes: if response_bytes_max < EVENTS_BYTES { 1 } else { EVENTS_BYTES }, ..Batch::default() }
+    fn ends_before(&self, revision: i64) -> bool {
+        revision > self.revision && self.bytes + self.filtered * ITEM_BYTES >= EVENTS_BYTES
     }
 
-    fn ends_before(&self, revision: i64) -> bool {
-        revision > self.revision && self.bytes + self.filtered * ITEM_BYTES >= self.enough_bytes
+    /// Without memory for a further revision, the complete ones are sent first. So short events always pass.
+    fn into_events_before(mut self, error: Error) -> Result<Events, Error> {
+        self.events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision < self.revision));
+        if error != Error::NoMemory || self.events.is_empty() {
+            return Err(error);
+        }
+        Ok(Events::Read { events: self.events, through: self.revision - 1 })
     }
 }
 
@@ -99,33 +103,39 @@ impl Store<'_> {
         if from < self.state.swept {
             return Ok(Events::Compacted(self.state.compacted));
         }
-        self.scan_events(watch, from, through)?.map_or_else(|| self.search_events(watch, from, through), Ok)
+        let mut batch = Batch::default();
+        let read = self.scan_events(watch, from, through, &mut batch).transpose().unwrap_or_else(|| {
+            batch = Batch::default();
+            self.search_events(watch, from, through, &mut batch)
+        });
+        match read {
+            Ok(through) => Ok(Events::Read { events: batch.events, through }),
+            Err(error) => batch.into_events_before(error),
+        }
     }
 
-    /// `None`: most changes are of other keys.
-    fn scan_events(&self, watch: &Watch, from: i64, mut through: i64) -> Result<Option<Events>, Error> {
-        let mut batch = Batch::new(self.context.response_bytes_max);
-        let mut allowance = Some(self.context.read_cache.foreign_changes_max);
+    /// Returns the revision up to which it has read. `None`: most changes are of other keys.
+    fn scan_events(&self, watch: &Watch, from: i64, mut through: i64, batch: &mut Batch) -> Result<Option<i64>, Error> {
+        let mut foreign_changes_left = Some(self.context.read_cache.foreign_changes_max);
         self.scan(changes_span(from, through), |_, row| {
-            let ChangeHead { key, version, .. } = decode(row)?;
-            if batch.ends_before(version.modified) {
+            let head: ChangeHead = decode(row)?;
+            if batch.ends_before(head.version.modified) {
                 through = batch.revision;
                 return Ok(false);
             }
-            if watch.range.contains(&key) {
-                self.add_event(watch, decode(row)?, &mut batch)?;
-                allowance = allowance.map(|changes| changes + FOREIGN_CHANGES_PER_EVENT);
+            if watch.range.contains(&head.key) {
+                self.add_event(watch, head, || Ok(decode::<ChangeValue>(row)?.value), batch)?;
+                foreign_changes_left = foreign_changes_left.map(|changes| changes + FOREIGN_CHANGES_PER_EVENT);
             } else {
-                allowance = allowance.and_then(|changes| changes.checked_sub(1));
+                foreign_changes_left = foreign_changes_left.and_then(|changes| changes.checked_sub(1));
             }
-            Ok(allowance.is_some())
+            Ok(foreign_changes_left.is_some())
         })?;
-        Ok(allowance.map(|_| Events::Read { events: batch.events, through }))
+        Ok(foreign_changes_left.map(|_| through))
     }
 
     /// It adds at most one part to the index, so that the other watchers get to use that while it is there.
-    fn search_events(&self, watch: &Watch, mut from: i64, through: i64) -> Result<Events, Error> {
-        let mut batch = Batch::new(self.context.response_bytes_max);
+    fn search_events(&self, watch: &Watch, mut from: i64, through: i64, batch: &mut Batch) -> Result<i64, Error> {
         for number in 0..SEARCHED_PARTS_MAX {
             let indexed = self.context.read_cache.changes().part_with(from);
             let part = match indexed {
@@ -135,13 +145,15 @@ impl Store<'_> {
             };
             for ChangeId { revision, index } in part.changes_of(&watch.range, from..=through) {
                 if batch.ends_before(revision) {
-                    return Ok(Events::Read { events: batch.events, through: batch.revision });
+                    return Ok(batch.revision);
                 }
-                self.add_event(watch, self.get(&change_row(revision, index))?.ok_or(Error::Damaged)?, &mut batch)?;
+                let Change { key, version, previous, value } =
+                    self.get(&change_row(revision, index))?.ok_or(Error::Damaged)?;
+                self.add_event(watch, ChangeHead { key, version, previous }, || Ok(value), batch)?;
             }
             from = part.through + 1;
         }
-        Ok(Events::Read { events: batch.events, through: through.min(from - 1) })
+        Ok(through.min(from - 1))
     }
 
     fn index_changes(&self, from: i64) -> Result<Arc<Part>, Error> {
@@ -156,22 +168,30 @@ impl Store<'_> {
         Ok(part)
     }
 
-    fn add_event(&self, watch: &Watch, change: Change, batch: &mut Batch) -> Result<(), Error> {
-        let Change { key, version, previous, value } = change;
+    fn add_event(
+        &self,
+        watch: &Watch,
+        head: ChangeHead,
+        read_value: impl FnOnce() -> Result<Bytes, Error>,
+        batch: &mut Batch,
+    ) -> Result<(), Error> {
+        let ChangeHead { key, version, previous } = head;
         batch.revision = version.modified;
         if !(if version.is_deletion() { watch.has_deletions } else { watch.has_puts }) {
             batch.filtered += 1;
             return Ok(());
         }
+        let previous = previous
+            .filter(|previous| watch.has_previous && !previous.is_deletion() && version.modified > self.state.swept);
+        let values_bytes = version.value_bytes as usize + previous.map_or(0, |previous| previous.value_bytes as usize);
+        batch.bytes += 2 * (key.len() + ITEM_BYTES) + values_bytes;
+        self.check_response(batch.bytes)?;
         let prev_kv = match previous {
-            Some(previous) if watch.has_previous && !previous.is_deletion() && version.modified > self.state.swept => {
-                Some(previous.with(key.clone(), self.value(&previous)?))
-            }
-            _ => None,
+            Some(previous) => Some(previous.with(key.clone(), self.value(&previous)?)),
+            None => None,
         };
-        batch.bytes += 2 * (key.len() + ITEM_BYTES) + value.len() + prev_kv.as_ref().map_or(0, |kv| kv.value.len());
         let kind = if version.is_deletion() { EventType::Delete } else { EventType::Put };
-        batch.events.push(pb::Event { r#type: kind.into(), kv: Some(version.with(key, value)), prev_kv });
-        self.check_response(batch.bytes)
+        batch.events.push(pb::Event { r#type: kind.into(), kv: Some(version.with(key, read_value()?)), prev_kv });
+        Ok(())
     }
 }

@@ -15,6 +15,8 @@ use crate::watch::Watch;
 pub const WATCHERS_MAX: usize = 250_000;
 /// Of the keys of all watchers.
 const KEYS_BYTES_MAX: usize = 64 << 20;
+/// The memory of a watcher beside its keys, in trees whose nodes are half full.
+const WATCHER_BYTES: usize = 800;
 
 #[derive(Default)]
 pub struct Watchers {
@@ -72,6 +74,17 @@ impl Watchers {
         self.count
     }
 
+    pub fn memory_bytes(&self) -> usize {
+        self.count * WATCHER_BYTES + self.keys_bytes
+    }
+
+    /// The revision up to which no watcher of the stream lacks an event.
+    pub fn synced_revision(&self, stream: StreamId) -> i64 {
+        let stream = &self.streams[&stream];
+        let lacking = stream.behind.values().filter_map(|id| stream.watchers[id].lacks);
+        lacking.map(|(from, _)| from - 1).fold(self.revision, i64::min)
+    }
+
     /// Whether a watcher may still need a change before this revision, or the value that the one at it replaced.
     pub fn needs_history_up_to(&self, revision: i64) -> bool {
         let mut watchers =
@@ -119,11 +132,16 @@ impl Watchers {
         }
     }
 
-    /// An `id` of zero means any free one.
+    /// For a stream that goes on after a take-over: new watchers get none of the identifiers that it has used.
+    pub fn set_next_id(&mut self, stream: StreamId, id: i64) {
+        self.stream(stream).next_id = id;
+    }
+
+    /// Without an `id`, it gets a free one.
     ///
     /// # Errors
     /// The `cancel_reason`.
-    pub fn add(&mut self, stream_id: StreamId, mut id: i64, watch: Watch) -> Result<i64, &'static str> {
+    pub fn add(&mut self, stream_id: StreamId, id: Option<i64>, watch: Watch) -> Result<i64, &'static str> {
         let range = watch.range.clone();
         let revision = self.revision;
         if range.is_empty() {
@@ -133,10 +151,8 @@ impl Watchers {
             return Err("holdfast: the keyspace has too many watchers; watch prefixes instead of single keys");
         }
         let stream = self.stream(stream_id);
-        if id == 0 {
-            id = (stream.next_id..).find(|id| !stream.watchers.contains_key(id)).expect("there are few watchers");
-            stream.next_id = id + 1;
-        } else if stream.watchers.contains_key(&id) {
+        let id = id.unwrap_or_else(|| stream.take_id());
+        if stream.watchers.contains_key(&id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream");
         }
         stream.watchers.insert(id, Watcher { watch: Arc::new(watch), lacks: None, turn: 0, had_events: false });
@@ -211,6 +227,12 @@ impl Watchers {
 }
 
 impl Stream {
+    fn take_id(&mut self) -> i64 {
+        let id = (self.next_id..).find(|id| !self.watchers.contains_key(id)).expect("there are few watchers");
+        self.next_id = id + 1;
+        id
+    }
+
     /// Returns whether the watcher is behind.
     fn mark(&mut self, id: i64, from: i64, through: i64) -> bool {
         let watcher = self.watchers.get_mut(&id).expect("a subscriber is a watcher");

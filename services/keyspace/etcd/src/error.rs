@@ -85,6 +85,9 @@ pub enum Error {
     InvalidAuthManagement,
     #[error("etcdserver: request timed out")]
     Timeout,
+    /// Like a timeout, it leaves the fate of a write unknown.
+    #[error("etcdserver: request timed out, possibly due to previous leader failure")]
+    HolderLost,
     #[error("election: not leader")]
     NotLeader,
     #[error("election: no leader")]
@@ -97,6 +100,16 @@ pub enum Error {
     ResponseTooLarge,
     #[error("holdfast: the request changes too many keys for one revision; delete the range in parts")]
     ChangeTooLarge,
+    #[error("holdfast: the keyspace has too many leases; revoke some, or let keys share a lease")]
+    TooManyLeases,
+    #[error("holdfast: another snapshot or a check of the keyspace is under way; wait for its end")]
+    SnapshotUnderWay,
+    #[error("holdfast: the server is short of memory; send fewer or smaller requests, or give the servers more memory")]
+    NoMemory,
+    #[error(
+        "holdfast: the request was carried out, but the server is short of memory for its response; ask for less, or give the servers more memory"
+    )]
+    ResponseLost,
     #[error("holdfast: the import of a snapshot has not finished; wait for it, or import the snapshot again")]
     Importing,
     #[error("holdfast: {0}")]
@@ -107,6 +120,27 @@ pub enum Error {
     Storage(String),
     #[error("holdfast: a row of the keyspace is damaged; restore a snapshot or a backup")]
     Damaged,
+    /// As another server has reported it.
+    #[error("{text}")]
+    Relayed { code: Code, text: String },
+}
+
+impl Code {
+    pub fn of_number(number: u32) -> Code {
+        let codes = [
+            Code::InvalidArgument,
+            Code::NotFound,
+            Code::PermissionDenied,
+            Code::ResourceExhausted,
+            Code::FailedPrecondition,
+            Code::OutOfRange,
+            Code::Unimplemented,
+            Code::Unavailable,
+            Code::DataLoss,
+            Code::Unauthenticated,
+        ];
+        codes.into_iter().find(|code| *code as u32 == number).unwrap_or(Code::Unknown)
+    }
 }
 
 impl Error {
@@ -126,9 +160,13 @@ impl Error {
             | Error::PermissionNotGiven
             | Error::InvalidAuthManagement
             | Error::Invalid(_) => Code::InvalidArgument,
-            Error::TooManyRequests | Error::NoSpace | Error::ResponseTooLarge | Error::ChangeTooLarge => {
-                Code::ResourceExhausted
-            }
+            Error::TooManyRequests
+            | Error::NoMemory
+            | Error::TooManyLeases
+            | Error::SnapshotUnderWay
+            | Error::NoSpace
+            | Error::ResponseTooLarge
+            | Error::ChangeTooLarge => Code::ResourceExhausted,
             Error::Compacted | Error::FutureRevision | Error::LeaseTooLong => Code::OutOfRange,
             Error::LeaseNotFound => Code::NotFound,
             Error::LeaseExists
@@ -143,10 +181,13 @@ impl Error {
             | Error::AuthenticationNotEnabled => Code::FailedPrecondition,
             Error::PermissionDenied => Code::PermissionDenied,
             Error::InvalidToken => Code::Unauthenticated,
-            Error::Timeout | Error::Importing | Error::Storage(_) => Code::Unavailable,
+            Error::Timeout | Error::ResponseLost | Error::HolderLost | Error::Importing | Error::Storage(_) => {
+                Code::Unavailable
+            }
             Error::NotLeader | Error::NoLeader | Error::SessionExpired | Error::NoLeaderKey => Code::Unknown,
             Error::Unsupported(_) => Code::Unimplemented,
             Error::Damaged => Code::DataLoss,
+            Error::Relayed { code, .. } => *code,
         }
     }
 

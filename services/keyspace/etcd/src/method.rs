@@ -115,6 +115,10 @@ methods! {
 }
 
 impl Method {
+    pub fn streams_requests(self) -> bool {
+        matches!(self, Method::Watch | Method::LeaseKeepAlive)
+    }
+
     pub fn of_grpc_path(path: &str) -> Option<Method> {
         Method::ALL.iter().copied().find(|method| method.grpc_path() == path)
     }

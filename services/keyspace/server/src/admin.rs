@@ -139,7 +139,7 @@ pub(crate) fn keyspace_status(keyspace: &Keyspace, state: State) -> v1::Keyspace
         quota_bytes: keyspace.quota_bytes(),
         leases: state.leases,
         watchers: keyspace.hub().watchers.count() as u64,
-        connections: keyspace.connections.used() as u64,
+        connections: (keyspace.connections.count() + keyspace.connections.elsewhere.get()) as u64,
         has_authentication: state.has_authentication,
         is_importing: state.is_importing,
     }

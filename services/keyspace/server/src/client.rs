@@ -4,32 +4,28 @@ use std::cell::Cell;
 use std::net::IpAddr;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use holdfast_attach_peers::clock;
 use holdfast_keyspace_engine::{Caller, Context, Memory, Store};
 use holdfast_service_journal::{Direction, ReadError, Rows, View, Visit};
-use holdfast_wire_etcd::{Error, REQUEST_BYTES_MAX, pb};
+use holdfast_wire_etcd::{Error, pb};
 use tokio::task::block_in_place;
 
-use crate::budget::Budget;
+use crate::call::Origin;
 use crate::keyspace::{Alarm, Keyspace, folded, member_id};
-use crate::resources::CONNECTION_BYTES_MIN;
+use crate::reservation::Reservation;
 
 /// That of etcd with its default timing.
-const REQUEST_WITHIN: Duration = Duration::from_secs(7);
-const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// A response up to this length is given however many are unread, so that locks and elections go on.
-const SHORT_RESPONSE_BYTES_MAX: usize = 4096;
-/// How often a request checks whether unread responses leave room for its own.
-const ROOM_CHECKED_EVERY: Duration = Duration::from_millis(100);
+pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(7);
 /// The clock is read once for so many rows.
 const ROWS_BETWEEN_CHECKS: usize = 64;
 /// A request that reads more rows or pages than this begins again on a thread of its own, where it delays no other keyspace.
 const SHORT_ROWS_MAX: usize = 512;
 const PAGE_BYTES: usize = 4096;
+/// Some times what a call costs without its read.
+const COSTLY_FROM: Duration = Duration::from_micros(100);
 /// A long request of a client is given up after this time. Until then it may keep others from writing.
 const LONG_REQUEST_WITHIN: Duration = Duration::from_secs(20);
 
@@ -39,16 +35,7 @@ pub(crate) struct Client {
     pub caller: Caller,
     /// The server that it has connected to.
     pub member: IpAddr,
-    /// The part of its connection in the responses of the keyspace.
-    pub response_bytes: Budget,
-}
-
-/// Lets a request wait whose response is too long only while others are unread.
-struct Room<'a> {
-    client: &'a Client,
-    deadline: Instant,
-    /// The limit of its last attempt.
-    tried_bytes: AtomicUsize,
+    pub reservation: Arc<Reservation>,
 }
 
 /// Fails when a request has read too much, or for too long.
@@ -66,12 +53,16 @@ enum Limit {
 }
 
 impl Client {
+    pub fn new(keyspace: Arc<Keyspace>, Origin { caller, member, memory, .. }: Origin) -> Client {
+        Client { keyspace, caller, member, reservation: Arc::new(Reservation::of_client(memory)) }
+    }
+
     pub fn of_server(keyspace: &Arc<Keyspace>) -> Client {
         Client {
             keyspace: Arc::clone(keyspace),
             caller: Caller::Server,
             member: keyspace.own_address,
-            response_bytes: keyspace.response_bytes.part(CONNECTION_BYTES_MIN),
+            reservation: Arc::new(Reservation::of_server(keyspace.resources.memory.clone())),
         }
     }
 
@@ -91,20 +82,9 @@ impl Client {
             } else {
                 keyspace.quota_bytes()
             },
-            response_bytes_max: self.response_bytes_max(),
+            response_bytes_max: keyspace.resources.response_bytes_max,
+            allowance: Arc::clone(&self.reservation) as _,
             read_cache: Arc::clone(&keyspace.read_cache),
-        }
-    }
-
-    /// While too many responses are unread, the connections that have them are limited first, and then their keyspace.
-    fn response_bytes_max(&self) -> usize {
-        let of_keyspace = &self.keyspace.response_bytes;
-        if self.response_bytes.is_exceeded() || of_keyspace.is_exceeded_twice() {
-            SHORT_RESPONSE_BYTES_MAX
-        } else if of_keyspace.is_exceeded() {
-            2 * REQUEST_BYTES_MAX + SHORT_RESPONSE_BYTES_MAX
-        } else {
-            RESPONSE_BYTES_MAX
         }
     }
 
@@ -114,24 +94,35 @@ impl Client {
         self.read_unconfirmed(request).await
     }
 
-    /// Reads what is durable. A successor may have written more by now. A long response waits for room.
+    /// Reads what is durable. A successor may have written more by now. A long response waits for memory.
     pub async fn read_unconfirmed<T>(&self, request: impl Fn(&mut Store<'_>) -> Result<T, Error>) -> Result<T, Error> {
-        let room = Room::new(self);
+        let deadline = tokio::time::Instant::now() + REQUEST_WITHIN;
         loop {
-            match self.read_once(|store| room.note(request(store), store)).await {
-                Err(Error::ResponseTooLarge) => room.wait().await?,
+            match self.read_once(&request).await {
+                Err(Error::NoMemory) => self.reservation.wait(deadline).await?,
                 result => return result,
             }
         }
     }
 
+    /// A linearizable read that waits only for other renewals.
+    pub async fn read_for_renewal<T>(&self, request: impl Fn(&mut Store<'_>) -> T) -> Result<T, Error> {
+        in_time(self.keyspace.index.confirm()).await?;
+        let _turn = in_time(self.keyspace.renewals.acquire()).await?;
+        let view = self.keyspace.index.durable_view();
+        let run = |rows: &dyn Rows| Ok(request(&mut Store::open(rows, &self.context())?));
+        LimitedRows::attempt(&view, Limit::Short, run).unwrap_or_else(|| self.run_long(&view, run))
+    }
+
     async fn read_once<T>(&self, request: impl Fn(&mut Store<'_>) -> Result<T, Error>) -> Result<T, Error> {
         let run = |rows: &dyn Rows| request(&mut Store::open(rows, &self.context())?);
-        let turn = in_time(self.keyspace.short_reads.acquire()).await?;
-        if let Some(result) = LimitedRows::attempt(&self.keyspace.index.durable_view(), Limit::Short, run) {
+        let turn = in_time(Arc::clone(&self.keyspace.short_reads).acquire_owned()).await?;
+        let started = Instant::now();
+        let outcome = LimitedRows::attempt(&self.keyspace.index.durable_view(), Limit::Short, run);
+        end_turn(turn, started.elapsed());
+        if let Some(result) = outcome {
             return result;
         }
-        drop(turn);
         let turns =
             if self.caller == Caller::Server { &self.keyspace.long_event_reads } else { &self.keyspace.long_reads };
         let _turn = in_time(turns.acquire()).await?;
@@ -154,10 +145,10 @@ impl Client {
 
     /// A transaction. `request` may run several times; the last run counts. After [`Error::Timeout`] it may still take effect.
     pub async fn write<T>(&self, request: impl Fn(&mut Store<'_>, &Memory) -> Result<T, Error>) -> Result<T, Error> {
-        let room = Room::new(self);
+        let deadline = tokio::time::Instant::now() + REQUEST_WITHIN;
         loop {
-            match self.write_once(|store, memory| room.note(request(store, memory), store)).await {
-                Err(Error::ResponseTooLarge) => room.wait().await?,
+            match self.write_once(&request).await {
+                Err(Error::NoMemory) => self.reservation.wait(deadline).await?,
                 result => return result,
             }
         }
@@ -173,7 +164,11 @@ impl Client {
                 let context = self.context();
                 let mut store = Store::open(rows, &context)?;
                 let answer = request(&mut store, &memory)?;
-                Ok((answer, store.finish()?))
+                let (changes, effects) = store.finish()?;
+                if !changes.is_empty() && self.caller != Caller::Server {
+                    keyspace.check_journal_memory()?;
+                }
+                Ok((answer, (changes, effects)))
             };
             let outcome = LimitedRows::attempt(&view, Limit::Short, run).unwrap_or_else(|| self.run_long(&view, run));
             // A refusal reveals the latest view too, so it waits for a ticket like any answer.
@@ -183,9 +178,12 @@ impl Client {
             };
             let is_long = changes.len() > SHORT_ROWS_MAX;
             let ticket = if is_long { block_in_place(|| index.commit(changes)) } else { index.commit(changes) };
+            keyspace.count_memory();
+            self.reservation.release_changes();
             if let Some(ticket) = ticket {
                 if !effects.is_empty() {
                     memory.apply(clock::now(), effects);
+                    keyspace.leases_charge.lock().set(memory.deadlines.memory_bytes());
                     keyspace.has_leases.notify_one();
                 }
                 break (result, ticket);
@@ -201,31 +199,6 @@ impl Client {
             }
         }
         result
-    }
-}
-
-impl Room<'_> {
-    fn new(client: &Client) -> Room<'_> {
-        Room { client, deadline: Instant::now() + REQUEST_WITHIN, tried_bytes: AtomicUsize::new(0) }
-    }
-
-    fn note<T>(&self, result: T, store: &Store<'_>) -> T {
-        self.tried_bytes.store(store.context().response_bytes_max, Ordering::Relaxed);
-        result
-    }
-
-    async fn wait(&self) -> Result<(), Error> {
-        let tried_bytes = self.tried_bytes.load(Ordering::Relaxed);
-        if tried_bytes == RESPONSE_BYTES_MAX {
-            return Err(Error::ResponseTooLarge);
-        }
-        while Instant::now() < self.deadline {
-            tokio::time::sleep(ROOM_CHECKED_EVERY).await;
-            if self.client.response_bytes_max() > tried_bytes {
-                return Ok(());
-            }
-        }
-        Err(Error::TooManyRequests)
     }
 }
 
@@ -256,11 +229,26 @@ impl Rows for LimitedRows<'_> {
         self.add(key.len() + value.as_ref().map_or(0, Bytes::len)).map(|()| value)
     }
 
+    fn prefetch(&self, keys: &[Vec<u8>]) -> Result<(), ReadError> {
+        self.view.prefetch(keys)
+    }
+
     fn scan_in(&self, direction: Direction, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), ReadError> {
         self.view.scan_in(direction, from, to, &mut |key, value| {
             if self.add(key.len() + value.len()).is_ok() { visit(key, value) } else { ControlFlow::Break(()) }
         })?;
         self.add(0)
+    }
+}
+
+/// A costly read keeps its turn until the other tasks have run. Otherwise thousands of them could be ready at once, and
+/// renewals and other keyspaces would wait for them all.
+fn end_turn(turn: impl Send + 'static, took: Duration) {
+    if took >= COSTLY_FROM {
+        tokio::spawn(async move {
+            tokio::task::yield_now().await;
+            drop(turn);
+        });
     }
 }
 

@@ -1,8 +1,9 @@
 //! [`ClientStream`]: a connection whose version of HTTP is known, and whose headers `:authority` h2 accepts.
 //!
-//! Clients on gRPC's C core send their whole list of endpoints there, and h2 refuses a call with anything but one host. The
-//! server never uses that header, so its value is overwritten as it arrives. The length stays, and with it the size of the
-//! entry in the tables of HPACK. A value in Huffman code is left alone. Sources: RFC 9113, 4.1 and 6.2; RFC 7541, 5 and 6.
+//! Clients on gRPC's C core and the Go client 3.5.0 send their whole list of endpoints there, and h2 refuses a call with
+//! anything but one host. The server never uses that header, so its value is overwritten as it arrives. Its entry in the table
+//! of HPACK does not grow by that, so the server keeps at least the entries that the client expects.
+//! Sources: RFC 9113, 4.1 and 6.2; RFC 7541, 5, 6 and B.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -22,6 +23,9 @@ const PRIORITY: u8 = 0x20;
 const AUTHORITY_INDEX: usize = 1;
 /// Only the other pseudo-headers come before it.
 const KEPT_BYTES_MAX: usize = 256;
+/// `~+` and `X` in Huffman code. The first two have longer codes than the characters of any address have on average.
+const HUFFMAN_PAIR: [u8; 3] = [0xff, 0xef, 0xfb];
+const HUFFMAN_LETTER: u8 = 0xfc;
 
 pub(crate) struct ClientStream<'a, S> {
     stream: S,
@@ -38,6 +42,12 @@ struct Frames {
     /// The first bytes of the present frame.
     kept: Vec<u8>,
     passed_bytes: usize,
+}
+
+/// The value of `:authority` in a frame.
+struct Authority {
+    positions: Range<usize>,
+    is_huffman: bool,
 }
 
 impl<S: AsyncRead + Unpin> ClientStream<'_, S> {
@@ -110,9 +120,11 @@ impl Frames {
             let length = bytes.len().min(self.frame_bytes() - self.passed_bytes);
             let part = bytes.split_off_mut(..length).expect("it is no longer than the bytes");
             self.kept.extend_from_slice(&part[..length.min(KEPT_BYTES_MAX - self.kept.len())]);
-            if let Some(value) = authority_in(&self.kept) {
-                let in_part = |position: usize| position.saturating_sub(self.passed_bytes).min(length);
-                part[in_part(value.start)..in_part(value.end)].fill(b'x');
+            if let Some(authority) = authority_in(&self.kept) {
+                let Range { start, end } = authority.positions;
+                for position in start.max(self.passed_bytes)..end.min(self.passed_bytes + length) {
+                    part[position - self.passed_bytes] = authority.replacement(position - start);
+                }
             }
             self.passed_bytes += length;
             if self.passed_bytes == self.frame_bytes() {
@@ -128,8 +140,19 @@ impl Frames {
     }
 }
 
-/// Where the value lies in a frame that begins with these bytes.
-fn authority_in(frame: &[u8]) -> Option<Range<usize>> {
+impl Authority {
+    fn replacement(&self, index: usize) -> u8 {
+        let has_whole_pair = index / HUFFMAN_PAIR.len() < self.positions.len() / HUFFMAN_PAIR.len();
+        match (self.is_huffman, has_whole_pair) {
+            (false, _) => b'x',
+            (true, true) => HUFFMAN_PAIR[index % HUFFMAN_PAIR.len()],
+            (true, false) => HUFFMAN_LETTER,
+        }
+    }
+}
+
+/// That of a frame that begins with these bytes.
+fn authority_in(frame: &[u8]) -> Option<Authority> {
     let [_, _, _, HEADERS, flags, ..] = *frame else { return None };
     let mut rest =
         frame.get(FRAME_HEAD_BYTES + usize::from(flags & PADDED != 0) + 5 * usize::from(flags & PRIORITY != 0)..)?;
@@ -145,11 +168,11 @@ fn authority_in(frame: &[u8]) -> Option<Range<usize>> {
         };
         let name_length = if name_index == 0 { take_integer(&mut rest, 7)? } else { 0 };
         let is_authority = rest.split_off(..name_length)? == b":authority" || name_index == AUTHORITY_INDEX;
-        let is_plain = *rest.first()? < 0x80;
+        let is_huffman = *rest.first()? >= 0x80;
         let length = take_integer(&mut rest, 7)?;
         if is_authority {
             let start = frame.len() - rest.len();
-            return is_plain.then_some(start..start + length);
+            return Some(Authority { positions: start..start + length, is_huffman });
         }
         rest.split_off(..length)?;
     }
@@ -172,18 +195,19 @@ mod tests {
         let frame = |kind, flags, content: &[u8]| {
             [&(content.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, 1], content].concat()
         };
-        let frames = |value: &[u8; 300]| {
+        let frames = |value: &[u8; 300], coded: &[u8; 4]| {
             let by_name =
                 [b"\x3f\x01\x83\x40\x05:path\x01/\x40\x0a:authority\x7f\xad\x01", &value[..], b"\x86"].concat();
             let by_index = [b"\x01\0\0\0\0\0\x01\x03", &value[..3], b"\0"].concat();
-            let untouched = [frame(4, 1, b""), frame(0, 0, b"\x41\x01,"), frame(HEADERS, 4, b"\x41\x81,")].concat();
-            [frame(HEADERS, 4, &by_name), untouched, frame(HEADERS, PADDED | PRIORITY, &by_index)].concat()
+            let untouched = [frame(4, 1, b""), frame(0, 0, b"\x41\x01,")].concat();
+            let in_huffman = frame(HEADERS, 4, &[b"\x41\x84", &coded[..]].concat());
+            [frame(HEADERS, 4, &by_name), untouched, in_huffman, frame(HEADERS, PADDED | PRIORITY, &by_index)].concat()
         };
         for length in 1..400 {
-            let mut bytes = frames(&[b','; 300]);
+            let mut bytes = frames(&[b','; 300], b"1234");
             let mut follower = Frames::default();
             bytes.chunks_mut(length).for_each(|part| follower.pass(part));
-            assert_eq!(bytes, frames(&[b'x'; 300]));
+            assert_eq!(bytes, frames(&[b'x'; 300], b"\xff\xef\xfb\xfc"));
         }
     }
 }

@@ -11,8 +11,8 @@ use holdfast_service_server::Attached;
 use tracing::Instrument as _;
 
 use crate::client::Client;
+use crate::endpoint::Endpoint;
 use crate::keyspace::{Keyspace, Phase};
-use crate::resources::Resources;
 use crate::{DRAINED_WITHIN, upkeep};
 
 const INDEX: Config = Config {
@@ -21,22 +21,13 @@ const INDEX: Config = Config {
     limits: Limits { checkpoint_bytes: 8 << 20, checkpoint_rows: 25_000, transaction_bytes_max: CHANGES_BYTES_MAX },
 };
 
-/// Ends the connections of the keyspace, however its task ends.
+/// Ends the calls of the keyspace, however its task ends.
 struct Closing(Arc<Keyspace>);
 
-pub(crate) async fn hold(attached: Attached<'_, Keyspace>, resources: &Resources) -> Result<Infallible> {
-    let Attached { server, route, volume, handle, .. } = &attached;
-    let index = Index::open(Arc::clone(handle) as _, INDEX, resources.cache.clone()).await.context("open its index")?;
-    let own_address = server.config.listen.ip();
-    let keyspace = Arc::new(Keyspace::new(
-        route.id,
-        volume,
-        Arc::clone(handle),
-        index,
-        server.standby.view(),
-        own_address,
-        resources,
-    ));
+pub(crate) async fn hold(attached: Attached<'_, Keyspace>, endpoint: &Endpoint) -> Result<Infallible> {
+    let cache = endpoint.resources.cache.clone();
+    let index = Index::open(Arc::clone(&attached.handle) as _, INDEX, cache).await.context("open its index")?;
+    let keyspace = Arc::new(Keyspace::new(&attached, index, &endpoint.resources, Arc::clone(&endpoint.connections)));
     let _closing = Closing(Arc::clone(&keyspace));
     let serving = async {
         let client = Client::of_server(&keyspace);

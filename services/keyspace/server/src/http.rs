@@ -1,25 +1,33 @@
 //! One request of HTTP: a call in gRPC or in JSON, or one of etcd's pages.
 
 use std::convert::Infallible;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use holdfast_keyspace_engine::Caller;
 use holdfast_wire_etcd::{Code, Error, Method, VERSION};
 use http_body_util::{Either, Full, StreamBody};
 use hyper::body::Frame;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Request, Response, StatusCode};
 use serde_json::json;
+use tokio::time::Instant;
 
-use crate::budget::{Budget, Charge};
-use crate::calls::{self, Encoded, Reply};
-use crate::client::Client;
+use crate::budget::{Charge, Priority, ROOM_CHECKED_EVERY, SHORT_BYTES_MAX, guarded};
+use crate::call::{Call, Operation, Origin};
+use crate::client::REQUEST_WITHIN;
 use crate::messages::{Format, Messages, RequestBody};
+use crate::protobuf::{count_nested, sized, split_batch};
+use crate::relay::{self, Batches, Responses};
+use crate::session::{Session, UNREAD_BYTES_MIN};
 use crate::{json, token};
 
+/// What a message takes beside its bytes: as text, and while it becomes text.
+const JSON_MESSAGE_BYTES: usize = 120;
+const DECODED_MESSAGE_BYTES: usize = 800;
+/// What a response takes beside its bytes until it is sent.
+const QUEUED_FRAME_BYTES: usize = 512;
 const GRPC: &str = "application/grpc";
 const JSON: &str = "application/json";
 /// Those of etcd 3.6. All make the same check here.
@@ -35,100 +43,124 @@ const PROBES: [&str; 7] = [
 
 pub(crate) type Body = Either<Full<Bytes>, StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>>;
 
-/// Bytes that count against the keyspace until the connection has sent them.
-struct Charged {
-    bytes: Vec<u8>,
+/// Turns the batches of one call into its body.
+struct Responder {
+    session: Arc<Session>,
+    format: Format,
+    method: Method,
     _charge: Charge,
 }
 
-pub(crate) async fn answer(mut client: Client, request: Request<RequestBody>) -> Response<Body> {
+pub(crate) async fn answer(session: Arc<Session>, request: Request<RequestBody>) -> Response<Body> {
     let (head, body) = request.into_parts();
-    let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(GRPC.as_bytes()));
-    let (format, method) = match head.uri.path() {
-        path if is_grpc => (Format::Grpc, Method::of_grpc_path(path)),
-        path => (Format::Json, Method::of_gateway_path(path)),
-    };
-    let method = match method {
+    let is_grpc = is_grpc(&head.headers);
+    let format = if is_grpc { Format::Grpc } else { Format::Json };
+    let path = head.uri.path();
+    let method = match if is_grpc { Method::of_grpc_path(path) } else { Method::of_gateway_path(path) } {
         Some(method) if head.method == hyper::Method::POST => method,
         Some(_) => return refusal(format, &Error::Unsupported("a call has to be a POST")),
         None if is_grpc => return refusal(format, &Error::Unsupported("etcd's API has no such method")),
-        None => return page(&client, head.uri.path()).await,
+        None => return page(&session, path).await,
     };
-    let keyspace = std::sync::Arc::clone(&client.keyspace);
-    keyspace.calls_total.fetch_add(1, Ordering::Relaxed);
-    let mut counted = keyspace.requests.begin(method.name());
-    let call = keyspace.calls.charge(1);
-    // Other calls must not keep a client from renewing its leases.
-    let has_too_many_calls = if method == Method::LeaseKeepAlive {
-        keyspace.calls.is_exceeded_twice()
-    } else {
-        keyspace.calls.is_exceeded()
-    };
-    if has_too_many_calls || method != Method::LeaseKeepAlive && client.response_bytes.is_exceeded_twice() {
-        counted.end(Some(Error::TooManyRequests.code()));
-        return refusal(format, &Error::TooManyRequests);
-    }
+    let mut origin = Origin { memory: session.memory_for(method).clone(), ..session.origin.clone() };
     if let Some(token) = head.headers.get("token").or_else(|| head.headers.get(AUTHORIZATION)) {
-        client.caller = token::verify(&keyspace.settings().token_key, token.as_bytes(), token::wall_clock());
+        origin.caller = token::verify(&session.settings.token_key, token.as_bytes(), token::wall_clock());
     }
-    if let Caller::Certificate(user) | Caller::Token { user, .. } = &client.caller {
-        counted.set_client(user);
-    }
-    let _short_call = (!matches!(method, Method::Lock | Method::Campaign)).then(|| keyspace.short_calls.charge(1));
-    let messages = Messages::new(body, format, method, &keyspace);
-    let budget = client.response_bytes.clone();
-    let reply = calls::run(client, method, messages).await;
-    counted.end(reply.as_ref().err().map(Error::code));
-    match (reply, format) {
-        (Err(error), _) => refusal(format, &error),
-        (Ok(Reply::One(message)), Format::Json) => whole(
-            StatusCode::OK,
-            charged(&budget, as_json(method, message.responses().next().unwrap_or_default(), "", "")),
-        ),
-        (Ok(Reply::One(message)), Format::Grpc) => {
-            streamed(format, method, budget, call, stream::iter([Ok(message)]).boxed())
-        }
-        (Ok(Reply::Many(messages)), _) => streamed(format, method, budget, call, messages),
-    }
+    drop(head);
+    let responding = async {
+        let _charge = session.charge_call(method)?;
+        let responses = relay::run(&session, origin, method, Messages::new(body, format, method, &session)).await?;
+        Responder { session, format, method, _charge }.respond(responses).await
+    };
+    responding.await.unwrap_or_else(|error| refusal(format, &error))
 }
 
-/// The stream ends with its first error.
-fn streamed(
-    format: Format,
-    method: Method,
-    budget: Budget,
-    call: Charge,
-    messages: BoxStream<'static, Result<Encoded, Error>>,
-) -> Response<Body> {
-    let frames = stream::unfold(Some((messages, budget, call)), move |state| async move {
-        let (mut messages, budget, call) = state?;
-        let data = |bytes| Frame::data(charged(&budget, bytes));
-        let next = messages.next().await.transpose();
-        let goes_on = matches!(next, Ok(Some(_)));
-        let frames = match (next, format) {
-            (Ok(Some(Encoded(bytes))), Format::Grpc) => vec![data(bytes)],
-            // Some clients parse each chunk as one object.
-            (Ok(Some(batch)), Format::Json) => {
-                batch.responses().map(|response| data(as_json(method, response, "{\"result\":", "}\n"))).collect()
+impl Responder {
+    async fn respond(self, responses: Responses) -> Result<Response<Body>, Error> {
+        let content_type = if self.format == Format::Grpc { GRPC } else { JSON };
+        let frames = match responses {
+            Responses::One(batch) if self.format == Format::Json => {
+                let response = split_batch(batch).next().unwrap_or_default();
+                return Ok(whole(StatusCode::OK, self.as_json(response, "", "").await?));
             }
-            (ended, Format::Grpc) => vec![Frame::trailers(grpc_status(ended.err().as_ref()))],
-            (Ok(None), Format::Json) => Vec::new(),
-            (Err(error), Format::Json) => vec![data(format!("{}\n", json!({ "error": json::error(&error) })).into())],
+            Responses::One(batch) => {
+                stream::iter([Frame::data(self.unread(batch)), Frame::trailers(grpc_status(None))]).map(Ok).boxed()
+            }
+            Responses::Many(batches) => {
+                let steps = stream::unfold(Some((self, batches)), |state| async {
+                    let (responder, mut batches) = state?;
+                    Some(match responder.next_frames(&mut batches).await {
+                        Ok(Some(frames)) => (frames, Some((responder, batches))),
+                        ended => (responder.last_frame(ended.err()).into_iter().collect(), None),
+                    })
+                });
+                steps.flat_map(stream::iter).map(Ok).boxed()
+            }
         };
-        Some((stream::iter(frames), goes_on.then_some((messages, budget, call))))
-    });
-    let mut response = Response::new(Either::Right(StreamBody::new(frames.flatten().map(Ok).boxed())));
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(if format == Format::Grpc { GRPC } else { JSON }));
-    response
+        let mut response = Response::new(Either::Right(StreamBody::new(frames)));
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        Ok(response)
+    }
+
+    async fn next_frames(&self, batches: &mut Batches) -> Result<Option<Vec<Frame<Bytes>>>, Error> {
+        // Short responses are never refused, so they would pile up.
+        let memory = self.session.memory_for(self.method);
+        while self.session.unread_bytes.get() > UNREAD_BYTES_MIN && !memory.has_room(0, Priority::LongResponse) {
+            tokio::time::sleep(ROOM_CHECKED_EVERY).await;
+        }
+        let Some(batch) = batches.next().await.transpose()? else { return Ok(None) };
+        let mut frames = Vec::new();
+        if self.format == Format::Json {
+            // Some clients parse each chunk as one object.
+            for response in split_batch(batch) {
+                frames.push(Frame::data(self.as_json(response, "{\"result\":", "}\n").await?));
+            }
+        } else if !batch.is_empty() {
+            frames.push(Frame::data(self.unread(batch)));
+        }
+        Ok(Some(frames))
+    }
+
+    fn last_frame(&self, error: Option<Error>) -> Option<Frame<Bytes>> {
+        // Clients open a stream again only after this code.
+        let error = error.map(|error| match error {
+            Error::NoMemory => Error::Relayed { code: Code::Unavailable, text: error.to_string() },
+            error => error,
+        });
+        Some(match self.format {
+            Format::Grpc => Frame::trailers(grpc_status(error.as_ref())),
+            Format::Json => Frame::data(format!("{}\n", json!({ "error": json::error(&error?) })).into()),
+        })
+    }
+
+    async fn as_json(&self, response: Bytes, before: &str, after: &str) -> Result<Bytes, Error> {
+        let name = self.method.messages()[1];
+        let messages = 2 + count_nested(name, &response);
+        let text_bytes = response.len() * 4 / 3 + messages * JSON_MESSAGE_BYTES;
+        let needed_bytes = text_bytes + messages * DECODED_MESSAGE_BYTES;
+        let memory = self.session.memory_for(self.method);
+        let mut charge = memory.charge(0);
+        if response.len() > SHORT_BYTES_MAX && charge.try_set(needed_bytes, Priority::High).is_err() {
+            let room = memory.wait_for_room(needed_bytes, Priority::High, Instant::now() + REQUEST_WITHIN);
+            charge = room.await.map_err(|_| Error::ResponseLost)?;
+        }
+        let mut text = Vec::with_capacity(text_bytes);
+        text.extend_from_slice(before.as_bytes());
+        sized(response.len(), || json::append(&mut text, name, response));
+        text.extend_from_slice(after.as_bytes());
+        charge.set(text.capacity());
+        Ok(self.unread(guarded(text, charge)))
+    }
+
+    /// They count until the connection has sent them.
+    fn unread(&self, bytes: Bytes) -> Bytes {
+        let unread = self.session.unread_bytes.add(bytes.len());
+        guarded(bytes, (unread, self.session.memory_for(self.method).charge(QUEUED_FRAME_BYTES)))
+    }
 }
 
-fn as_json(method: Method, response: &[u8], before: &str, after: &str) -> Vec<u8> {
-    let mut text = before.as_bytes().to_vec();
-    calls::sized(response.len(), || json::append(&mut text, method.messages()[1], response));
-    text.extend_from_slice(after.as_bytes());
-    text
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(GRPC.as_bytes()))
 }
 
 fn refusal(format: Format, error: &Error) -> Response<Body> {
@@ -159,14 +191,12 @@ fn grpc_status(error: Option<&Error>) -> HeaderMap {
 }
 
 /// These need no user, as in etcd.
-async fn page(client: &Client, path: &str) -> Response<Body> {
+async fn page(session: &Session, path: &str) -> Response<Body> {
     let (status, page) = match path {
         "/version" => (StatusCode::OK, json!({ "etcdserver": VERSION, "etcdcluster": VERSION, "storage": VERSION })),
         _ if path == "/health" || PROBES.contains(&path) => {
-            let client = Client { caller: Caller::Anonymous, ..client.clone() };
-            match client
-                .read(|store| if store.is_full() && path == "/health" { Err(Error::NoSpace) } else { Ok(()) })
-                .await
+            let operation = if path == "/health" { Operation::Health } else { Operation::Readiness };
+            match relay::begin(session, &Call::new(session.origin.clone(), operation, Ok(Bytes::new()))).await.map(drop)
             {
                 Ok(()) if path != "/health" => return Response::new(Either::Left(Full::from("ok\n"))),
                 Ok(()) => (StatusCode::OK, json!({ "health": "true", "reason": "" })),
@@ -188,14 +218,4 @@ fn whole(status: StatusCode, json: Bytes) -> Response<Body> {
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
     response
-}
-
-fn charged(budget: &Budget, bytes: Vec<u8>) -> Bytes {
-    Bytes::from_owner(Charged { _charge: budget.charge(bytes.len()), bytes })
-}
-
-impl AsRef<[u8]> for Charged {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use bytes::Bytes;
 use holdfast_wire_etcd::{DESCRIPTORS, Error};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
@@ -34,7 +35,7 @@ pub(crate) fn to_protobuf(message: &str, text: &[u8]) -> Result<Vec<u8>, Error> 
     parsed.map(|parsed| parsed.encode_to_vec()).map_err(|error| invalid(&error))
 }
 
-pub(crate) fn append(text: &mut Vec<u8>, message: &str, protobuf: &[u8]) {
+pub(crate) fn append(text: &mut Vec<u8>, message: &str, protobuf: Bytes) {
     let decoded = DynamicMessage::decode(descriptor(message), protobuf).expect("the server has encoded this message");
     let options = SerializeOptions::new().use_proto_field_name(true);
     decoded.serialize_with_options(&mut serde_json::Serializer::new(text), &options).expect("a vector takes any JSON");
@@ -62,7 +63,7 @@ fn join_lines(value: &mut Value, kind: &Kind) {
     }
 }
 
-fn descriptor(message: &str) -> MessageDescriptor {
+pub(crate) fn descriptor(message: &str) -> MessageDescriptor {
     POOL.get_message_by_name(message).expect("every method has its messages")
 }
 
@@ -91,7 +92,7 @@ mod tests {
         let request =
             br#"{"key": "YQ==", "rangeEnd": "Yg", "limit": "3", "revision": 4, "sort_order": "DESCEND", "x": 1}"#;
         let mut text = Vec::new();
-        append(&mut text, "etcd.RangeRequest", &to_protobuf("etcd.RangeRequest", request).unwrap());
+        append(&mut text, "etcd.RangeRequest", to_protobuf("etcd.RangeRequest", request).unwrap().into());
         assert_eq!(text, br#"{"key":"YQ==","range_end":"Yg==","limit":"3","revision":"4","sort_order":"DESCEND"}"#);
     }
 

@@ -8,24 +8,31 @@ use std::time::{Duration, Instant};
 
 use holdfast_attach_handle::Handle;
 use holdfast_daemon_standby::View;
-use holdfast_keyspace_engine::{Memory, ReadCache, State, StreamId, Watchers};
+use holdfast_keyspace_engine::{Deadlines, Memory, ReadCache, State, StreamId, Watchers};
 use holdfast_service_index::Index;
 use holdfast_service_metrics::Requests;
 use holdfast_service_names::{KEYSPACE_POOL, keyspace_quota_bytes, server_address};
+use holdfast_service_server::Attached;
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::v1;
+use holdfast_wire_etcd::Error;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, watch};
 
-use crate::budget::Budget;
-use crate::resources::{KEYSPACE_BYTES_MIN, Resources};
+use crate::budget::{Charge, Priority};
+use crate::connections::Connections;
+use crate::gauge::Gauge;
+use crate::greeting::address_bytes;
+use crate::resources::Resources;
 use crate::settings::Settings;
 
 /// Reads that run at once. Each blocks a thread while it waits for a page.
 const SHORT_READS_MAX: usize = 8;
 const LONG_READS_MAX: usize = 2;
-/// Time for a client to learn that its connection takes no further calls.
-const NOTICED_WITHIN: Duration = Duration::from_millis(50);
+/// When memory is short, a longer journal gets its checkpoint at once.
+const SHORT_JOURNAL_BYTES_MAX: usize = 1 << 20;
+/// Time for clients and other servers to learn that they must send no further calls.
+pub(crate) const NOTICED_WITHIN: Duration = Duration::from_millis(50);
 
 pub(crate) struct Keyspace {
     pub id: VolumeId,
@@ -40,33 +47,35 @@ pub(crate) struct Keyspace {
     pub read_cache: Arc<ReadCache>,
     /// Locked by the one transaction that runs.
     pub memory: tokio::sync::Mutex<Memory>,
+    pub deadlines: Deadlines,
     pub has_leases: Notify,
     /// The durable state, as of the last change of the compaction.
     pub compaction: watch::Sender<State>,
-    pub short_reads: Semaphore,
+    pub short_reads: Arc<Semaphore>,
     pub long_reads: Semaphore,
-    /// So that the long reads of clients delay no watcher.
+    /// So that the long reads of clients delay no watcher, and no renewal.
     pub long_event_reads: Semaphore,
+    pub renewals: Semaphore,
     /// One permit each.
-    pub parsing: Arc<Semaphore>,
     pub hashing: Arc<Semaphore>,
     pub exporting: Arc<Semaphore>,
     pub administration: Semaphore,
-    pub connections: Budget,
-    pub calls: Budget,
+    pub connections: Arc<Connections>,
+    pub calls: Gauge,
     /// The calls that are no streams and do not wait for a lock.
-    pub short_calls: Budget,
-    pub request_bytes: Budget,
-    pub response_bytes: Budget,
+    pub short_calls: Gauge,
+    pub resources: Resources,
+    pub leases_charge: Mutex<Charge>,
+    /// For the journal and the read cache.
+    index_charge: Mutex<Charge>,
     pub requests: Requests,
     pub calls_total: AtomicU64,
-    pub refused_connections_total: AtomicU64,
     pub alarm: Mutex<Alarm>,
     hub: Mutex<Hub>,
     failure: watch::Sender<Option<String>>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
     Open,
     Draining,
@@ -87,48 +96,52 @@ pub(crate) enum Alarm {
 pub(crate) struct Hub {
     pub watchers: Watchers,
     pub wakers: BTreeMap<StreamId, Arc<Notify>>,
+    charge: Charge,
 }
 
 impl Keyspace {
     pub fn new(
-        id: VolumeId,
-        volume: &v1::PoolVolume,
-        handle: Arc<Handle>,
+        attached: &Attached<'_, Keyspace>,
         index: Index,
-        pool: watch::Receiver<View>,
-        own_address: IpAddr,
         resources: &Resources,
+        connections: Arc<Connections>,
     ) -> Keyspace {
+        let memory = Memory::default();
         Keyspace {
-            id,
-            port: volume.port as u16,
-            own_address,
-            pool,
+            id: attached.route.id,
+            port: attached.volume.port as u16,
+            own_address: attached.server.config.listen.ip(),
+            pool: attached.server.standby.view(),
             phase: watch::Sender::new(Phase::Open),
             settings: watch::Sender::new(None),
-            handle,
+            handle: Arc::clone(&attached.handle),
             index,
             read_cache: Arc::default(),
-            memory: Default::default(),
+            deadlines: memory.deadlines.clone(),
+            memory: memory.into(),
             has_leases: Notify::new(),
             compaction: Default::default(),
-            short_reads: Semaphore::new(SHORT_READS_MAX),
+            short_reads: Arc::new(Semaphore::new(SHORT_READS_MAX)),
             long_reads: Semaphore::new(LONG_READS_MAX),
             long_event_reads: Semaphore::new(LONG_READS_MAX),
-            parsing: Arc::new(Semaphore::new(1)),
+            renewals: Semaphore::new(SHORT_READS_MAX),
             hashing: Arc::new(Semaphore::new(1)),
             exporting: Arc::new(Semaphore::new(1)),
             administration: Semaphore::new(1),
-            connections: Budget::new(8192),
-            calls: Budget::new(65_536),
-            short_calls: Budget::new(65_536),
-            request_bytes: resources.request_bytes.part(KEYSPACE_BYTES_MIN),
-            response_bytes: resources.response_bytes.part(KEYSPACE_BYTES_MIN),
+            connections,
+            calls: Gauge::default(),
+            short_calls: Gauge::default(),
+            resources: resources.clone(),
+            leases_charge: Mutex::new(resources.memory.charge(0)),
+            index_charge: Mutex::new(resources.memory.charge(0)),
             requests: Requests::default(),
             calls_total: AtomicU64::new(0),
-            refused_connections_total: AtomicU64::new(0),
             alarm: Mutex::default(),
-            hub: Mutex::new(Hub { watchers: Watchers::new(0), wakers: BTreeMap::new() }),
+            hub: Mutex::new(Hub {
+                watchers: Watchers::new(0),
+                wakers: BTreeMap::new(),
+                charge: resources.memory.charge(0),
+            }),
             failure: watch::Sender::new(None),
         }
     }
@@ -162,6 +175,35 @@ impl Keyspace {
         format!("{scheme}://{}", std::net::SocketAddr::new(member, self.port))
     }
 
+    /// Charges what the journal and the read cache have now. Returns whether that is much.
+    pub fn count_memory(&self) -> bool {
+        let journal_bytes = self.index.memory_bytes();
+        let bytes = journal_bytes + self.read_cache.memory_bytes();
+        self.index_charge.lock().set(bytes);
+        if journal_bytes > SHORT_JOURNAL_BYTES_MAX && !self.resources.memory.has_room(0, Priority::LongRequest) {
+            self.index.request_checkpoint();
+        }
+        bytes > SHORT_JOURNAL_BYTES_MAX
+    }
+
+    /// Fails while even a short change has to wait for a checkpoint.
+    pub fn check_journal_memory(&self) -> Result<(), Error> {
+        if self.resources.memory.has_room(0, Priority::High) || self.index.memory_bytes() <= SHORT_JOURNAL_BYTES_MAX {
+            return Ok(());
+        }
+        Err(Error::NoMemory)
+    }
+
+    pub async fn wait_for_phase(&self, phase: Phase) {
+        let _ = self.phase.subscribe().wait_for(|present| *present >= phase).await;
+    }
+
+    /// Waits until the connections have to end that began under these settings.
+    pub async fn wait_for_revocation_of(&self, settings: &Settings) {
+        let mut later = self.settings.subscribe();
+        let _ = later.wait_for(|later| later.as_ref().is_some_and(|later| !later.admits_like(settings))).await;
+    }
+
     /// Has the keyspace opened again.
     pub fn fail(&self, cause: &str) {
         self.failure.send_replace(Some(cause.to_owned()));
@@ -177,19 +219,26 @@ impl Keyspace {
             .unwrap_or_default()
     }
 
-    /// Closes the connections once their short calls have ended, so that no write has an unknown fate.
+    /// Closes it once its short calls have ended, so that no write has an unknown fate.
     pub async fn drain(&self, within: Duration) {
         self.phase.send_if_modified(|phase| {
             *phase == Phase::Open && std::mem::replace(phase, Phase::Draining) == Phase::Open
         });
         let drained = async {
             tokio::time::sleep(NOTICED_WITHIN).await;
-            while self.short_calls.used() > 0 {
+            while self.short_calls.get() > 0 {
                 tokio::time::sleep(NOTICED_WITHIN / 10).await;
             }
         };
         let _ = tokio::time::timeout(within, drained).await;
         self.phase.send_replace(Phase::Closed);
+    }
+}
+
+impl Hub {
+    /// After watchers were added or removed.
+    pub fn count_memory(&mut self) {
+        self.charge.set(self.watchers.memory_bytes());
     }
 }
 
@@ -199,10 +248,7 @@ pub(crate) fn members_in(pool: &View) -> impl Iterator<Item = IpAddr> {
 
 /// The identifier of a member follows from its address, so it outlasts a restart.
 pub(crate) fn member_id(address: IpAddr) -> u64 {
-    folded(match address {
-        IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
-        IpAddr::V6(address) => address.to_bits(),
-    })
+    folded(u128::from_be_bytes(address_bytes(address)))
 }
 
 /// Never zero, which means "none" to clients.

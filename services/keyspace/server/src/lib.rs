@@ -1,26 +1,35 @@
 //! `holdfast serve etcd`: one server of the pool of keyspaces.
 //!
-//! Every server accepts the clients of every keyspace, at that keyspace's port. The holder serves them. The others pass the
-//! bytes of a connection on to it, and close that connection when the holder changes. So only the holder needs the keys of a
-//! keyspace, which are in its volume.
+//! Every server accepts the clients of every keyspace, at that keyspace's port. It ends TLS and HTTP (`connection`,
+//! `http`), and brings each call to the holder (`relay`), over a `link` if that is another server. The holder runs it (`calls`).
 
 #![forbid(unsafe_code)]
 
 mod admin;
 mod budget;
+mod call;
 mod calls;
 mod client;
 mod client_stream;
 mod connection;
+mod connections;
+mod endpoint;
+mod gauge;
+mod greeting;
 mod holding;
 mod http;
 mod http2;
 mod json;
 mod keyspace;
+mod link;
 mod listener;
 mod messages;
 mod metrics;
+mod protobuf;
+mod relay;
+mod reservation;
 mod resources;
+mod session;
 mod settings;
 mod subscription;
 mod token;
@@ -32,12 +41,16 @@ use std::time::Duration;
 use anyhow::Result;
 use futures::future::join_all;
 use holdfast_service_server::{Config, Listeners};
+use tracing::Instrument as _;
 
+use crate::endpoint::Endpoint;
 use crate::keyspace::Keyspace;
 use crate::resources::Resources;
 
 /// How long a server that ends waits for the calls that it serves, and again for those that it passes on.
 const DRAINED_WITHIN: Duration = Duration::from_millis(500);
+/// How long a new connection waits for a holder. It outlasts every take-over.
+const HOLDER_WITHIN: Duration = Duration::from_secs(10);
 
 type Server = holdfast_service_server::Server<Keyspace>;
 type Route = holdfast_service_server::Route<Keyspace>;
@@ -46,33 +59,37 @@ type Route = holdfast_service_server::Route<Keyspace>;
 ///
 /// # Errors
 /// It cannot start.
-pub fn run(config: Config) -> Result<()> {
-    holdfast_service_server::run(config, serve)
+pub fn run(config: Config, memory_bytes: u64) -> Result<()> {
+    let resources = Resources::new(memory_bytes as usize);
+    holdfast_service_server::run(config, async |server, listeners| serve(server, listeners, resources).await)
 }
 
-async fn serve(server: Arc<Server>, Listeners { api, probes }: Listeners) -> Result<()> {
+async fn serve(server: Arc<Server>, Listeners { api, probes }: Listeners, resources: Resources) -> Result<()> {
     let stop = holdfast_daemon_process::signals::termination()?;
     tokio::spawn(admin::serve(Arc::clone(&server), api));
     if let Some(probes) = probes {
-        tokio::spawn(holdfast_wire_api::http::serve(probes, Arc::new(metrics::Probes(Arc::clone(&server)))));
+        let source = metrics::Probes { server: Arc::clone(&server), memory: resources.memory.clone() };
+        tokio::spawn(holdfast_wire_api::http::serve(probes, Arc::new(source)));
     }
-    let resources = Resources::new();
     let of_view = Arc::clone(&server);
     tokio::spawn(
-        Arc::clone(&server).follow_view(move |route| serve_volume(Arc::clone(&of_view), route, resources.clone())),
+        Arc::clone(&server)
+            .follow_view(move |route| serve_volume(Arc::clone(&of_view), route, resources.for_keyspace())),
     );
     stop.await;
     join_all(server.begin_to_stop().iter().map(|keyspace| keyspace.drain(DRAINED_WITHIN))).await;
     server.standby.leave().await;
-    // The holders have seen this server leave, and ask the clients that come through it to connect again.
+    // Its clients were asked to connect again, and their last calls to other holders end meanwhile.
     tokio::time::sleep(DRAINED_WITHIN).await;
     Ok(())
 }
 
 async fn serve_volume(server: Arc<Server>, route: Arc<Route>, resources: Resources) {
     let socket = server.bind(&route).await;
+    let endpoint = Arc::new(Endpoint::new(Arc::clone(&server), Arc::clone(&route), resources));
+    tokio::spawn(Arc::clone(&endpoint).follow_holder().in_current_span());
     tokio::join!(
-        listener::accept(&server, &route, socket),
-        server.hold(&route, |attached| holding::hold(attached, &resources))
+        listener::accept(&endpoint, socket),
+        server.hold(&route, |attached| holding::hold(attached, &endpoint))
     );
 }

@@ -1,134 +1,106 @@
-//! Accepts the connections of one keyspace, and brings each to its holder.
-//!
-//! A server that passes a connection on sends a greeting first: four bytes that neither TLS nor HTTP begins with, the
-//! identifier of the volume (16), and its own address as IPv6 (16). The holder answers with one byte when it has the keyspace
-//! open. Until then nothing of the client is read, so the connection can still go to another holder.
+//! Accepts the connections of one keyspace: those of clients, and those of the other servers.
 
-use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
-use holdfast_service_names::{KEYSPACE_POOL, server_address};
+use anyhow::Result;
+use holdfast_keyspace_engine::Caller;
 use holdfast_service_server::prepare_connection;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use prost::Message as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
 
-use crate::budget::Budget;
-use crate::client::Client;
-use crate::keyspace::{Keyspace, members_in};
-use crate::{Route, Server, connection};
+use crate::call::{Call, Operation, Origin, next_output};
+use crate::connections::Place;
+use crate::endpoint::{Endpoint, Holder, PAUSE, Way};
+use crate::greeting::Greeting;
+use crate::keyspace::members_in;
+use crate::session::Session;
+use crate::settings::{Settings, Stored};
+use crate::{HOLDER_WITHIN, connection, link};
 
-const MAGIC: [u8; 4] = *b"\0HF1";
-const GREETING_BYTES: usize = 36;
-/// For one keyspace on one server, with those that are passed on or not served yet.
-const CONNECTIONS_MAX: usize = 12_000;
-/// How long a new connection waits for a holder. It outlasts every take-over.
-const HOLDER_WITHIN: Duration = Duration::from_secs(10);
-/// After a holder did not take a connection.
-const PAUSE: Duration = Duration::from_millis(25);
 const COPIED_BYTES: usize = 16 << 10;
 
-/// Where a connection goes.
+/// What becomes of the connection of a client.
 enum Destination {
-    Here(Client),
-    /// The connection to the holder, and its epoch.
-    There(TcpStream, u64),
+    Here(Arc<Settings>),
+    Tunnel { holder: TcpStream, epoch: u64 },
 }
 
 /// Returns when the server stops.
-pub(crate) async fn accept(server: &Arc<Server>, route: &Arc<Route>, listener: TcpListener) {
-    let connections = Budget::new(CONNECTIONS_MAX);
-    while let Some((stream, peer)) = server.accept(&listener).await {
-        let charge = connections.charge(1);
-        if connections.is_exceeded() {
-            continue;
-        }
-        let server = Arc::clone(server);
-        let route = Arc::clone(route);
+pub(crate) async fn accept(endpoint: &Arc<Endpoint>, listener: TcpListener) {
+    while let Some((stream, peer)) = endpoint.server.accept(&listener).await {
+        let Some(place) = endpoint.connections.accept(peer.ip()) else { continue };
+        let endpoint = Arc::clone(endpoint);
         let serving = async move {
-            if let Err(error) = serve(&server, &route, stream).await {
+            if let Err(error) = serve(endpoint, stream, place).await {
                 tracing::debug!("a connection has failed: {error:#}");
             }
-            drop(charge);
         };
         tokio::spawn(serving.instrument(tracing::error_span!("connection", %peer)));
     }
 }
 
-async fn serve(server: &Server, route: &Route, mut stream: TcpStream) -> anyhow::Result<()> {
+async fn serve(endpoint: Arc<Endpoint>, mut stream: TcpStream, place: Place) -> Result<()> {
     prepare_connection(&stream)?;
-    match timeout(HOLDER_WITHIN, destination(server, route, &mut stream)).await?? {
-        Destination::Here(client) => connection::serve(client, stream).await,
-        Destination::There(mut holder, epoch) => tokio::select! {
+    let member = match timeout(HOLDER_WITHIN, Greeting::read(&mut stream, endpoint.route.id)).await?? {
+        None => endpoint.own_address(),
+        Some((Greeting::Link, _)) => {
+            Greeting::answer(&mut stream).await?;
+            return Box::pin(link::serve(&endpoint.server, &endpoint.route, stream, place)).await;
+        }
+        Some((Greeting::Tunnel, member)) => {
+            timeout(HOLDER_WITHIN, wait_until_holder_for(&endpoint, member)).await?;
+            Greeting::answer(&mut stream).await?;
+            member
+        }
+    };
+    let memory = endpoint.resources.memory.for_connection();
+    let origin = Origin { connection: place.number, member, caller: Caller::Anonymous, memory };
+    match timeout(HOLDER_WITHIN, destination(&endpoint, &origin)).await? {
+        Destination::Here(settings) => connection::serve(Session::new(endpoint, settings, origin), stream).await,
+        Destination::Tunnel { mut holder, epoch } => tokio::select! {
             // A holder that is paused or cut off closes nothing.
-            () = route.wait_for_end_of(epoch) => Ok(()),
+            () = endpoint.route.wait_for_end_of(epoch) => Ok(()),
             copied = tokio::io::copy_bidirectional_with_sizes(&mut stream, &mut holder, COPIED_BYTES, COPIED_BYTES) => Ok(copied.map(drop)?),
         },
     }
 }
 
-/// Waits until this server has proved that it holds the keyspace. After a pause it may only believe so, and would have to close
-/// a connection that it could have passed on.
-async fn held(route: &Route) -> Arc<Keyspace> {
-    loop {
-        let keyspace = route.opened().await;
-        tokio::select! {
-            () = keyspace.index.confirm() => return Arc::clone(&keyspace),
-            () = route.wait_for_closing_of(&keyspace) => {}
-        }
-    }
+/// Until the greeting is answered, the other server can still bring its client to another holder.
+async fn wait_until_holder_for(endpoint: &Endpoint, member: IpAddr) {
+    let _ = endpoint.server.standby.view().wait_for(|view| members_in(view).any(|known| known == member)).await;
+    endpoint.route.opened().await;
 }
 
-async fn destination(server: &Server, route: &Route, stream: &mut TcpStream) -> io::Result<Destination> {
-    let (own_address, mut first) = (server.config.listen.ip(), [0]);
-    if stream.peek(&mut first).await? == 1 && first[0] == MAGIC[0] {
-        let member = read_greeting(route, stream).await?;
-        let _ = server.standby.view().wait_for(|view| members_in(view).any(|known| known == member)).await;
-        let client = Client { member, ..Client::of_server(&held(route).await) };
-        stream.write_all(&[1]).await?;
-        return Ok(Destination::Here(client));
-    }
+async fn destination(endpoint: &Endpoint, origin: &Origin) -> Destination {
     loop {
-        let volume = route.volume().ok_or(io::ErrorKind::NotFound)?;
-        let holder =
-            server_address(KEYSPACE_POOL, &volume.holder).map(|api| api.ip()).filter(|holder| *holder != own_address);
-        let greeted = async {
-            let Some(holder) = holder else { return std::future::pending().await };
-            loop {
-                match greet(route, SocketAddr::new(holder, volume.port as u16), own_address).await {
-                    Ok(holder) => return holder,
-                    Err(_) => sleep(PAUSE).await,
-                }
-            }
+        let way = endpoint.wait_for(|way| way.has_holder().then(|| way.clone())).await;
+        let destination = match way {
+            Way::None | Way::Silent => None,
+            Way::Calls(holder, known) => present_settings(holder, known, origin).await.map(Destination::Here),
+            Way::Tunnel { holder, epoch } => tunnel(endpoint, holder, epoch).await,
         };
-        tokio::select! {
-            biased;
-            keyspace = held(route) => return Ok(Destination::Here(Client::of_server(&keyspace))),
-            () = route.wait_for_end_of(volume.epoch) => tokio::task::yield_now().await,
-            holder = greeted => return Ok(Destination::There(holder, volume.epoch)),
+        match destination {
+            Some(destination) => return destination,
+            None => sleep(PAUSE).await,
         }
     }
 }
 
-async fn greet(route: &Route, holder: SocketAddr, own_address: IpAddr) -> io::Result<TcpStream> {
-    let own_address = match own_address {
-        IpAddr::V4(address) => address.to_ipv6_mapped(),
-        IpAddr::V6(address) => address,
-    };
-    let mut stream = TcpStream::connect(holder).await?;
-    prepare_connection(&stream)?;
-    stream.write_all(&[&MAGIC[..], &route.id.to_bytes(), &own_address.octets()].concat()).await?;
-    stream.read_u8().await.map(|_| stream)
+/// Each connection asks, so that new credentials work at once, and a server without a holder takes no clients.
+async fn present_settings(holder: Holder, known: Arc<Settings>, origin: &Origin) -> Option<Arc<Settings>> {
+    let call = Call::new(origin.clone(), Operation::Settings, Ok(Default::default()));
+    let stored = Stored::decode(next_output(&mut holder.start(call, None)).await.ok()?.batch).ok()?;
+    known.updated(stored).ok().filter(|present| present.admits_like(&known))
 }
 
-/// Returns the address of the server that greets. Anybody may claim one, which gives no rights.
-async fn read_greeting(route: &Route, stream: &mut TcpStream) -> io::Result<IpAddr> {
-    let mut greeting = [0; GREETING_BYTES];
-    stream.read_exact(&mut greeting).await?;
-    let address = greeting.strip_prefix(&MAGIC).and_then(|rest| rest.strip_prefix(&route.id.to_bytes()));
-    let address: [u8; 16] = address.and_then(|address| address.try_into().ok()).ok_or(io::ErrorKind::InvalidData)?;
-    Ok(Ipv6Addr::from(address).to_canonical())
+async fn tunnel(endpoint: &Endpoint, holder: SocketAddr, epoch: u64) -> Option<Destination> {
+    tokio::select! {
+        () = endpoint.route.wait_for_end_of(epoch) => None,
+        greeted = Greeting::Tunnel.send(endpoint.own_address(), holder, endpoint.route.id) => {
+            Some(Destination::Tunnel { holder: greeted.ok()?, epoch })
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! [`Messages`]: the requests of one call, out of its body.
 //!
-//! gRPC and JSON differ only here and in `http`, and the bytes count against the keyspace while they arrive. That is why
+//! gRPC and JSON differ only here and in `http`, and the bytes count against the connection while they arrive. That is why
 //! this is not the server of tonic.
 
 use std::sync::Arc;
@@ -12,19 +12,20 @@ use holdfast_wire_etcd::{Error, Method, REQUEST_BYTES_MAX};
 use prost::Message;
 use tokio::sync::Semaphore;
 
-use crate::budget::Charge;
+use crate::budget::{Budget, Charge, Priority, guarded};
 use crate::client::in_time;
 use crate::json;
-use crate::keyspace::Keyspace;
+use crate::protobuf::{GRPC_PREFIX_BYTES, decode};
+use crate::session::Session;
 
-/// Whether the message is compressed (1), and its length (4).
-pub(crate) const GRPC_PREFIX_BYTES: usize = 5;
-/// A request up to this length is taken even while others have used up the budget, so that leases can still be renewed.
-const SHORT_BYTES_MAX: usize = 4096;
 /// Longer JSON is parsed on a thread of its own, one request of a keyspace at a time.
 const SHORT_JSON_BYTES_MAX: usize = 32 << 10;
+/// The memory of one value while JSON is parsed.
+const JSON_VALUE_BYTES: usize = 400;
+/// A batch ends with the request that reaches this length.
+const BATCH_BYTES: usize = 64 << 10;
 
-pub(crate) type RequestBody = BoxStream<'static, anyhow::Result<Bytes>>;
+pub(crate) type RequestBody = BoxStream<'static, Result<Bytes, Error>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -38,36 +39,62 @@ pub(crate) struct Messages {
     format: Format,
     method: Method,
     received: BytesMut,
+    memory: Budget,
     charge: Charge,
     parsing: Arc<Semaphore>,
 }
 
 impl Messages {
-    pub fn new(body: RequestBody, format: Format, method: Method, keyspace: &Keyspace) -> Messages {
-        let (charge, parsing) = (keyspace.request_bytes.charge(0), Arc::clone(&keyspace.parsing));
-        Messages { body: Some(body), format, method, received: BytesMut::new(), charge, parsing }
+    pub fn new(body: RequestBody, format: Format, method: Method, session: &Session) -> Messages {
+        let memory = session.memory_for(method).clone();
+        let parsing = Arc::clone(&session.endpoint.parsing);
+        Messages {
+            body: Some(body),
+            format,
+            method,
+            received: BytesMut::new(),
+            charge: memory.charge(0),
+            memory,
+            parsing,
+        }
     }
 
-    /// The request of a call that has one. It counts for as long as this lives.
-    pub async fn only<T: Message + Default>(&mut self) -> Result<T, Error> {
-        let request = in_time(self.next()).await??;
+    /// The request of a call that has one, in protobuf.
+    pub async fn into_only(mut self) -> Result<Bytes, Error> {
+        let request = in_time(self.next()).await??.unwrap_or_default();
+        let charge = self.memory.charge(self.charge.bytes());
         // A connection of HTTP/1.1 can be used again only if its body was read to the end.
         if self.format == Format::Json {
             in_time(self.receive()).await??;
         }
-        Ok(request.unwrap_or_default())
+        Ok(guarded(request, charge))
     }
 
-    /// `None`: the client sends no more. Nothing is lost if the future is dropped.
-    pub async fn next<T: Message + Default>(&mut self) -> Result<Option<T>, Error> {
+    /// The next request with those that have arrived too. `None`: the client sends no more. Nothing is lost if the future is
+    /// dropped.
+    pub async fn next_batch<T: Message + Default>(&mut self, count_max: usize) -> Result<Option<Vec<T>>, Error> {
+        let Some(first) = self.next().await? else { return Ok(None) };
+        let mut bytes = first.len();
+        let mut requests = vec![decode(first)?];
+        while requests.len() < count_max
+            && bytes < BATCH_BYTES
+            && let Some(request) = self.next_received()?
+        {
+            bytes += request.len();
+            requests.push(decode(request)?);
+        }
+        Ok(Some(requests))
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         self.charge.set(self.received.len());
         loop {
             let request = if self.has_long_json() {
                 let parsing = Arc::clone(&self.parsing);
                 let _turn = in_time(parsing.acquire()).await?;
-                tokio::task::block_in_place(|| self.decode_first())?
+                tokio::task::block_in_place(|| self.take_first())?
             } else {
-                self.decode_first()?
+                self.take_first()?
             };
             if let Some(request) = request {
                 return Ok(Some(request));
@@ -85,9 +112,9 @@ impl Messages {
     }
 
     /// The next request, if it has arrived and takes no time.
-    pub fn next_received<T: Message + Default>(&mut self) -> Result<Option<T>, Error> {
+    fn next_received(&mut self) -> Result<Option<Bytes>, Error> {
         while !self.has_long_json() {
-            if let Some(request) = self.decode_first()? {
+            if let Some(request) = self.take_first()? {
                 return Ok(Some(request));
             }
             if self.body.is_none() || self.receive().now_or_never().transpose()?.is_none() {
@@ -97,39 +124,37 @@ impl Messages {
         Ok(None)
     }
 
+    fn request_bytes_max(&self) -> usize {
+        if self.method == Method::LeaseKeepAlive { SHORT_JSON_BYTES_MAX } else { REQUEST_BYTES_MAX }
+    }
+
     fn has_long_json(&self) -> bool {
         self.format == Format::Json && self.received.len() > SHORT_JSON_BYTES_MAX
     }
 
-    fn decode_first<T: Message + Default>(&mut self) -> Result<Option<T>, Error> {
+    fn take_first(&mut self) -> Result<Option<Bytes>, Error> {
+        let length_before = self.received.len();
         let protobuf = match self.format {
             Format::Grpc => self.take_grpc()?,
             Format::Json => self.take_json()?,
         };
-        if self.received.is_empty() {
-            self.received = BytesMut::new();
+        // A short rest would keep the memory of a long request.
+        if self.received.len() < length_before.div_ceil(2) {
+            self.received = BytesMut::from(&self.received[..]);
         }
-        protobuf
-            .map(T::decode)
-            .transpose()
-            .map_err(|error| Error::Invalid(format!("the request is not valid: {:.200}", error.to_string())))
+        Ok(protobuf)
     }
 
     async fn receive(&mut self) -> Result<(), Error> {
         let Some(body) = &mut self.body else { return Ok(()) };
-        match body.next().await {
-            None => self.body = None,
-            Some(Err(error)) => return Err(Error::Invalid(format!("the request is cut off: {error}"))),
-            Some(Ok(bytes)) => {
-                self.received.extend_from_slice(&bytes);
-                let is_short = self.received.len() <= SHORT_BYTES_MAX
-                    || self.method == Method::LeaseKeepAlive && self.received.len() - bytes.len() <= SHORT_BYTES_MAX;
-                if !self.charge.set(self.received.len()) && !is_short {
-                    return Err(Error::TooManyRequests);
-                }
-            }
-        }
-        Ok(())
+        let Some(bytes) = body.next().await.transpose()? else {
+            self.body = None;
+            return Ok(());
+        };
+        let length = self.received.len() + bytes.len();
+        let priority = if self.method.streams_requests() { Priority::High } else { Priority::of_request(length) };
+        self.received.extend_from_slice(&bytes);
+        self.charge.try_set_if_long(self.received.capacity(), priority)
     }
 
     fn take_grpc(&mut self) -> Result<Option<Bytes>, Error> {
@@ -138,7 +163,7 @@ impl Messages {
         if is_compressed {
             return Err(Error::Unsupported("requests cannot be compressed"));
         }
-        if length > REQUEST_BYTES_MAX {
+        if length > self.request_bytes_max() {
             return Err(Error::RequestTooLarge);
         }
         let is_complete = self.received.len() >= GRPC_PREFIX_BYTES + length;
@@ -146,7 +171,7 @@ impl Messages {
     }
 
     fn take_json(&mut self) -> Result<Option<Bytes>, Error> {
-        if self.received.len() > 2 * REQUEST_BYTES_MAX {
+        if self.received.len() > 2 * self.request_bytes_max() {
             return Err(Error::RequestTooLarge);
         }
         // A long request is parsed only when it may be complete, and not again with each part.
@@ -155,7 +180,14 @@ impl Messages {
         let Some(length) = may_be_complete.then(|| json::first_length(&self.received)).transpose()?.flatten() else {
             return Ok(None);
         };
+        let separators = self.received[..length].iter().filter(|byte| b"{,".contains(byte)).count();
+        let parsed_bytes = if self.has_long_json() { length + separators * JSON_VALUE_BYTES } else { 0 };
+        let _parsed = self.memory.try_charge(parsed_bytes, Priority::LongResponse)?;
         let protobuf = json::to_protobuf(self.method.messages()[0], &self.received.split_to(length))?;
         if protobuf.len() > REQUEST_BYTES_MAX { Err(Error::RequestTooLarge) } else { Ok(Some(protobuf.into())) }
     }
+}
+
+pub(crate) fn cut_off(cause: impl std::fmt::Display) -> Error {
+    Error::Invalid(format!("the request is cut off: {cause}"))
 }

@@ -12,16 +12,21 @@ use holdfast_wire_api::v1;
 
 use crate::Server;
 use crate::admin::keyspace_status;
+use crate::budget::Budget;
 use crate::client::Client;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-pub(crate) struct Probes(pub Arc<Server>);
+pub(crate) struct Probes {
+    pub server: Arc<Server>,
+    pub memory: Budget,
+}
 
 struct Sample {
     status: v1::KeyspaceStatus,
     calls: u64,
     refused_connections: u64,
+    memory_bytes: u64,
 }
 
 impl Source for Probes {
@@ -31,14 +36,14 @@ impl Source for Probes {
     }
 
     async fn readiness(&self) -> Result<(), String> {
-        self.0.readiness()
+        self.server.readiness()
     }
 
     async fn metrics(&self) -> Page {
-        let routes: Vec<_> = self.0.routes().values().cloned().collect();
+        let routes: Vec<_> = self.server.routes().values().cloned().collect();
         let own = routes
             .iter()
-            .filter_map(|route| Some((route, route.volume().filter(|it| it.holder == self.0.standby.holder())?)));
+            .filter_map(|route| Some((route, route.volume().filter(|it| it.holder == self.server.standby.holder())?)));
         let samples = join_all(own.map(async |(route, volume)| {
             let mut requests = Counts::default();
             let sample = async {
@@ -47,8 +52,9 @@ impl Source for Probes {
                 let state = Client::of_server(&keyspace).read(|store| Ok(store.state())).await.ok()?;
                 Some(Sample {
                     status: keyspace_status(&keyspace, state),
+                    memory_bytes: keyspace.resources.memory.used() as u64,
                     calls: keyspace.calls_total.load(Ordering::Relaxed),
-                    refused_connections: keyspace.refused_connections_total.load(Ordering::Relaxed),
+                    refused_connections: keyspace.connections.refused_total.load(Ordering::Relaxed),
                 })
             };
             let sample = tokio::time::timeout(ANSWER_WITHIN, sample).await.ok().flatten();
@@ -57,7 +63,7 @@ impl Source for Probes {
             ((labels, sample), holdfast_service_metrics::Sample { name: volume.name, is_held: true, fill, requests })
         }));
         let (keyspaces, services): (Vec<_>, Vec<_>) = samples.await.into_iter().unzip();
-        let mut page = page(&keyspaces);
+        let mut page = page(&keyspaces, &self.memory);
         add_services(&mut page, Kind::Keyspace, &services);
         page
     }
@@ -73,7 +79,7 @@ fn fill_of(status: &v1::KeyspaceStatus) -> Fill {
 }
 
 /// `None`: the keyspace has not answered.
-fn page(keyspaces: &[(Labels, Option<Sample>)]) -> Page {
+fn page(keyspaces: &[(Labels, Option<Sample>)], memory: &Budget) -> Page {
     let counts = |value: fn(&Sample) -> u64| {
         keyspaces.iter().filter_map(move |(labels, sample)| Some((labels.clone(), value(sample.as_ref()?))))
     };
@@ -98,6 +104,26 @@ fn page(keyspaces: &[(Labels, Option<Sample>)]) -> Page {
         "Connections beyond its limit, or whose TLS handshake has failed",
         refused,
     );
+    page.gauge(
+        "holdfast_keyspace_memory_bytes",
+        "Its part of the used memory of this server",
+        each(|it| it.memory_bytes),
+    );
+    page.gauge(
+        "holdfast_keyspace_server_memory_limit_bytes",
+        "Memory that this server has for clients, without its cache",
+        [(Vec::new(), memory.limit() as f64)],
+    );
+    page.gauge(
+        "holdfast_keyspace_server_memory_used_bytes",
+        "How much of that is used",
+        [(Vec::new(), memory.used() as f64)],
+    );
+    page.counter(
+        "holdfast_keyspace_server_memory_shortages",
+        "Checks for memory that have failed, so that something had to wait or was refused",
+        [(Vec::new(), memory.shortages())],
+    );
     page
 }
 
@@ -110,8 +136,11 @@ mod tests {
     #[test]
     fn the_reference_describes_every_metric() {
         let labels = vec![("volume", String::new()), ("name", String::new())];
-        let text =
-            page(&[(labels, Some(Sample { status: Default::default(), calls: 0, refused_connections: 0 }))]).text();
+        let text = page(
+            &[(labels, Some(Sample { status: Default::default(), calls: 0, refused_connections: 0, memory_bytes: 0 }))],
+            &Budget::new(0),
+        )
+        .text();
         reference::check("metrics.md", "server of keyspaces", &reference::metrics(&text, include_str!("metrics.rs")));
     }
 }

@@ -29,6 +29,7 @@ pub(crate) struct Settings {
     authority: Authority,
     /// By the member whose address the certificate has.
     of_members: Mutex<BTreeMap<IpAddr, Arc<ServerConfig>>>,
+    update: Mutex<Option<Arc<Settings>>>,
 }
 
 /// The row with the settings.
@@ -55,8 +56,18 @@ impl Settings {
             token_key: hmac::Key::new(hmac::HMAC_SHA256, &stored.token_key),
             authority: Authority::from_pem(&stored.authority_certificate, &stored.authority_key)?,
             of_members: Mutex::default(),
+            update: Mutex::default(),
             stored,
         })
+    }
+
+    /// The settings of this row. They are kept, so that further connections share their certificate.
+    pub fn updated(self: &Arc<Self>, stored: Stored) -> Result<Arc<Settings>, PkiError> {
+        let mut update = self.update.lock();
+        if let Some(known) = update.iter().chain([self]).find(|known| known.stored == stored) {
+            return Ok(Arc::clone(known));
+        }
+        Ok(Arc::clone(update.insert(Arc::new(Settings::new(stored)?))))
     }
 
     pub fn progress_interval(&self) -> Duration {

@@ -2,39 +2,47 @@
 
 use std::sync::Arc;
 
-use holdfast_keyspace_engine::{Caller, Events, Step, StreamId, Watch};
+use holdfast_keyspace_engine::{Caller, Events, NO_WATCHER, Step, StreamId, Watch};
 use holdfast_wire_etcd::{Error, pb};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
+use crate::call::STREAM_WAITS_FOR_MEMORY;
 use crate::client::Client;
-
-/// The identifier in a response that concerns no single watcher.
-pub(crate) const NO_WATCHER: i64 = -1;
 
 pub(crate) struct Subscription {
     pub stream: StreamId,
     /// With the rights of the server: those of a watcher are checked when it is created.
     client: Client,
     has_step: Arc<Notify>,
+    short_of_memory_since: Option<Instant>,
 }
 
 impl Subscription {
     pub fn open(client: &Client) -> Subscription {
-        let (mut hub, has_step) = (client.keyspace.hub(), Arc::new(Notify::new()));
+        let mut hub = client.keyspace.hub();
+        let has_step = Arc::new(Notify::new());
         let stream = hub.watchers.open_stream();
         hub.wakers.insert(stream, Arc::clone(&has_step));
-        Subscription { stream, client: Client { caller: Caller::Server, ..client.clone() }, has_step }
+        Subscription {
+            stream,
+            client: Client { caller: Caller::Server, ..client.clone() },
+            has_step,
+            short_of_memory_since: None,
+        }
     }
 
     /// Waits for the first events of the watch. There are none if they were compacted.
     pub async fn first_events(client: &Client, watch: Watch) -> Result<Vec<pb::Event>, Error> {
-        let subscription = Subscription::open(client);
-        client.keyspace.hub().watchers.add(subscription.stream, 0, watch).map_err(|_| Error::TooManyRequests)?;
+        let mut subscription = Subscription::open(client);
+        client.keyspace.hub().watchers.add(subscription.stream, None, watch).map_err(|_| Error::TooManyRequests)?;
+        client.keyspace.hub().count_memory();
+        client.reservation.release();
         Ok(subscription.next().await?.0.events)
     }
 
     /// The next response, and whether it may be split. Nothing is lost if the future is dropped.
-    pub async fn next(&self) -> Result<(pb::WatchResponse, bool), Error> {
+    pub async fn next(&mut self) -> Result<(pb::WatchResponse, bool), Error> {
         let keyspace = &self.client.keyspace;
         let response = |watch_id, revision| pb::WatchResponse {
             header: Some(self.client.header(revision)),
@@ -53,8 +61,14 @@ impl Subscription {
                 }
                 Some(Step::Read { id, watch, from, through }) => (id, watch, from, through),
             };
-            let read = self.client.read_unconfirmed(|store| store.events(&watch, from, through));
-            let (compact_revision, cancel_reason) = match read.await {
+            let read = self.client.read_unconfirmed(|store| store.events(&watch, from, through)).await;
+            if matches!(read, Err(Error::NoMemory))
+                && self.short_of_memory_since.get_or_insert_with(Instant::now).elapsed() < STREAM_WAITS_FOR_MEMORY
+            {
+                continue;
+            }
+            self.short_of_memory_since = None;
+            let (compact_revision, cancel_reason) = match read {
                 Ok(Events::Read { events, through }) => {
                     keyspace.hub().watchers.on_read(self.stream, id, through, !events.is_empty());
                     if events.is_empty() {
@@ -63,11 +77,12 @@ impl Subscription {
                     return Ok((pb::WatchResponse { events, ..response(id, through) }, watch.allows_fragments));
                 }
                 Ok(Events::Compacted(revision)) => (revision, String::new()),
-                Err(Error::TooManyRequests | Error::Timeout) => continue,
-                Err(error @ Error::ResponseTooLarge) => (0, error.cancel_reason()),
+                Err(Error::Timeout) => continue,
+                Err(error @ (Error::ResponseTooLarge | Error::NoMemory)) => (0, error.cancel_reason()),
                 Err(error) => return Err(error),
             };
             keyspace.hub().watchers.remove(self.stream, id);
+            keyspace.hub().count_memory();
             return Ok((
                 pb::WatchResponse { canceled: true, compact_revision, cancel_reason, ..response(id, through) },
                 false,
@@ -81,5 +96,6 @@ impl Drop for Subscription {
         let mut hub = self.client.keyspace.hub();
         hub.watchers.close_stream(self.stream);
         hub.wakers.remove(&self.stream);
+        hub.count_memory();
     }
 }

@@ -32,6 +32,7 @@ const WATCHERS_CATCH_UP_WITHIN: Duration = Duration::from_secs(1);
 const AGE_CHECKED_EVERY: Duration = Duration::from_secs(5);
 /// Watchers catch up much sooner, so a keyspace keeps that memory only while it needs it.
 const READ_CACHE_CLEARED_EVERY: Duration = Duration::from_secs(30);
+const MEMORY_COUNTED_EVERY: Duration = Duration::from_millis(100);
 
 /// Prepares a keyspace that was just opened for its clients.
 pub(crate) async fn begin(client: &Client) -> Result<()> {
@@ -78,6 +79,7 @@ pub(crate) async fn run(client: &Client) -> Result<Infallible> {
     jobs.spawn(repeat(client.clone(), sweep).in_current_span());
     jobs.spawn(repeat(client.clone(), compact_by_age).in_current_span());
     jobs.spawn(repeat(client.clone(), clear_read_cache).in_current_span());
+    jobs.spawn(repeat(client.clone(), count_memory).in_current_span());
     jobs.spawn(repeat(client.clone(), follow_mirror).in_current_span());
     Err(jobs.join_next().await.expect("there are jobs")?.into())
 }
@@ -129,7 +131,7 @@ async fn end_leases(client: Client) -> Result<Infallible, Error> {
             continue;
         };
         sleep(pause.saturating_sub(clock::now().since(checked_at))).await;
-        // It waits for what a renewal would wait for.
+        // It waits for what a late renewal would wait for.
         while client.write(|_, _| Ok(())).await == Err(Error::Timeout) {}
         let mut memory = keyspace.memory.lock().await;
         let now = clock::now();
@@ -204,16 +206,29 @@ async fn clear_read_cache(client: Client) -> Result<Infallible, Error> {
     }
 }
 
+/// Checkpoints free memory without a call, and watchers fill the read cache.
+async fn count_memory(client: Client) -> Result<Infallible, Error> {
+    let keyspace = &client.keyspace;
+    loop {
+        let sequence = keyspace.index.durable_sequence();
+        if !keyspace.count_memory() {
+            let _ = timeout(AGE_CHECKED_EVERY, keyspace.index.wait_for_change(sequence)).await;
+        }
+        sleep(MEMORY_COUNTED_EVERY).await;
+    }
+}
+
 async fn follow_mirror(client: Client) -> Result<Infallible, Error> {
     let keyspace = &client.keyspace;
     let mut pool = keyspace.pool.clone();
     loop {
         let known = mirror_term(&pool.borrow(), keyspace.id);
-        if let Some(term) = known
-            && client.write(|store, _| Ok(store.follow_mirror(term, now_micros()))).await?
-        {
-            // A watcher that waits for a revision of the other site must learn that this is compacted.
-            keyspace.fail("its mirror has begun a new term, so its clients have to connect again");
+        if let Some(term) = known {
+            // The next opening raises the revision instead. Its watchers then resume, and learn that theirs is compacted.
+            let new_term = || Error::Storage("its mirror has begun a new term, so it is opened again".into());
+            client
+                .write(|store, _| if store.follow_mirror(term, now_micros()) { Err(new_term()) } else { Ok(()) })
+                .await?;
         }
         if pool.wait_for(|pool| mirror_term(pool, keyspace.id) != known).await.is_err() {
             return Err(Error::Storage("the server ends".into()));

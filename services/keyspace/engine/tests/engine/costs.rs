@@ -73,7 +73,7 @@ fn many_changes_of_other_keys_leave_a_watcher_alone() {
     keyspace.delete("key", "kez");
     let mut watchers = Watchers::new(1);
     let stream = watchers.open_stream();
-    watchers.add(stream, 0, keyspace.read(|store| store.watch(&requests::watch("quiet", "", 2))).unwrap()).unwrap();
+    watchers.add(stream, None, keyspace.read(|store| store.watch(&requests::watch("quiet", "", 2))).unwrap()).unwrap();
     while watchers.revision() < keyspace.state().revision {
         let changed = keyspace.read(|store| store.changed_keys(watchers.revision())).unwrap();
         assert!(watchers.on_changes(&changed).is_empty());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_keyspace_engine::{Caller, Context, Events, Memory, ReadCache, State, Store, validate_txn};
+use holdfast_keyspace_engine::{Allowance, Caller, Context, Events, Memory, ReadCache, State, Store, validate_txn};
 use holdfast_types::time::Timestamp;
 use holdfast_wire_etcd::{Error, pb};
 
@@ -142,12 +142,22 @@ impl Keyspace {
     }
 }
 
+/// For the response and the changes together.
+pub struct BytesMax(pub usize);
+
+impl Allowance for BytesMax {
+    fn reserve(&self, response_bytes: usize, changes_bytes: usize) -> bool {
+        response_bytes + changes_bytes <= self.0
+    }
+}
+
 pub fn context() -> Context {
     Context {
         caller: Caller::Server,
         header: Default::default(),
         quota_bytes: u64::MAX,
         response_bytes_max: 256 << 20,
+        allowance: Arc::new(BytesMax(usize::MAX)),
         read_cache: Arc::new(ReadCache::new(0)),
     }
 }

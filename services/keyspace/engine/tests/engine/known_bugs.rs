@@ -50,7 +50,7 @@ fn a_lease_has_its_whole_time_again_after_a_take_over() {
 fn progress_is_reported_only_after_the_events_before_it() {
     let (mut keyspace, mut watchers) = (Keyspace::new(), Watchers::new(1));
     let stream = watchers.open_stream();
-    let id = watchers.add(stream, 0, keyspace.read(|store| store.watch(&requests::watch("key", "", 0))).unwrap());
+    let id = watchers.add(stream, None, keyspace.read(|store| store.watch(&requests::watch("key", "", 0))).unwrap());
     keyspace.put("key", "value", 0);
     watchers.request_progress(stream, 2);
     assert!(watchers.next_step(stream).is_none(), "the watchers do not know of the revision yet");

@@ -80,7 +80,15 @@ impl World {
                 assert_eq!(granted.map(|lease| lease.ttl), model.grant(id, ttl));
             }
             3 => assert_eq!(keyspace.run(|store| store.revoke(id)), model.revoke(id).map(|()| true)),
-            4 => assert_eq!(keyspace.run(|store| store.renew(id)).unwrap().ttl, model.renew(id)),
+            4 => {
+                let seconds = model.renew(id);
+                let is_renewed =
+                    workload.random.one_in(2) && keyspace.memory.deadlines.try_renew(id, seconds, keyspace.now);
+                assert!(!is_renewed || seconds > 0, "a lease is renewed that has ended");
+                if !is_renewed {
+                    assert_eq!(keyspace.run(|store| store.renew(id)).unwrap().ttl, seconds);
+                }
+            }
             5 => {
                 keyspace.now = keyspace.now + duration;
                 keyspace.memory.on_stall(duration);
@@ -134,6 +142,7 @@ impl World {
                 watchers.close_stream(stream.id);
                 stream.reconnect(keyspace, watchers, model);
             }
+            15 => stream.report_sync(watchers, model),
             _ => (0..=workload.random.below(STREAM_SPEEDS[place])).for_each(|_| stream.step(keyspace, watchers, model)),
         }
         assert_eq!(watchers.count(), streams.iter().map(Stream::watcher_count).sum::<usize>());
@@ -153,7 +162,8 @@ impl World {
         self.model.leases.values_mut().for_each(|lease| lease.remaining = lease.granted);
         self.watchers = Watchers::new(self.model.revision());
         for stream in &mut self.streams {
-            stream.reconnect(&self.keyspace, &mut self.watchers, &self.model);
+            let go_on = if self.workload.random.one_in(3) { Stream::reconnect } else { Stream::resume };
+            go_on(stream, &self.keyspace, &mut self.watchers, &self.model);
         }
     }
 

@@ -1,14 +1,22 @@
-//! The calls on leases that take several steps.
+//! The calls on leases.
 
-use futures::{Stream, TryStreamExt as _};
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use holdfast_attach_peers::clock;
 use holdfast_keyspace_engine::Store;
 use holdfast_wire_etcd::{Error, pb};
 
-use crate::client::Client;
-use crate::messages::Messages;
+use super::reply::{Reply, output};
+use crate::budget::Priority;
+use crate::client::{Client, random};
+use crate::protobuf::{decode, split_batch};
 
-/// Renewals of one stream that share a confirmation. They are still a short request.
-const RENEWALS_AT_ONCE: usize = 500;
+pub(super) async fn grant(client: &Client, request: pb::LeaseGrantRequest) -> Result<pb::LeaseResponse, Error> {
+    if !client.keyspace.resources.memory.has_room(0, Priority::High) {
+        return Err(Error::NoMemory);
+    }
+    client.write(|store, _| store.grant(&request, random())).await
+}
 
 pub(super) async fn revoke(client: &Client, request: pb::LeaseRequest) -> Result<pb::HeaderResponse, Error> {
     let step = || client.write(|store, _| Ok((store.revoke(request.id)?, store.header_response())));
@@ -23,24 +31,22 @@ pub(super) async fn revoke(client: &Client, request: pb::LeaseRequest) -> Result
     Ok(response)
 }
 
-/// It holds no lock between two responses, since a client that does not read keeps the stream from being polled.
-pub(super) fn keep_alive(
-    client: Client,
-    messages: Messages,
-) -> impl Stream<Item = Result<Vec<pb::LeaseResponse>, Error>> {
-    let batches = futures::stream::try_unfold((client, messages), |(client, mut messages)| async {
-        let Some(first) = messages.next::<pb::LeaseRequest>().await? else { return Ok(None) };
-        let mut requests = vec![first];
-        while requests.len() < RENEWALS_AT_ONCE
-            && let Some(request) = messages.next_received()?
-        {
-            requests.push(request);
-        }
-        let (responses, refusal) = client.write(|store, _| Ok(renew_each(store, &requests))).await?;
-        let results = (!responses.is_empty()).then_some(Ok(responses)).into_iter().chain(refusal.map(Err));
-        Ok(Some((futures::stream::iter(results), (client, messages))))
-    });
-    batches.try_flatten()
+/// One batch of a stream of renewals.
+pub(super) async fn renew(client: &Client, batch: Bytes) -> Result<Reply, Error> {
+    let requests: Vec<pb::LeaseRequest> = split_batch(batch).map(decode).collect::<Result<_, _>>()?;
+    let (mut responses, mut refusal) = client.read_for_renewal(|store| renew_each(store, &requests)).await?;
+    let now = clock::now();
+    let is_in_doubt =
+        |lease: &&pb::LeaseResponse| lease.ttl > 0 && !client.keyspace.deadlines.try_renew(lease.id, lease.ttl, now);
+    // Counted, so that all others are renewed now.
+    if responses.iter().filter(is_in_doubt).count() > 0 {
+        (responses, refusal) = client.write(|store, _| Ok(renew_each(store, &requests))).await?;
+    }
+    let output = output(client, responses);
+    Ok(match refusal {
+        None => Reply::One(output),
+        Some(refusal) => Reply::Many(stream::iter([Ok(output), Err(refusal)]).boxed()),
+    })
 }
 
 /// A refusal ends the stream, but the other leases of the batch are renewed.

@@ -96,7 +96,7 @@ pub(super) fn status(client: &Client, store: &Store<'_>) -> Result<pb::StatusRes
 pub(super) async fn snapshot(client: Client) -> Result<impl Stream<Item = Result<pb::SnapshotResponse, Error>>, Error> {
     client.read(|store| store.check_root()).await?;
     let turn =
-        in_time(Arc::clone(&client.keyspace.exporting).acquire_owned()).await.map_err(|_| Error::TooManyRequests)?;
+        in_time(Arc::clone(&client.keyspace.exporting).acquire_owned()).await.map_err(|_| Error::SnapshotUnderWay)?;
     let ((sender, parts), runtime) = (mpsc::channel(2), tokio::runtime::Handle::current());
     let export = tokio::task::spawn_blocking(move || {
         let _turn = turn;

@@ -99,7 +99,8 @@ impl Observer {
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        let (client, Some(place)) = (self.client.clone(), self.place.take()) else { return };
+        let Some(place) = self.place.take() else { return };
+        let client = Client::of_server(&self.client.keyspace);
         if *client.keyspace.phase.borrow() == crate::keyspace::Phase::Open {
             // If this fails, the key ends with its lease.
             tokio::spawn(async move { client.write(|store, memory| store.abandon(&place, memory)).await });

@@ -1,8 +1,7 @@
 //! Reads and transactions.
 
 use futures::Stream;
-use holdfast_keyspace_engine::{RangeCursor, Store, validate_txn};
-use holdfast_wire_etcd::pb::request_op::Request;
+use holdfast_keyspace_engine::{RangeCursor, Store, only_reads, validate_txn};
 use holdfast_wire_etcd::{Error, pb};
 
 use crate::client::Client;
@@ -27,8 +26,7 @@ pub(super) fn stream(
 
 pub(super) async fn txn(client: &Client, request: pb::TxnRequest) -> Result<pb::TxnResponse, Error> {
     validate_txn(&request)?;
-    let is_range = |operation: &pb::RequestOp| matches!(operation.request, Some(Request::RequestRange(_)));
-    if request.success.iter().chain(&request.failure).all(is_range) {
+    if only_reads(&request) {
         client.read(|store| store.txn(&request)).await
     } else {
         client.write(|store, _| store.txn(&request)).await

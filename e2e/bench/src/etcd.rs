@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -13,10 +13,10 @@ use crate::processes::Server;
 const MEMBERS: usize = 3;
 
 pub struct Etcd {
-    dir: PathBuf,
     /// For each member, that for clients and that for peers.
     urls: Vec<[String; 2]>,
     members: Vec<Server>,
+    dir: tempfile::TempDir,
 }
 
 impl Etcd {
@@ -25,7 +25,7 @@ impl Etcd {
         let urls =
             sockets.iter().map(|socket| Ok(format!("http://{}", socket.local_addr()?))).collect::<Result<Vec<_>>>()?;
         drop(sockets);
-        let mut etcd = Etcd { dir: dir.to_owned(), urls: urls.as_chunks().0.to_vec(), members: Vec::new() };
+        let mut etcd = Etcd { dir: tempfile::tempdir_in(dir)?, urls: urls.as_chunks().0.to_vec(), members: Vec::new() };
         etcd.members = (0..MEMBERS).map(|member| etcd.spawn(member)).collect::<Result<_>>()?;
         Ok(etcd)
     }
@@ -57,7 +57,7 @@ impl Etcd {
     }
 
     fn spawn(&self, member: usize) -> Result<Server> {
-        let ([clients, peers], data) = (&self.urls[member], self.dir.join(format!("etcd-{member}")));
+        let ([clients, peers], data) = (&self.urls[member], self.dir.path().join(format!("etcd-{member}")));
         let all: Vec<String> =
             self.urls.iter().enumerate().map(|(member, [_, peers])| format!("m{member}={peers}")).collect();
         let mut command = Command::new("etcd");

@@ -1,6 +1,8 @@
 //! `--keyspaces`: a keyspace with three replicas and three servers, beside three members of etcd. Both have the same disk and
 //! the same client, without TLS, which spreads its connections over all three endpoints.
 
+mod sizes;
+
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
@@ -46,13 +48,9 @@ struct Bench<'a> {
 
 pub fn run(options: &Options<'_>) -> Result<()> {
     crate::fio::require(&["etcd"])?;
-    let cluster = start_cluster(options.dir, options.holdfast, 6 << 10, &["--serve", "etcd"])?;
-    cluster.run(&["keyspace", "delete", "default"])?;
-    cluster.run(&["keyspace", "create", NAME, "--size", "1Gi", "--tls", "none"])?;
-    let systems = [System::Keyspace(&cluster), System::Etcd(RefCell::new(Etcd::start(options.dir)?))];
-    let bench =
-        Bench { options, runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?, systems };
-    println!("{:44}{:>10}{:>10}{:>7}  MUST", "WORK", "KEYSPACE", "ETCD", "RATIO");
+    let cluster = start_keyspace(options, &[])?;
+    let bench = Bench::new(options, &cluster)?;
+    println!("{:52}{:>10}{:>10}{:>7}  MUST", "WORK", "KEYSPACE", "ETCD", "RATIO");
     for system in &bench.systems {
         bench.runtime.block_on(fill(&bench.find(system)?.0, 0..KEYS))?;
     }
@@ -85,13 +83,27 @@ pub fn run(options: &Options<'_>) -> Result<()> {
     }
     drop(bench);
     drop(cluster);
+    sizes::run(options)?;
     if "idle".contains(options.only) {
         idle(options)?;
     }
     Ok(())
 }
 
-impl Bench<'_> {
+fn start_keyspace(options: &Options<'_>, environment: &[(&'static str, &'static str)]) -> Result<Cluster> {
+    let arguments = ["--disk-size", "6GiB", "--serve", "etcd"];
+    let cluster = Cluster::start_in(tempfile::tempdir_in(options.dir)?, options.holdfast, &arguments, environment)?;
+    cluster.run(&["keyspace", "delete", "default"])?;
+    cluster.run(&["keyspace", "create", NAME, "--size", "1Gi", "--tls", "none"])?;
+    Ok(cluster)
+}
+
+impl<'a> Bench<'a> {
+    fn new(options: &'a Options<'a>, cluster: &'a Cluster) -> Result<Bench<'a>> {
+        let systems = [System::Keyspace(cluster), System::Etcd(RefCell::new(Etcd::start(options.dir)?))];
+        Ok(Bench { options, runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?, systems })
+    }
+
     /// Waits until all three processes serve. Returns them with the holder or leader, which has the first endpoint.
     fn find(&self, system: &System<'_>) -> Result<(Target, u32)> {
         wait_for("all three endpoints serve", || {
@@ -110,9 +122,14 @@ impl Bench<'_> {
 
     /// Measures and prints a figure of both systems, unless it is not selected. `measure` also gets all processes.
     fn row(&self, work: &str, must: Must, measure: impl AsyncFn(&Target, u32, &[u32]) -> Result<f64>) -> Result<()> {
-        if !work.contains(self.options.only) {
-            return Ok(());
+        if work.contains(self.options.only) {
+            let [own, etcd] = self.figures(self.options.turns, measure)?;
+            print_row(work, [own, etcd], &must.judge(own / etcd));
         }
+        Ok(())
+    }
+
+    fn figures(&self, turns: u32, measure: impl AsyncFn(&Target, u32, &[u32]) -> Result<f64>) -> Result<[f64; 2]> {
         let run = |system: &System<'_>| {
             let (target, leader) = self.find(system)?;
             let pids = match system {
@@ -121,10 +138,8 @@ impl Bench<'_> {
             };
             self.runtime.block_on(measure(&target, leader, &pids))
         };
-        let figures = in_turn(&self.systems, self.options.turns, run, |figure| *figure)?;
-        let (own, etcd, ratio) = (figures[0], figures[1], figures[0] / figures[1]);
-        println!("{work:44}{own:10.1}{etcd:10.1}{ratio:7.2}  {}", must.judge(ratio));
-        Ok(())
+        let figures = in_turn(&self.systems, turns, run, |figure| *figure)?;
+        Ok([figures[0], figures[1]])
     }
 
     /// The time that a successor needs to open the keyspace, and the memory of the servers, with ten times the keys.
@@ -153,6 +168,10 @@ impl Bench<'_> {
         println!("Memory (PSS) of the three servers with 1,000,000 keys: {mib:.0} MiB");
         Ok(())
     }
+}
+
+fn print_row(work: &str, [own, etcd]: [f64; 2], judgement: &str) {
+    println!("{work:52}{own:10.2}{etcd:10.2}{:7.2}  {judgement}", own / etcd);
 }
 
 /// How long the latest opening has taken, by the logs of the servers.
@@ -198,9 +217,19 @@ fn key(number: usize) -> String {
 }
 
 async fn fill(target: &Target, numbers: std::ops::Range<usize>) -> Result<()> {
-    let (client, batches) = (target.client(0)?, RefCell::new(numbers.step_by(KEYS_PER_TRANSACTION)));
+    fill_with(target, numbers, key, VALUE_BYTES).await
+}
+
+async fn fill_with(
+    target: &Target,
+    numbers: std::ops::Range<usize>,
+    key: impl Fn(usize) -> String,
+    value_bytes: usize,
+) -> Result<()> {
+    let client = target.client(0)?;
+    let batches = RefCell::new(numbers.step_by(KEYS_PER_TRANSACTION));
     let put = |number| {
-        let put = pb::PutRequest { key: key(number).into(), value: vec![0; VALUE_BYTES].into(), ..Default::default() };
+        let put = pb::PutRequest { key: key(number).into(), value: vec![0; value_bytes].into(), ..Default::default() };
         pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
     };
     let next = || batches.borrow_mut().next();

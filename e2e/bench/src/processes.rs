@@ -76,7 +76,7 @@ pub fn thread_seconds(pids: &[u32]) -> BTreeMap<PathBuf, f64> {
     threads.filter_map(|thread| Some((thread.path(), seconds(&thread.path())?))).collect()
 }
 
-fn seconds(process_or_thread: &Path) -> Option<f64> {
+pub fn seconds(process_or_thread: &Path) -> Option<f64> {
     let stat = fs::read_to_string(process_or_thread.join("stat")).ok()?;
     // The name in parentheses can contain any characters. User and system time are the 12th and 13th field after it.
     let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2).flat_map(str::parse::<f64>);

@@ -62,7 +62,7 @@ fn offline_script(workspace: &Workspace, title: &str, name: &str) -> Step {
 }
 
 /// Returns the directory of the Kubernetes programs that `e2e/offline` has built, if it has.
-fn programs(workspace: &Workspace) -> Option<PathBuf> {
+pub fn programs(workspace: &Workspace) -> Option<PathBuf> {
     let directory = Offline::names(workspace).ok()?.programs;
     directory.join("sidecars.complete").exists().then_some(directory)
 }

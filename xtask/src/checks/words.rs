@@ -73,7 +73,8 @@ const EXCLUDED: [&str; 4] = [
     "xtask/src/checks/words.rs",
 ];
 /// Extensions of the checked files. A file without an extension is checked if it is a script.
-const EXTENSIONS: [&str; 13] = ["", "css", "js", "md", "proto", "py", "rs", "sh", "toml", "tpl", "ts", "txt", "yaml"];
+const EXTENSIONS: [&str; 14] =
+    ["", "css", "java", "js", "md", "proto", "py", "rs", "sh", "toml", "tpl", "ts", "txt", "yaml"];
 
 pub fn check(workspace: &Workspace) -> Result<Vec<String>> {
     let mut violations = Vec::new();

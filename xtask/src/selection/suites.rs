@@ -1,6 +1,8 @@
 //! [`SUITES`]: all tests and checks that are too long to run for every change.
 
-use Work::{Browser, ClientCrates, Demo, Documentation, Features, Kernels, Lane, S3Clients, Simulator, Tests};
+use Work::{
+    Browser, ClientCrates, Demo, Documentation, EtcdClients, Features, Kernels, Lane, S3Clients, Simulator, Tests,
+};
 
 /// Tests or checks that run, or wait for their turn, together.
 #[derive(Debug, PartialEq, Eq)]
@@ -19,6 +21,7 @@ pub enum Work {
     /// With these arguments.
     Simulator(&'static [&'static str]),
     S3Clients,
+    EtcdClients,
     Browser,
     Features,
     ClientCrates,
@@ -61,6 +64,7 @@ pub const SUITES: &[Suite] = &[
     suite("undo", Lane, 150, 0),
     suite("console", Lane, 120, 0),
     suite("s3-clients", S3Clients, 90, 30),
+    suite("etcd-clients", EtcdClients, 120, 0),
     suite("browser", Browser, 90, 0),
     suite("features", Features, 120, 0),
     suite("rustdoc", Documentation, 300, 0),

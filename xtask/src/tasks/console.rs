@@ -2,14 +2,13 @@
 //!
 //! They run in a copy in the directory of the tools, so that the source tree gets no packages of npm.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
 use crate::run::{self, Step};
 use crate::tasks::tools::utf8;
-use crate::tasks::{build, packages};
+use crate::tasks::{build, npm, packages};
 use crate::workspace::Workspace;
 
 const SOURCE: &str = "e2e/console";
@@ -81,13 +80,7 @@ fn copy(workspace: &Workspace) -> Result<Option<PathBuf>> {
     }
     let directory = run::tools_directory(workspace).join("console");
     Step::program(workspace, &format!("copy {SOURCE}"), "sh", &["-c", COPY, utf8(&directory)?]).run()?;
-    let (lock, installed) =
-        (fs::read(directory.join("package-lock.json"))?, directory.join("node_modules/installed-lock"));
-    if !fs::read(&installed).is_ok_and(|installed| installed == lock) {
-        let arguments = ["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--no-update-notifier"];
-        Step::program(workspace, "install the packages of npm", "npm", &arguments).directory(&directory).run()?;
-        fs::write(&installed, lock).with_context(|| installed.display().to_string())?;
-    }
+    npm::install(workspace, &directory)?;
     Ok(Some(directory))
 }
 

@@ -11,6 +11,9 @@ use crate::tasks::packages;
 use crate::tasks::tools::utf8;
 use crate::workspace::Workspace;
 
+/// Checks the sources in the current directory, and writes nothing there.
+pub const CHECKS: &str = "ruff check --no-cache && ruff format --no-cache --check && mypy --cache-dir /dev/null .";
+
 /// Returns the directory of its programs. `None`: Python is not installed, and cannot be.
 pub fn provide(workspace: &Workspace, name: &str, requirements_path: &str) -> Result<Option<PathBuf>> {
     let environment = run::tools_directory(workspace).join(name);

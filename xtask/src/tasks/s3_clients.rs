@@ -9,11 +9,9 @@ use crate::workspace::Workspace;
 
 const PACKAGES: [(&str, &str); 5] =
     [("jq", "jq"), ("nft", "nftables"), ("pgrep", "procps"), ("rclone", "rclone"), ("restic", "restic")];
-const CHECKS: &str =
-    "cd e2e/s3 && ruff check --no-cache && ruff format --no-cache --check && mypy --cache-dir /dev/null .";
 
 pub fn check(workspace: &Workspace) -> Result<()> {
-    with_python(workspace, "Python", CHECKS)
+    with_python(workspace, "Python", &format!("cd e2e/s3 && {}", python::CHECKS))
 }
 
 /// With the program that the tests have built.

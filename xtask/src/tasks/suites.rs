@@ -12,7 +12,7 @@ use crate::selection::suites::{SUITES, Suite, Work};
 use crate::selection::{areas, changes};
 use crate::tasks::cluster::Options;
 use crate::tasks::lanes::{Lanes, UNINSTALLING_LANE, WITH_OWN_CLUSTER};
-use crate::tasks::{build, console, features, kernels, s3_clients, test, tiers};
+use crate::tasks::{build, console, etcd_clients, features, kernels, s3_clients, test, tiers};
 use crate::workspace::Workspace;
 
 /// All suites, the most urgent first.
@@ -81,7 +81,7 @@ pub fn documentation(workspace: &Workspace) -> Result<()> {
 }
 
 fn run_one(workspace: &Workspace, lanes: &mut Lanes<'_>, suite: &Suite) -> Result<()> {
-    if matches!(suite.work, Work::Simulator(_) | Work::S3Clients | Work::Browser) {
+    if matches!(suite.work, Work::Simulator(_) | Work::S3Clients | Work::EtcdClients | Work::Browser) {
         build::programs_and_tests(workspace)?;
     }
     match suite.work {
@@ -92,6 +92,7 @@ fn run_one(workspace: &Workspace, lanes: &mut Lanes<'_>, suite: &Suite) -> Resul
             Step::program(workspace, suite.name, workspace.target.join("debug/holdfast-sim"), arguments).run()
         }
         Work::S3Clients => s3_clients::run_short_ones(workspace),
+        Work::EtcdClients => etcd_clients::run_short_form(workspace),
         Work::Browser => console::verify(workspace),
         Work::Features => features::check(workspace),
         Work::ClientCrates => features::check_client_crates(workspace),

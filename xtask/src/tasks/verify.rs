@@ -13,14 +13,17 @@ use crate::run::{self, Step};
 use crate::selection::schedule::Candidate;
 use crate::selection::suites::{SUITES, Suite, TestGroup, Work, named};
 use crate::tasks::cluster::Options;
-use crate::tasks::{alerts, chart, console, packages, s3_clients, suites, test, tiers, tools};
+use crate::tasks::{alerts, chart, console, etcd_clients, packages, s3_clients, suites, test, tiers, tools};
 use crate::workspace::Workspace;
 
 /// Checks the scripts that run the checks and tests.
 const SHELLCHECK: &str =
     "shellcheck --external-sources test .ci/run e2e/apt-get e2e/*.sh e2e/s3/*.sh e2e/etcd/*.sh e2e/etcd/*/*.sh";
 /// The other files are vetted when their suites are built.
-const GO_CHECKS: &str = "! gofmt -l e2e/etcd | grep . && go vet e2e/etcd/shim/main.go";
+const GO_CHECKS: &str = "! gofmt -l e2e/etcd | grep . && go vet e2e/etcd/shim/main.go \
+    && cd e2e/etcd/scale && export CGO_ENABLED=0 && go vet ./... && go test ./limits -count 1 -run Guide";
+/// The compiler needs libraries from Maven, so it checks the types only when the client runs.
+const JAVA_CHECKS: &str = "cd e2e/etcd/clients/java && checkstyle -c checkstyle.xml *.java";
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -115,6 +118,12 @@ fn checks(workspace: &Workspace, report: &mut Report) {
     report.run("Go", || check_with(workspace, "go", GO_CHECKS));
     report.run("Python", || s3_clients::check(workspace));
     report.run("TypeScript", || console::check(workspace));
+    report.run("Python in e2e/etcd", || etcd_clients::check_python(workspace));
+    report.run("TypeScript in e2e/etcd", || etcd_clients::check_typescript(workspace));
+    report.run("Java", || {
+        packages::install_these(workspace, &[("checkstyle", "checkstyle")])?;
+        check_with(workspace, "checkstyle", JAVA_CHECKS)
+    });
     report.run("chart", || chart::check(workspace));
     report.run("alerts", || alerts::check(workspace));
     report.run("dependencies", || {

@@ -1,0 +1,1 @@
+"""Runs unchanged client libraries of etcd with their default settings, each on a keyspace whose holder is killed."""

@@ -1,0 +1,22 @@
+<!-- Maven only fetches the libraries. ../programs.py runs javac. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>dev.holdfast</groupId>
+  <artifactId>use-jetcd</artifactId>
+  <version>0</version>
+  <dependencies>
+    <dependency>
+      <groupId>io.etcd</groupId>
+      <artifactId>jetcd-core</artifactId>
+      <version>0.8.5</version>
+    </dependency>
+  </dependencies>
+  <build>
+    <plugins>
+      <plugin>
+        <artifactId>maven-dependency-plugin</artifactId>
+        <version>3.8.1</version>
+      </plugin>
+    </plugins>
+  </build>
+</project>

@@ -1,0 +1,1 @@
+"""Sends the same seeded random requests to etcd and to a keyspace, and compares the answers and the events."""

@@ -72,7 +72,7 @@ fn main() -> ExitCode {
         allocator::return_free_memory_when_idle();
     }
     if let Verb::Serve(Serve::Etcd(options)) = &arguments.verb {
-        allocator::return_free_memory_near(options.memory);
+        allocator::return_free_memory_near(options.memory.max(holdfast_keyspace_server::MEMORY_BYTES_MIN as u64));
     }
     let result = match arguments.verb {
         Verb::Demo(options) => demo::run(options),

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result};
 use futures::channel::mpsc;
 use holdfast_testkit_cluster::WAIT_TIMEOUT;
-use holdfast_testkit_etcd::{Client, Method, pb};
+use holdfast_testkit_etcd::{Client, Method, Target, pb};
 use tokio::task::{JoinHandle, block_in_place};
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
-use super::{credentials, start};
-use crate::harness::{signal, until};
+use super::{credentials, start, value};
+use crate::harness::{Cluster, signal, until};
 
 /// Longer than what a holder sends unasked, and than one part.
 const LONG_VALUE_BYTES: usize = 700_000;
@@ -32,7 +32,7 @@ struct OpenCalls {
 async fn the_calls_of_healthy_servers_go_on_when_the_holder_is_paused_killed_or_stopped() -> Result<()> {
     let cluster = start();
     for fault in [libc::SIGSTOP, libc::SIGKILL, libc::SIGTERM] {
-        let target = block_in_place(|| credentials(&cluster, "default"))?;
+        let target = served_by_all(&cluster).await?;
         let holder = block_in_place(|| cluster.keyspace("default").1);
         let writer = target.client(1)?;
         let name = format!("election-{fault}");
@@ -71,7 +71,7 @@ async fn the_calls_of_healthy_servers_go_on_when_the_holder_is_paused_killed_or_
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn revoked_credentials_end_the_watches_at_all_servers() -> Result<()> {
     let cluster = start();
-    let former = credentials(&cluster, "default")?;
+    let former = served_by_all(&cluster).await?;
     let mut watches = Vec::new();
     for server in 0..3 {
         watches.push(former.client(server)?.watch("secret", 0, 1).await?);
@@ -111,6 +111,15 @@ impl OpenCalls {
         until("the candidate waits", async || matches!(calls.client.get(&place).await, Ok((_, Some(_))))).await?;
         Ok(calls)
     }
+}
+
+/// A server is listed before it listens, and for a moment after its death. The first endpoint is the holder's.
+async fn served_by_all(cluster: &Cluster) -> Result<Target> {
+    let target = block_in_place(|| credentials(cluster, "default"))?;
+    for server in 0..3 {
+        value(&target.client(server)?, "any").await?;
+    }
+    block_in_place(|| credentials(cluster, "default"))
 }
 
 /// Puts a key, which each watcher has to get next, and renews the leases. Returns the revision.

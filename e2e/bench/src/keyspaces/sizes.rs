@@ -19,8 +19,8 @@ const MISSED_CHANGES: usize = 50_000;
 const WATCHED_PREFIXES: usize = 20_000;
 const DELETED_KEYS: usize = 200_000;
 const PAGED_KEYS: usize = 1_000_000;
-/// That of kubectl and of the informers of Kubernetes.
-const KEYS_PER_PAGE: i64 = 500;
+/// Ten times that of kubectl. etcd counts the remaining keys for each page, and would take ten times as long with those.
+const KEYS_PER_PAGE: i64 = 5000;
 /// The cache has 32 MiB then.
 const LEAST_MEMORY: (&str, &str) = ("HOLDFAST_KEYSPACE_MEMORY", "256Mi");
 /// They have 272 bytes, and each is in two rows. So the index has eight times that cache before the timed ones are put.

@@ -26,12 +26,12 @@ pub(super) fn build(pool: &Pool<'_>) -> Vec<Object> {
 
 /// A server of keyspaces keeps within the memory that it requests.
 fn pass_memory_request(pool: &Pool<'_>, container: &mut Value) {
-    if pool.spec.resources.is_none() {
-        container["resources"]["requests"]["memory"] = json!(KEYSPACE_MEMORY_DEFAULT);
-    }
     // Without a request, Kubernetes takes the limit for it.
     let has_memory = ["requests", "limits"].iter().any(|kind| !container["resources"][kind]["memory"].is_null());
-    if let Some(variables) = container["env"].as_array_mut().filter(|_| has_memory) {
+    if pool.spec.resources.is_none() || !has_memory {
+        container["resources"]["requests"]["memory"] = json!(KEYSPACE_MEMORY_DEFAULT);
+    }
+    if let Some(variables) = container["env"].as_array_mut() {
         let request = json!({ "resourceFieldRef": { "resource": "requests.memory", "divisor": "1" } });
         variables.push(json!({ "name": "HOLDFAST_KEYSPACE_MEMORY", "valueFrom": request }));
     }

@@ -7,19 +7,27 @@ use std::time::Duration;
 use holdfast_types::time::Timestamp;
 
 /// The memory of a lease, in two trees whose nodes are half full.
-const LEASE_BYTES: usize = 80;
+const LEASE_BYTES: usize = 100;
 
 #[derive(Clone, Default)]
 pub struct Deadlines(Arc<Mutex<Schedule>>);
 
 #[derive(Default)]
 pub(crate) struct Schedule {
-    /// On a clock that stands still during stalls.
-    by_lease: BTreeMap<i64, Timestamp>,
+    by_lease: BTreeMap<i64, Term>,
     by_deadline: BTreeSet<(Timestamp, i64)>,
     stalled: Duration,
+    /// Threads may come with their times in another order.
+    last_renewed_at: Timestamp,
     /// A transaction may be revoking the leases that end up to this time.
     expired_until: Option<Timestamp>,
+}
+
+#[derive(Clone, Copy)]
+struct Term {
+    /// On a clock that stands still during stalls.
+    deadline: Timestamp,
+    seconds: i64,
 }
 
 impl Deadlines {
@@ -30,13 +38,11 @@ impl Deadlines {
     /// Renews a lease that surely is not being ended. Otherwise it returns false, and a transaction has to decide.
     pub fn try_renew(&self, lease: i64, seconds: i64, now: Timestamp) -> bool {
         let mut schedule = self.lock();
-        let Some(&deadline) = schedule.by_lease.get(&lease) else { return false };
-        if deadline <= schedule.lease_time(now) || Some(deadline) <= schedule.expired_until {
+        let Some(&Term { deadline, seconds: granted }) = schedule.by_lease.get(&lease) else { return false };
+        if granted != seconds || deadline <= schedule.lease_time(now) || Some(deadline) <= schedule.expired_until {
             return false;
         }
-        if deadline < schedule.deadline_after(seconds, now) {
-            schedule.renew(lease, seconds, now);
-        }
+        schedule.renew(lease, seconds, now);
         true
     }
 
@@ -47,7 +53,7 @@ impl Deadlines {
 
 impl Schedule {
     pub fn remaining(&self, lease: i64, now: Timestamp) -> Option<Duration> {
-        Some(self.by_lease.get(&lease)?.since(self.lease_time(now)))
+        Some(self.by_lease.get(&lease)?.deadline.since(self.lease_time(now)))
     }
 
     pub fn first_remaining(&self, now: Timestamp) -> Option<Duration> {
@@ -60,19 +66,25 @@ impl Schedule {
         Some(lease)
     }
 
-    pub fn on_stall(&mut self, duration: Duration) {
+    /// A lease that was renewed meanwhile gets no more than its whole time.
+    pub fn on_stall(&mut self, duration: Duration, now: Timestamp) {
         self.stalled += duration;
+        let too_long = self.by_lease.iter().filter(|(_, term)| term.deadline > self.deadline_after(term.seconds, now));
+        for (lease, seconds) in too_long.map(|(lease, term)| (*lease, term.seconds)).collect::<Vec<_>>() {
+            self.renew(lease, seconds, now);
+        }
     }
 
     pub fn renew(&mut self, lease: i64, seconds: i64, now: Timestamp) {
-        let deadline = self.deadline_after(seconds, now);
+        self.last_renewed_at = self.last_renewed_at.max(now);
+        let deadline = self.deadline_after(seconds, self.last_renewed_at);
         self.forget(lease);
-        self.by_lease.insert(lease, deadline);
+        self.by_lease.insert(lease, Term { deadline, seconds });
         self.by_deadline.insert((deadline, lease));
     }
 
     pub fn forget(&mut self, lease: i64) {
-        if let Some(deadline) = self.by_lease.remove(&lease) {
+        if let Some(Term { deadline, .. }) = self.by_lease.remove(&lease) {
             self.by_deadline.remove(&(deadline, lease));
         }
     }
@@ -90,9 +102,22 @@ impl Schedule {
 mod tests {
     use super::*;
 
+    fn at(seconds: u64) -> Timestamp {
+        Timestamp::ZERO + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn a_stall_adds_nothing_to_a_lease_that_was_renewed_during_it() {
+        let deadlines = Deadlines::default();
+        deadlines.lock().renew(1, 10, at(0));
+        deadlines.lock().renew(2, 10, at(0));
+        assert!((1..600).all(|second| deadlines.try_renew(1, 10, at(second))));
+        deadlines.lock().on_stall(Duration::from_secs(597), at(600));
+        assert_eq!([1, 2].map(|lease| deadlines.lock().remaining(lease, at(600)).unwrap().as_secs()), [10, 7]);
+    }
+
     #[test]
     fn a_lease_that_was_chosen_for_revocation_is_not_renewed_by_a_thread_with_an_earlier_time() {
-        let at = |seconds| Timestamp::ZERO + Duration::from_secs(seconds);
         let deadlines = Deadlines::default();
         deadlines.lock().renew(1, 10, at(0));
         assert!(deadlines.try_renew(1, 10, at(9)));

@@ -46,8 +46,8 @@ impl Memory {
     }
 
     /// For this long no client could renew: the process was paused, or the volume did not answer.
-    pub fn on_stall(&mut self, duration: Duration) {
-        self.deadlines.lock().on_stall(duration);
+    pub fn on_stall(&mut self, duration: Duration, now: Timestamp) {
+        self.deadlines.lock().on_stall(duration, now);
     }
 
     pub fn apply(&mut self, now: Timestamp, effects: Vec<Effect>) {

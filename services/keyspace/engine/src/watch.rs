@@ -79,6 +79,12 @@ impl Watch {
             allows_fragments: false,
         }
     }
+
+    /// Whether both get the same events of a revision.
+    pub fn selects_like(&self, other: &Watch) -> bool {
+        let flags = |watch: &Watch| [watch.has_puts, watch.has_deletions, watch.has_previous];
+        self.range == other.range && flags(self) == flags(other)
+    }
 }
 
 impl Store<'_> {

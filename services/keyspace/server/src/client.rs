@@ -26,6 +26,7 @@ const SHORT_ROWS_MAX: usize = 512;
 const PAGE_BYTES: usize = 4096;
 /// Some times what a call costs without its read.
 const COSTLY_FROM: Duration = Duration::from_micros(100);
+const RENEWALS_READ_WITHIN: Duration = Duration::from_millis(100);
 /// A long request of a client is given up after this time. Until then it may keep others from writing.
 const LONG_REQUEST_WITHIN: Duration = Duration::from_secs(20);
 
@@ -105,13 +106,13 @@ impl Client {
         }
     }
 
-    /// A linearizable read that waits only for other renewals.
-    pub async fn read_for_renewal<T>(&self, request: impl Fn(&mut Store<'_>) -> T) -> Result<T, Error> {
+    /// A linearizable read that waits only for other renewals. `None`: it would keep them waiting for too long.
+    pub async fn read_for_renewal<T>(&self, request: impl Fn(&mut Store<'_>) -> T) -> Result<Option<T>, Error> {
         in_time(self.keyspace.index.confirm()).await?;
         let _turn = in_time(self.keyspace.renewals.acquire()).await?;
         let view = self.keyspace.index.durable_view();
         let run = |rows: &dyn Rows| Ok(request(&mut Store::open(rows, &self.context())?));
-        LimitedRows::attempt(&view, Limit::Short, run).unwrap_or_else(|| self.run_long(&view, run))
+        LimitedRows::attempt(&view, Limit::Until(Instant::now() + RENEWALS_READ_WITHIN), run).transpose()
     }
 
     async fn read_once<T>(&self, request: impl Fn(&mut Store<'_>) -> Result<T, Error>) -> Result<T, Error> {

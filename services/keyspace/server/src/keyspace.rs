@@ -23,6 +23,7 @@ use crate::budget::{Charge, Priority};
 use crate::connections::Connections;
 use crate::gauge::Gauge;
 use crate::greeting::address_bytes;
+use crate::last_events::LastEvents;
 use crate::resources::Resources;
 use crate::settings::Settings;
 
@@ -45,6 +46,7 @@ pub(crate) struct Keyspace {
     pub handle: Arc<Handle>,
     pub index: Index,
     pub read_cache: Arc<ReadCache>,
+    pub last_events: LastEvents,
     /// Locked by the one transaction that runs.
     pub memory: tokio::sync::Mutex<Memory>,
     pub deadlines: Deadlines,
@@ -117,6 +119,7 @@ impl Keyspace {
             handle: Arc::clone(&attached.handle),
             index,
             read_cache: Arc::default(),
+            last_events: LastEvents::default(),
             deadlines: memory.deadlines.clone(),
             memory: memory.into(),
             has_leases: Notify::new(),

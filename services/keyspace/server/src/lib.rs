@@ -21,6 +21,7 @@ mod http;
 mod http2;
 mod json;
 mod keyspace;
+mod last_events;
 mod link;
 mod listener;
 mod messages;
@@ -45,6 +46,7 @@ use tracing::Instrument as _;
 
 use crate::endpoint::Endpoint;
 use crate::keyspace::Keyspace;
+pub use crate::resources::MEMORY_BYTES_MIN;
 use crate::resources::Resources;
 
 /// How long a server that ends waits for the calls that it serves, and again for those that it passes on.

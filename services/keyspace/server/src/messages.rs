@@ -176,7 +176,7 @@ impl Messages {
         }
         // A long request is parsed only when it may be complete, and not again with each part.
         let may_be_complete =
-            self.received.len() < 4096 || self.body.is_none() || self.received.trim_ascii_end().ends_with(b"}");
+            !self.has_long_json() || self.body.is_none() || self.received.trim_ascii_end().ends_with(b"}");
         let Some(length) = may_be_complete.then(|| json::first_length(&self.received)).transpose()?.flatten() else {
             return Ok(None);
         };

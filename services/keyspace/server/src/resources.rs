@@ -5,7 +5,7 @@ use holdfast_service_index::Cache;
 use crate::budget::Budget;
 
 /// With less, a server could not replay the journal of one keyspace.
-const MEMORY_BYTES_MIN: usize = 256 << 20;
+pub const MEMORY_BYTES_MIN: usize = 256 << 20;
 /// Its code, its threads, and its buffers for the storage nodes.
 const PROGRAM_BYTES: usize = 48 << 20;
 const RESPONSE_BYTES_MAX: usize = 256 << 20;

@@ -61,7 +61,7 @@ impl Subscription {
                 }
                 Some(Step::Read { id, watch, from, through }) => (id, watch, from, through),
             };
-            let read = self.client.read_unconfirmed(|store| store.events(&watch, from, through)).await;
+            let read = self.read(&watch, from, through).await;
             if matches!(read, Err(Error::NoMemory))
                 && self.short_of_memory_since.get_or_insert_with(Instant::now).elapsed() < STREAM_WAITS_FOR_MEMORY
             {
@@ -88,6 +88,16 @@ impl Subscription {
                 false,
             ));
         }
+    }
+
+    async fn read(&self, watch: &Arc<Watch>, from: i64, through: i64) -> Result<Events, Error> {
+        let last = &self.client.keyspace.last_events;
+        if let Some(events) = last.get(watch, from, through) {
+            return Ok(events);
+        }
+        let events = self.client.read_unconfirmed(|store| store.events(watch, from, through)).await?;
+        last.maybe_keep(watch, from, &events);
+        Ok(events)
     }
 }
 

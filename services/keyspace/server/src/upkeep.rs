@@ -131,13 +131,14 @@ async fn end_leases(client: Client) -> Result<Infallible, Error> {
             continue;
         };
         sleep(pause.saturating_sub(clock::now().since(checked_at))).await;
-        // It waits for what a late renewal would wait for.
+        // It waits for all that a renewal may wait for.
+        drop(keyspace.renewals.acquire().await);
         while client.write(|_, _| Ok(())).await == Err(Error::Timeout) {}
         let mut memory = keyspace.memory.lock().await;
         let now = clock::now();
         let elapsed = now.since(std::mem::replace(&mut checked_at, now));
         if elapsed > pause + STALL_FROM {
-            memory.on_stall(elapsed - counted_despite_stall(pause));
+            memory.on_stall(elapsed - counted_despite_stall(pause), now);
         }
         let workers = if memory.first_expired(now).is_some() { REVOCATIONS_AT_ONCE } else { 0 };
         drop(memory);

@@ -36,7 +36,7 @@ fn assert_expires_after(mut keyspace: Keyspace, duration: Duration) {
 fn a_lease_loses_no_time_while_its_holder_is_paused() {
     let mut keyspace = with_aged_lease();
     keyspace.now = keyspace.now + 20 * SECOND;
-    keyspace.memory.on_stall(20 * SECOND);
+    keyspace.memory.on_stall(20 * SECOND, keyspace.now);
     assert_expires_after(keyspace, 4 * SECOND);
 }
 

@@ -91,7 +91,7 @@ impl World {
             }
             5 => {
                 keyspace.now = keyspace.now + duration;
-                keyspace.memory.on_stall(duration);
+                keyspace.memory.on_stall(duration, keyspace.now);
             }
             6..8 => assert_eq!(keyspace.pass(duration), model.pass(duration), "the leases that expire"),
             _ => {

@@ -34,19 +34,26 @@ pub(super) async fn revoke(client: &Client, request: pb::LeaseRequest) -> Result
 /// One batch of a stream of renewals.
 pub(super) async fn renew(client: &Client, batch: Bytes) -> Result<Reply, Error> {
     let requests: Vec<pb::LeaseRequest> = split_batch(batch).map(decode).collect::<Result<_, _>>()?;
-    let (mut responses, mut refusal) = client.read_for_renewal(|store| renew_each(store, &requests)).await?;
-    let now = clock::now();
-    let is_in_doubt =
-        |lease: &&pb::LeaseResponse| lease.ttl > 0 && !client.keyspace.deadlines.try_renew(lease.id, lease.ttl, now);
-    // Counted, so that all others are renewed now.
-    if responses.iter().filter(is_in_doubt).count() > 0 {
-        (responses, refusal) = client.write(|store, _| Ok(renew_each(store, &requests))).await?;
-    }
+    let read = client.read_for_renewal(|store| renew_each(store, &requests)).await?;
+    let (responses, refusal) = match read.filter(|(responses, _)| try_renew_all(client, responses)) {
+        Some(renewed) => renewed,
+        None => client.write(|store, _| Ok(renew_each(store, &requests))).await?,
+    };
     let output = output(client, responses);
     Ok(match refusal {
         None => Reply::One(output),
         Some(refusal) => Reply::Many(stream::iter([Ok(output), Err(refusal)]).boxed()),
     })
+}
+
+/// Returns false if a transaction has to decide about one of the leases. The others are renewed all the same.
+fn try_renew_all(client: &Client, leases: &[pb::LeaseResponse]) -> bool {
+    let now = clock::now();
+    let mut has_all = true;
+    for lease in leases.iter().filter(|lease| lease.ttl > 0) {
+        has_all &= client.keyspace.deadlines.try_renew(lease.id, lease.ttl, now);
+    }
+    has_all
 }
 
 /// A refusal ends the stream, but the other leases of the batch are renewed.

@@ -68,7 +68,7 @@ func (f fault) Inject(ctx context.Context, t *testing.T, _ *zap.Logger, cluster 
 		require.NoError(t, holder.Wait(ctx))
 		require.NoError(t, holder.Start(ctx))
 	}
-	// The suite then probes each member once, and a take-over closes connections.
+	// The suite then probes each member once, and a take-over fails writes.
 	cluster.WaitLeader(t)
 	return nil, nil
 }

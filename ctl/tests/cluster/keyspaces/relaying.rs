@@ -6,8 +6,13 @@ use anyhow::{Context, Result};
 use futures::channel::mpsc;
 use holdfast_testkit_cluster::WAIT_TIMEOUT;
 use holdfast_testkit_etcd::{Client, Method, Target, pb};
+use holdfast_types::id::VolumeId;
+use holdfast_wire_api::cluster_client::tls_from_files;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::task::{JoinHandle, block_in_place};
 use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 use tonic::{Status, Streaming};
 
 use super::{credentials, start, value};
@@ -83,6 +88,25 @@ async fn revoked_credentials_end_the_watches_at_all_servers() -> Result<()> {
         present.client(server)?.put("secret", "").await?;
         assert!(timeout(WAIT_TIMEOUT, watch.message()).await?.is_err());
         assert!(former.client(server)?.get("secret").await.is_err());
+    }
+    Ok(())
+}
+
+/// The first frame of a link has the keys of the keyspace.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn only_the_certificate_of_the_pool_opens_a_link() -> Result<()> {
+    let cluster = start();
+    let volume: VolumeId = cluster.volume("default")["id"].as_str().context("its identifier")?.parse()?;
+    let pki = cluster.dir().join("pki");
+    for (name, is_admitted) in [("agent-keyspaces", true), ("node-0", false), ("admin", false)] {
+        let holder = served_by_all(&cluster).await?.urls.swap_remove(0);
+        let file = |extension| pki.join(name).with_extension(extension);
+        let tls = tls_from_files(&file("pem"), &file("key"), &pki.join("ca.pem"))?;
+        let mut stream = TcpStream::connect(holder.trim_start_matches("https://")).await?;
+        stream.write_all(&[b"\0HF2", &volume.to_bytes()[..], &[0; 16]].concat()).await?;
+        stream.read_u8().await?;
+        let mut link = TlsConnector::from(tls.client_of_any_role()).connect("any".try_into()?, stream).await?;
+        assert_eq!(timeout(WAIT_TIMEOUT, link.read_u32()).await?.is_ok(), is_admitted, "{name}");
     }
     Ok(())
 }

@@ -96,7 +96,7 @@ pub enum Error {
     SessionExpired,
     #[error("\"leader\" field must be provided")]
     NoLeaderKey,
-    #[error("holdfast: the response is too large; set a limit and read the range in pages")]
+    #[error("holdfast: the response is too large; set a limit and read the range in pages, or delete it in parts")]
     ResponseTooLarge,
     #[error("holdfast: the request changes too many keys for one revision; delete the range in parts")]
     ChangeTooLarge,
@@ -104,7 +104,9 @@ pub enum Error {
     TooManyLeases,
     #[error("holdfast: another snapshot or a check of the keyspace is under way; wait for its end")]
     SnapshotUnderWay,
-    #[error("holdfast: the server is short of memory; send fewer or smaller requests, or give the servers more memory")]
+    #[error(
+        "holdfast: the server is short of memory; read, write or delete less at once, or give the servers more memory"
+    )]
     NoMemory,
     #[error(
         "holdfast: the request was carried out, but the server is short of memory for its response; ask for less, or give the servers more memory"

@@ -5,11 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures::StreamExt as _;
 use holdfast_service_names::{KEYSPACE_POOL, server_address};
 use holdfast_wire_etcd::Method;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 
 use crate::call::{Call, Inputs, Operation, Outputs};
@@ -54,7 +55,11 @@ pub(crate) enum Way {
 #[derive(Clone)]
 pub(crate) enum Holder {
     Here(Arc<Keyspace>),
-    There(Arc<Link>),
+    /// Renewals have a link of their own, since on a slow network one long message can outlast a lease.
+    There {
+        calls: Arc<Link>,
+        renewals: Arc<Link>,
+    },
 }
 
 impl Endpoint {
@@ -128,7 +133,9 @@ impl Endpoint {
             };
             let is_silent = failure.as_ref().is_some_and(anyhow::Error::is::<Silence>);
             let has_worked = self.way.send_replace(if is_silent { Way::Silent } else { Way::None }).has_holder();
-            if let Some(error) = failure.filter(|_| !has_worked && 2 * pause == PAUSE_MAX) {
+            // A holder that has died refuses connections for a moment, which is no news.
+            let has_lasted = is_silent || !has_worked && 2 * pause == PAUSE_MAX;
+            if let Some(error) = failure.filter(|error| has_lasted || error.is::<Elapsed>()) {
                 let volume = self.route.volume().map(|volume| volume.name);
                 tracing::warn!(volume, %holder, "cannot reach the holder of a keyspace; trying again: {error:#}");
             }
@@ -150,8 +157,17 @@ impl Endpoint {
             }
             greeted => greeted?,
         };
-        let on_open = |link, settings| _ = self.way.send_replace(Way::Calls(Holder::There(link), Arc::new(settings)));
-        match link::connect(&self.server.config, stream, epoch, &self.connections, on_open).await? {}
+        let connect = |stream| link::connect(&self.server.config, stream, epoch);
+        let (calls, renewals) =
+            tokio::try_join!(connect(stream), async { connect(greet(Greeting::Link).await??).await })?;
+        ensure!(calls.settings.admits_like(&renewals.settings), "the credentials of the keyspace have just changed");
+        let holder = Holder::There { calls: Arc::clone(&calls.link), renewals: renewals.link };
+        self.way.send_replace(Way::Calls(holder, Arc::new(calls.settings)));
+        tokio::select! {
+            Err(error) = calls.running => Err(error),
+            Err(error) = renewals.running => Err(error),
+            never = calls.link.report(&self.connections) => match never {},
+        }
     }
 }
 
@@ -165,7 +181,7 @@ impl Holder {
     pub fn takes_calls(&self) -> bool {
         match self {
             Holder::Here(keyspace) => *keyspace.phase.borrow() != Phase::Closed,
-            Holder::There(link) => link.takes_calls(),
+            Holder::There { calls, renewals } => calls.takes_calls() && renewals.takes_calls(),
         }
     }
 
@@ -183,7 +199,8 @@ impl Holder {
                     calls::start(Arc::clone(&keyspace), call, inputs).take_until(closing_of(&keyspace)).boxed();
                 if is_stream { dropped_at(closing_of(&keyspace), outputs) } else { outputs }
             }
-            Holder::There(link) => link.start(call, inputs),
+            Holder::There { renewals, .. } if call.operation == Operation::RENEWAL => renewals.start(call, inputs),
+            Holder::There { calls, .. } => calls.start(call, inputs),
         }
     }
 }

@@ -9,6 +9,7 @@ use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::channel::mpsc;
+use futures::future::BoxFuture;
 use holdfast_service_server::Config;
 use holdfast_wire_etcd::Error;
 use parking_lot::Mutex;
@@ -21,7 +22,7 @@ use super::socket::{Queue, Sender, read_frame};
 use super::trust;
 use crate::HOLDER_WITHIN;
 use crate::budget::{Budget, Priority, SHORT_BYTES_MAX, guarded};
-use crate::call::{Call, Inputs, Operation, Output, Outputs, STREAM_WAITS_FOR_MEMORY};
+use crate::call::{Call, Inputs, Output, Outputs, STREAM_WAITS_FOR_MEMORY};
 use crate::client::REQUEST_WITHIN;
 use crate::connections::Connections;
 use crate::settings::{Settings, Stored};
@@ -32,6 +33,13 @@ pub(crate) struct Link {
     calls: Mutex<Option<HashMap<u64, mpsc::UnboundedSender<Content>>>>,
     last_call: AtomicU64,
     takes_calls: AtomicBool,
+}
+
+pub(crate) struct OpenLink<'a> {
+    pub link: Arc<Link>,
+    pub settings: Settings,
+    /// The link works while this is polled, and ends with it.
+    pub running: BoxFuture<'a, Result<Infallible>>,
 }
 
 /// Fails the calls of the link, however its task ends.
@@ -62,22 +70,14 @@ impl Link {
         }
         let memory = call.origin.memory.clone();
         let is_long = call.request.as_ref().is_ok_and(|request| request.len() > SHORT_BYTES_MAX);
-        let queue = if is_long && call.operation != Operation::RENEWAL { Queue::Long } else { Queue::Short };
+        let queue = if is_long { Queue::Long } else { Queue::Short };
         self.sender.send(queue, number, Content::Start(Start::from(call)));
         let call =
             RemoteCall { link: self, number, queue, memory, inputs, answers, has_begun: false, has_ended: false };
         futures::stream::try_unfold(call, |mut call| async { Ok(Some((call.next().await?, call))) }).boxed()
     }
 
-    fn on_frame(&self, call: u64, content: Content) {
-        if let Content::Draining(()) = content {
-            self.takes_calls.store(false, Ordering::Relaxed);
-        } else if let Some(answers) = self.calls.lock().as_ref().and_then(|calls| calls.get(&call)) {
-            let _ = answers.unbounded_send(content);
-        }
-    }
-
-    async fn report(&self, connections: &Connections) -> Infallible {
+    pub async fn report(&self, connections: &Connections) -> Infallible {
         let mut changes = connections.subscribe();
         let mut refused = connections.refused_total.load(Ordering::Relaxed);
         loop {
@@ -86,6 +86,14 @@ impl Link {
                 Report { connections: connections.count() as u64, refused_connections: refused - refused_before };
             self.sender.send(Queue::Short, 0, Content::Report(report));
             let _ = changes.changed().await;
+        }
+    }
+
+    fn on_frame(&self, call: u64, content: Content) {
+        if let Content::Draining(()) = content {
+            self.takes_calls.store(false, Ordering::Relaxed);
+        } else if let Some(answers) = self.calls.lock().as_ref().and_then(|calls| calls.get(&call)) {
+            let _ = answers.unbounded_send(content);
         }
     }
 }
@@ -175,14 +183,8 @@ impl Drop for RemoteCall {
     }
 }
 
-/// Runs a link after its greeting, until it fails. `on_open` gets it once the holder has the keyspace open.
-pub(crate) async fn connect(
-    config: &Config,
-    stream: TcpStream,
-    epoch: u64,
-    connections: &Connections,
-    on_open: impl FnOnce(Arc<Link>, Settings),
-) -> Result<Infallible> {
+/// Opens a link after its greeting. Returns when the holder has the keyspace open.
+pub(crate) async fn connect(config: &Config, stream: TcpStream, epoch: u64) -> Result<OpenLink<'_>> {
     let (peer, mut stream) = timeout(HOLDER_WITHIN, trust::connect(config, stream)).await??;
     let first = timeout(HOLDER_WITHIN, read_frame(&mut stream, &AtomicBool::default())).await??;
     let Some(Content::Hello(hello)) = first.content else { bail!("the holder has sent no settings") };
@@ -191,11 +193,14 @@ pub(crate) async fn connect(
     let (sender, queues) = Sender::new();
     let calls = Mutex::new(Some(HashMap::new()));
     let link = Arc::new(Link { sender, calls, last_call: AtomicU64::new(0), takes_calls: AtomicBool::new(true) });
-    let _closing = Closing(Arc::clone(&link));
-    on_open(Arc::clone(&link), Settings::new(Stored::decode(hello.settings)?)?);
-    tokio::select! {
-        failed = link.sender.exchange(queues, stream, |call, content| link.on_frame(call, content)) => failed,
-        failed = peer.keep_checking(config) => failed,
-        never = link.report(connections) => match never {},
-    }
+    let closing = Closing(Arc::clone(&link));
+    let running = async move {
+        let link = Arc::clone(&closing.0);
+        let _closing = closing;
+        tokio::select! {
+            failed = link.sender.exchange(queues, stream, |call, content| link.on_frame(call, content)) => failed,
+            failed = peer.keep_checking(config) => failed,
+        }
+    };
+    Ok(OpenLink { link, settings: Settings::new(Stored::decode(hello.settings)?)?, running: Box::pin(running) })
 }

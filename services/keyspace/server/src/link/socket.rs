@@ -37,7 +37,7 @@ pub(super) struct Queues {
     long: mpsc::UnboundedReceiver<Frame>,
 }
 
-/// Short frames overtake long ones, so that renewals of leases do not wait behind them.
+/// Short frames overtake long ones, so that short calls do not wait behind them.
 #[derive(Clone, Copy)]
 pub(super) enum Queue {
     Short,

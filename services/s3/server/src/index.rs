@@ -44,7 +44,6 @@ pub(crate) struct HeldIndex {
     checks: Arc<Semaphore>,
     /// See [`Context::date`]; with the instant that it belongs to.
     date: Mutex<(Millis, Instant)>,
-    failure: watch::Sender<Option<String>>,
 }
 
 impl HeldIndex {
@@ -66,18 +65,13 @@ impl HeldIndex {
             reads: Semaphore::new(READS_MAX),
             checks: Arc::new(Semaphore::new(1)),
             date: Mutex::new((date, Instant::now())),
-            failure: watch::Sender::new(None),
         })
     }
 
     /// Writes the journal, until the index has to be opened again.
     pub async fn run(&self) -> anyhow::Result<Infallible> {
-        let mut failure = self.failure.subscribe();
         let are_disks_full = || self.pool.borrow().volumes.get(&self.id).is_some_and(|volume| volume.disks_full);
-        tokio::select! {
-            ended = self.index.run(are_disks_full) => Ok(ended?),
-            cause = failure.wait_for(Option::is_some) => Err(anyhow!(cause?.clone().unwrap_or_default())),
-        }
+        Ok(self.index.run(are_disks_full).await?)
     }
 
     pub async fn serve(&self, message: Message) -> Result<Message, Unanswered> {
@@ -132,10 +126,7 @@ impl HeldIndex {
 
     /// After a read has failed, the index is opened again.
     fn execute(&self, view: &View, request: &Request) -> Result<(Vec<u8>, Changes), Unanswered> {
-        execute(view, self.context(), request).map_err(|error| {
-            self.failure.send_replace(Some(error.to_string()));
-            Unanswered(error.to_string())
-        })
+        execute(view, self.context(), request).map_err(|error| Unanswered(error.to_string()))
     }
 
     fn context(&self) -> Context {

@@ -133,7 +133,7 @@ impl Endpoint {
             };
             let is_silent = failure.as_ref().is_some_and(anyhow::Error::is::<Silence>);
             let has_worked = self.way.send_replace(if is_silent { Way::Silent } else { Way::None }).has_holder();
-            // A holder that has died refuses connections for a moment, which is no news.
+            // A holder that has died refuses connections for a moment, which needs no warning.
             let has_lasted = is_silent || !has_worked && 2 * pause == PAUSE_MAX;
             if let Some(error) = failure.filter(|error| has_lasted || error.is::<Elapsed>()) {
                 let volume = self.route.volume().map(|volume| volume.name);

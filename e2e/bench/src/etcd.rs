@@ -57,7 +57,8 @@ impl Etcd {
     }
 
     fn spawn(&self, member: usize) -> Result<Server> {
-        let ([clients, peers], data) = (&self.urls[member], self.dir.path().join(format!("etcd-{member}")));
+        let [clients, peers] = &self.urls[member];
+        let data = self.dir.path().join(format!("etcd-{member}"));
         let all: Vec<String> =
             self.urls.iter().enumerate().map(|(member, [_, peers])| format!("m{member}={peers}")).collect();
         let mut command = Command::new("etcd");

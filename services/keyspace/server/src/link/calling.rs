@@ -69,8 +69,7 @@ impl Link {
             calls.insert(number, answer_sender);
         }
         let memory = call.origin.memory.clone();
-        let is_long = call.request.as_ref().is_ok_and(|request| request.len() > SHORT_BYTES_MAX);
-        let queue = if is_long { Queue::Long } else { Queue::Short };
+        let queue = queue_for(call.request.as_ref().map_or(0, Bytes::len));
         self.sender.send(queue, number, Content::Start(Start::from(call)));
         let call =
             RemoteCall { link: self, number, queue, memory, inputs, answers, has_begun: false, has_ended: false };
@@ -138,7 +137,7 @@ impl RemoteCall {
                     content => return Ok(content),
                 },
                 Some(requests) = async { inputs?.next().await } => {
-                    let queue = if requests.encoded_len() > SHORT_BYTES_MAX { Queue::Long } else { Queue::Short };
+                    let queue = queue_for(requests.encoded_len());
                     self.link.sender.send(queue, self.number, Content::Input(requests));
                 }
             }
@@ -203,4 +202,8 @@ pub(crate) async fn connect(config: &Config, stream: TcpStream, epoch: u64) -> R
         }
     };
     Ok(OpenLink { link, settings: Settings::new(Stored::decode(hello.settings)?)?, running: Box::pin(running) })
+}
+
+fn queue_for(request_bytes: usize) -> Queue {
+    if request_bytes > SHORT_BYTES_MAX { Queue::Long } else { Queue::Short }
 }

@@ -178,4 +178,36 @@ mod tests {
         }
         assert_eq!(arriving(Caller::Server), Caller::Anonymous);
     }
+
+    /// Servers of the next version have to read these. The bytes follow from the tags above by the encoding of protobuf.
+    #[test]
+    fn the_frames_have_the_released_format() {
+        let failure = Failure { code: 14, text: "x".into() };
+        let start = Start {
+            operation: "o".into(),
+            request: "r".into(),
+            refusal: Some(failure.clone()),
+            is_continuation: true,
+            connection: 2,
+            member: vec![3],
+            user: Some("u".into()),
+            auth_revision: Some(4),
+        };
+        for (content, expected) in [
+            (Content::Start(start), "12190a016f1201721a05080e120178200128023201033a01754004"),
+            (Content::Input(WatchRequests::default()), "1a00"),
+            (Content::Next(()), "2200"),
+            (Content::Read(5), "2805"),
+            (Content::Cancel(()), "3200"),
+            (Content::Report(Report { connections: 6, refused_connections: 7 }), "3a0408061007"),
+            (Content::Hello(Hello { settings: "s".into(), epoch: 8 }), "42050a01731008"),
+            (Content::Answer(Answer { output: Output::default(), kept_bytes: Some(9) }), "4a040a001009"),
+            (Content::Part("p".into()), "520170"),
+            (Content::Failure(failure), "5a05080e120178"),
+            (Content::Draining(()), "6200"),
+        ] {
+            let bytes = Frame { call: 1, content: Some(content) }.encode_to_vec();
+            assert_eq!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), format!("0801{expected}"));
+        }
+    }
 }

@@ -64,6 +64,10 @@ pub struct BucketClaimSpec {
     /// Whether anybody who reaches the store may read objects by their keys. Listing still needs a key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub public_read: bool,
+    /// What its clients may give to everybody, with ACLs or a policy. `Get`: reading objects by their keys. `List`: also listing.
+    /// `Write`: also writing and deleting. The S3Store has to allow as much. Default: `None`, or with `publicRead`, `Get`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_public: Option<PublicAccess>,
     /// Access keys, each in the Secret `NAME-s3-KEY`. To rotate one, add another and then remove it. Default: one with the
     /// access `Owner`, in the Secret `NAME-s3`, which the key `default` has too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -71,13 +75,14 @@ pub struct BucketClaimSpec {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub keys: Vec<BucketKey>,
     /// What deleting this object does to the bucket. `Retain`: it stays, and only a claim of this namespace can take it again.
-    /// `Delete`: it is deleted with its objects. The keys end in both cases.
+    /// `Delete`: it is deleted with its objects. Keys, public access and expiry end in both cases.
     #[serde(default)]
     pub deletion_policy: DataPolicy,
 }
 
 /// An access key for the bucket.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct BucketKey {
     /// Ends the name of its Secret.
     #[schemars(length(max = 63), regex(pattern = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
@@ -86,6 +91,28 @@ pub struct BucketKey {
     /// bypass locks of the mode governance.
     #[serde(default)]
     pub access: BucketAccess,
+    /// Further BucketClaims of this namespace and store, to whose buckets it has the same access.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 100), inner(length(min = 1, max = 63)))]
+    pub other_claims: Vec<String>,
+    /// A Secret of this namespace with the `AWS_ACCESS_KEY_ID` and the `AWS_SECRET_ACCESS_KEY` that it is to have. Default: it
+    /// gets random ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub from_secret: Option<String>,
+}
+
+/// What may be given to everybody.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum PublicAccess {
+    /// Nothing.
+    None,
+    /// Reading objects by their keys.
+    Get,
+    /// Also listing them.
+    List,
+    /// Also writing and deleting them.
+    Write,
 }
 
 /// What a key may do in its bucket.

@@ -109,6 +109,7 @@ pub struct StorageClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shares: Option<PoolServers>,
     /// The servers of Keyspaces. They run only while there is a keyspace, and see the keys and values of encrypted ones.
+    /// Each stays within its request of memory, which is 1Gi by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyspaces: Option<PoolServers>,
     /// The servers of S3Stores. They run only while there is a store, and see the objects of encrypted ones.

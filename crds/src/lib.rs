@@ -44,7 +44,7 @@ pub use backup_store::{
     ObjectLock, Reading, S3Location, TransferLimits,
 };
 pub use balance::{Balance, BalanceMode};
-pub use bucket_claim::{BucketAccess, BucketClaim, BucketClaimSpec, BucketClaimStatus, BucketKey};
+pub use bucket_claim::{BucketAccess, BucketClaim, BucketClaimSpec, BucketClaimStatus, BucketKey, PublicAccess};
 pub use cluster::{
     Capacity, CsiPlacement, Defaults, DeletionPolicy, Disruption, Encryption, FormerMember, HostPathDisk, MemberStatus,
     Members, NodeGroup, PodFailover, PodMetadata, PoolServers, RawDevice, S3Cache, Security, Storage, StorageCluster,

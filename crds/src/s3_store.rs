@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::keyspace::default_class;
-use crate::{ClusterRef, DataPolicy};
+use crate::{ClusterRef, DataPolicy, PublicAccess};
 
 /// An endpoint of S3 with the volumes for its buckets. Its Service `NAME-s3` and its claims `NAME-s3-0`, `NAME-s3-1` and so on
 /// are in the namespace of the StorageCluster.
@@ -36,14 +36,18 @@ use crate::{ClusterRef, DataPolicy};
     validation = Rule::new("has(self.indexStorageClassName) == has(oldSelf.indexStorageClassName)").message("the StorageClass of a store cannot be changed"),
 )]
 pub struct S3StoreSpec {
-    /// Space for its objects, 64Mi to 250Ti. It can grow while the store is in use, and cannot shrink. The claims are thin; that
-    /// of the index requests a further quarter of this size and 128Mi, up to 256Gi.
+    /// Space for its objects, 64Mi to 250Ti. It can grow while the store is in use, and cannot shrink. The claims are thin.
     #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity(string(oldSelf))) >= 0").message("a store cannot shrink: copy its objects to a smaller one"))]
     #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('64Mi')) >= 0 && quantity(string(self)).compareTo(quantity('250Ti')) <= 0").message("the size of a store is 64Mi to 250Ti"))]
     pub size: Quantity,
     /// Whenever the store is 80 % full it grows by a quarter, up to this size. Default: it keeps its `size`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_size: Option<Quantity>,
+    /// The least space for the rows of its index, 8Mi to 64Gi; a small object takes about 250 bytes. Its claim requests four
+    /// times this and 128Mi. Default: it begins small, and doubles whenever it is half full, up to a sixteenth of the store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('8Mi')) >= 0 && quantity(string(self)).compareTo(quantity('64Gi')) <= 0").message("the size of an index must be 8Mi to 64Gi"))]
+    pub index_size: Option<Quantity>,
     /// A StorageClass of Holdfast, which sets the number of replicas and the encryption; immutable.
     #[serde(default = "default_class")]
     #[schemars(length(min = 1, max = 253))]
@@ -62,6 +66,17 @@ pub struct S3StoreSpec {
     /// The namespaces whose BucketClaims get buckets in it. Default: all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub namespaces: Vec<String>,
+    /// Limit of what the buckets of each namespace take together, whatever their own quotas. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('1')) >= 0").message("a quota is at least one byte; remove it to have none"))]
+    pub namespace_quota: Option<Quantity>,
+    /// The most that a BucketClaim can allow with its `allowPublic`. `None` also ends `publicRead`. Default: `Get`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_public: Option<PublicAccess>,
+    /// The longest retention that Object Lock accepts from now on; with 0, no further bucket gets Object Lock. Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 36525))]
+    pub max_retention_days: Option<i32>,
     /// Whether clients may also connect without TLS. The Secrets of claims then name that endpoint.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub plain_http: bool,

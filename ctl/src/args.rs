@@ -36,7 +36,9 @@ pub use self::keys::WrappingKeys;
 pub use self::keyspace::{Keyspace, KeyspaceSettings, Tls};
 pub use self::mirror::{Mirror, MirrorVerb, Named as NamedMirror};
 pub use self::node::{Disk, Node};
-pub use self::s3::{Access, BucketOptions, CreateStore, S3, S3Bucket, S3Key, StoreSettings, StoreTls};
+pub use self::s3::{
+    Access, BucketOptions, CreateStore, NewKey, PublicAccess, S3, S3Bucket, S3Key, StoreSettings, StoreTls,
+};
 pub use self::salvage::{Export, Import, Salvage};
 pub use self::serve::{PoolServer, Serve};
 pub use self::share::Share;

@@ -34,9 +34,9 @@ pub fn run(cluster: ClusterOptions, verb: S3) -> Result<()> {
         }
         S3::List(format) => printing::print_stores(&block_on(list(cluster))?, format),
         S3::Get { store: name, format } => printing::print_store(&block_on(store(&name).describe())?, format),
-        S3::Set { store: name, size, settings, keys, format } => {
-            if let Some(size) = size {
-                block_on(volumes::grow(&store(&name), size, &keys))?;
+        S3::Set { store: name, size, index_size, settings, keys, format } => {
+            if size.is_some() || index_size.is_some() {
+                block_on(volumes::grow(&store(&name), size, index_size, &keys))?;
             }
             printing::print_store(&block_on(configure(&store(&name), &settings))?, format)
         }
@@ -74,6 +74,7 @@ pub async fn provide_first(cluster: &Cluster, dir: &Path, disk_bytes: u64) -> Re
         let options = CreateStore {
             name: FIRST_NAME.into(),
             size: Some((disk_bytes / 4).clamp(*STORE_BYTES.start(), *STORE_BYTES.end())),
+            index_size: None,
             from_snapshot: None,
             from_volumes: Vec::new(),
             replicas: cluster.api().len().min(3) as u32,
@@ -87,7 +88,8 @@ pub async fn provide_first(cluster: &Cluster, dir: &Path, disk_bytes: u64) -> Re
         };
         create(&store, &options).await?;
         let key = v1::AccessKey { name: FIRST_KEY.into(), may_create_buckets: true, ..Default::default() };
-        let exports = keys::exports(&store, &keys::put(&store, key).await?, Some(&dir.join("s3-ca.crt"))).await?;
+        let exports =
+            keys::exports(&store, &keys::put(&store, key, false).await?, Some(&dir.join("s3-ca.crt"))).await?;
         holdfast_wire_transport::pki::write(&path, &keys::for_shell(&exports), 0o600)?;
     }
     Ok(path)
@@ -120,6 +122,7 @@ async fn configure(store: &Store<'_>, changes: &StoreSettings) -> Result<store::
         names: changes.server_name.as_deref().map_or_else(|| former.names.clone(), service::server_names),
         domain: changes.domain.as_deref().unwrap_or(&former.domain).trim().to_owned(),
         day_seconds: changes.day_seconds.unwrap_or(former.day_seconds),
+        limits: changed_limits(former.limits, changes)?,
         ..former.clone()
     };
     if settings != former {
@@ -132,6 +135,18 @@ async fn configure(store: &Store<'_>, changes: &StoreSettings) -> Result<store::
     }
     store.wait_for_volumes().await?;
     store.describe().await
+}
+
+fn changed_limits(former: Option<v1::S3Limits>, changes: &StoreSettings) -> Result<Option<v1::S3Limits>> {
+    if changes.allow_public.is_none() && changes.max_retention.is_none() && changes.namespace_quota.is_none() {
+        return Ok(former);
+    }
+    let former = former.context(store::NOT_UPDATED)?;
+    Ok(Some(v1::S3Limits {
+        allow_public: changes.allow_public.map_or(former.allow_public, |access| access as i32),
+        max_retention_days: changes.max_retention.map_or(former.max_retention_days, |limit| limit.days),
+        namespace_quota_bytes: changes.namespace_quota.unwrap_or(former.namespace_quota_bytes),
+    }))
 }
 
 async fn list(cluster: &Cluster) -> Result<Vec<store::Description>> {

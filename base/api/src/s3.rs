@@ -1,8 +1,9 @@
-//! Calls the server that holds the index of an S3 store.
+//! Calls the server that holds the index of an S3 store, and describes its volumes for a plan.
 
 use std::time::Duration;
 
 use holdfast_service_names::Kind;
+use holdfast_service_names::s3_layout::{Disk, Layout, Volume};
 use holdfast_wire_transport::PeerRole;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -22,6 +23,34 @@ impl v1::Volume {
     /// The name of its S3 store, and its number in that. Part 0 has the index.
     pub fn s3_part(&self) -> Option<(&str, u8)> {
         self.part().filter(|part| part.kind == Kind::S3Store).map(|part| (part.service, part.number))
+    }
+
+    /// `bytes`: the size that was requested for it, which it may not have yet.
+    pub fn in_s3_layout(&self, bytes: u64) -> Volume {
+        Volume {
+            bytes,
+            claimed_bytes: self.size_bytes,
+            disks: self.replicas.iter().map(|replica| replica.disk_id.clone()).collect(),
+            is_fixed: false,
+        }
+    }
+}
+
+impl v1::ListNodesResponse {
+    /// New volumes get this many replicas, on disks of this class unless it is empty.
+    pub fn s3_layout(&self, volumes: Vec<Volume>, replicas: u32, class: &str) -> Layout {
+        let mut layout = Layout { volumes, replicas: replicas as usize, ..Layout::default() };
+        for node in &self.nodes {
+            for disk in node.disks.iter().filter(|disk| disk.state() == v1::DiskState::Formatted) {
+                let is_active = node.state() == v1::NodeState::Active && disk.life() == v1::DiskLife::Active;
+                let takes_new_volumes = is_active && (class.is_empty() || disk.class == class);
+                layout.disks.insert(
+                    disk.disk_id.clone(),
+                    Disk { node: node.node_id.clone(), free_bytes: disk.placeable_bytes, takes_new_volumes },
+                );
+            }
+        }
+        layout
     }
 }
 

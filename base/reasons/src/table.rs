@@ -1264,7 +1264,8 @@ reasons! {
     StoreFull "StoreFull" {
         [S3("Stalled")]
             "the store or its index is full, so it refuses uploads; it still reads and deletes"
-            => "raise `spec.size` or `spec.maxSize`, or delete objects and their older versions";
+            => "raise `spec.size` or `spec.maxSize`, for the index `spec.indexSize`, or delete objects and their older \
+                versions";
         [Explain]
             "an S3 store or its index has reached its size, and refuses uploads"
             => "delete objects and their older versions, or grow it: `holdfast s3 set NAME --size SIZE`, or \

@@ -8,6 +8,7 @@
 pub mod hold;
 mod kind;
 pub mod s3;
+pub mod s3_layout;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

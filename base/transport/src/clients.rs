@@ -6,12 +6,13 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyUsagePurpose, SanType};
 use rustls::ServerConfig;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 
-use crate::crypto::provider;
+use crate::crypto::{provider, provider_with_tls12};
 use crate::pki::{self, Authority, PkiError, Roots, Validity};
 use crate::tls::without_resumption;
 
@@ -31,12 +32,12 @@ pub fn server(authority: &Authority, names: &[String], needs_certificate: bool) 
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Roots::from_pem(authority.certificate_pem())?.store(), provider());
     let verifier = if needs_certificate { verifier } else { verifier.allow_unauthenticated() };
-    configure(verifier.build().map_err(failed)?, &issue_to_server(authority, names)?, &[b"h2", b"http/1.1"])
+    configure(provider(), verifier.build().map_err(failed)?, &issue_to_server(authority, names)?, &[b"h2", b"http/1.1"])
 }
 
 /// For HTTP/1.1, whose clients prove who they are in another way. `files`: a certificate with its chain, and its key, as PEM.
 pub fn http_server(files: &(String, String)) -> Result<Arc<ServerConfig>, PkiError> {
-    configure(WebPkiClientVerifier::no_client_auth(), files, &[b"http/1.1"])
+    configure(provider_with_tls12(), WebPkiClientVerifier::no_client_auth(), files, &[b"http/1.1"])
 }
 
 /// Returns the certificate and its key, as PEM.
@@ -61,14 +62,16 @@ pub fn user_of(certificate: &CertificateDer<'_>) -> Option<String> {
     Some(pki::parse(certificate).ok()?.subject().iter_common_name().next()?.as_str().ok()?.to_owned())
 }
 
+/// The suites of the provider decide the versions of TLS.
 fn configure(
+    provider: Arc<CryptoProvider>,
     verifier: Arc<dyn ClientCertVerifier>,
     (chain, key): &(String, String),
     protocols: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, PkiError> {
     let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<_, _>>().map_err(failed)?;
-    let mut config = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&rustls::version::TLS13])
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
         .map_err(failed)?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(failed)?)

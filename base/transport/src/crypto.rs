@@ -13,3 +13,8 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     let cipher_suites = vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
     Arc::new(CryptoProvider { cipher_suites, ..default_provider() })
 }
+
+/// Also with the suites of TLS 1.2, which all have forward secrecy. Proxies such as Envoy offer no later version by default.
+pub(crate) fn provider_with_tls12() -> Arc<CryptoProvider> {
+    Arc::new(default_provider())
+}

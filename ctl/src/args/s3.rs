@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use holdfast_views::quantity::size;
+use holdfast_wire_api::v1;
 
 use super::format::Format;
 use super::keys::WrappingKeys;
-use super::quantity::{new_path, time};
+use super::quantity::{DAY, new_path, time};
 
 #[derive(Subcommand)]
 pub enum S3 {
@@ -29,6 +30,9 @@ pub enum S3 {
         /// New space for its objects; it can only rise
         #[arg(long, value_parser = size)]
         size: Option<u64>,
+        /// New space for the rows of its index, up to 64Gi; it can only rise
+        #[arg(long, value_name = "SIZE", value_parser = size)]
+        index_size: Option<u64>,
         #[command(flatten)]
         settings: StoreSettings,
         #[command(flatten)]
@@ -103,6 +107,9 @@ pub struct CreateStore {
     /// Space for its objects, 64Mi to 250Ti (default: 1Gi, or that of the source)
     #[arg(long, value_parser = size)]
     pub size: Option<u64>,
+    /// Space for the rows of its index, about 250 bytes for each object (default: a 256th of --size, and more in a small store)
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    pub index_size: Option<u64>,
     /// Begin with the buckets, objects and keys of `s3 snapshot`
     #[arg(long, value_name = "STORE@SNAPSHOT")]
     pub from_snapshot: Option<String>,
@@ -153,6 +160,15 @@ pub struct StoreSettings {
     /// A request for the host BUCKET.DOMAIN concerns that bucket
     #[arg(long)]
     pub domain: Option<String>,
+    /// The most that any of its buckets can give to everybody (default: get)
+    #[arg(long, value_name = "ACCESS", ignore_case = true)]
+    pub allow_public: Option<PublicAccess>,
+    /// The longest retention that Object Lock accepts; 0: no further bucket gets Object Lock (default: unlimited)
+    #[arg(long, value_name = "DAYS", value_parser = retention_limit)]
+    pub max_retention: Option<RetentionLimit>,
+    /// Limit of what the buckets of each namespace take together; 0: none
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    pub namespace_quota: Option<u64>,
     /// Seconds of a day, for tests of expiry; it also shortens other waits
     #[arg(long, hide = true, value_parser = clap::value_parser!(u32).range(5..))]
     pub day_seconds: Option<u32>,
@@ -220,6 +236,9 @@ pub struct BucketOptions {
     /// Whether anybody may read its objects by their keys
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", ignore_case = true)]
     pub public_read: Option<bool>,
+    /// What its clients may give to everybody, with ACLs or a policy (default: none)
+    #[arg(long, value_name = "ACCESS", ignore_case = true)]
+    pub allow_public: Option<PublicAccess>,
     /// Let clients lock versions against deletion; it enables versioning, and cannot be undone
     #[arg(long)]
     pub object_lock: bool,
@@ -231,11 +250,8 @@ pub enum S3Key {
     Create {
         /// Name of the store
         store: String,
-        /// Name of the new key
-        name: String,
-        /// Let it create buckets, whose owner it then is
-        #[arg(long)]
-        create_buckets: bool,
+        #[command(flatten)]
+        key: NewKey,
         /// Write the certificate of the store's authority to this file, and export it as AWS_CA_BUNDLE
         #[arg(long, value_name = "FILE", value_parser = new_path)]
         ca_file: Option<PathBuf>,
@@ -296,4 +312,47 @@ pub enum Access {
     Write,
     /// Configure and delete the bucket, delete older versions, and bypass locks of the mode governance
     Owner,
+}
+
+#[derive(Args)]
+pub struct NewKey {
+    /// Name of the new key
+    pub name: String,
+    /// Let it create buckets, whose owner it then is
+    #[arg(long)]
+    pub create_buckets: bool,
+    /// What it may give to everybody in those buckets (default: none)
+    #[arg(long, value_name = "ACCESS", ignore_case = true, requires = "create_buckets")]
+    pub allow_public: Option<PublicAccess>,
+    /// The AWS_ACCESS_KEY_ID that its clients have already (default: a new one)
+    #[arg(long, requires = "secret_file")]
+    pub id: Option<String>,
+    /// A file with their AWS_SECRET_ACCESS_KEY, or - for the standard input
+    #[arg(long, value_name = "FILE", requires = "id")]
+    pub secret_file: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub enum PublicAccess {
+    /// Nothing
+    None = v1::PublicAccess::None as isize,
+    /// Reading objects by their keys
+    Get = v1::PublicAccess::Get as isize,
+    /// Also listing them, and reading their older versions and tags
+    List = v1::PublicAccess::List as isize,
+    /// Also writing and deleting them
+    Write = v1::PublicAccess::Write as isize,
+}
+
+#[derive(Clone, Copy)]
+pub struct RetentionLimit {
+    pub days: Option<u32>,
+}
+
+fn retention_limit(text: &str) -> Result<RetentionLimit, String> {
+    if text.trim().eq_ignore_ascii_case("unlimited") {
+        return Ok(RetentionLimit { days: None });
+    }
+    let days = time(DAY, 0..=36_525)(text).map_err(|advice| format!("{advice}; or write `unlimited`"))?;
+    Ok(RetentionLimit { days: Some(days) })
 }

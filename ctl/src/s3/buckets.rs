@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::printing::print_buckets;
 use super::store::Store;
-use crate::args::{BucketOptions, S3Bucket};
+use crate::args::{BucketOptions, PublicAccess, S3Bucket};
 use crate::client::{Cluster, block_on};
 use crate::output::print_result;
 
@@ -46,6 +46,9 @@ pub(super) async fn list(store: &Store<'_>, name: &str) -> Result<Vec<v1::Bucket
 }
 
 async fn put(store: &Store<'_>, name: &str, settings: v1::BucketSettings, must_exist: bool) -> Result<v1::Bucket> {
+    if settings.allow_public.is_some() {
+        store.require_updated_server().await?;
+    }
     let request =
         &v1::PutBucketRequest { name: name.into(), settings: Some(settings), must_exist, ..Default::default() };
     store
@@ -63,5 +66,10 @@ fn changed(former: v1::BucketSettings, options: &BucketOptions) -> v1::BucketSet
         public_read: options.public_read.unwrap_or(former.public_read),
         object_lock: options.object_lock,
         namespace: former.namespace,
+        allow_public: options.allow_public.map(|access| access as i32),
+        // An administrator who makes it public has taken it over.
+        released: former.released
+            && options.public_read != Some(true)
+            && options.allow_public.is_none_or(|access| matches!(access, PublicAccess::None)),
     }
 }

@@ -1,5 +1,7 @@
 //! `holdfast s3 key …` and `holdfast s3 presign`.
 
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -13,10 +15,13 @@ use serde_json::json;
 use super::buckets;
 use super::printing::print_keys;
 use super::store::Store;
-use crate::args::{Access, Format, S3Key};
+use crate::args::{Access, Format, NewKey, S3Key};
 use crate::client::{Cluster, block_on};
 use crate::output::{print_json, print_result, print_text};
 use crate::service;
+
+/// More than a store accepts, so a secret is never cut.
+const SECRET_FILE_BYTES_MAX: u64 = 4096;
 
 /// Variables of the environment, with their values.
 type Exports = Vec<(&'static str, String)>;
@@ -24,14 +29,9 @@ type Exports = Vec<(&'static str, String)>;
 pub fn run(cluster: &Cluster, verb: S3Key) -> Result<()> {
     let store = |name| Store { cluster, name };
     match verb {
-        S3Key::Create { store: of, name, create_buckets, ca_file, format } => {
+        S3Key::Create { store: of, key, ca_file, format } => {
             let store = store(of);
-            let is_free = block_on(list(&store, &name))?.iter().all(|key| key.name != name);
-            ensure!(is_free, "the key {name} exists already: `holdfast s3 key get` prints its exports");
-            let key = block_on(put(
-                &store,
-                v1::AccessKey { name, may_create_buckets: create_buckets, ..Default::default() },
-            ))?;
+            let key = block_on(create(&store, key))?;
             print_exports(&block_on(exports(&store, &key, ca_file.as_deref()))?, format)
         }
         S3Key::Get { store: of, name, ca_file, format } => {
@@ -56,7 +56,7 @@ pub fn run(cluster: &Cluster, verb: S3Key) -> Result<()> {
                 Access::Write => key.buckets.insert(bucket, v1::BucketAccess::Write.into()),
                 Access::Owner => key.buckets.insert(bucket, v1::BucketAccess::Owner.into()),
             };
-            print_keys(&[block_on(put(&store, key))?], format)
+            print_keys(&[block_on(put(&store, key, false))?], format)
         }
         S3Key::Delete { store: of, name, format } => {
             let name = &name;
@@ -68,11 +68,12 @@ pub fn run(cluster: &Cluster, verb: S3Key) -> Result<()> {
     }
 }
 
-pub async fn put(store: &Store<'_>, key: v1::AccessKey) -> Result<v1::AccessKey> {
+/// `imported`: it gets the identifier and the secret that are given.
+pub async fn put(store: &Store<'_>, key: v1::AccessKey, imported: bool) -> Result<v1::AccessKey> {
     let key = &Some(key);
     store
         .call(|mut server, volume_id| async move {
-            server.put_access_key(v1::PutAccessKeyRequest { volume_id, key: key.clone() }).await
+            server.put_access_key(v1::PutAccessKeyRequest { volume_id, key: key.clone(), imported }).await
         })
         .await
 }
@@ -121,6 +122,36 @@ pub async fn presign(
     let (path, now) = (format!("/{}", percent_encode(object)), SystemTime::UNIX_EPOCH.elapsed()?.as_millis() as u64);
     let head = Head { method, path: &path, query: &[], headers: vec![("host", host.as_bytes())] };
     Ok(format!("{scheme}://{host}{path}?{}", Claim::presign(&head, (&key.id, &key.secret), now, seconds)))
+}
+
+async fn create(
+    store: &Store<'_>,
+    NewKey { name, create_buckets, allow_public, id, secret_file }: NewKey,
+) -> Result<v1::AccessKey> {
+    let is_free = list(store, &name).await?.iter().all(|key| key.name != name);
+    ensure!(is_free, "the key {name} exists already: `holdfast s3 key get` prints its exports");
+    if id.is_some() || allow_public.is_some() {
+        store.require_updated_server().await?;
+    }
+    let key = v1::AccessKey {
+        name,
+        id: id.as_deref().unwrap_or_default().trim().to_owned(),
+        secret: secret_file.as_deref().map(read_secret).transpose()?.unwrap_or_default(),
+        may_create_buckets: create_buckets,
+        allow_public: allow_public.map_or(0, |access| access as i32),
+        ..Default::default()
+    };
+    put(store, key, id.is_some()).await
+}
+
+fn read_secret(path: &Path) -> Result<String> {
+    let text = if path == "-" {
+        io::read_to_string(io::stdin().take(SECRET_FILE_BYTES_MAX))
+    } else {
+        File::open(path).and_then(|file| io::read_to_string(file.take(SECRET_FILE_BYTES_MAX)))
+    };
+    let text = text.with_context(|| format!("--secret-file: cannot read {} as UTF-8", path.display()))?;
+    Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }
 
 async fn list(store: &Store<'_>, name: &str) -> Result<Vec<v1::AccessKey>> {

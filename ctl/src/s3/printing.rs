@@ -45,6 +45,15 @@ pub fn print_store(store: &Description, format: Format) -> Result<()> {
     if !settings.domain.is_empty() {
         print_line!("domain:     {}", settings.domain);
     }
+    if let Some(limits) = settings.limits {
+        print_line!("public:     buckets may allow {}", public_access(limits.allow_public()));
+        if let Some(days) = limits.max_retention_days {
+            print_line!("retention:  at most {days} days");
+        }
+        if limits.namespace_quota_bytes > 0 {
+            print_line!("quota:      {} for each namespace", format_size(limits.namespace_quota_bytes));
+        }
+    }
     print_line!("index:      {} of {}\n", format_size(status.index_bytes), format_size(status.index_quota_bytes));
     let row = |volume: &v1::Volume| {
         let content = if is_index(volume) { "index" } else { "data" };
@@ -102,6 +111,9 @@ pub fn print_buckets(buckets: &[v1::Bucket], format: Format) -> Result<()> {
                 "versioning": versioning(&settings),
                 "objectLock": settings.object_lock,
                 "publicRead": settings.public_read,
+                "allowPublic": public_access(settings.allow_public()),
+                "released": settings.released,
+                "indexBytes": bucket.index_bytes,
                 "namespace": settings.namespace,
             })
         };
@@ -116,12 +128,13 @@ pub fn print_buckets(buckets: &[v1::Bucket], format: Format) -> Result<()> {
             of(bucket.used_bytes, settings.quota_bytes, format_size),
             of(bucket.objects, settings.quota_objects, |count| count.to_string()),
             if settings.object_lock { "with lock" } else { versioning(&settings) }.to_owned(),
-            if settings.public_read { "yes" } else { "no" }.to_owned(),
+            publicity(&settings),
             Some(settings.namespace).filter(|namespace| !namespace.is_empty()).unwrap_or_else(|| "-".into()),
+            format_size(bucket.index_bytes),
         ]
     };
     print_table(
-        &["NAME", "USED", "OBJECTS", "VERSIONING", "PUBLIC", "NAMESPACE"],
+        &["NAME", "USED", "OBJECTS", "VERSIONING", "PUBLIC", "NAMESPACE", "INDEX"],
         &buckets.map(row).collect::<Vec<_>>(),
     );
     Ok(())
@@ -133,7 +146,15 @@ pub fn print_keys(keys: &[v1::AccessKey], format: Format) -> Result<()> {
         key.buckets.iter().map(|(bucket, access)| (bucket.clone(), name(*access))).collect()
     };
     if format.json {
-        let as_json = |key: &v1::AccessKey| json!({ "name": key.name, "id": key.id, "createsBuckets": key.may_create_buckets, "buckets": rights(key) });
+        let as_json = |key: &v1::AccessKey| {
+            json!({
+                "name": key.name,
+                "id": key.id,
+                "createsBuckets": key.may_create_buckets,
+                "allowPublic": public_access(key.allow_public()),
+                "buckets": rights(key),
+            })
+        };
         return print_json(&keys.iter().map(as_json).collect());
     }
     let row = |key: &v1::AccessKey| {
@@ -159,6 +180,9 @@ fn store_json(store: &Description) -> Value {
             "plainHttp": settings.plain_http,
             "serverNames": settings.names,
             "domain": settings.domain,
+            "allowPublic": settings.limits.map(|limits| public_access(limits.allow_public())),
+            "maxRetentionDays": settings.limits.and_then(|limits| limits.max_retention_days),
+            "namespaceQuotaBytes": settings.limits.map(|limits| limits.namespace_quota_bytes),
         })
     });
     let volume = |it: &v1::Volume| json!({ "name": it.name, "id": it.volume_id, "sizeBytes": it.size_bytes, "server": it.server().ok() });
@@ -173,6 +197,18 @@ fn store_json(store: &Description) -> Value {
         "reason": reason_of(&store.volumes, store.status.as_ref()),
         "error": store.status.as_ref().err(),
     })
+}
+
+fn public_access(access: v1::PublicAccess) -> String {
+    format!("{access:?}").to_lowercase()
+}
+
+fn publicity(settings: &v1::BucketSettings) -> String {
+    match settings.allow_public() {
+        _ if settings.public_read => "yes".into(),
+        v1::PublicAccess::None => "no".into(),
+        access => format!("allows-{}", public_access(access)),
+    }
 }
 
 fn port(store: &Description) -> Option<u16> {

@@ -1,7 +1,7 @@
 //! [`Store`]: finds the volumes of a store, and calls the server of its index, also while that changes.
 
 use anyhow::{Context, Result, ensure};
-use holdfast_service_names::s3::size_of_store;
+use holdfast_service_names::s3::{INDEX_QUOTA_BYTES, index_quota_bytes, size_of_store};
 use holdfast_service_names::{Kind, Part};
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
@@ -11,6 +11,9 @@ use tonic::{Response, Status};
 
 use crate::client::Cluster;
 use crate::{named, service, show, volume};
+
+pub const NOT_UPDATED: &str =
+    "the server of the store has an earlier version, which lacks this option: update it first";
 
 pub struct Store<'a> {
     pub cluster: &'a Cluster,
@@ -67,12 +70,20 @@ impl Store<'_> {
         self.served(async |index| self.cluster.client().s3_store(index).await).await
     }
 
-    /// Waits until the index uses all that the data volumes have.
+    /// For an option that a server of an earlier version would ignore.
+    pub async fn require_updated_server(&self) -> Result<()> {
+        self.status().await?.settings.and_then(|settings| settings.limits).map(drop).context(NOT_UPDATED)
+    }
+
+    /// Waits until the store uses all that its volumes have.
     pub async fn wait_for_volumes(&self) -> Result<()> {
-        let sizes: Vec<_> =
-            self.volumes().await?.iter().filter(|volume| !is_index(volume)).map(|volume| volume.size_bytes).collect();
+        let volumes = self.volumes().await?;
+        let sizes: Vec<_> = volumes.iter().filter(|volume| !is_index(volume)).map(|volume| volume.size_bytes).collect();
         self.served(async |index| {
-            let has_all = self.cluster.client().s3_store(index).await?.size_bytes >= size_of_store(&sizes);
+            let status = self.cluster.client().s3_store(index).await?;
+            // An index that lacks space for its checkpoints reports less than any volume gives.
+            let has_former_index = (*INDEX_QUOTA_BYTES.start()..index_quota_bytes(index.size_bytes)).contains(&status.index_quota_bytes);
+            let has_all = status.size_bytes >= size_of_store(&sizes) && !has_former_index;
             service::wait_unless(
                 has_all,
                 "the store does not use all its volumes yet; run `holdfast explain cluster`, and see the logs of its servers",

@@ -1,5 +1,7 @@
 //! S3 stores, through the API of S3.
 
+mod access;
+mod compatibility;
 mod creation;
 mod kills;
 
@@ -126,9 +128,27 @@ async fn a_bad_request_stores_nothing_and_odd_keys_come_back_as_they_were_sent()
         ("PUT /data/a", ("x-amz-checksum-crc32", "AAAAAA=="), "BadDigest"),
         ("PUT /data/a", ("x-amz-checksum-crc64nvme", "AAAAAAAAAAA="), "BadDigest"),
         ("PUT /data/a", ("x-amz-decoded-content-length", "1"), "InvalidRequest"),
-        ("PUT /data/a", ("x-amz-acl", "public-read"), "NotImplemented"),
+        ("PUT /data/a", ("x-amz-acl", "public-read"), "AccessDenied"),
         ("PUT /data/a", ("x-amz-server-side-encryption", "AES256"), "NotImplemented"),
-        ("PUT /data/a", ("x-amz-server-side-encryption-customer-key", "a"), "NotImplemented"),
+        ("PUT /data/a", ("x-amz-server-side-encryption-customer-key", "a"), "InvalidArgument"),
+        ("PUT /data/a", ("x-amz-server-side-encryption", "aws:kms"), "NotImplemented"),
+        ("PUT /data/a", ("x-amz-server-side-encryption-context", "a"), "NotImplemented"),
+        ("PUT /data/a", ("x-amz-grant-read", "id=other"), "NotImplemented"),
+        ("PUT /data/a", ("x-amz-object-lock-forever", "a"), "NotImplemented"),
+        ("PUT /data/a", ("x-amz-if-match", "a"), "NotImplemented"),
+        ("PUT /data/a", ("if-unmodified-since", "a"), "NotImplemented"),
+        ("PUT /data/a", ("x-amz-checksum-xxhash3", "a"), "NotImplemented"),
+        ("PUT /data/a", ("x-amz-checksum-md5", "1B2M2Y8AsgTpgAmY7PhCfg=="), "BadDigest"),
+        ("PUT /data/a", ("x-amz-expected-bucket-owner", "other"), "AccessDenied"),
+        ("PUT /data/a?x-amz-checksum-md5=1B2M2Y8AsgTpgAmY7PhCfg%3D%3D", ("accept", "*/*"), "BadDigest"),
+        (
+            "PUT /data/a?Content-MD5=1B2M2Y8AsgTpgAmY7PhCfg%3D%3D",
+            ("content-md5", "HLJR7A1WjeapKbUgxK7Y0Q=="),
+            "BadDigest",
+        ),
+        ("PUT /data/a?partNumber=1", ("accept", "*/*"), "NotImplemented"),
+        ("PUT /data/a?futureOperation", ("accept", "*/*"), "NotImplemented"),
+        ("DELETE /data/a?versionid=null", ("accept", "*/*"), "NotImplemented"),
         ("PUT /data/a", ("x-amz-write-offset-bytes", "3"), "NotImplemented"),
         ("PUT /data/a", ("x-amz-meta-a", &"a".repeat(9000)), "MetadataTooLarge"),
         ("PUT /data/a?renameObject", ("accept", "*/*"), "NotImplemented"),

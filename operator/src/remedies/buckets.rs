@@ -163,3 +163,29 @@ fn an_object_that_kubernetes_refuses_delays_neither_a_revocation_nor_the_growth_
     world.apply_spec(STORE, json!({ "size": "200Mi", "tlsSecret": "certificate" }));
     world.wait(data, "grows", |claim| claim["spec"]["resources"] != before);
 }
+
+#[test]
+fn one_imported_key_serves_two_claims_and_a_bucket_without_its_claim_is_closed() {
+    let world = &start();
+    let other = "bucketclaims/logs";
+    world.apply_spec(CLAIM, json!({ "keys": [{ "name": "app", "fromSecret": "former", "otherClaims": ["logs"] }] }));
+    let says = |object, text: &str| world.wait(object, text, |object| object["status"].to_string().contains(text));
+    says(CLAIM, "needs a Secret former");
+    world
+        .put_secret("former", &[("AWS_ACCESS_KEY_ID", "minio".into()), ("AWS_SECRET_ACCESS_KEY", "password\n".into())]);
+    says(CLAIM, "no claim logs has a bucket");
+    world
+        .apply_spec(other, json!({ "store": "shop", "bucketName": "logs", "publicRead": true, "allowPublic": "List" }));
+    says(other, "`allowPublic` of the S3Store");
+    world.apply_spec(STORE, json!({ "allowPublic": "List", "namespaceQuota": "1Mi" }));
+    world.wait_healthy(CLAIM);
+
+    let client = Client::new(vec![world.url_of("shop-s3-0")], "minio", "password", "").unwrap();
+    let code = |request, bytes| world.runtime.block_on(client.send(request, &[], vec![7; bytes])).unwrap().code();
+    assert_eq!(code("PUT /photos/kept", 600_000), "OK");
+    assert_eq!([code("PUT /logs/a", 600_000), code("PUT /logs/a", 1)], ["QuotaExceeded", "OK"]);
+    world.delete(other);
+    says(CLAIM, "no claim logs has a bucket");
+    // In a public bucket, any key could still read it.
+    assert_eq!([code("GET /logs/a", 0), code("GET /photos/kept", 0)], ["AccessDenied", "OK"]);
+}

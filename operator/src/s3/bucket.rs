@@ -49,10 +49,15 @@ impl Reconciled for BucketClaim {
     }
 }
 
-/// Reconciles a BucketClaim when it changes, and while it is not ready, also when its store does.
+/// Reconciles a BucketClaim when it changes or one that its keys name, and while it is not ready, also when its store does.
 pub fn controller(context: &Arc<Context>, shutdown: Shutdown) -> impl Future<Output = ()> + use<> {
     let controller = controller_of::<BucketClaim>(context);
     let claims = context.bucket_claims.get_or_init(|| controller.store()).clone();
+    let all_claims = claims.clone();
+    let naming_claims = move |other: BucketClaim| {
+        let naming = all_claims.state().into_iter().filter(move |claim| objects::names_claim(claim, &other));
+        naming.map(|claim| ObjectRef::from_obj(&*claim))
+    };
     let waiting_claims = move |store: S3Store| {
         let is_ready =
             |claim: &BucketClaim| condition::holding(&claim.last_status().conditions, condition::READY).is_some();
@@ -61,5 +66,6 @@ pub fn controller(context: &Arc<Context>, shutdown: Shutdown) -> impl Future<Out
         waiting.map(|claim| ObjectRef::from_obj(&*claim))
     };
     let controller = controller.watches(Api::all(context.client.clone()), watcher::Config::default(), waiting_claims);
+    let controller = controller.watches(Api::all(context.client.clone()), watcher::Config::default(), naming_claims);
     reconciler::run(ServiceReconciler(PhantomData), controller, Arc::clone(context), shutdown)
 }

@@ -4,6 +4,7 @@ mod act;
 pub mod objects;
 mod observe;
 mod plan;
+mod sizes;
 mod sources;
 
 use holdfast_crds::S3Store;

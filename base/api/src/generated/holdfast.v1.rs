@@ -10349,6 +10349,9 @@ pub struct S3Message {
     /// In place of an answer: why this server has none, such as that it does not hold the volume. The fate of the call is unknown.
     #[prost(string, tag = "6")]
     pub failure: ::prost::alloc::string::String,
+    /// In the answer to `ReadSettings`: the latest format of stores that this server opens; zero: 1.
+    #[prost(uint32, tag = "7")]
+    pub store_format: u32,
 }
 /// A store, or something in it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10360,7 +10363,7 @@ pub struct S3StoreRequest {
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
 }
-/// The settings of a store. They are in its index. A clone or a restore begins with the defaults.
+/// The settings of a store. They are in its index. A clone or a restore begins with the defaults, and keeps the limits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct S3Settings {
     /// Clients may also connect without TLS.
@@ -10381,6 +10384,22 @@ pub struct S3Settings {
     /// For tests: the seconds of a day, which also shortens other waits; zero: 86,400.
     #[prost(uint32, tag = "6")]
     pub day_seconds: u32,
+    /// Absent in a request: as before. Absent in a status: the server has a former version.
+    #[prost(message, optional, tag = "7")]
+    pub limits: ::core::option::Option<S3Limits>,
+}
+/// What the owner of a store allows its tenants.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct S3Limits {
+    /// The most that any bucket can give to everybody. A new store has GET.
+    #[prost(enumeration = "PublicAccess", tag = "1")]
+    pub allow_public: i32,
+    /// The longest retention that Object Lock accepts; zero: no further bucket gets Object Lock; absent: no limit.
+    #[prost(uint32, optional, tag = "2")]
+    pub max_retention_days: ::core::option::Option<u32>,
+    /// Limit of what the buckets of each namespace take together; zero: none.
+    #[prost(uint64, tag = "3")]
+    pub namespace_quota_bytes: u64,
 }
 /// The new settings.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10407,7 +10426,7 @@ pub struct S3StoreStatus {
     /// What objects can take in the data volumes that it uses.
     #[prost(uint64, tag = "4")]
     pub size_bytes: u64,
-    /// The part of that which is not free: also padding, uploads under way, and what was deleted lately.
+    /// The part of that which is taken, also by padding and by uploads under way. What waits in the trash does not count.
     #[prost(uint64, tag = "5")]
     pub used_bytes: u64,
     /// Bytes of the rows of its index.
@@ -10479,6 +10498,12 @@ pub struct BucketSettings {
     /// The namespace whose claims may take it; empty: none. It cannot be changed.
     #[prost(string, tag = "6")]
     pub namespace: ::prost::alloc::string::String,
+    /// What its clients may give to everybody; absent: as before. `public_read` includes GET.
+    #[prost(enumeration = "PublicAccess", optional, tag = "7")]
+    pub allow_public: ::core::option::Option<i32>,
+    /// Its claim was deleted. Meanwhile it is not public, its policy allows nothing, and its objects do not expire.
+    #[prost(bool, tag = "8")]
+    pub released: bool,
 }
 /// A bucket.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10501,6 +10526,9 @@ pub struct Bucket {
     /// Identifier of the access key that has created it, and so owns it; empty: none; absent: the server has a former version.
     #[prost(string, optional, tag = "6")]
     pub creator_id: ::core::option::Option<::prost::alloc::string::String>,
+    /// What its rows take in the index, also those of delete markers and uploads.
+    #[prost(uint64, tag = "7")]
+    pub index_bytes: u64,
 }
 /// Buckets.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10550,10 +10578,10 @@ pub struct AccessKey {
     /// Its name for people: 1 to 400 of `A-Z`, `a-z`, `0-9`, `.`, `_`, `/` and `-`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// What clients take as `AWS_ACCESS_KEY_ID`; ignored in a request.
+    /// What clients take as `AWS_ACCESS_KEY_ID`; ignored in a request without `imported`.
     #[prost(string, tag = "2")]
     pub id: ::prost::alloc::string::String,
-    /// What clients take as `AWS_SECRET_ACCESS_KEY`; ignored in a request.
+    /// What clients take as `AWS_SECRET_ACCESS_KEY`; ignored in a request without `imported`.
     #[prost(string, tag = "3")]
     pub secret: ::prost::alloc::string::String,
     /// It may create buckets, and is the owner of those.
@@ -10562,6 +10590,9 @@ pub struct AccessKey {
     /// Its rights in other buckets, by their names. A later bucket of the same name is not included.
     #[prost(map = "string, enumeration(BucketAccess)", tag = "5")]
     pub buckets: ::std::collections::HashMap<::prost::alloc::string::String, i32>,
+    /// What the buckets that it creates allow.
+    #[prost(enumeration = "PublicAccess", tag = "6")]
+    pub allow_public: i32,
 }
 /// Access keys.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10579,6 +10610,46 @@ pub struct PutAccessKeyRequest {
     /// Its name and its rights.
     #[prost(message, optional, tag = "2")]
     pub key: ::core::option::Option<AccessKey>,
+    /// It gets the identifier and the secret in `key`, also if it has others.
+    #[prost(bool, tag = "3")]
+    pub imported: bool,
+}
+/// What ACLs and policies may give to everybody. Each includes the former ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PublicAccess {
+    /// Nothing.
+    None = 0,
+    /// Reading objects by their keys.
+    Get = 1,
+    /// Listing them, and reading their older versions and tags.
+    List = 2,
+    /// Writing and deleting them.
+    Write = 3,
+}
+impl PublicAccess {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "PUBLIC_ACCESS_NONE",
+            Self::Get => "PUBLIC_ACCESS_GET",
+            Self::List => "PUBLIC_ACCESS_LIST",
+            Self::Write => "PUBLIC_ACCESS_WRITE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PUBLIC_ACCESS_NONE" => Some(Self::None),
+            "PUBLIC_ACCESS_GET" => Some(Self::Get),
+            "PUBLIC_ACCESS_LIST" => Some(Self::List),
+            "PUBLIC_ACCESS_WRITE" => Some(Self::Write),
+            _ => None,
+        }
+    }
 }
 /// What an access key may do in a bucket. Each includes the former ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -53,6 +53,15 @@ spec:
               A bucket in an S3Store, and the Secret `NAME-s3` with all that a client needs
               to use it.
             properties:
+              allowPublic:
+                description: What may be given to everybody.
+                enum:
+                - None
+                - Get
+                - List
+                - Write
+                nullable: true
+                type: string
               bucketName:
                 description: |-
                   Name of the bucket, which no other namespace of the store has; immutable. Default: the namespace, the name of this claim
@@ -69,7 +78,7 @@ spec:
                 default: Retain
                 description: |-
                   What deleting this object does to the bucket. `Retain`: it stays, and only a claim of this namespace can take it again.
-                  `Delete`: it is deleted with its objects. The keys end in both cases. Default: Retain.
+                  `Delete`: it is deleted with its objects. Keys, public access and expiry end in both cases. Default: Retain.
                 enum:
                 - Retain
                 - Delete
@@ -91,11 +100,27 @@ spec:
                       - Write
                       - Owner
                       type: string
+                    fromSecret:
+                      description: |-
+                        A Secret of this namespace with the `AWS_ACCESS_KEY_ID` and the `AWS_SECRET_ACCESS_KEY` that it is to have. Default: it
+                        gets random ones. Allowed: at most 253 characters.
+                      maxLength: 253
+                      minLength: 1
+                      nullable: true
+                      type: string
                     name:
                       description: "Ends the name of its Secret. Allowed: at most 63 characters."
                       maxLength: 63
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
+                    otherClaims:
+                      description: "Further BucketClaims of this namespace and store, to whose buckets it has the same access. Allowed: at most 100 entries."
+                      items:
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                      maxItems: 100
+                      type: array
                   required:
                   - name
                   type: object

@@ -53,6 +53,15 @@ spec:
               An endpoint of S3 with the volumes for its buckets. Its Service `NAME-s3` and its claims `NAME-s3-0`, `NAME-s3-1` and so on
               are in the namespace of the StorageCluster.
             properties:
+              allowPublic:
+                description: What may be given to everybody.
+                enum:
+                - None
+                - Get
+                - List
+                - Write
+                nullable: true
+                type: string
               deletionPolicy:
                 default: Retain
                 description: |-
@@ -71,6 +80,17 @@ spec:
                 minLength: 1
                 nullable: true
                 type: string
+              indexSize:
+                description: |-
+                  The least space for the rows of its index, 8Mi to 64Gi; a small object takes about 250 bytes. Its claim requests four
+                  times this and 128Mi. Default: it begins small, and doubles whenever it is half full, up to a sixteenth of the store.
+                nullable: true
+                x-kubernetes-int-or-string: true
+                x-kubernetes-validations:
+                - message: the size of an index must be 8Mi to 64Gi
+                  rule: >-
+                    quantity(string(self)).compareTo(quantity('8Mi')) >= 0 &&
+                    quantity(string(self)).compareTo(quantity('64Gi')) <= 0
               indexStorageClassName:
                 description: "The same for the index, without which no object can be read; immutable. Default: `storageClassName`."
                 maxLength: 253
@@ -80,10 +100,24 @@ spec:
                 x-kubernetes-validations:
                 - message: the StorageClass of a store cannot be changed
                   rule: self == oldSelf
+              maxRetentionDays:
+                description: "The longest retention that Object Lock accepts from now on; with 0, no further bucket gets Object Lock. Default: no limit. Allowed: 0 to 36525."
+                format: int32
+                maximum: 36525.0
+                minimum: 0.0
+                nullable: true
+                type: integer
               maxSize:
                 description: "Whenever the store is 80 % full it grows by a quarter, up to this size. Default: it keeps its `size`."
                 nullable: true
                 x-kubernetes-int-or-string: true
+              namespaceQuota:
+                description: "Limit of what the buckets of each namespace take together, whatever their own quotas. Default: none."
+                nullable: true
+                x-kubernetes-int-or-string: true
+                x-kubernetes-validations:
+                - message: a quota is at least one byte; remove it to have none
+                  rule: quantity(string(self)).compareTo(quantity('1')) >= 0
               namespaces:
                 description: "The namespaces whose BucketClaims get buckets in it. Default: all."
                 items:
@@ -101,9 +135,9 @@ spec:
                 pattern: ^https?://[-.a-zA-Z0-9]+(:[0-9]+)?$
                 type: string
               size:
-                description: |-
-                  Space for its objects, 64Mi to 250Ti. It can grow while the store is in use, and cannot shrink. The claims are thin; that
-                  of the index requests a further quarter of this size and 128Mi, up to 256Gi.
+                description: >-
+                  Space for its objects, 64Mi to 250Ti. It can grow while the store is in use,
+                  and cannot shrink. The claims are thin.
                 x-kubernetes-int-or-string: true
                 x-kubernetes-validations:
                 - message: "a store cannot shrink: copy its objects to a smaller one"

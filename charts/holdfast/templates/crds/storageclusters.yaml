@@ -422,9 +422,9 @@ spec:
                 nullable: true
                 type: string
               keyspaces:
-                description: >-
-                  The servers of Keyspaces. They run only while there is a keyspace, and see the
-                  keys and values of encrypted ones.
+                description: |-
+                  The servers of Keyspaces. They run only while there is a keyspace, and see the keys and values of encrypted ones.
+                  Each stays within its request of memory, which is 1Gi by default.
                 nullable: true
                 properties:
                   accessLog:

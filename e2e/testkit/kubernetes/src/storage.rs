@@ -412,6 +412,7 @@ impl Storage {
                 v1::ClusterDisk {
                     disk_id: id.to_string(),
                     life: life.into(),
+                    state: v1::DiskState::Formatted.into(),
                     placeable_bytes: disk.capacity_bytes,
                     ..v1::ClusterDisk::default()
                 }

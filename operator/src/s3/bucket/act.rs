@@ -23,8 +23,8 @@ pub async fn call(claim: &BucketClaim, observed: &Observed, call: &Call) -> Resu
                     v1::DeleteBucketRequest { volume_id, name, with_objects: true, namespace: claim.namespace() };
                 server.delete_bucket(request).await?.map(drop)
             }
-            Call::PutKey(key) => {
-                server.put_access_key(v1::PutAccessKeyRequest { volume_id, key: Some(key) }).await?.map(drop)
+            Call::PutKey { key, imported } => {
+                server.put_access_key(v1::PutAccessKeyRequest { volume_id, key: Some(key), imported }).await?.map(drop)
             }
             Call::DeleteKey(name) => server.delete_access_key(v1::S3StoreRequest { volume_id, name }).await?.map(drop),
         })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_crds::names::LABEL_BUCKET_CLAIM;
-use holdfast_crds::{BucketAccess, BucketClaim, BucketKey, S3Store, quantity};
+use holdfast_crds::{BucketAccess, BucketClaim, BucketKey, PublicAccess, S3Store, quantity};
 use holdfast_reasons::{Obstacle, Place, Reason};
 use holdfast_service_names::s3::REGION;
 use holdfast_wire_api::v1;
@@ -18,6 +18,17 @@ use crate::service::owner::Owner;
 const DEFAULT_KEY: &str = "default";
 /// With a hyphen and the suffix, the name of a bucket has 63.
 const BUCKET_STEM_BYTES_MAX: usize = 54;
+
+/// One key of a claim.
+pub struct Key {
+    /// The Secret for its clients.
+    pub secret_name: String,
+    /// Its name in the store.
+    pub name: String,
+    pub access: v1::BucketAccess,
+    pub other_claims: Vec<String>,
+    pub from_secret: Option<String>,
+}
 
 impl Owner for BucketClaim {
     const LABEL: &'static str = LABEL_BUCKET_CLAIM;
@@ -45,7 +56,18 @@ pub fn bucket_settings(claim: &BucketClaim) -> Result<v1::BucketSettings, Obstac
         public_read: claim.spec.public_read,
         object_lock: claim.spec.object_lock,
         namespace: claim.namespace().unwrap_or_default(),
+        allow_public: Some(public_access(claim.spec.allow_public.unwrap_or(PublicAccess::None)).into()),
+        released: false,
     })
+}
+
+pub fn public_access(access: PublicAccess) -> v1::PublicAccess {
+    match access {
+        PublicAccess::None => v1::PublicAccess::None,
+        PublicAccess::Get => v1::PublicAccess::Get,
+        PublicAccess::List => v1::PublicAccess::List,
+        PublicAccess::Write => v1::PublicAccess::Write,
+    }
 }
 
 /// Begins the names of its keys in the store.
@@ -60,22 +82,29 @@ pub fn claim_of_key(name: &str) -> Option<(&str, &str)> {
     Some((namespace, rest.split_once('/')?.0)).filter(|(namespace, claim)| is_name(namespace) && is_name(claim))
 }
 
-/// Its keys, each with the name of its Secret.
-pub fn keys(claim: &BucketClaim) -> Vec<(String, v1::AccessKey)> {
-    let default =
-        claim.spec.keys.is_empty().then(|| BucketKey { name: DEFAULT_KEY.into(), access: BucketAccess::Owner });
-    let key = |BucketKey { name, access }: &BucketKey| {
+pub fn keys(claim: &BucketClaim) -> Vec<Key> {
+    let default = claim.spec.keys.is_empty().then(|| BucketKey {
+        name: DEFAULT_KEY.into(),
+        access: BucketAccess::Owner,
+        ..BucketKey::default()
+    });
+    let key = |BucketKey { name, access, other_claims, from_secret }| {
         let access = match access {
             BucketAccess::Read => v1::BucketAccess::Read,
             BucketAccess::Write => v1::BucketAccess::Write,
             BucketAccess::Owner => v1::BucketAccess::Owner,
         };
-        let secret =
+        let secret_name =
             format!("{}-s3{}", claim.name_any(), if name == DEFAULT_KEY { String::new() } else { format!("-{name}") });
-        let buckets = [(bucket_name(claim), access.into())].into();
-        (secret, v1::AccessKey { name: key_prefix(claim) + name, buckets, ..v1::AccessKey::default() })
+        Key { secret_name, name: key_prefix(claim) + &name, access, other_claims, from_secret }
     };
-    claim.spec.keys.iter().chain(&default).map(key).collect()
+    claim.spec.keys.iter().cloned().chain(default).map(key).collect()
+}
+
+/// Whether a key of the claim is also for the other one.
+pub fn names_claim(claim: &BucketClaim, other: &BucketClaim) -> bool {
+    claim.metadata.namespace == other.metadata.namespace
+        && claim.spec.keys.iter().any(|key| key.other_claims.contains(&other.name_any()))
 }
 
 pub fn secret_data(claim: &BucketClaim, store: &S3Store, key: &v1::AccessKey) -> BTreeMap<String, ByteString> {

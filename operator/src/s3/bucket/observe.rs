@@ -1,5 +1,6 @@
 //! Reads what one reconcile of a BucketClaim needs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_crds::{BucketClaim, S3Store};
@@ -7,7 +8,7 @@ use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::cluster_client::CallError;
 use holdfast_wire_api::v1;
 use kube::{Api, ResourceExt as _};
-use tonic::{Code, Response};
+use tonic::{Code, Response, Status};
 
 use super::objects;
 use crate::context::{Context, cached};
@@ -32,6 +33,8 @@ pub struct Served {
     pub bucket: Option<v1::Bucket>,
     /// With their secrets.
     pub keys: Vec<v1::AccessKey>,
+    /// The names of the buckets of the other claims that its keys name, by those claims. Each belongs to this namespace.
+    pub other_buckets: BTreeMap<String, String>,
 }
 
 pub async fn observe(context: &Context, claim: &BucketClaim) -> Result<Observed, kube::Error> {
@@ -55,31 +58,53 @@ pub async fn observe(context: &Context, claim: &BucketClaim) -> Result<Observed,
         Err(obstacle) => observed.served = Err(waiting(obstacle.message)),
     }
     if let Some(index) = observed.index.as_ref().filter(|_| status.endpoint.is_some()) {
-        observed.served = read_store(index, claim).await.map_err(|error| obstacle_of(claim, &error));
+        observed.served =
+            read_store(index, claim, &observed.neighbours).await.map_err(|error| obstacle_of(claim, &error));
     }
     if observed.served.is_ok() && !claim.is_deleted() {
-        let names = objects::keys(claim).into_iter().map(|(name, _)| name).chain(claim.last_status().secrets).collect();
+        let names =
+            objects::keys(claim).into_iter().flat_map(|key| key.from_secret.into_iter().chain([key.secret_name]));
+        let names = names.chain(claim.last_status().secrets).collect();
         observed.secrets = read_secrets::<BucketClaim>(context, &claim.namespace().unwrap_or_default(), names).await?;
     }
     Ok(observed)
 }
 
-async fn read_store(index: &ServiceVolume, claim: &BucketClaim) -> Result<Served, CallError> {
+async fn read_store(
+    index: &ServiceVolume,
+    claim: &BucketClaim,
+    neighbours: &[Arc<BucketClaim>],
+) -> Result<Served, CallError> {
     let request = |name| v1::S3StoreRequest { volume_id: index.volume.volume_id.clone(), name };
     let answer = index.client.call_s3(&index.volume, |mut server| async move {
-        let bucket = match server.list_buckets(request(objects::bucket_name(claim))).await {
-            // The request that creates a bucket says what is wrong with its name.
-            Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => None,
-            listed => listed?.into_inner().buckets.pop(),
-        };
+        let bucket = single_bucket(server.list_buckets(request(objects::bucket_name(claim))).await)?;
+        let mut other_buckets = BTreeMap::new();
+        for other in neighbours {
+            let Some(name) = other.last_status().bucket_name.filter(|_| objects::names_claim(claim, other)) else {
+                continue;
+            };
+            let settings =
+                single_bucket(server.list_buckets(request(name.clone())).await)?.and_then(|bucket| bucket.settings);
+            if settings.is_some_and(|settings| Some(settings.namespace) == claim.namespace() && !settings.released) {
+                other_buckets.insert(other.name_any(), name);
+            }
+        }
         let mut keys = Vec::new();
         // Only a request for one key returns its secret.
         for key in server.list_access_keys(request(objects::key_prefix(claim))).await?.into_inner().keys {
             keys.extend(server.list_access_keys(request(key.name)).await?.into_inner().keys);
         }
-        Ok(Response::new(Served { bucket, keys }))
+        Ok(Response::new(Served { bucket, keys, other_buckets }))
     });
     answer.await
+}
+
+fn single_bucket(listed: Result<Response<v1::Buckets>, Status>) -> Result<Option<v1::Bucket>, Status> {
+    match listed {
+        // The request that creates a bucket says what is wrong with its name.
+        Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => Ok(None),
+        listed => Ok(listed?.into_inner().buckets.pop()),
+    }
 }
 
 pub fn waiting(message: String) -> Obstacle {

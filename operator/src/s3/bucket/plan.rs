@@ -7,7 +7,7 @@ use holdfast_wire_api::v1;
 use kube::ResourceExt as _;
 use serde_json::json;
 
-use super::objects;
+use super::objects::{self, Key};
 use super::observe::{Observed, Served, waiting};
 use crate::kind::Kind as _;
 use crate::service::change::Change;
@@ -24,7 +24,10 @@ pub enum Call {
     },
     /// With its objects.
     DeleteBucket(String),
-    PutKey(v1::AccessKey),
+    PutKey {
+        key: v1::AccessKey,
+        imported: bool,
+    },
     DeleteKey(String),
 }
 
@@ -39,8 +42,14 @@ pub fn serve(plan: &mut Plan<'_, BucketClaim>, observed: &Observed) -> Planned<B
     let served = observed.served.as_ref()?;
     // First, so that no key can keep itself by a change of the bucket that makes the next call fail.
     let desired = objects::keys(claim);
-    let former = served.keys.iter().filter(|key| desired.iter().all(|(_, other)| other.name != key.name));
+    let former = served.keys.iter().filter(|key| desired.iter().all(|other| other.name != key.name));
     plan.call(former.map(|key| Call::DeleteKey(key.name.clone())))?;
+    if own_settings(plan, served).is_some()
+        && let Ok(secrets) = &observed.secrets
+    {
+        let existing = desired.iter().filter(|key| stored_key(key, served).is_some());
+        put_keys(plan, existing, served, secrets)?;
+    }
     bucket(plan, served)?;
     plan.status.endpoint = endpoint;
     keys(plan, store, served, observed.secrets.as_ref()?)
@@ -62,7 +71,30 @@ pub fn delete(plan: &Plan<'_, BucketClaim>, observed: &Observed) -> Planned<Buck
     let bucket = plan.status.bucket_name.clone().filter(|_| plan.owner.spec.deletion_policy == DataPolicy::Delete);
     // The keys end last, since only they can empty a bucket with Object Lock.
     let keys = served.keys.iter().map(|key| Call::DeleteKey(key.name.clone()));
-    plan.call(bucket.map(Call::DeleteBucket).into_iter().chain(keys))
+    let Some(present) = own_settings(plan, served) else { return plan.call(keys) };
+    let put = |settings: v1::BucketSettings| {
+        (settings != *present).then(|| Call::PutBucket {
+            name: objects::bucket_name(plan.owner),
+            settings,
+            must_exist: true,
+        })
+    };
+    // Nobody manages a bucket without a claim, so it must neither stay public nor go on deleting.
+    let private =
+        v1::BucketSettings { public_read: false, allow_public: Some(v1::PublicAccess::None.into()), ..present.clone() };
+    plan.call(put(private.clone()).into_iter().chain(bucket.map(Call::DeleteBucket)).chain(keys))?;
+    // Last, since it waits until all servers are updated.
+    plan.call(put(v1::BucketSettings { released: true, ..private }))?;
+    if !present.released {
+        return Err(waiting("the servers of S3 have an earlier version, which cannot release the bucket".into()).into());
+    }
+    Ok(())
+}
+
+/// `None`: the claim has no bucket, or not any more.
+fn own_settings<'a>(plan: &Plan<'_, BucketClaim>, served: &'a Served) -> Option<&'a v1::BucketSettings> {
+    let present = served.bucket.as_ref().filter(|_| plan.status.bucket_name.is_some())?.settings.as_ref()?;
+    Some(present).filter(|present| plan.owner.metadata.namespace.as_ref() == Some(&present.namespace))
 }
 
 /// A claim that has its bucket keeps it, so that its keys can still be changed.
@@ -120,22 +152,85 @@ fn satisfies(present: &v1::BucketSettings, desired: &v1::BucketSettings) -> bool
 fn keys(plan: &mut Plan<'_, BucketClaim>, store: &S3Store, served: &Served, secrets: &Secrets) -> Planned<BucketClaim> {
     let claim = plan.owner;
     let mut desired = objects::keys(claim);
-    let names: Vec<String> = desired.iter().map(|(name, _)| name.clone()).collect();
-    desired.retain(|(name, _)| plan.check_secret(secrets, name).is_ok());
-    let stored = |key: &v1::AccessKey| served.keys.iter().find(|stored| stored.name == key.name);
-    let has_rights =
-        |key| stored(key).is_some_and(|stored| stored.buckets == key.buckets && !stored.may_create_buckets);
-    plan.call(desired.iter().filter(|(_, key)| !has_rights(key)).map(|(_, key)| Call::PutKey(key.clone())))?;
+    let names: Vec<String> = desired.iter().map(|key| key.secret_name.clone()).collect();
+    desired.retain(|key| plan.check_secret(secrets, &key.secret_name).is_ok());
+    put_keys(plan, desired.iter(), served, secrets)?;
     let mut changes = Vec::new();
-    for (name, key) in &desired {
-        let key = stored(key).ok_or_else(|| waiting(format!("the key {} was deleted a moment ago", key.name)))?;
+    for (name, key) in desired.iter().filter_map(|key| Some((&key.secret_name, stored_key(key, served)?))) {
         let data = objects::secret_data(claim, store, key);
         let secret = claim.owned("Secret", &claim.namespace().unwrap_or_default(), name).with("data", json!(data));
         changes.extend(Change::apply(secret, secrets.get(name).filter(|present| present.data.as_ref() == Some(&data))));
     }
     plan.change(changes)?;
     names.iter().try_for_each(|name| plan.check_secret(secrets, name))?;
-    plan.keep_only(secrets, &names)?;
+    let sources = desired.iter().filter_map(|key| key.from_secret.clone());
+    plan.keep_only(secrets, &Vec::from_iter(sources.chain(names.clone())))?;
     plan.status.secrets = names;
-    Ok(())
+    Ok(desired.iter().try_for_each(|key| check_key(claim, key, served, secrets))?)
+}
+
+/// Imports are last, since the store may refuse them.
+fn put_keys<'a>(
+    plan: &Plan<'_, BucketClaim>,
+    keys: impl Iterator<Item = &'a Key>,
+    served: &Served,
+    secrets: &Secrets,
+) -> Planned<BucketClaim> {
+    let mut calls: Vec<_> = keys.filter_map(|key| put_key(plan.owner, key, served, secrets)).collect();
+    calls.sort_by_key(|call| matches!(call, Call::PutKey { imported: true, .. }));
+    plan.call(calls)
+}
+
+fn stored_key<'a>(key: &Key, served: &'a Served) -> Option<&'a v1::AccessKey> {
+    served.keys.iter().find(|stored| stored.name == key.name)
+}
+
+/// `None`: the store has it as it should be, or it cannot be created yet. Its rights also change while its source is missing.
+fn put_key(claim: &BucketClaim, key: &Key, served: &Served, secrets: &Secrets) -> Option<Call> {
+    let stored = stored_key(key, served);
+    let credentials = imported_credentials(key, secrets);
+    if stored.is_none() && key.from_secret.is_some() && credentials.is_none() {
+        return None;
+    }
+    let others = key.other_claims.iter().filter_map(|other| served.other_buckets.get(other).cloned());
+    let buckets = others.chain([objects::bucket_name(claim)]).map(|bucket| (bucket, key.access.into())).collect();
+    let has_rights = stored.is_some_and(|stored| stored.buckets == buckets && !stored.may_create_buckets);
+    let lacks = |[id, secret]: &[String; 2]| stored.is_none_or(|stored| stored.id != *id || stored.secret != *secret);
+    // The rights go first and alone, since the store may refuse the credentials.
+    let credentials = credentials.filter(|credentials| (has_rights || stored.is_none()) && lacks(credentials));
+    let imported = credentials.is_some();
+    let [id, secret] = credentials.unwrap_or_default();
+    let key = v1::AccessKey { name: key.name.clone(), id, secret, buckets, ..v1::AccessKey::default() };
+    (imported || !has_rights).then_some(Call::PutKey { key, imported })
+}
+
+fn imported_credentials(key: &Key, secrets: &Secrets) -> Option<[String; 2]> {
+    let entries = secrets.get(key.from_secret.as_ref()?)?.data.as_ref()?;
+    let text = |name| Some(str::from_utf8(&entries.get(name)?.0).ok()?.trim_end_matches(['\r', '\n']).to_owned());
+    Some([text("AWS_ACCESS_KEY_ID")?, text("AWS_SECRET_ACCESS_KEY")?])
+}
+
+/// Says why a key is not yet all that the claim asks for.
+fn check_key(claim: &BucketClaim, key: &Key, served: &Served, secrets: &Secrets) -> Result<(), Obstacle> {
+    if let Some(name) = key.from_secret.as_ref().filter(|_| imported_credentials(key, secrets).is_none()) {
+        let message = format!(
+            "spec.keys: fromSecret needs a Secret {name} with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY: create it"
+        );
+        return Err(Obstacle::new(Reason::InvalidSpec, message));
+    }
+    if let Some(other) =
+        key.other_claims.iter().find(|other| **other != claim.name_any() && !served.other_buckets.contains_key(*other))
+    {
+        let store = &claim.spec.store;
+        return Err(waiting(format!(
+            "no claim {other} has a bucket in the S3Store {store} yet: create it, or remove it from otherClaims"
+        )));
+    }
+    match put_key(claim, key, served, secrets) {
+        Some(_) => Err(waiting(format!(
+            "the store does not have the key {} as it was sent; its servers may need an update",
+            key.name
+        ))),
+        None => Ok(()),
+    }
 }

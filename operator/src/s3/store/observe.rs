@@ -28,7 +28,7 @@ pub struct Observed {
     /// Nothing else is read without it.
     pub cluster: Option<ClusterRef>,
     /// `None`: the cluster is not ready.
-    pub storage_nodes: Option<usize>,
+    pub storage_nodes: Option<v1::ListNodesResponse>,
     pub has_gateway_on_each_node: bool,
     /// Those that have the names of its claims, by their parts.
     pub claims: BTreeMap<usize, ObservedClaim>,
@@ -87,7 +87,11 @@ pub async fn observe(context: &Context, store: &S3Store) -> Result<Observed, kub
     if store.is_deleted() {
         return Ok(observed);
     }
-    observed.storage_nodes = context.running(&cluster).map(|running| running.nodes_by_kube_node.len());
+    if let Some(running) = context.running(&cluster) {
+        let listing =
+            running.client.call(|mut cluster| async move { cluster.list_nodes(v1::ListNodesRequest {}).await });
+        observed.storage_nodes = listing.await.ok();
+    }
     observed.has_gateway_on_each_node = context
         .cluster(&cluster)
         .is_some_and(|cluster| cluster.spec.s3_cache.as_ref().is_some_and(|cache| cache.per_node));

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use holdfast_crds::names::SERVED;
-use holdfast_crds::{ClusterRef, DataPolicy, S3Store, quantity};
+use holdfast_crds::{ClusterRef, DataPolicy, S3Store, Spread, quantity};
 use holdfast_reasons::{Obstacle, Reason};
 use holdfast_service_names::s3::{DATA_VOLUMES_MAX, size_of_store};
+use holdfast_service_names::s3_layout::{Layout, Volume};
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -14,6 +15,7 @@ use serde_json::json;
 
 use super::objects::{self, PREFER_OWN_NODE};
 use super::observe::Observed;
+use super::sizes::{ClaimSizes, claim_sizes};
 use super::sources::Source;
 use crate::claims::requested_bytes;
 use crate::persistent_volumes::freeing_patch;
@@ -37,7 +39,7 @@ struct Parts<'a> {
     sizes: Vec<u64>,
     /// Up to the first claim that cannot be used.
     volumes: Vec<&'a ServiceVolume>,
-    /// Why that one cannot.
+    /// Why that one cannot, or why there are too few.
     rest: Result<(), Obstacle>,
 }
 
@@ -148,7 +150,7 @@ fn parts<'a>(
     let store = plan.owner;
     let not_ready =
         || Obstacle::new(Reason::ClusterNotReady, format!("the StorageCluster {} is not ready yet", cluster.name));
-    let storage_nodes = observed.storage_nodes.ok_or_else(not_ready)?;
+    let storage_nodes = observed.storage_nodes.as_ref().ok_or_else(not_ready)?;
     let former_disks = former_disks(plan, observed, cluster)?;
     if let Some(disk) = former_disks.values().next().filter(|_| !sources.is_empty()) {
         let cause = format!(
@@ -157,7 +159,8 @@ fn parts<'a>(
         );
         return Err(S3Store::obstacle(Reason::NameTaken, cause).into());
     }
-    let sizes = objects::claim_sizes(store, &present_sizes(plan, observed, sources, &former_disks)?, storage_nodes)?;
+    let layout = layout(store, observed, storage_nodes, &present_sizes(plan, observed, sources, &former_disks)?);
+    let ClaimSizes { sizes, shortfall } = claim_sizes(store, layout, observed.served.as_ref().ok())?;
     let mut volumes = Vec::new();
     let mut rest = Ok(());
     let mut retentions = Vec::new();
@@ -180,7 +183,34 @@ fn parts<'a>(
         }
     }
     plan.change(retentions)?;
+    if let Some(shortfall) = shortfall {
+        rest = rest.and(Err(shortfall));
+    }
     Ok(Parts { sizes, volumes, rest })
+}
+
+/// A new data volume will be like the last volume of its StorageClass. Without one, any disk may do.
+fn layout(store: &S3Store, observed: &Observed, nodes: &v1::ListNodesResponse, sizes: &[u64]) -> Layout {
+    let volume_of = |part| observed.claims.get(&part)?.volume.as_ref().ok();
+    let planned = |(part, &bytes)| {
+        volume_of(part).map_or(Volume { bytes, ..Volume::default() }, |own| own.volume.in_s3_layout(bytes))
+    };
+    let volumes = sizes.iter().enumerate().map(planned).collect();
+    // A mirror gives a standby the volumes of its primary, so the standby must plan no others.
+    if observed.index().is_some_and(|index| index.volume.is_held_by_mirror()) {
+        return Layout { volumes, ..Layout::default() };
+    }
+    let first_of_class = usize::from(store.spec.index_storage_class_name.is_some());
+    let Some(model) = (first_of_class..sizes.len()).rev().find_map(volume_of) else {
+        return nodes.s3_layout(volumes, 1, "");
+    };
+    let mut nodes = nodes.clone();
+    if model.object.spec.placement.spread == Spread::Zone {
+        nodes.nodes.retain(|node| !node.zone.is_empty());
+        nodes.nodes.iter_mut().for_each(|node| node.node_id.clone_from(&node.zone));
+    }
+    let class = model.volume.policy.as_ref().map_or("", |policy| &policy.disk_class);
+    nodes.s3_layout(volumes, model.volume.replicas_wanted, class)
 }
 
 /// Also lets new claims of the same names bind them.
@@ -267,6 +297,13 @@ fn settings(
     served: &v1::S3StoreStatus,
 ) -> Planned<S3Store> {
     let store = plan.owner;
+    let limits = Some(objects::limits(store)?);
+    // First and alone, so that a missing certificate keeps no bucket public.
+    if let Some(present) =
+        served.settings.as_ref().filter(|present| present.limits.is_some() && present.limits != limits)
+    {
+        plan.call([Call::Configure(v1::S3Settings { limits, ..present.clone() })])?;
+    }
     let secret = observed.tls_secret.as_ref()?;
     let file = |key| secret.as_ref().and_then(|secret| secret.data.as_ref()?.get(key));
     let text = |key| file(key).map(|file| String::from_utf8_lossy(&file.0).into_owned()).unwrap_or_default();
@@ -279,8 +316,11 @@ fn settings(
         return Err(Obstacle::new(Reason::InvalidSpec, message).into());
     }
     let address = observed.service.as_ref().and_then(|service| service.spec.as_ref()?.cluster_ip.clone());
-    let settings =
-        v1::S3Settings { certificate, ..objects::settings(store, namespace, &observed.cluster_domain, address) };
+    let settings = v1::S3Settings {
+        certificate,
+        limits,
+        ..objects::settings(store, namespace, &observed.cluster_domain, address)
+    };
     if served.settings.as_ref() != Some(&settings) {
         plan.call([Call::Configure(v1::S3Settings { certificate_key, ..settings })])?;
     }

@@ -5,4 +5,6 @@ holdfast_testkit_planted::bugs! {
     S3_GENERATION_UNCHECKED,
     /// A gateway takes a piece for stored although its write has failed.
     S3_WRITE_FAILURE_IGNORED,
+    /// A part of a piece is returned without a comparison with its hashes.
+    S3_SLICE_UNCHECKED,
 }

@@ -1,16 +1,17 @@
 //! [`Client`]: one store, as a gateway uses it.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use holdfast_s3_engine::access::Caller;
-use holdfast_s3_engine::bodies::{Content, Located};
+use holdfast_s3_engine::origin::Origin;
 use holdfast_s3_engine::state::{GetStatus, Status};
 use holdfast_s3_engine::{Call, Code, Result};
 use tokio::sync::Mutex;
 
 use crate::buffers::Share;
-use crate::download::{Cache, Download, Reader};
+use crate::cache::Cache;
+use crate::customer_key::CustomerKey;
+use crate::download::{Download, Reader, Source};
 use crate::link::{ANSWER_WITHIN, Holders, Link};
 use crate::session::{Session, Use};
 use crate::upload::Upload;
@@ -45,36 +46,30 @@ impl Client {
     ///
     /// # Errors
     /// The index refuses the call, or does not answer.
-    pub async fn ask<C: Call>(&self, caller: &Caller, call: C) -> Result<C::Answer> {
-        self.reader.link.ask(caller, call).await
+    pub async fn ask<C: Call>(&self, origin: impl Into<Origin>, call: C) -> Result<C::Answer> {
+        self.reader.link.ask(origin, call).await
     }
 
     /// A change that takes effect at most once.
     ///
     /// # Errors
     /// The index refuses the call. After `ServiceUnavailable` it may still take effect.
-    pub async fn change<C: Call>(&self, caller: &Caller, call: C) -> Result<C::Answer> {
-        self.session().await?.change(caller, call).await
+    pub async fn change<C: Call>(&self, origin: impl Into<Origin>, call: C) -> Result<C::Answer> {
+        self.session().await?.change(origin, call).await
     }
 
     /// # Errors
     /// The index does not answer.
-    pub async fn upload(&self, share: &Share, size: Option<u64>) -> Result<Upload> {
-        Ok(Upload::new(self.session().await?, share.clone(), size))
+    pub async fn upload(&self, share: &Share, size: Option<u64>, key: Option<Arc<CustomerKey>>) -> Result<Upload> {
+        Ok(Upload::new(self.session().await?, share.clone(), size, key))
     }
 
-    /// `located`: the first pieces of the range, as the index has given them. It returns once the first one is read.
+    /// It returns once the first bytes are read.
     ///
     /// # Errors
-    /// That piece cannot be read. `NoSuchKey`: the content has been freed meanwhile.
-    pub async fn download(
-        &self,
-        share: &Share,
-        content: Content,
-        range: Range<u64>,
-        located: Vec<Located>,
-    ) -> Result<Download> {
-        self.reader.download(share, content, range, located).await
+    /// They cannot be read. `NoSuchKey`: the content has been freed meanwhile.
+    pub async fn download(&self, share: &Share, source: Source) -> Result<Download> {
+        self.reader.download(share, source).await
     }
 
     pub(crate) async fn session(&self) -> Result<Use> {

@@ -13,7 +13,7 @@ use holdfast_s3_engine::{Code, Result};
 use parking_lot::Mutex;
 
 use crate::client::Client;
-use crate::download::read;
+use crate::pieces::read;
 use crate::session::Use;
 use crate::volume::DataError;
 
@@ -68,14 +68,18 @@ async fn empty_segment(session: &Use, segment: SegmentId, is_urgent: bool) -> Re
 }
 
 async fn move_pieces(session: &Use, copies: &[(u64, Piece, Bytes)]) -> Result<()> {
-    let (mut placed, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
-    for (number, (_, _, data)) in copies.iter().enumerate() {
-        batch.push(data.clone());
-        batch_bytes += data.len();
-        if copies.get(number + 1).is_none_or(|(_, _, next)| batch_bytes + next.len() > PIECE_BYTES_MAX) {
-            placed.extend(session.write_together(&batch, None).await?);
-            (batch, batch_bytes) = (Vec::new(), 0);
-        }
+    let mut placed = Vec::new();
+    while let rest @ [(_, _, first), ..] = &copies[placed.len()..] {
+        // A pack is left only when the next piece does not fit, or else nearly full segments would need more new ones.
+        let room = session.room_in_pack().await;
+        let limit = if first.len() <= room { room.min(PIECE_BYTES_MAX) } else { PIECE_BYTES_MAX };
+        let mut bytes = 0;
+        let batch = rest.iter().map(|(_, _, data)| data).take_while(|data| {
+            bytes += data.len();
+            bytes <= limit
+        });
+        let batch: Vec<_> = batch.cloned().collect();
+        placed.extend(session.write_together(&batch).await?);
     }
     let moves = copies.iter().zip(&placed).map(|((body, from, _), (to, _))| Move { body: *body, from: *from, to: *to });
     let moves = MovePieces(moves.collect());

@@ -5,17 +5,20 @@
 //! 1. A commit is sent only when all its pieces are durable.
 //! 2. A segment is given back only when no commit that the gateway still waits for names it.
 //! 3. No two different writes go to one block of a segment in one generation.
-//! 4. No byte is returned before the hash of its piece was checked.
+//! 4. No byte is returned before the hash of its piece or slice was checked.
 
 #![forbid(unsafe_code)]
 
 mod buffers;
 pub mod bugs;
+mod cache;
 mod client;
 mod compaction;
+mod customer_key;
 mod download;
 mod link;
 mod message;
+mod pieces;
 mod session;
 mod upkeep;
 mod upload;
@@ -23,8 +26,10 @@ mod verify;
 mod volume;
 
 pub use buffers::{Buffers, Room, Share};
+pub use cache::Cache;
 pub use client::Client;
-pub use download::{Cache, Download};
+pub use customer_key::CustomerKey;
+pub use download::{Download, Source};
 pub use link::Holders;
 pub use message::{Message, Unanswered};
 pub use upkeep::{Presence, keep_up};

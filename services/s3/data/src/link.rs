@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use holdfast_s3_engine::access::Caller;
+use holdfast_s3_engine::origin::Origin;
 use holdfast_s3_engine::sessions::Turn;
 use holdfast_s3_engine::{Call, Code, Error, Request, Result, decode, encode};
 use serde::de::DeserializeOwned;
@@ -42,18 +42,19 @@ pub(crate) struct Link {
 
 impl Link {
     /// For a read, or a change that can be repeated.
-    pub async fn ask<C: Call>(&self, caller: &Caller, call: C) -> Result<C::Answer> {
-        self.call_index(caller, None, call, ANSWER_WITHIN).await
+    pub async fn ask<C: Call>(&self, origin: impl Into<Origin>, call: C) -> Result<C::Answer> {
+        self.call_index(origin, None, call, ANSWER_WITHIN).await
     }
 
     pub async fn call_index<C: Call>(
         &self,
-        caller: &Caller,
+        origin: impl Into<Origin>,
         turn: Option<Turn>,
         call: C,
         within: Duration,
     ) -> Result<C::Answer> {
-        let content = encode(&Request { caller: caller.clone(), turn, call: call.into() }).into();
+        let Origin { caller, circumstances } = origin.into();
+        let content = encode(&Request { caller, turn, call: call.into(), circumstances }).into();
         let answer = self.repeat(0, Message { content, data: Bytes::new() }, 0, within).await?;
         decode(&answer.content).ok_or_else(unreadable)?
     }

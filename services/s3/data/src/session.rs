@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_s3_engine::access::Caller;
+use holdfast_s3_engine::origin::Origin;
 use holdfast_s3_engine::segments::{Grant, full};
 use holdfast_s3_engine::sessions::{EndSession, OpenSession, RenewSession, Renewed, Turn};
 use holdfast_s3_engine::{Call, Code, Error, Result};
@@ -100,7 +101,7 @@ impl Session {
     }
 
     /// After `ServiceUnavailable` the change may still take effect, once.
-    pub async fn change<C: Call>(&self, caller: &Caller, call: C) -> Result<C::Answer> {
+    pub async fn change<C: Call>(&self, origin: impl Into<Origin>, call: C) -> Result<C::Answer> {
         let slot = {
             let mut state = self.state();
             let slot = state
@@ -109,7 +110,7 @@ impl Session {
                 .or_else(|| state.last_slot.checked_add(1).inspect(|slot| state.last_slot = *slot));
             Slot(self, slot.ok_or_else(|| Code::SlowDown.with("too many changes are under way"))?)
         };
-        self.call_in_turn(caller, slot.1, call, ANSWER_WITHIN).await
+        self.call_in_turn(origin, slot.1, call, ANSWER_WITHIN).await
     }
 
     pub async fn lease(&self) -> Result<Lease> {
@@ -152,13 +153,19 @@ impl Session {
         self.state.lock()
     }
 
-    async fn call_in_turn<C: Call>(&self, caller: &Caller, slot: u16, call: C, within: Duration) -> Result<C::Answer> {
+    async fn call_in_turn<C: Call>(
+        &self,
+        origin: impl Into<Origin>,
+        slot: u16,
+        call: C,
+        within: Duration,
+    ) -> Result<C::Answer> {
         let turn = {
             let mut state = self.state();
             state.last_number += 1;
             Turn { session: self.id, slot, number: state.last_number }
         };
-        self.link.call_index(caller, Some(turn), call, within).await.map_err(|error| {
+        self.link.call_index(origin, Some(turn), call, within).await.map_err(|error| {
             if error.code != Code::SessionEnded {
                 return error;
             }

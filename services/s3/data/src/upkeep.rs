@@ -10,6 +10,7 @@ use futures::future::join_all;
 use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::gaps::NextGaps;
 use holdfast_s3_engine::lifecycle::ApplyLifecycle;
+use holdfast_s3_engine::quotas::CountRows;
 use holdfast_s3_engine::segments::{FreeSegments, Grant, ListDead, SegmentId, SetDataVolume};
 use holdfast_s3_engine::sessions::{EndSession, ListSessions};
 use holdfast_s3_engine::state::{GetStatus, SaveDate};
@@ -62,6 +63,7 @@ pub async fn keep_up(holders: Arc<dyn Holders>, store_id: u128, presence: &Prese
         never = repeat("empty the trash", || link.ask(&Caller::Server, EmptyTrash)) => never,
         never = repeat("reset segments", || reset_segments(link)) => never,
         never = repeat("apply lifecycle rules", || link.ask(&Caller::Server, ApplyLifecycle)) => never,
+        never = repeat("count the rows of buckets", || link.ask(&Caller::Server, CountRows)) => never,
         never = repeat("compact", || compact(client, skipped)) => never,
         never = repeat("discard gaps", || discard_gaps(link, discarded)) => never,
         never = repeat("save the date", || save_date(link)) => never,

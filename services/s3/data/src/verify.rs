@@ -12,10 +12,11 @@ use holdfast_s3_engine::{Code, Error, Report, Result};
 
 use crate::buffers::Buffers;
 use crate::client::Client;
+use crate::download::Source;
 use crate::link::ANSWER_WITHIN;
 use crate::volume::{GENERATIONS_PER_BLOCK, Operation};
 
-const BUFFER_BYTES: usize = 32 << 20;
+const BUFFER_BYTES: usize = 64 << 20;
 
 /// # Errors
 /// The index does not answer.
@@ -84,7 +85,8 @@ async fn read_version(client: &Client, name: Name, version: VersionId) -> Result
     let found = client.ask(&Caller::Server, get).await?;
     let Some(object) = found.version.object else { return Ok(0) };
     let share = Buffers::new(BUFFER_BYTES).share();
-    let mut download = client.download(&share, object.content, 0..object.size, found.pieces).await?;
+    let source = Source { content: object.content, range: 0..object.size, locations: found.locations, key: None };
+    let mut download = client.download(&share, source).await?;
     while download.next().await?.is_some() {}
     Ok(object.size)
 }

@@ -1,20 +1,26 @@
-//! Access keys, and who may use which bucket. Rights are checked in every call, so a change of them holds at once.
+//! Access keys, and the access that each has to buckets.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use crate::appended;
 use crate::error::{Code, Error, Result};
+pub use crate::origin::Caller;
+use crate::origin::hash_of_secret;
 use crate::row_key::Span;
 use crate::rows::{ACCESS_KEYS, BUCKETS, KEY_NAMES};
-pub use crate::store::Caller;
 use crate::store::{Run, Store};
-use crate::stored::Bucket;
 pub use crate::stored::{Access, AccessKey};
+use crate::stored::{Bucket, PublicAccess};
 
 const KEYS_MAX: u64 = 50_000;
 const KEY_BUCKETS_MAX: usize = 1000;
 const KEY_NAME_BYTES_MAX: usize = 400;
+/// They include what MinIO allows.
+pub const KEY_ID_BYTES: RangeInclusive<usize> = 3..=128;
+const SECRET_BYTES: RangeInclusive<usize> = 8..=256;
 
 /// The caller, with what the index has about it.
 pub(crate) enum Rights {
@@ -27,7 +33,7 @@ impl Rights {
     pub fn on(&self, name: &str, bucket: &Bucket) -> Option<Access> {
         match self {
             Rights::None => None,
-            Rights::OfKey(id, _) if bucket.creator.as_ref() == Some(id) => Some(Access::Owner),
+            Rights::OfKey(id, key) if key.has_created(id, bucket) => Some(Access::Owner),
             Rights::OfKey(_, key) => {
                 key.buckets.get(name).filter(|(id, _)| *id == bucket.id).map(|(_, access)| *access)
             }
@@ -36,20 +42,31 @@ impl Rights {
     }
 }
 
+impl AccessKey {
+    fn has_created(&self, id: &String, bucket: &Bucket) -> bool {
+        bucket.creator.as_ref() == Some(id) && bucket.id > self.created_after
+    }
+}
+
 impl Store<'_> {
     pub(crate) fn rights(&self) -> Result<Rights> {
         Ok(match self.caller {
             Caller::Anonymous => Rights::None,
-            Caller::Key(id) => Rights::OfKey(id.clone(), self.get(ACCESS_KEYS, id)?.ok_or_else(unknown_key)?),
+            Caller::Key(id) => {
+                let has_secret =
+                    |key: &AccessKey| self.circumstances.is_none_or(|it| it.secret_hash == hash_of_secret(&key.secret));
+                Rights::OfKey(id.clone(), self.get(ACCESS_KEYS, id)?.filter(has_secret).ok_or_else(unknown_key)?)
+            }
             Caller::Server => Rights::All,
         })
     }
 
     fn describe_key(&self, id: String, key: AccessKey) -> Result<KeyDescription> {
         let mut buckets = BTreeMap::new();
-        for (name, (bucket_id, access)) in key.buckets {
-            if self.get(BUCKETS, &name)?.is_some_and(|it| it.id == bucket_id && it.creator.as_ref() != Some(&id)) {
-                buckets.insert(name, access);
+        for (name, (bucket_id, access)) in &key.buckets {
+            if self.get(BUCKETS, name)?.is_some_and(|bucket| bucket.id == *bucket_id && !key.has_created(&id, &bucket))
+            {
+                buckets.insert(name.clone(), *access);
             }
         }
         Ok(KeyDescription {
@@ -57,6 +74,7 @@ impl Store<'_> {
             id,
             secret: key.secret,
             may_create_buckets: key.may_create_buckets,
+            public_access: key.public_access,
             buckets,
         })
     }
@@ -71,11 +89,27 @@ pub struct GetSecret {
     pub id: String,
 }
 
-impl Run for GetSecret {
-    type Answer = String;
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Credentials {
+    pub secret: String,
+    /// The [`Bucket::tenant`] of the first bucket that the key was given.
+    #[serde(with = "appended")]
+    pub tenant: Option<String>,
+}
 
-    fn run(&self, store: &mut Store<'_>) -> Result<String> {
-        Ok(store.get(ACCESS_KEYS, &self.id)?.ok_or_else(unknown_key)?.secret)
+impl Run for GetSecret {
+    type Answer = Credentials;
+
+    fn run(&self, store: &mut Store<'_>) -> Result<Credentials> {
+        let key = store.get(ACCESS_KEYS, &self.id)?.ok_or_else(unknown_key)?;
+        let mut tenant = None;
+        for (name, (bucket_id, _)) in key.buckets.iter().filter(|_| !key.may_create_buckets) {
+            if let Some(bucket) = store.get(BUCKETS, name)?.filter(|bucket| bucket.id == *bucket_id) {
+                tenant = Some(bucket.tenant());
+                break;
+            }
+        }
+        Ok(Credentials { secret: key.secret, tenant })
     }
 }
 
@@ -86,6 +120,7 @@ pub struct KeyDescription {
     pub secret: String,
     pub may_create_buckets: bool,
     pub buckets: BTreeMap<String, Access>,
+    pub public_access: PublicAccess,
 }
 
 /// Lists the keys from this name on.
@@ -108,43 +143,75 @@ impl Run for ListKeys {
     }
 }
 
-/// A key that has this name already keeps its identifier and its secret.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct PutKey(pub KeyDescription);
+pub struct PutKey {
+    pub key: KeyDescription,
+    /// A person has chosen the identifier and the secret. Otherwise a key that has this name already keeps its own.
+    pub is_imported: bool,
+}
 
 impl Run for PutKey {
     type Answer = KeyDescription;
 
     fn run(&self, store: &mut Store<'_>) -> Result<KeyDescription> {
-        let KeyDescription { name, may_create_buckets, .. } = self.0.clone();
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._/-".contains(&byte);
-        Code::InvalidArgument.unless(
-            (1..=KEY_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed),
-            "the name of a key has 1 to 400 letters, digits, dots, underscores, slashes and hyphens",
-        )?;
-        Code::InvalidArgument.unless(self.0.buckets.len() <= KEY_BUCKETS_MAX, "a key has at most 1,000 buckets")?;
-        let present_id = store.get(KEY_NAMES, &name)?;
-        let with_id = |(bucket_name, access): (&String, &Access)| {
-            let bucket = store.bucket(bucket_name)?;
-            Code::InvalidArgument.unless(
-                present_id.is_none() || bucket.creator != present_id,
-                &format!("the key has created the bucket {bucket_name}, and stays its owner until the key is deleted"),
-            )?;
-            Ok((bucket_name.clone(), (bucket.id, *access)))
-        };
-        let buckets = self.0.buckets.iter().map(with_id).collect::<Result<_>>()?;
-        let (id, secret) = if let Some(id) = present_id {
-            let secret = store.get(ACCESS_KEYS, &id)?.ok_or_else(unknown_key)?.secret;
-            (id, secret)
+        self.check()?;
+        let KeyDescription { name, mut id, secret, may_create_buckets, public_access, buckets } = self.key.clone();
+        if self.is_imported || public_access != PublicAccess::None {
+            store.require_format_2()?;
+        }
+        let created_after = if self.is_imported { store.state.last_id } else { 0 };
+        let mut key =
+            AccessKey { name, secret, may_create_buckets, buckets: BTreeMap::new(), public_access, created_after };
+        if let Some(former_id) = store.get(KEY_NAMES, &key.name)? {
+            let former = store.get(ACCESS_KEYS, &former_id)?.ok_or_else(unknown_key)?;
+            store.delete(ACCESS_KEYS, &former_id)?;
+            if !self.is_imported {
+                id.clone_from(&former_id);
+                key.secret = former.secret;
+            }
+            if id == former_id {
+                key.created_after = former.created_after;
+            }
         } else {
             Code::InvalidArgument.unless(store.state.access_keys < KEYS_MAX, "a store has at most 50,000 keys")?;
             store.state.access_keys += 1;
-            store.put(KEY_NAMES, &name, &self.0.id)?;
-            (self.0.id.clone(), self.0.secret.clone())
-        };
-        let key = AccessKey { name, secret, may_create_buckets, buckets };
+        }
+        let message =
+            format!("another key of the store has the identifier {id}: delete that key, or choose another identifier");
+        Code::InvalidArgument.unless(store.get(ACCESS_KEYS, &id)?.is_none(), &message)?;
+        for (bucket_name, access) in buckets {
+            let bucket = store.bucket(&bucket_name)?;
+            let message =
+                format!("the key has created the bucket {bucket_name}, and stays its owner until the key is deleted");
+            Code::InvalidArgument.unless(!key.has_created(&id, &bucket), &message)?;
+            key.buckets.insert(bucket_name, (bucket.id, access));
+        }
+        store.put(KEY_NAMES, &key.name, &id)?;
         store.put(ACCESS_KEYS, &id, &key)?;
         store.describe_key(id, key)
+    }
+}
+
+impl PutKey {
+    fn check(&self) -> Result<()> {
+        let KeyDescription { name, id, secret, buckets, .. } = &self.key;
+        let has_only =
+            |text: &str, signs: &[u8]| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || signs.contains(&byte));
+        Code::InvalidArgument.unless(
+            (1..=KEY_NAME_BYTES_MAX).contains(&name.len()) && has_only(name, b"._/-"),
+            "the name of a key has 1 to 400 letters, digits, dots, underscores, slashes and hyphens",
+        )?;
+        if self.is_imported {
+            Code::InvalidArgument.unless(
+                KEY_ID_BYTES.contains(&id.len()) && has_only(id, b"._@+-"),
+                "the identifier of a key must have 3 to 128 letters, digits and signs of ._@+-",
+            )?;
+            Code::InvalidArgument.unless(
+                SECRET_BYTES.contains(&secret.len()) && !secret.contains(char::is_control),
+                "the secret of a key must be one line of 8 to 256 bytes",
+            )?;
+        }
+        Code::InvalidArgument.unless(buckets.len() <= KEY_BUCKETS_MAX, "a key has at most 1,000 buckets")
     }
 }
 

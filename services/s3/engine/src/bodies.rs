@@ -5,25 +5,40 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use crate::appended;
 use crate::checksum::Checksum;
 use crate::error::{Code, Result, damaged};
 use crate::row_key::Span;
-use crate::rows::{BODIES, OWNERS, PARTS};
+use crate::rows::{BODIES, OWNERS, PARTS, SLICES};
 use crate::store::{Run, Store};
 use crate::stored::SegmentId;
-pub use crate::stored::{Content, Piece};
+pub use crate::stored::{Content, Encryption, Piece, Slices};
 
 pub const BODY_BYTES_MAX: u64 = 5 << 30;
 pub const PARTS_MAX: u16 = 10_000;
 /// One request to a volume.
 pub const PIECE_BYTES_MAX: usize = 1 << 20;
+/// The least that can be read and verified of a piece.
+pub const SLICE_BYTES: usize = 32 << 10;
+/// A piece up to this length is always read whole.
+pub const UNSLICED_BYTES_MAX: usize = 2 * SLICE_BYTES;
 /// In one answer. It reaches further with [`Locate`].
-const LOCATED_PIECES_MAX: usize = 256;
+const LOCATED_PIECES_MAX: usize = 64;
 /// A piece weighs at least this much, since moving it costs as much as its bytes.
 const WEIGHT_MIN: u32 = 64;
 
-/// A piece with its offset in the object.
-pub type Located = (u64, Piece);
+/// Consecutive pieces of an object.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Locations {
+    /// With their offsets in the object.
+    pub pieces: Vec<(u64, Piece)>,
+    /// By the same offsets.
+    #[serde(with = "appended")]
+    pub slices: BTreeMap<u64, Slices>,
+}
+
+/// Those of a new body, by the positions of its pieces.
+pub type NewSlices = Vec<(u32, Slices)>;
 
 /// Data that a gateway has written to segments of its session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,18 +66,29 @@ pub(crate) fn weights(pieces: &[Piece]) -> BTreeMap<SegmentId, u32> {
 }
 
 impl Store<'_> {
-    pub(crate) fn add_body(&mut self, pieces: &[Piece]) -> Result<Content> {
+    pub(crate) fn add_body(&mut self, pieces: &[Piece], slices: &NewSlices) -> Result<Content> {
         if pieces.is_empty() {
             return Ok(Content::Empty);
         }
         pieces.chunk_by(|a, b| a.grant == b.grant).try_for_each(|run| self.check_grant(run[0].grant))?;
         let id = self.new_id();
-        self.change_body(id, &[], pieces).map(|()| Content::Body(id))
+        if self.has_format_2() {
+            slices.iter().for_each(|(position, slices)| self.insert(SLICES, &(id, position), slices));
+        }
+        for (segment, weight) in weights(pieces) {
+            self.change_weight(segment, weight.into())?;
+            self.insert(OWNERS, &(segment, id), &());
+        }
+        self.insert(BODIES, &id, &pieces.to_vec());
+        Ok(Content::Body(id))
     }
 
     /// Returns the number of its segments.
     pub(crate) fn free_body(&mut self, id: u64) -> Result<usize> {
         let pieces = self.get(BODIES, &id)?.ok_or_else(|| damaged(format_args!("body {id} is missing")))?;
+        for (row, _) in self.range(SLICES, &Span::within(&id), usize::MAX)? {
+            self.delete(SLICES, &row)?;
+        }
         self.change_body(id, &pieces, &[]).map(|()| weights(&pieces).len())
     }
 
@@ -81,18 +107,20 @@ impl Store<'_> {
     }
 
     /// The first pieces with bytes of the range.
-    pub(crate) fn locate(&self, content: Content, range: Range<u64>) -> Result<Vec<Located>> {
+    pub(crate) fn locate(&self, content: Content, range: Range<u64>, may_be_encrypted: bool) -> Result<Locations> {
         let mut located = Vec::new();
+        let mut slices = BTreeMap::new();
         let mut add = |content, mut offset: u64| {
             let Content::Body(id) = content else { return Ok(true) };
-            for piece in self.get(BODIES, &id)?.unwrap_or_default() {
-                if offset + u64::from(piece.length) > range.start
-                    && offset < range.end
-                    && located.len() < LOCATED_PIECES_MAX
-                {
+            for (position, piece) in (0_u32..).zip(self.get(BODIES, &id)?.unwrap_or_default()) {
+                let end = offset + u64::from(piece.length);
+                if end > range.start && offset < range.end && located.len() < LOCATED_PIECES_MAX {
                     located.push((offset, piece));
+                    if may_be_encrypted || piece.length as usize > UNSLICED_BYTES_MAX {
+                        slices.extend(self.get(SLICES, &(id, position))?.map(|of_piece| (offset, of_piece)));
+                    }
                 }
-                offset += u64::from(piece.length);
+                offset = end;
             }
             Ok(offset < range.end && located.len() < LOCATED_PIECES_MAX)
         };
@@ -104,7 +132,8 @@ impl Store<'_> {
         }
         let is_whole = located.is_sorted_by(|(offset, piece), (next, _)| offset + u64::from(piece.length) == *next)
             && (range.is_empty() || located.first().is_some_and(|(offset, _)| *offset <= range.start));
-        Code::NoSuchKey.unless(is_whole, "the object was deleted or replaced while it was read").map(|()| located)
+        Code::NoSuchKey.unless(is_whole, "the object was deleted or replaced while it was read")?;
+        Ok(Locations { pieces: located, slices })
     }
 
     /// No part below the returned number has a byte from this offset on.
@@ -129,9 +158,9 @@ pub struct Locate {
 }
 
 impl Run for Locate {
-    type Answer = Vec<Located>;
+    type Answer = Locations;
 
-    fn run(&self, store: &mut Store<'_>) -> Result<Vec<Located>> {
-        store.locate(self.content, self.range.clone())
+    fn run(&self, store: &mut Store<'_>) -> Result<Locations> {
+        store.locate(self.content, self.range.clone(), true)
     }
 }

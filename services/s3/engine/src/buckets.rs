@@ -1,38 +1,31 @@
-//! Buckets, their quotas, and their configurations.
+//! Creates, lists and deletes buckets.
 
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
 use crate::access::Rights;
+use crate::action::Action;
+use crate::appended;
 use crate::error::{Code, Error, Result};
-use crate::lifecycle;
 use crate::row_key::{Prefix, Span};
-use crate::rows::{BUCKETS, CONFIGURATIONS, CURRENT_SUMMARIES, FORMER_SUMMARIES};
+use crate::rows::{BUCKETS, CURRENT_SUMMARIES, FORMER_SUMMARIES};
+use crate::settings::{ChangeSetting, PutConfiguration, Setting};
 use crate::store::{Run, Store};
-use crate::stored::{Access, Item, ObjectLock, encode};
-pub use crate::stored::{Bucket, Configuration, ConfigurationKind, CorsRule, Tags, Usage, Versioning};
+use crate::stored::{
+    Access, Acl, Configuration, ConfigurationKind, Counted, Item, Millis, ObjectLock, PublicAccess, Tags, Taken,
+};
+pub use crate::stored::{Bucket, Usage, Versioning};
 
 pub const BUCKETS_MAX: u64 = 10_000;
-/// Requests of the bucket may read it.
-const CONFIGURATION_BYTES_MAX: usize = 256 << 10;
 
 impl Bucket {
-    /// A usage that is above the quota may still fall.
-    pub(crate) fn check_quota(&self, later: Usage) -> Result<()> {
-        let exceeds = |quota: u64, now: u64, later: u64| quota > 0 && later > quota.max(now);
-        for (unit, quota, now, later) in [
-            ("bytes", self.quota.bytes, self.usage.bytes, later.bytes),
-            ("objects", self.quota.objects, self.usage.objects, later.objects),
-        ] {
-            if exceeds(quota, now, later) {
-                return Err(Code::QuotaExceeded.with(format!(
-                    "the bucket has {now} {unit} with older versions and parts, and would have {later}, above its quota of \
-                     {quota}: raise the quota, or delete objects"
-                )));
-            }
+    /// A name for all who share memory at a server: its namespace, or else the key that has created it, or else itself.
+    pub fn tenant(&self) -> String {
+        if !self.namespace.is_empty() {
+            return format!("namespace {}", self.namespace);
         }
-        Ok(())
+        self.creator.clone().unwrap_or_else(|| format!("bucket {}", self.id))
     }
 
     fn set_versioning(&mut self, is_enabled: bool) -> Result<()> {
@@ -48,40 +41,24 @@ impl Store<'_> {
         self.get(BUCKETS, name)?.ok_or_else(|| no_bucket(name))
     }
 
-    /// Also returns all that the caller may do there.
-    pub(crate) fn bucket_for(&self, name: &String, needed: Access) -> Result<(Bucket, Access)> {
-        let (rights, bucket) = (self.rights()?, self.bucket(name)?);
-        let denied = || {
-            let needed = format!("{needed:?}").to_lowercase();
-            let who = if matches!(rights, Rights::None) { "a request without a signature" } else { "the access key" };
-            Code::AccessDenied.with(format!("{who} lacks the access `{needed}` to the bucket {name}"))
-        };
-        let access = rights.on(name, &bucket).filter(|access| *access >= needed).ok_or_else(denied)?;
-        Ok((bucket, access))
-    }
-
-    /// Stores what `change` makes of the bucket, if its quota allows that.
-    pub(crate) fn change_bucket<T>(
-        &mut self,
-        name: &String,
-        needed: Access,
-        change: impl FnOnce(&mut Self, &mut Bucket, Access) -> Result<T>,
-    ) -> Result<T> {
-        let (former, access) = self.bucket_for(name, needed)?;
-        let mut bucket = former.clone();
-        let answer = change(self, &mut bucket, access)?;
-        former.check_quota(bucket.usage)?;
-        if bucket != former {
-            self.put(BUCKETS, name, &bucket)?;
-        }
-        Ok(answer)
-    }
-
-    fn new_bucket(&mut self, name: &str) -> Result<Bucket> {
+    fn new_bucket(&mut self, name: &str, namespace: String) -> Result<Bucket> {
         check_name(name)?;
         Code::TooManyBuckets.unless(self.state.buckets < BUCKETS_MAX, "a store has at most 10,000 buckets")?;
         self.state.buckets += 1;
-        Ok(Bucket { id: self.new_id(), created: self.now(), ..Bucket::default() })
+        let mut bucket = Bucket { id: self.new_id(), created: self.now(), namespace, ..Bucket::default() };
+        if self.has_format_2() {
+            bucket.extension.counted = Counted::All;
+        }
+        self.count_for_namespace(&bucket.namespace, Taken::default(), Taken::by(&bucket))?;
+        Ok(bucket)
+    }
+
+    pub(crate) fn enable_lock(&self, bucket: &mut Bucket) -> Result<()> {
+        let message = "the store does not allow Object Lock: its owner has to raise its longest retention above 0 days";
+        Code::AccessDenied.unless(self.limits().retention_days != Some(0), message)?;
+        bucket.versioning = Versioning::Enabled;
+        bucket.lock = Some(ObjectLock::default());
+        Ok(())
     }
 
     /// Uploads that are under way do not keep it.
@@ -94,7 +71,8 @@ impl Store<'_> {
         Code::BucketNotEmpty.unless(is_empty || with_objects && bucket.lock.is_none(), &message)?;
         self.state.buckets -= 1;
         self.delete(BUCKETS, name)?;
-        self.discard(Item::Bucket(bucket.id))
+        self.count_for_namespace(&bucket.namespace, Taken::by(bucket), Taken::default())?;
+        self.discard(Item::Bucket(bucket.id), bucket.usage.bytes)
     }
 }
 
@@ -112,34 +90,63 @@ fn check_name(name: &str) -> Result<()> {
 }
 
 /// It succeeds for a bucket that the caller may write to, since programs create their bucket at each start.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct CreateBucket {
     pub name: String,
     pub has_lock: bool,
+    #[serde(with = "appended")]
+    pub settings: Vec<Setting>,
+    #[serde(with = "appended")]
+    pub tags: Tags,
 }
 
 impl Run for CreateBucket {
     type Answer = ();
 
     fn run(&self, store: &mut Store<'_>) -> Result<()> {
-        let rights = store.rights()?;
-        let creator = match &rights {
-            Rights::OfKey(id, key) if key.may_create_buckets => Some(id.clone()),
-            Rights::OfKey(..) | Rights::All => None,
-            Rights::None => return Err(Code::AccessDenied.with("a request without a signature creates no bucket")),
+        let access = self.provide(store)?;
+        let has_format_2 = store.has_format_2();
+        let present = store.bucket(&self.name)?.extension;
+        let is_due = |setting: &&Setting| match setting {
+            Setting::Acl(acl) => *acl != present.acl,
+            // Every object belongs to the bucket anyway, so a program that cannot set this still starts.
+            _ => access == Access::Owner && has_format_2,
         };
+        for setting in self.settings.iter().filter(is_due) {
+            ChangeSetting { bucket: self.name.clone(), setting: *setting }.run(store)?;
+        }
+        if self.tags.is_empty() {
+            return Ok(());
+        }
+        let configuration = Some(Configuration::Tags(self.tags.clone()));
+        PutConfiguration { bucket: self.name.clone(), kind: ConfigurationKind::Tags, configuration }.run(store)
+    }
+}
+
+impl CreateBucket {
+    /// Returns the access of the caller.
+    fn provide(&self, store: &mut Store<'_>) -> Result<Access> {
+        let rights = store.rights()?;
+        Code::AccessDenied
+            .unless(!matches!(rights, Rights::None), "a request without a signature creates no bucket")?;
         if let Some(bucket) = store.get(BUCKETS, &self.name)? {
-            let is_own = rights.on(&self.name, &bucket) >= Some(Access::Write);
-            Code::BucketAlreadyExists.unless(is_own, "somebody else has a bucket of this name: choose another one")?;
-            let message = "the bucket exists, and has no Object Lock";
-            return Code::InvalidBucketState.unless(!self.has_lock || bucket.lock.is_some(), message);
+            let taken =
+                || Code::BucketAlreadyExists.with("somebody else has a bucket of this name: choose another one");
+            let access = rights.on(&self.name, &bucket).filter(|access| *access >= Access::Write).ok_or_else(taken)?;
+            Code::InvalidBucketState
+                .unless(!self.has_lock || bucket.lock.is_some(), "the bucket exists, and has no Object Lock")?;
+            return Ok(access);
         }
-        Code::AccessDenied.unless(creator.is_some(), "the access key may not create buckets")?;
-        let mut bucket = Bucket { creator, ..store.new_bucket(&self.name)? };
+        let (id, key) = match rights {
+            Rights::OfKey(id, key) if key.may_create_buckets => (id, key),
+            _ => return Err(Code::AccessDenied.with("the access key may not create buckets")),
+        };
+        let mut bucket = Bucket { creator: Some(id), ..store.new_bucket(&self.name, String::new())? };
+        bucket.extension.public_access = key.public_access;
         if self.has_lock {
-            (bucket.versioning, bucket.lock) = (Versioning::Enabled, Some(ObjectLock::default()));
+            store.enable_lock(&mut bucket)?;
         }
-        store.put(BUCKETS, &self.name, &bucket)
+        store.put(BUCKETS, &self.name, &bucket).map(|()| Access::Owner)
     }
 }
 
@@ -154,6 +161,9 @@ pub struct PutBucket {
     pub is_versioned: Option<bool>,
     /// False keeps a lock that it has.
     pub has_lock: bool,
+    /// `None`: as before.
+    pub public_access: Option<PublicAccess>,
+    pub is_released: bool,
 }
 
 impl Run for PutBucket {
@@ -163,13 +173,29 @@ impl Run for PutBucket {
         let former = if self.must_exist { Some(store.bucket(&self.name)?) } else { store.get(BUCKETS, &self.name)? };
         let mut bucket = match former.clone() {
             Some(bucket) => bucket,
-            None => Bucket { namespace: self.namespace.clone(), ..store.new_bucket(&self.name)? },
+            None => store.new_bucket(&self.name, self.namespace.clone())?,
         };
         let message = format!("the bucket {} exists, and belongs to somebody else", self.name);
         Code::BucketAlreadyExists.unless(bucket.namespace == self.namespace, &message)?;
-        (bucket.quota, bucket.is_public) = (self.quota, self.is_public);
+        let public_access = self.public_access.unwrap_or(bucket.extension.public_access);
+        if public_access != PublicAccess::None || self.is_released {
+            store.require_format_2()?;
+        }
+        // What the bucket has already may stay. It has no effect while the store allows less.
+        let allowed = store.limits().public_access;
+        let is_allowed = public_access <= allowed.max(bucket.extension.public_access)
+            && (!self.is_public || bucket.is_public || allowed > PublicAccess::None);
+        let message = format!(
+            "the store allows public access only up to {allowed:?}: its owner raises that with `allowPublic` of the S3Store, or \
+             with --allow-public of `holdfast s3 set STORE`"
+        );
+        Code::AccessDenied.unless(is_allowed, &message)?;
+        bucket.quota = self.quota;
+        bucket.is_public = self.is_public;
+        bucket.extension.public_access = public_access;
+        bucket.extension.is_released = self.is_released;
         if self.has_lock && bucket.lock.is_none() {
-            (bucket.versioning, bucket.lock) = (Versioning::Enabled, Some(ObjectLock::default()));
+            store.enable_lock(&mut bucket)?;
         }
         if let Some(is_enabled) = self.is_versioned.filter(|enabled| *enabled || bucket.versioning != Versioning::Never)
         {
@@ -191,7 +217,7 @@ impl Run for DeleteBucket {
     type Answer = ();
 
     fn run(&self, store: &mut Store<'_>) -> Result<()> {
-        let (bucket, _) = store.bucket_for(&self.name, Access::Owner)?;
+        let bucket = store.authorize(&self.name, Action::DeleteBucket)?.bucket;
         let message = "the bucket belongs to a BucketClaim: delete that, with the deletionPolicy Delete";
         Code::AccessDenied.unless(bucket.namespace.is_empty(), message)?;
         store.remove_bucket(&self.name, &bucket, false)
@@ -221,16 +247,51 @@ impl Run for DropBucket {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GetBucket {
-    pub name: String,
-    pub access: Access,
+    name: String,
+    /// Earlier versions have only this.
+    access: Access,
+    #[serde(with = "appended")]
+    action: Option<Action>,
+}
+
+impl GetBucket {
+    /// It is refused unless the caller may do this.
+    pub fn for_action(name: String, action: Action) -> GetBucket {
+        GetBucket { name, access: action.access(), action: Some(action) }
+    }
 }
 
 impl Run for GetBucket {
     type Answer = Bucket;
 
     fn run(&self, store: &mut Store<'_>) -> Result<Bucket> {
-        Ok(store.bucket_for(&self.name, self.access)?.0)
+        let implied = if self.access == Access::Read { Action::GetBucketAcl } else { Action::PutObjectAcl };
+        let bucket = store.authorize(&self.name, self.action.unwrap_or(implied))?.bucket;
+        if bucket.extension.acl != Acl::Private {
+            store.require_current_gateway()?;
+        }
+        Ok(bucket)
     }
+}
+
+/// All buckets, for an administrator.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DescribeBuckets;
+
+impl Run for DescribeBuckets {
+    type Answer = Vec<(String, Bucket)>;
+
+    fn run(&self, store: &mut Store<'_>) -> Result<Self::Answer> {
+        store.range(BUCKETS, &Span::ALL, usize::MAX)
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ListedBucket {
+    id: u64,
+    pub created: Millis,
+    /// Earlier versions send and expect the other fields of a [`Bucket`] of the format 1.
+    unused: (Option<String>, String, Versioning, Option<ObjectLock>, bool, Usage, Usage),
 }
 
 /// Those to which the caller has any access.
@@ -242,13 +303,19 @@ pub struct ListBuckets {
 }
 
 impl Run for ListBuckets {
-    type Answer = Vec<(String, Bucket)>;
+    type Answer = Vec<(String, ListedBucket)>;
 
     fn run(&self, store: &mut Store<'_>) -> Result<Self::Answer> {
-        let (rights, mut buckets) = (store.rights()?, Vec::new());
+        let rights = store.rights()?;
+        let mut buckets = Vec::new();
         if !matches!(rights, Rights::None) {
             store.visit_while(BUCKETS, &Span::within(&Prefix(&self.prefix)).after(&self.after), |name, bucket| {
-                buckets.extend(rights.on(&name, &bucket).map(|_| (name, bucket)));
+                if rights.on(&name, &bucket).is_some() {
+                    buckets.push((
+                        name,
+                        ListedBucket { id: bucket.id, created: bucket.created, unused: Default::default() },
+                    ));
+                }
                 Ok(Some(buckets.len()) != self.limit)
             })?;
         }
@@ -266,43 +333,7 @@ impl Run for SetVersioning {
     type Answer = ();
 
     fn run(&self, store: &mut Store<'_>) -> Result<()> {
-        store.change_bucket(&self.bucket, Access::Owner, |_, bucket, _| bucket.set_versioning(self.is_enabled))
-    }
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct GetConfiguration {
-    pub bucket: String,
-    pub kind: ConfigurationKind,
-}
-
-impl Run for GetConfiguration {
-    type Answer = Option<Configuration>;
-
-    fn run(&self, store: &mut Store<'_>) -> Result<Option<Configuration>> {
-        store.get(CONFIGURATIONS, &(store.bucket_for(&self.bucket, Access::Read)?.0.id, self.kind as u8))
-    }
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct PutConfiguration {
-    pub bucket: String,
-    pub kind: ConfigurationKind,
-    /// Of that kind. `None` deletes it.
-    pub configuration: Option<Configuration>,
-}
-
-impl Run for PutConfiguration {
-    type Answer = ();
-
-    fn run(&self, store: &mut Store<'_>) -> Result<()> {
-        let key = (store.bucket_for(&self.bucket, Access::Owner)?.0.id, self.kind as u8);
-        let Some(configuration) = &self.configuration else { return store.delete(CONFIGURATIONS, &key) };
-        if let Configuration::Lifecycle(rules) = configuration {
-            lifecycle::validate(rules)?;
-        }
-        let is_short = encode(configuration).len() <= CONFIGURATION_BYTES_MAX;
-        Code::InvalidArgument.unless(is_short, "the texts of a configuration have at most 256 KiB")?;
-        store.put(CONFIGURATIONS, &key, configuration)
+        let guard = store.authorize(&self.bucket, Action::PutBucketVersioning)?;
+        store.change_bucket(&guard, |_, bucket| bucket.set_versioning(self.is_enabled))
     }
 }

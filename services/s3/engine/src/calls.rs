@@ -4,23 +4,27 @@ use holdfast_service_journal::{Changes, ReadError, Rows};
 use serde::{Deserialize, Serialize};
 
 use crate::access::{DeleteKey, GetSecret, ListKeys, PutKey};
+use crate::appended;
 use crate::bodies::Locate;
 use crate::buckets::{
-    CreateBucket, DeleteBucket, DropBucket, GetBucket, GetConfiguration, ListBuckets, PutBucket, PutConfiguration,
-    SetVersioning,
+    CreateBucket, DeleteBucket, DescribeBuckets, DropBucket, GetBucket, ListBuckets, PutBucket, SetVersioning,
 };
 use crate::compaction::{ListPieces, MovePieces, PlanCompaction};
+use crate::deletions::DeleteObjects;
 use crate::error::{Code, Error, Result};
 use crate::gaps::NextGaps;
 use crate::lifecycle::ApplyLifecycle;
 use crate::listing::{ListObjects, ListUploads, ListVersions};
 use crate::locks::SetObjectLock;
-use crate::objects::{ChangeObject, DeleteObjects, GetObject, PrepareWrite, PutObject};
+use crate::objects::{ChangeObject, GetObject, PrepareWrite, PutObject};
+use crate::origin::{Caller, Circumstances};
+use crate::quotas::{CountRows, SetLimits};
 use crate::segments::{FreeSegments, ListDead, ListGenerations, SetDataVolume};
 use crate::sessions::{EndSession, ListSessions, OpenSession, RenewSession, Turn};
-use crate::state::{Configure, GetStatus, SaveDate};
-use crate::store::{Caller, Context, Run, Store};
-use crate::stored::encode;
+use crate::settings::{ChangeSetting, GetConfiguration, GetPolicyStatus, PutConfiguration};
+use crate::state::{Configure, GetStatus, SaveDate, UpgradeFormat};
+use crate::store::{Context, Run, Store};
+use crate::stored::{ConfigurationKind, encode};
 use crate::trash::EmptyTrash;
 use crate::uploads::{AbortUpload, CompleteUpload, CreateUpload, ListParts, PutPart};
 
@@ -39,6 +43,8 @@ pub struct Request {
     /// Makes a change take effect once, however often it arrives.
     pub turn: Option<Turn>,
     pub call: AnyCall,
+    #[serde(with = "appended")]
+    pub circumstances: Option<Circumstances>,
 }
 
 /// Servers send the position of a variant, so a new one goes to the end.
@@ -131,6 +137,12 @@ calls! {
     AbortUpload: Change by Anybody,
     ListParts: Read by Anybody,
     NextGaps: Read by Server,
+    UpgradeFormat: Change by Server,
+    SetLimits: Change by Server,
+    CountRows: Change by Server,
+    DescribeBuckets: Read by Server,
+    ChangeSetting: Change by Anybody,
+    GetPolicyStatus: Read by Anybody,
 }
 
 impl AnyCall {
@@ -156,7 +168,7 @@ pub fn execute(
 }
 
 fn execute_once(rows: &dyn Rows, context: Context, request: &Request) -> Result<(Vec<u8>, Changes)> {
-    let mut store = Store::open(rows, context, &request.caller)?;
+    let mut store = Store::open(rows, context, &request.caller, request.circumstances.as_ref())?;
     let Some(turn) = request.turn else { return Ok((run(&mut store, &request.call)?, store.finish())) };
     if let Some(answer) = store.begin_turn(turn)? {
         return Ok((answer, Changes::default()));
@@ -166,7 +178,7 @@ fn execute_once(rows: &dyn Rows, context: Context, request: &Request) -> Result<
         Err(error) if error.code == Code::IndexUnreadable => return Err(error),
         // A refusal is stored too: a copy of the request that is still on its way must not succeed.
         Err(error) => {
-            store = Store::open(rows, context, &request.caller)?;
+            store = Store::open(rows, context, &request.caller, request.circumstances.as_ref())?;
             encode(&Err::<(), _>(error))
         }
     };
@@ -180,16 +192,20 @@ fn run(store: &mut Store<'_>, call: &AnyCall) -> Result<Vec<u8>> {
     let former_bytes = store.state.index_bytes;
     let quota = store.context.index_quota_bytes;
     let answer = call.run(store)?;
-    // A deletion may add a delete marker.
-    let is_deletion = matches!(call, AnyCall::DeleteObjects(_));
-    // A lifecycle rule deletes too.
-    let may_grow = is_server || is_deletion || matches!(call, AnyCall::PutConfiguration(_));
+    // A deletion may add a delete marker, a lifecycle rule deletes too, and a policy or a block may withdraw rights.
+    let is_remedy = match call {
+        AnyCall::PutConfiguration(put) => matches!(put.kind, ConfigurationKind::Lifecycle | ConfigurationKind::Policy),
+        _ => matches!(call, AnyCall::DeleteObjects(_) | AnyCall::ChangeSetting(_) | AnyCall::AbortUpload(_)),
+    };
+    let may_grow = is_server || is_remedy;
     if store.context.is_index_on_full_disks && store.state.index_bytes > former_bytes && !may_grow {
         return Err(Error::disks_full());
     }
-    let limit = if is_deletion { quota + quota / 4 } else { quota };
+    let limit = if is_remedy { quota + quota / 4 } else { quota };
     let has_room = is_server || store.state.index_bytes <= former_bytes.max(limit);
-    Code::InsufficientStorage.unless(has_room, "the index of the store is full: grow the store, or delete objects")?;
+    let message = "the index of the store is full: raise `indexSize` of the S3Store or --index-size of `holdfast s3 set STORE`, \
+                   or delete objects";
+    Code::InsufficientStorage.unless(has_room, message)?;
     Code::InvalidRequest.unless(store.changed_bytes() <= CALL_BYTES_MAX, "the request changes too much at once")?;
     Ok(answer)
 }

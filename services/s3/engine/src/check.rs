@@ -7,15 +7,16 @@ use holdfast_service_names::s3::SEGMENT_BYTES;
 use serde::de::DeserializeOwned;
 use twox_hash::XxHash3_64;
 
-use crate::bodies::{size_of, weights};
+use crate::bodies::{SLICE_BYTES, size_of, weights};
 use crate::error::Result;
+use crate::origin::Caller;
 use crate::row_key::{Decode, Encode, Span};
 use crate::rows::{
-    BODIES, BUCKETS, CURRENT, CURRENT_SUMMARIES, DEAD, FORMER, FREE, GRANTED, OWNERS, PARTS, SEGMENTS, SESSIONS,
-    SPARSE, TRASH, Table, UPLOADS,
+    BODIES, BUCKETS, CURRENT, CURRENT_SUMMARIES, DEAD, FORMER, FREE, GRANTED, NAMESPACES, OWNERS, PARTS, SEGMENTS,
+    SESSIONS, SLICES, SPARSE, TRASH, Table, UPLOADS,
 };
 use crate::segments::List;
-use crate::store::{Caller, Context, Store};
+use crate::store::{Context, Store};
 use crate::stored::{Content, Item, Segment, SegmentId, Usage, Version};
 
 const PROBLEMS_MAX: usize = 1000;
@@ -48,12 +49,13 @@ struct Check<'a> {
 /// # Errors
 /// A row cannot be read.
 pub fn check(rows: &dyn Rows) -> Result<Report> {
-    let store = &Store::open(rows, Context::default(), &Caller::Server)?;
+    let store = &Store::open(rows, Context::default(), &Caller::Server, None)?;
     let (named_bodies, named_parts, usage, deleted_buckets) = Default::default();
     let mut check = Check { store, report: Report::default(), named_bodies, named_parts, usage, deleted_buckets };
     check.owners()?;
     check.buckets()?;
     check.bodies()?;
+    check.slices()?;
     check.segments()?;
     let index_bytes = store.count_bytes()?;
     check.expect(index_bytes == store.state.index_bytes, || {
@@ -79,7 +81,9 @@ impl Tally {
 impl Check<'_> {
     /// Everything that may have content.
     fn owners(&mut self) -> Result<()> {
+        let mut trash_bytes = 0;
         self.each(TRASH, |check, _, trash| {
+            trash_bytes += trash.bytes;
             check.report.trash += 1;
             match trash.item {
                 Item::Content(content) => _ = check.content(content, false)?,
@@ -87,6 +91,8 @@ impl Check<'_> {
             }
             Ok(())
         })?;
+        let counted_bytes = self.store.extension.as_ref().map_or(0, |extension| extension.trash_bytes);
+        self.expect(trash_bytes == counted_bytes, || format!("the trash has {trash_bytes} bytes, not as counted"));
         self.each(CURRENT, |check, (bucket, key), version| {
             check.expect(version.object.is_some() && version.head.replaced.is_none(), || {
                 format!("{key:?} is not current")
@@ -152,10 +158,21 @@ impl Check<'_> {
             check.expect(usage == bucket.usage, || {
                 format!("the bucket {name} has {usage:?}, and counts {:?}", bucket.usage)
             });
+            let mut row_bytes = 0;
+            check.store.visit_bucket_rows(bucket.id, &[], |key, bytes| {
+                let is_counted = bucket.extension.counted.includes(key);
+                row_bytes += if is_counted { bytes } else { 0 };
+                is_counted
+            })?;
+            check.expect(row_bytes == bucket.extension.row_bytes, || {
+                format!("the rows of {name} have {row_bytes} bytes, not as counted")
+            });
             buckets += 1;
             Ok(())
         })?;
         self.expect(buckets == self.store.state.buckets, || format!("there are {buckets} buckets, not as counted"));
+        let namespaces = BTreeMap::from_iter(self.store.range(NAMESPACES, &Span::ALL, usize::MAX)?);
+        self.expect(namespaces == self.store.sum_up_namespaces()?, || "the usage of a namespace is miscounted".into());
         let has_no_strays = self.usage.keys().all(|id| self.deleted_buckets.contains(id));
         self.expect(has_no_strays, || "there are rows of a bucket that does not exist".into());
         Ok(())
@@ -173,6 +190,21 @@ impl Check<'_> {
         self.expect(self.tally(PARTS)? == self.named_parts, || "a part has no owner, or several".into());
         self.expect(self.tally(OWNERS)? == named_owners, || "the segments do not list their bodies".into());
         Ok(())
+    }
+
+    fn slices(&mut self) -> Result<()> {
+        let mut last_body = None;
+        let mut pieces = Vec::new();
+        self.each(SLICES, |check, (body, position), slices| {
+            if last_body.replace(body) != Some(body) {
+                pieces = check.store.get(BODIES, &body)?.unwrap_or_default();
+            }
+            let count = pieces.get(position as usize).map(|piece| (piece.length as usize).div_ceil(SLICE_BYTES));
+            check.expect(count == Some(slices.hashes.len()), || {
+                format!("body {body} has hashes that fit none of its pieces")
+            });
+            Ok(())
+        })
     }
 
     fn segments(&mut self) -> Result<()> {

@@ -8,7 +8,7 @@ use crc_fast::CrcAlgorithm;
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
 use sha1::Sha1;
-use sha2::Sha256;
+use sha2::{Sha256, Sha512};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Algorithm {
@@ -17,6 +17,8 @@ pub enum Algorithm {
     Crc64Nvme,
     Sha1,
     Sha256,
+    Md5,
+    Sha512,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,11 +44,20 @@ enum Digest {
     Crc(crc_fast::Digest),
     Sha1(Sha1),
     Sha256(Sha256),
+    Md5(Md5),
+    Sha512(Sha512),
 }
 
 impl Algorithm {
-    pub const ALL: [Algorithm; 5] =
-        [Algorithm::Crc32, Algorithm::Crc32c, Algorithm::Crc64Nvme, Algorithm::Sha1, Algorithm::Sha256];
+    pub const ALL: [Algorithm; 7] = [
+        Algorithm::Crc32,
+        Algorithm::Crc32c,
+        Algorithm::Crc64Nvme,
+        Algorithm::Sha1,
+        Algorithm::Sha256,
+        Algorithm::Md5,
+        Algorithm::Sha512,
+    ];
 
     pub fn named(name: &str) -> Option<Algorithm> {
         Algorithm::ALL.into_iter().find(|algorithm| algorithm.name().eq_ignore_ascii_case(name))
@@ -59,7 +70,13 @@ impl Algorithm {
             Algorithm::Crc64Nvme => "CRC64NVME",
             Algorithm::Sha1 => "SHA1",
             Algorithm::Sha256 => "SHA256",
+            Algorithm::Md5 => "MD5",
+            Algorithm::Sha512 => "SHA512",
         }
+    }
+
+    pub fn needs_format_2(self) -> bool {
+        matches!(self, Algorithm::Md5 | Algorithm::Sha512)
     }
 
     /// Only then does the checksum of an object follow from those of its parts.
@@ -72,7 +89,7 @@ impl Algorithm {
             Algorithm::Crc32 => Some(CrcAlgorithm::Crc32IsoHdlc),
             Algorithm::Crc32c => Some(CrcAlgorithm::Crc32Iscsi),
             Algorithm::Crc64Nvme => Some(CrcAlgorithm::Crc64Nvme),
-            Algorithm::Sha1 | Algorithm::Sha256 => None,
+            Algorithm::Sha1 | Algorithm::Sha256 | Algorithm::Md5 | Algorithm::Sha512 => None,
         }
     }
 
@@ -126,6 +143,8 @@ impl Hasher {
         let digest = match algorithm.crc() {
             Some(crc) => Digest::Crc(crc_fast::Digest::new(crc)),
             None if algorithm == Algorithm::Sha1 => Digest::Sha1(Sha1::new()),
+            None if algorithm == Algorithm::Md5 => Digest::Md5(Md5::new()),
+            None if algorithm == Algorithm::Sha512 => Digest::Sha512(Sha512::new()),
             None => Digest::Sha256(Sha256::new()),
         };
         Hasher(algorithm, Box::new(digest))
@@ -136,6 +155,8 @@ impl Hasher {
             Digest::Crc(crc) => crc.update(bytes),
             Digest::Sha1(sha) => sha.update(bytes),
             Digest::Sha256(sha) => sha.update(bytes),
+            Digest::Md5(md5) => md5.update(bytes),
+            Digest::Sha512(sha) => sha.update(bytes),
         }
     }
 
@@ -144,6 +165,8 @@ impl Hasher {
             Digest::Crc(crc) => self.0.crc_digest(crc_fast::Digest::finalize(&crc)),
             Digest::Sha1(sha) => sha.finalize().to_vec(),
             Digest::Sha256(sha) => sha.finalize().to_vec(),
+            Digest::Md5(md5) => md5.finalize().to_vec(),
+            Digest::Sha512(sha) => sha.finalize().to_vec(),
         };
         Checksum { algorithm: self.0, digest, parts: 0 }
     }

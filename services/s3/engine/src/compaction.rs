@@ -9,14 +9,17 @@ use crate::bodies::PIECE_BYTES_MAX;
 use crate::error::Result;
 use crate::row_key::Span;
 use crate::rows::{BODIES, OWNERS, SPARSE};
+use crate::segments::SPARSE_WEIGHT;
 use crate::store::{Run, Store};
 use crate::stored::{Piece, SegmentId};
 
-/// From this usage on, any gain is worth the work.
+/// From this usage on, any run of sparse segments that frees one is worth the work.
 const URGENT_PERCENT: u64 = 85;
 /// Below that, a run needs this many segments that are less than half full.
 const RUN_SEGMENTS_MIN: usize = 8;
 const RUN_SEGMENTS_MAX: usize = 16;
+/// From this usage on, segments that are nearly full are compacted too.
+const LAST_RESORT_PERCENT: u64 = 90;
 /// A new segment is left when the next piece does not fit.
 const FILLED_BYTES_MIN: u64 = SEGMENT_BYTES - PIECE_BYTES_MAX as u64;
 /// In one step. Long bodies count as several, since their rows are long.
@@ -24,17 +27,24 @@ const STEP_BODIES: usize = 512;
 const PIECES_PER_BODY: usize = 64;
 
 impl Store<'_> {
-    /// Segments whose pieces need fewer new ones, so that compaction comes to an end.
+    /// Compaction comes to an end: a run needs fewer segments than it empties, or it takes one that is listed only for a
+    /// deletion, and needs no more than it empties.
     pub(crate) fn worth_compacting(&self, skipped: &[SegmentId]) -> Result<Vec<SegmentId>> {
         let is_urgent = self.state.is_fuller_than(URGENT_PERCENT);
         let sparse = self.range(SPARSE, &Span::ALL, RUN_SEGMENTS_MAX + skipped.len())?.into_iter().map(|(key, ())| key);
-        let is_eligible = |(weight, id): &(u32, SegmentId)| {
-            !skipped.contains(id) && (is_urgent || u64::from(*weight) < SEGMENT_BYTES / 2)
+        let (weights, mut run): (Vec<_>, Vec<_>) =
+            sparse.filter(|(_, id)| !skipped.contains(id)).take(RUN_SEGMENTS_MAX).unzip();
+        let frees_segment = |count: usize, filled_bytes| {
+            weights[..count].iter().copied().map(u64::from).sum::<u64>().div_ceil(filled_bytes) < count as u64
         };
-        let run: Vec<_> = sparse.filter(is_eligible).take(RUN_SEGMENTS_MAX).collect();
-        let needed = run.iter().map(|(weight, _)| u64::from(*weight)).sum::<u64>().div_ceil(FILLED_BYTES_MIN);
-        let is_worth = needed < run.len() as u64 && (is_urgent || run.len() >= RUN_SEGMENTS_MIN);
-        Ok(run.into_iter().map(|(_, id)| id).filter(|_| is_worth).collect())
+        let weight_max = if is_urgent { SPARSE_WEIGHT } else { SEGMENT_BYTES as u32 / 2 };
+        let cheap_count = weights.partition_point(|weight| *weight < weight_max);
+        if frees_segment(cheap_count, FILLED_BYTES_MIN) && (is_urgent || cheap_count >= RUN_SEGMENTS_MIN) {
+            run.truncate(cheap_count);
+            return Ok(run);
+        }
+        let is_last_resort = self.state.is_fuller_than(LAST_RESORT_PERCENT) && cheap_count < run.len();
+        Ok(if is_last_resort && frees_segment(run.len(), SEGMENT_BYTES) { run } else { Vec::new() })
     }
 }
 

@@ -91,9 +91,25 @@ codes! {
     SessionEnded 503,
     /// Not of S3: the index has to be opened again.
     IndexUnreadable 503,
+    AccessControlListNotSupported 400,
+    InvalidBucketAclWithObjectOwnership 400,
+    InvalidPolicyDocument 400,
+    InvalidStorageClass 400,
+    MalformedPOSTRequest 400,
+    MalformedPolicy 400,
+    MaxPostPreDataLengthExceededError 400,
+    NoSuchPublicAccessBlockConfiguration 404,
+    NoSuchWebsiteConfiguration 404,
+    OwnershipControlsNotFoundError 404,
+    ReplicationConfigurationNotFoundError 404,
 }
 
 impl Error {
+    pub fn not_updated() -> Error {
+        Code::ServiceUnavailable
+            .with("a server of S3 still has an earlier version, which lacks this: finish their update")
+    }
+
     pub fn disks_full() -> Error {
         Code::InsufficientStorage
             .with("the disks of the storage cluster are full: delete objects, snapshots or volumes")

@@ -13,7 +13,7 @@ use crate::row_key::{Encode, Span};
 use crate::rows::{BUCKETS, CONFIGURATIONS, CURRENT, FORMER, FORMER_SUMMARIES, SCAN, UPLOADS};
 use crate::state::DAY;
 use crate::store::{Run, Store};
-use crate::stored::{Access, Bucket, Configuration, ConfigurationKind, Millis, Object, Position, ScanStage, Version};
+use crate::stored::{Bucket, Configuration, ConfigurationKind, Millis, Object, Position, ScanStage, Version};
 pub use crate::stored::{Expiry, Filter, Rule};
 
 const RULES_MAX: usize = 1000;
@@ -101,8 +101,11 @@ impl Store<'_> {
         Ok(first.map(|(at, rule)| Expiration { at, rule }))
     }
 
-    /// Those that are enabled.
+    /// Those that are in force.
     fn rules(&self, bucket: &Bucket) -> Result<Vec<Rule>> {
+        if bucket.extension.is_released {
+            return Ok(Vec::new());
+        }
         Ok(match self.get(CONFIGURATIONS, &(bucket.id, ConfigurationKind::Lifecycle as u8))? {
             Some(Configuration::Lifecycle(rules)) => rules.into_iter().filter(|rule| rule.is_enabled).collect(),
             _ => Vec::new(),
@@ -202,8 +205,9 @@ impl Run for ApplyLifecycle {
         let position = scan.position.take().unwrap_or_default();
         if let Some((name, _)) = store.first(BUCKETS, &Span::ALL.from(&position.bucket))? {
             let Position { stage, from, .. } = if name == position.bucket { position } else { Position::default() };
-            let next = store
-                .change_bucket(&name, Access::Owner, |store, bucket, _| store.scan_bucket(bucket, stage, &from))?;
+            let next = store.change_bucket_beyond_quota(&store.guard(&name)?, |store, bucket| {
+                store.scan_bucket(bucket, stage, &from)
+            })?;
             scan.position = Some(match next {
                 Some((stage, from)) => Position { bucket: name, stage, from },
                 None => Position { bucket: name + "\0", ..Position::default() },

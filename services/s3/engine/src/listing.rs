@@ -5,11 +5,12 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
+use crate::action::Action;
 use crate::error::Result;
 use crate::row_key::{Encode, Prefix, Span};
 use crate::rows::{CURRENT_SUMMARIES, FORMER_SUMMARIES, UPLOADS};
 use crate::store::{Run, Store};
-use crate::stored::{Access, Millis, Summary};
+use crate::stored::{Millis, Summary};
 use crate::versions::{Id, VersionId};
 
 pub const PAGE_ENTRIES_MAX: usize = 1000;
@@ -87,7 +88,7 @@ impl Run for ListObjects {
     type Answer = Page<Summary>;
 
     fn run(&self, store: &mut Store<'_>) -> Result<Page<Summary>> {
-        self.0.list(store.bucket_for(&self.0.bucket, Access::Read)?.0.id, None, |span, limit| {
+        self.0.list(store.authorize(&self.0.bucket, Action::ListBucket)?.bucket.id, None, |span, limit| {
             let rows = store.range(CURRENT_SUMMARIES, span, limit)?;
             Ok(rows.into_iter().map(|((_, key), summary)| (key, 0, summary)).collect())
         })
@@ -102,7 +103,7 @@ impl Run for ListVersions {
     type Answer = Page<Summary>;
 
     fn run(&self, store: &mut Store<'_>) -> Result<Page<Summary>> {
-        let (bucket, _) = store.bucket_for(&self.0.bucket, Access::Read)?;
+        let bucket = store.authorize(&self.0.bucket, Action::ListBucketVersions)?.bucket;
         let sequence = match self.1 {
             Some(VersionId::Of(id)) => Some(id.sequence),
             // If it was deleted, its place is unknown, and the key begins again.
@@ -138,7 +139,7 @@ impl Run for ListUploads {
     type Answer = Page<(Id, Millis)>;
 
     fn run(&self, store: &mut Store<'_>) -> Result<Self::Answer> {
-        let (bucket, _) = store.bucket_for(&self.0.bucket, Access::Read)?;
+        let bucket = store.authorize(&self.0.bucket, Action::ListBucketMultipartUploads)?.bucket;
         self.0.list(bucket.id, self.1.map(|id| id.sequence), |span, limit| {
             let rows = store.range(UPLOADS, span, limit)?.into_iter();
             Ok(rows

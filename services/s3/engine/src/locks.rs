@@ -2,13 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::action::Action;
 use crate::error::{Code, Result};
 use crate::state::DAY;
 use crate::store::{Context, Run, Store};
-use crate::stored::{Access, Attributes, Bucket, Millis, Versioning};
+use crate::stored::{Attributes, Bucket, Millis, Versioning};
 pub use crate::stored::{Mode, ObjectLock, Period, Retention};
 
 const DAYS_MAX: u64 = 36_525;
+/// A client computes the end of a retention by its own clock.
+const CLOCK_SKEW_MAX: Millis = 15 * 60 * 1000;
 
 impl Period {
     fn days(self) -> u64 {
@@ -19,9 +22,27 @@ impl Period {
     }
 }
 
+impl ObjectLock {
+    fn default_retention(self, now: Millis) -> Option<Retention> {
+        self.default.map(|(mode, period)| Retention { mode, until: now + period.days() * DAY })
+    }
+}
+
 impl Retention {
     fn binds(&self, date: Millis, bypasses_governance: bool) -> bool {
         self.until > date && !(self.mode == Mode::Governance && bypasses_governance)
+    }
+}
+
+impl Store<'_> {
+    pub(crate) fn check_retention_limit(&self, retention: Option<Retention>) -> Result<()> {
+        let Some((retention, days)) = retention.zip(self.limits().retention_days) else { return Ok(()) };
+        let message = format!(
+            "the owner of the store allows a retention of at most {days} days: shorten that of the request, or the \
+             default retention of the bucket"
+        );
+        Code::InvalidRetentionPeriod
+            .unless(retention.until <= self.now() + u64::from(days) * DAY + CLOCK_SKEW_MAX, &message)
     }
 }
 
@@ -37,9 +58,7 @@ pub(crate) fn check_new(bucket: &Bucket, attributes: &Attributes) -> Result<()> 
 
 pub(crate) fn apply_default(bucket: &Bucket, attributes: &mut Attributes, now: Millis) -> Result<()> {
     check_new(bucket, attributes)?;
-    let default = bucket.lock.and_then(|lock| lock.default);
-    let default = default.map(|(mode, period)| Retention { mode, until: now + period.days() * DAY });
-    attributes.retention = attributes.retention.or(default);
+    attributes.retention = attributes.retention.or(bucket.lock.and_then(|lock| lock.default_retention(now)));
     Ok(())
 }
 
@@ -72,11 +91,22 @@ impl Run for SetObjectLock {
     type Answer = ();
 
     fn run(&self, store: &mut Store<'_>) -> Result<()> {
-        store.change_bucket(&self.bucket, Access::Owner, |_, bucket, _| {
+        let guard = store.authorize(&self.bucket, Action::PutBucketObjectLockConfiguration)?;
+        store.change_bucket(&guard, |store, bucket| {
             let is_valid = self.lock.default.is_none_or(|(_, period)| (1..=DAYS_MAX).contains(&period.days()));
             Code::InvalidRetentionPeriod.unless(is_valid, "a default retention is one day to 100 years")?;
             let is_versioned = bucket.versioning == Versioning::Enabled;
             Code::InvalidBucketState.unless(is_versioned, "Object Lock needs versioning: enable that first")?;
+            if bucket.lock.is_none() {
+                let message = format!(
+                    "a client cannot enable Object Lock in a bucket that it was given: set `objectLock` of the BucketClaim, or run \
+                     `holdfast s3 bucket set STORE {} --object-lock`",
+                    self.bucket
+                );
+                Code::AccessDenied.unless(bucket.creator.is_some(), &message)?;
+                store.enable_lock(bucket)?;
+            }
+            store.check_retention_limit(self.lock.default_retention(store.now()))?;
             bucket.lock = Some(self.lock);
             Ok(())
         })

@@ -1,23 +1,24 @@
-//! Writing, reading and deleting objects.
+//! Writes and reads objects, and changes their attributes.
 
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::bodies::{Located, NewBody};
+use crate::action::Action;
+use crate::bodies::{Locations, NewBody, NewSlices};
 use crate::checksum::{Algorithm, Checksum, ETag};
-use crate::error::{Code, Result};
+use crate::error::{Code, Error, Result};
+use crate::guard::{Guard, Subject};
 use crate::lifecycle::Expiration;
-use crate::locks::{self};
+use crate::origin::Fact;
 use crate::rows::PARTS;
 use crate::store::{Run, Store};
 use crate::stored::{
-    Access, Attributes, Bucket, Conditions, Content, Millis, Object, Retention, Tags, Usage, Version, Versioning,
+    Acl, Attributes, Bucket, Conditions, Content, Millis, Object, PublicAccess, Retention, Tags, Version, Versioning,
 };
 use crate::versions::{Id, VersionId, no_key};
+use crate::{appended, locks};
 
-/// The deletions of one call. A gateway makes several calls for more.
-pub const DELETIONS_MAX: usize = 100;
 /// How far a request searches among the former versions of a key.
 pub(crate) const SEARCHED_VERSIONS_MAX: usize = 100;
 
@@ -44,8 +45,11 @@ impl Store<'_> {
         mut object: Object,
         conditions: &Conditions,
     ) -> Result<Written> {
-        conditions.judge_change(self.current(bucket, key)?.as_ref().and_then(Version::object_and_time))?;
+        if *conditions != Conditions::default() {
+            conditions.judge_change(self.current(bucket, key)?.as_ref().and_then(Version::object_and_time))?;
+        }
         locks::apply_default(bucket, &mut object.attributes, self.now())?;
+        self.check_retention_limit(object.attributes.retention)?;
         let version = self.add_version(bucket, key, Some(object))?;
         self.written(bucket, key, &version)
     }
@@ -57,44 +61,25 @@ impl Store<'_> {
         Ok(Written { version: version.head.shown_id(bucket), modified, etag, checksum, expiration })
     }
 
-    fn existing_version(&self, bucket: &Bucket, key: &String, id: Option<VersionId>) -> Result<Version> {
-        let missing = || if id.is_some() { Code::NoSuchVersion.with("the key has no such version") } else { no_key() };
-        self.version(bucket, key, id)?.ok_or_else(missing)
-    }
-
-    fn delete_object(
+    pub(crate) fn authorize_new_object(
         &mut self,
-        bucket: &mut Bucket,
-        access: Access,
-        deletion: &Deletion,
-        bypasses: bool,
-    ) -> Result<Deleted> {
-        let Deletion { key, version: id, conditions } = deletion;
-        let Some(id) = *id else {
-            if *conditions != Conditions::default() {
-                let former = self.former_versions(bucket, key, SEARCHED_VERSIONS_MAX)?;
-                let newest = self.current(bucket, key)?.into_iter().chain(former).find(|it| it.object.is_some());
-                let Some(newest) = newest else { return Ok(Deleted::default()) };
-                conditions.judge_change(newest.object_and_time())?;
-            }
-            let marker = self.hide_key(bucket, key)?;
-            return Ok(Deleted { is_marker: marker.is_some(), version: marker.map(|marker| marker.head.id()) });
-        };
-        let may_destroy = access == Access::Owner || bucket.versioning == Versioning::Never;
-        Code::AccessDenied.unless(may_destroy, "deleting a version needs the access `owner`")?;
-        let Some(version) = self.version(bucket, key, Some(id))? else {
-            return Ok(Deleted { is_marker: false, version: Some(id) });
-        };
-        if let Some((object, modified)) = version.object_and_time() {
-            conditions.judge_change(Some((object, modified)))?;
-            locks::check_removal(&object.attributes, self.context.date, bypasses)?;
+        guard: &Guard<'_>,
+        key: &String,
+        attributes: &Attributes,
+    ) -> Result<()> {
+        self.authorize_on_key(guard, Action::PutObject, key)?;
+        if attributes.need_format_2() {
+            self.require_format_2()?;
         }
-        self.delete_and_promote_older(bucket, key, &version)?;
-        Ok(Deleted { is_marker: version.object.is_none(), version: Some(id) })
+        guard.require_for_attributes(key, attributes)
     }
 }
 
-/// Refuses a write before its data is sent, if its commit would be refused now. Returns the algorithm of the upload.
+fn no_version(id: Option<VersionId>) -> Error {
+    if id.is_some() { Code::NoSuchVersion.with("the key has no such version") } else { no_key() }
+}
+
+/// Refuses a write before its data is sent, if its commit would be refused now.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PrepareWrite {
     pub name: Name,
@@ -104,24 +89,45 @@ pub struct PrepareWrite {
     pub part: Option<(Id, u16)>,
 }
 
-impl Run for PrepareWrite {
-    type Answer = Option<Algorithm>;
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Prepared {
+    /// That of the upload of a part.
+    pub algorithm: Option<Algorithm>,
+    /// Likewise.
+    #[serde(with = "appended")]
+    pub key_digest: Option<String>,
+    /// The quotas of bytes that apply, each with a name for whose it is.
+    #[serde(with = "appended")]
+    pub quotas: Vec<(String, u64)>,
+}
 
-    fn run(&self, store: &mut Store<'_>) -> Result<Option<Algorithm>> {
-        let (bucket, _) = store.bucket_for(&self.name.bucket, Access::Write)?;
-        let (replaced_bytes, added_objects, algorithm) = if let Some((id, number)) = self.part {
-            let algorithm = store.upload(&bucket, &self.name.key, id)?.algorithm;
-            (store.get(PARTS, &(id.sequence, number))?.map_or(0, |part| part.size), 0, algorithm)
+impl Run for PrepareWrite {
+    type Answer = Prepared;
+
+    fn run(&self, store: &mut Store<'_>) -> Result<Prepared> {
+        let key = &self.name.key;
+        let mut guard = store.guard(&self.name.bucket)?;
+        let mut later = guard.bucket.clone();
+        let mut prepared = Prepared::default();
+        let replaced_bytes = if let Some((id, number)) = self.part {
+            let upload = store.authorize_upload(&mut guard, Action::PutObject, key, id)?;
+            prepared.algorithm = upload.algorithm;
+            prepared.key_digest = upload.attributes.key_digest().map(str::to_owned);
+            store.get(PARTS, &(id.sequence, number))?.map(|part| part.size)
         } else {
-            let current = store.current(&bucket, &self.name.key)?;
-            self.conditions.judge_change(current.as_ref().and_then(Version::object_and_time))?;
-            let null = store.version(&bucket, &self.name.key, Some(VersionId::Null))?;
-            let replaced = null.and_then(|null| null.object).filter(|_| bucket.versioning != Versioning::Enabled);
-            (replaced.as_ref().map_or(0, |object| object.size), u64::from(replaced.is_none()), None)
+            store.authorize_on_key(&guard, Action::PutObject, key)?;
+            self.conditions.judge_change(store.current(&later, key)?.as_ref().and_then(Version::object_and_time))?;
+            let null = store.version(&later, key, Some(VersionId::Null))?;
+            let replaced = null.and_then(|null| null.object).filter(|_| later.versioning != Versioning::Enabled);
+            later.usage.objects += u64::from(replaced.is_none());
+            replaced.map(|object| object.size)
         };
-        let Usage { bytes, objects } = bucket.usage;
-        bucket.check_quota(Usage { bytes: bytes + self.size - replaced_bytes, objects: objects + added_objects })?;
-        store.check_space(self.size).map(|()| algorithm)
+        later.usage.bytes = later.usage.bytes + self.size - replaced_bytes.unwrap_or(0);
+        store.check_quotas(&guard.bucket, &later)?;
+        store.check_space(self.size)?;
+        prepared.quotas.extend(store.namespace_quota(&later.namespace).map(|quota| (later.tenant(), quota)));
+        prepared.quotas.extend((later.quota.bytes > 0).then_some((guard.name, later.quota.bytes)));
+        Ok(prepared)
     }
 }
 
@@ -132,18 +138,23 @@ pub struct PutObject {
     pub body: NewBody,
     pub attributes: Attributes,
     pub conditions: Conditions,
+    #[serde(with = "appended")]
+    pub slices: NewSlices,
 }
 
 impl Run for PutObject {
     type Answer = Written;
 
     fn run(&self, store: &mut Store<'_>) -> Result<Written> {
-        store.change_bucket(&self.name.bucket, Access::Write, |store, bucket, _| {
+        let guard = store.guard(&self.name.bucket)?;
+        store.authorize_new_object(&guard, &self.name.key, &self.attributes)?;
+        store.change_bucket(&guard, |store, bucket| {
             let object = Object {
                 size: self.body.size(),
                 etag: ETag { md5: self.body.md5, parts: 0 },
-                content: store.add_body(&self.body.pieces)?,
-                checksum: Some(self.body.checksum.clone()),
+                content: store.add_body(&self.body.pieces, &self.slices)?,
+                // It would give a short encrypted object away.
+                checksum: self.attributes.key_digest().is_none().then(|| self.body.checksum.clone()),
                 attributes: self.attributes.clone(),
             };
             store.write_object(bucket, &self.name.key, object, &self.conditions)
@@ -168,8 +179,11 @@ pub struct GetObject {
     pub version: Option<VersionId>,
     pub selection: Selection,
     pub reads_data: bool,
-    /// Whether anybody may ask this of a public bucket.
+    /// The action is `GetObject`.
     pub is_for_public: bool,
+    /// Any other action. Earlier versions do not name it.
+    #[serde(with = "appended")]
+    pub action: Option<Action>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -183,34 +197,71 @@ pub struct Found {
     /// That of the selected bytes, if there is one.
     pub checksum: Option<Checksum>,
     /// The first pieces of the range.
-    pub pieces: Vec<Located>,
+    pub locations: Locations,
+    /// Its bucket lets everybody read all objects.
+    #[serde(with = "appended")]
+    pub is_public: bool,
 }
 
 impl Run for GetObject {
     type Answer = Found;
 
     fn run(&self, store: &mut Store<'_>) -> Result<Found> {
-        let Name { bucket: name, key } = &self.name;
-        let (bucket, is_stranger) = match store.bucket_for(name, Access::Read) {
-            Err(error) if error.code == Code::AccessDenied && self.is_for_public && self.version.is_none() => {
-                (Some(store.bucket(name)?).filter(|bucket| bucket.is_public).ok_or(error)?, true)
-            }
-            found => (found?.0, false),
+        let key = &self.name.key;
+        let mut guard = store.guard(&self.name.bucket)?;
+        let version = store.version(&guard.bucket, key, self.version)?;
+        let subject = Subject { key, attributes: version.as_ref().and_then(Version::attributes) };
+        let shows_tags = self.authorize(&mut guard, subject)?;
+        let version = version.ok_or_else(|| no_version(self.version))?;
+        let mut found = Found {
+            shown_id: version.head.shown_id(&guard.bucket),
+            has_lock: guard.bucket.lock.is_some(),
+            expiration: store.expiration(&guard.bucket, key, &version)?,
+            range: None,
+            checksum: None,
+            locations: Locations::default(),
+            is_public: guard.bucket.is_public,
+            version,
         };
-        let mut version = store.existing_version(&bucket, key, self.version)?;
-        let (mut range, mut checksum, mut pieces) = (None, None, Vec::new());
-        if let Some(object) = &version.object {
-            (range, checksum) = select(store, object, self.selection)?;
-            if let Some(range) = range.clone().filter(|_| self.reads_data) {
-                pieces = store.locate(object.content, range)?;
-            }
+        let Some(object) = &mut found.version.object else { return Ok(found) };
+        if object.attributes.need_format_2() {
+            store.require_current_gateway()?;
         }
-        let expiration = store.expiration(&bucket, key, &version)?;
-        if let Some(object) = version.object.as_mut().filter(|_| is_stranger) {
+        if !shows_tags {
             object.attributes.tags.clear();
         }
-        let (shown_id, has_lock) = (version.head.shown_id(&bucket), bucket.lock.is_some());
-        Ok(Found { version, shown_id, has_lock, expiration, range, checksum, pieces })
+        let is_encrypted = object.attributes.key_digest().is_some();
+        let (range, checksum) = select(store, object, self.selection)?;
+        if let Some(range) = range.clone().filter(|_| self.reads_data) {
+            found.locations = store.locate(object.content, range, is_encrypted)?;
+        }
+        Ok(Found { range, checksum: checksum.filter(|_| !is_encrypted), ..found })
+    }
+}
+
+impl GetObject {
+    /// Returns whether the caller may also see the tags.
+    fn authorize(&self, guard: &mut Guard<'_>, subject: Subject<'_>) -> Result<bool> {
+        let action =
+            if self.is_for_public { Action::GetObject } else { self.action.unwrap_or(Action::GetObjectTagging) };
+        let names_version = self.version.is_some();
+        // Naming a version avoids no denial, and neither does asking for the attributes alone.
+        if names_version {
+            guard.require_no_denial(action, subject)?;
+        }
+        if action == Action::GetObjectAttributes {
+            guard.require_no_denial(Action::GetObject, subject)?;
+        }
+        if let Err(refusal) = guard.require(action.with_version(names_version), subject) {
+            // A client that may list a key may learn that it has no object.
+            guard.replace_facts(|fact| *fact == Fact::Prefix, &[(Fact::Prefix, subject.key.to_owned())]);
+            if names_version || subject.attributes.is_some() || !guard.allows(Action::ListBucket, Subject::BUCKET)? {
+                return Err(refusal);
+            }
+            return Err(no_key());
+        }
+        let has_tags = subject.attributes.is_some_and(|attributes| !attributes.tags.is_empty());
+        Ok(has_tags && guard.allows(Action::GetObjectTagging.with_version(names_version), subject)?)
     }
 }
 
@@ -241,70 +292,72 @@ pub enum Change {
     Tags(Tags),
     Retention { retention: Option<Retention>, bypasses_governance: bool },
     LegalHold(bool),
+    Acl(Acl),
+    DeleteTags,
 }
 
 impl Run for ChangeObject {
     type Answer = Option<VersionId>;
 
     fn run(&self, store: &mut Store<'_>) -> Result<Option<VersionId>> {
-        let (bucket, access) = store.bucket_for(&self.name.bucket, Access::Write)?;
-        let mut version = store.existing_version(&bucket, &self.name.key, self.version)?;
+        let key = &self.name.key;
+        let guard = store.guard(&self.name.bucket)?;
+        let version = store.version(&guard.bucket, key, self.version)?;
+        let action =
+            self.change.action().with_version(self.version.is_some() && guard.bucket.versioning != Versioning::Never);
+        guard.require(action, Subject { key, attributes: version.as_ref().and_then(Version::attributes) })?;
+        let mut version = version.ok_or_else(|| no_version(self.version))?;
         let is_marker =
             || if self.version.is_some() { Code::MethodNotAllowed.with("it is a delete marker") } else { no_key() };
-        let attributes = &mut version.object.as_mut().ok_or_else(is_marker)?.attributes;
-        match &self.change {
-            Change::Tags(tags) => attributes.tags = tags.clone(),
-            Change::Retention { retention, bypasses_governance } => {
-                locks::check_enabled(bucket.lock.is_some())?;
-                let bypasses = *bypasses_governance && access == Access::Owner;
-                locks::check_change(attributes.retention, *retention, &store.context, bypasses)?;
-                attributes.retention = *retention;
-            }
-            Change::LegalHold(is_on) => {
-                locks::check_enabled(bucket.lock.is_some())?;
-                Code::AccessDenied
-                    .unless(*is_on || access == Access::Owner, "ending a legal hold needs the access `owner`")?;
-                attributes.legal_hold = Some(*is_on);
-            }
+        self.apply(store, &guard, &mut version.object.as_mut().ok_or_else(is_marker)?.attributes)?;
+        let save = |store: &mut Store<'_>, bucket: &mut Bucket| store.save_version(bucket, key, &version);
+        match self.change {
+            Change::Tags(_) => store.change_bucket(&guard, save)?,
+            _ => store.change_bucket_beyond_quota(&guard, save)?,
         }
-        store.save_version(&bucket, &self.name.key, &version).map(|()| version.head.shown_id(&bucket))
+        Ok(version.head.shown_id(&guard.bucket))
     }
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-pub struct DeleteObjects {
-    pub bucket: String,
-    /// At most [`DELETIONS_MAX`].
-    pub deletions: Vec<Deletion>,
-    pub bypasses_governance: bool,
+impl ChangeObject {
+    fn apply(&self, store: &mut Store<'_>, guard: &Guard<'_>, attributes: &mut Attributes) -> Result<()> {
+        match &self.change {
+            Change::Tags(tags) => attributes.tags = tags.clone(),
+            Change::DeleteTags => attributes.tags.clear(),
+            Change::Retention { retention, bypasses_governance } => {
+                locks::check_enabled(guard.bucket.lock.is_some())?;
+                let subject = Subject { key: &self.name.key, attributes: Some(attributes) };
+                let bypasses = *bypasses_governance && guard.allows(Action::BypassGovernanceRetention, subject)?;
+                locks::check_change(attributes.retention, *retention, &store.context, bypasses)?;
+                store.check_retention_limit(*retention)?;
+                attributes.retention = *retention;
+            }
+            Change::LegalHold(is_on) => {
+                locks::check_enabled(guard.bucket.lock.is_some())?;
+                attributes.legal_hold = Some(*is_on);
+            }
+            Change::Acl(acl) => {
+                store.require_format_2()?;
+                guard.check_new_acl(*acl, PublicAccess::Get)?;
+                let message =
+                    "all objects of the bucket are public, and only its claim or an administrator changes that";
+                Code::NotImplemented.unless(*acl != Acl::Private || !guard.bucket.is_public, message)?;
+                attributes.set_acl(*acl);
+            }
+        }
+        Ok(())
+    }
 }
 
-/// It succeeds if there is nothing to delete, whatever its conditions.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Deletion {
-    pub key: String,
-    pub version: Option<VersionId>,
-    pub conditions: Conditions,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deleted {
-    /// A delete marker was added or removed.
-    pub is_marker: bool,
-    pub version: Option<VersionId>,
-}
-
-impl Run for DeleteObjects {
-    type Answer = Vec<Result<Deleted>>;
-
-    fn run(&self, store: &mut Store<'_>) -> Result<Self::Answer> {
-        store.change_bucket(&self.bucket, Access::Write, |store, bucket, access| {
-            let delete = |deletion| match store.delete_object(bucket, access, deletion, self.bypasses_governance) {
-                // Only these come before any change.
-                Err(error) if !matches!(error.code, Code::AccessDenied | Code::PreconditionFailed) => Err(error),
-                outcome => Ok(outcome),
-            };
-            self.deletions.iter().map(delete).collect()
-        })
+impl Change {
+    fn action(&self) -> Action {
+        match self {
+            Change::DeleteTags => Action::DeleteObjectTagging,
+            Change::Tags(_) => Action::PutObjectTagging,
+            Change::Retention { .. } => Action::PutObjectRetention,
+            Change::LegalHold(true) => Action::PutObjectLegalHold,
+            Change::LegalHold(false) => Action::EndLegalHold,
+            Change::Acl(_) => Action::PutObjectAcl,
+        }
     }
 }

@@ -4,11 +4,13 @@
 
 use std::cmp::Reverse;
 
+const TYPICAL_KEY_BYTES: usize = 32;
+
 pub(crate) trait Encode {
     fn append_to(&self, bytes: &mut Vec<u8>);
 
     fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(TYPICAL_KEY_BYTES);
         self.append_to(&mut bytes);
         bytes
     }

@@ -15,6 +15,8 @@ use crate::stored::{Segment, Space, Stage};
 
 /// A sealed segment below this weight is listed for compaction.
 pub(crate) const SPARSE_WEIGHT: u32 = (SEGMENT_BYTES * 7 / 10) as u32;
+/// So is one that has lost this weight. One that is merely not full may have pieces that cannot lie closer.
+const FREED_WEIGHT_MIN: u32 = (SEGMENT_BYTES / 16) as u32;
 /// What gateways may have in segments that they were granted and have not filled.
 const GRANTED_BYTES_MAX: u64 = 128 << 20;
 /// How much fuller than the others a preferred data volume may get.
@@ -36,7 +38,7 @@ impl Segment {
             (Stage::Free, _) => List::Free,
             (Stage::Granted(session), _) => List::Granted(session),
             (Stage::Sealed, 0) => List::Dead,
-            (Stage::Sealed, weight @ ..SPARSE_WEIGHT) => List::Sparse(weight),
+            (Stage::Sealed, weight) if weight < SPARSE_WEIGHT || self.freed >= FREED_WEIGHT_MIN => List::Sparse(weight),
             (Stage::Sealed, _) => List::None,
         }
     }
@@ -91,7 +93,8 @@ impl Store<'_> {
         let former = self.segment(id)?;
         let weight = u32::try_from(i64::from(former.weight) + change);
         let weight = weight.map_err(|_| damaged(format_args!("{id} has less than its bodies")))?;
-        self.set_segment(id, former, Segment { weight, ..former })
+        let freed = if self.has_format_2() { former.freed + former.weight.saturating_sub(weight) } else { 0 };
+        self.set_segment(id, former, Segment { weight, freed, ..former })
     }
 
     /// Whether more segments will be free soon without anybody's help.

@@ -3,11 +3,12 @@
 use holdfast_service_names::s3::{RESERVED_SEGMENTS, SEGMENT_BYTES};
 use serde::{Deserialize, Serialize};
 
+use crate::appended;
 use crate::error::Result;
 use crate::rows::SETTINGS;
 use crate::store::{Run, Store};
 use crate::stored::Millis;
-pub use crate::stored::{Space, State};
+pub use crate::stored::{Space, State, StateExtension};
 
 pub const DAY: Millis = 24 * 60 * 60 * 1000;
 
@@ -50,14 +51,29 @@ pub struct Status {
     pub state: State,
     pub index_quota_bytes: u64,
     pub settings: Option<Vec<u8>>,
+    /// `None`: the store has the format 1.
+    #[serde(with = "appended")]
+    pub extension: Option<StateExtension>,
+}
+
+impl Status {
+    /// Without the trash, which is emptied as soon as its space is needed.
+    pub fn used_bytes(&self) -> u64 {
+        let trash_bytes = self.extension.as_ref().map_or(0, |extension| extension.trash_bytes);
+        (self.state.size_bytes() - self.state.free_bytes()).saturating_sub(trash_bytes)
+    }
 }
 
 impl Run for GetStatus {
     type Answer = Status;
 
     fn run(&self, store: &mut Store<'_>) -> Result<Status> {
-        let (settings, index_quota_bytes) = (store.get(SETTINGS, &())?, store.context.index_quota_bytes);
-        Ok(Status { state: store.state.clone(), index_quota_bytes, settings })
+        Ok(Status {
+            state: store.state.clone(),
+            index_quota_bytes: store.context.index_quota_bytes,
+            settings: store.get(SETTINGS, &())?,
+            extension: store.extension.clone(),
+        })
     }
 }
 
@@ -91,6 +107,21 @@ impl Run for SaveDate {
 
     fn run(&self, store: &mut Store<'_>) -> Result<()> {
         store.save_state();
+        Ok(())
+    }
+}
+
+/// Gives the store the format 2, which servers of earlier versions cannot open. A repetition changes nothing.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct UpgradeFormat;
+
+impl Run for UpgradeFormat {
+    type Answer = ();
+
+    fn run(&self, store: &mut Store<'_>) -> Result<()> {
+        if !store.has_format_2() {
+            store.begin_format_2();
+        }
         Ok(())
     }
 }

@@ -3,16 +3,21 @@
 use std::ops::ControlFlow;
 
 use holdfast_service_journal::{Changes, Rows, Transaction};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
-use crate::error::{Result, damaged};
+use crate::error::{Error, Result, damaged};
+use crate::origin::{Caller, Circumstances};
 use crate::row_key::{Decode, Encode, Span};
-use crate::rows::{STATE, Table};
-use crate::stored::{Millis, State, decode, encode};
+use crate::rows::{CURRENT, EXTENDED_STATE, FORMER, OF_BUCKETS, STATE, Table, UPLOADS};
+use crate::stored::{Limits, Millis, State, StateExtension, Summary, Upload, decode, encode};
 
 /// What a row takes in a page of the tree, beside its key and its value.
 const ROW_BYTES: u64 = 8;
+/// About what the rows of a short body take, and those of a part with its body. They are a part of the format.
+const BODY_ROW_BYTES: u64 = 64;
+const PART_ROW_BYTES: u64 = 144;
+const FORMAT: u8 = 2;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Context {
@@ -29,15 +34,6 @@ pub struct Context {
     pub is_any_part_on_full_disks: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Caller {
-    Anonymous,
-    /// The request was signed with the access key of this identifier.
-    Key(String),
-    /// It has all rights, except to remove what is locked.
-    Server,
-}
-
 /// What a call does.
 pub trait Run {
     type Answer: Serialize + DeserializeOwned;
@@ -51,16 +47,66 @@ pub struct Store<'a> {
     rows: Transaction<'a>,
     pub(crate) context: Context,
     pub(crate) caller: &'a Caller,
+    pub(crate) circumstances: Option<&'a Circumstances>,
     /// That of the gateway, in a change.
     pub(crate) session: Option<u64>,
     pub(crate) state: State,
+    /// `None`: the store has the format 1.
+    pub(crate) extension: Option<StateExtension>,
+    /// The keys of changed rows of a bucket, each with the bytes that the bucket has yet to count.
+    pub(crate) changed_bucket_rows: Vec<(Vec<u8>, i64)>,
 }
 
 impl<'a> Store<'a> {
-    pub(crate) fn open(rows: &'a dyn Rows, context: Context, caller: &'a Caller) -> Result<Store<'a>> {
-        let mut store = Store { rows: Transaction::new(rows), context, caller, session: None, state: State::default() };
-        store.state = store.get(STATE, &())?.unwrap_or_default();
+    pub(crate) fn open(
+        rows: &'a dyn Rows,
+        context: Context,
+        caller: &'a Caller,
+        circumstances: Option<&'a Circumstances>,
+    ) -> Result<Store<'a>> {
+        let mut store = Store {
+            rows: Transaction::new(rows),
+            context,
+            caller,
+            circumstances,
+            session: None,
+            state: State::default(),
+            extension: None,
+            changed_bucket_rows: Vec::new(),
+        };
+        match store.get(EXTENDED_STATE, &FORMAT)? {
+            Some((state, extension)) => {
+                store.state = state;
+                store.extension = Some(extension);
+            }
+            None => store.state = store.get(STATE, &())?.unwrap_or_default(),
+        }
         Ok(store)
+    }
+
+    pub(crate) fn has_format_2(&self) -> bool {
+        self.extension.is_some()
+    }
+
+    pub(crate) fn limits(&self) -> Limits {
+        self.extension.as_ref().map(|extension| extension.limits).unwrap_or_default()
+    }
+
+    pub(crate) fn require_format_2(&mut self) -> Result<&mut StateExtension> {
+        self.extension.as_mut().ok_or_else(Error::not_updated)
+    }
+
+    /// Refuses the gateways that know neither policies, nor ACLs, nor the keys of clients.
+    pub(crate) fn require_current_gateway(&self) -> Result<()> {
+        if self.circumstances.is_none() && *self.caller != Caller::Server {
+            return Err(Error::not_updated());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn begin_format_2(&mut self) {
+        self.extension = Some(StateExtension { uncounted_from: Some(String::new()), ..StateExtension::default() });
+        self.rows.put(vec![STATE.0], Vec::new());
     }
 
     /// For new versions and uploads. A clock that was set back does not make them old.
@@ -119,6 +165,27 @@ impl<'a> Store<'a> {
         outcome.map(drop)
     }
 
+    /// Visits the rows of a bucket from this key on, each with the bytes that the bucket counts for it.
+    pub(crate) fn visit_bucket_rows(
+        &self,
+        bucket: u64,
+        from: &[u8],
+        mut visit: impl FnMut(&[u8], u64) -> bool,
+    ) -> Result<()> {
+        let mut goes_on = true;
+        for table in OF_BUCKETS {
+            let first = (table, bucket).to_bytes().max(from.to_vec());
+            let end = (table, bucket + 1).to_bytes();
+            if goes_on && first < end {
+                self.rows.scan(&first, &end, &mut |key, value| {
+                    goes_on = visit(key, charged_bytes(key, value));
+                    if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                })?;
+            }
+        }
+        Ok(())
+    }
+
     /// What [`State::index_bytes`] has to be.
     pub(crate) fn count_bytes(&self) -> Result<u64> {
         let mut bytes = 0;
@@ -130,11 +197,17 @@ impl<'a> Store<'a> {
     }
 
     pub(crate) fn put<K, V: Serialize>(&mut self, table: Table<K, V>, key: &impl Encode, value: &V) -> Result<()> {
-        let (key, value) = ((table.0, key).to_bytes(), encode(value));
+        let key = (table.0, key).to_bytes();
         self.uncount(&key)?;
-        self.state.index_bytes += row_bytes(&key, &value);
-        self.rows.put(key, value);
+        self.add_row(key, encode(value));
         Ok(())
+    }
+
+    /// For a row that cannot exist yet, which saves the search for it.
+    pub(crate) fn insert<K, V: Serialize>(&mut self, table: Table<K, V>, key: &impl Encode, value: &V) {
+        let key = (table.0, key).to_bytes();
+        debug_assert!(!matches!(self.rows.get(&key), Ok(Some(_))), "the row must be new");
+        self.add_row(key, encode(value));
     }
 
     pub(crate) fn delete<K, V>(&mut self, table: Table<K, V>, key: &impl Encode) -> Result<()> {
@@ -153,7 +226,10 @@ impl<'a> Store<'a> {
     /// Has the state stored even if no row changes.
     pub(crate) fn save_state(&mut self) {
         self.state.date = self.state.date.max(self.context.date);
-        self.rows.put(vec![STATE.0], encode(&self.state));
+        match &self.extension {
+            Some(extension) => self.rows.put(vec![EXTENDED_STATE.0, FORMAT], encode(&(&self.state, extension))),
+            None => self.rows.put(vec![STATE.0], encode(&self.state)),
+        }
     }
 
     pub(crate) fn finish(mut self) -> Changes {
@@ -167,11 +243,24 @@ impl<'a> Store<'a> {
         self.rows.finish()
     }
 
+    fn add_row(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.state.index_bytes += row_bytes(&key, &value);
+        self.note_bucket_row(&key, &value, 1);
+        self.rows.put(key, value);
+    }
+
     /// Returns whether the row exists.
     fn uncount(&mut self, key: &[u8]) -> Result<bool> {
         let Some(former) = self.rows.get(key)? else { return Ok(false) };
         reduce(&mut self.state.index_bytes, row_bytes(key, &former));
+        self.note_bucket_row(key, &former, -1);
         Ok(true)
+    }
+
+    fn note_bucket_row(&mut self, key: &[u8], value: &[u8], sign: i64) {
+        if OF_BUCKETS.contains(&key[0]) {
+            self.changed_bucket_rows.push((key.to_vec(), sign * charged_bytes(key, value) as i64));
+        }
     }
 }
 
@@ -183,6 +272,18 @@ pub(crate) fn reduce(count: &mut u64, by: u64) {
 
 fn row_bytes(key: &[u8], value: &[u8]) -> u64 {
     ROW_BYTES + (key.len() + value.len()) as u64
+}
+
+/// A row of a bucket also stands for those of its body or parts, whose keys do not name the bucket.
+fn charged_bytes(key: &[u8], value: &[u8]) -> u64 {
+    let parts = if key[0] == CURRENT.0 || key[0] == FORMER.0 {
+        decode(value).and_then(|summary: Summary| summary.object).map(|(_, etag)| etag.parts)
+    } else if key[0] == UPLOADS.0 {
+        decode(value).map(|upload: Upload| upload.parts)
+    } else {
+        None
+    };
+    row_bytes(key, value) + parts.map_or(0, |parts| BODY_ROW_BYTES + u64::from(parts) * PART_ROW_BYTES)
 }
 
 fn decode_row<V: DeserializeOwned>(table: u8, value: &[u8]) -> Result<V> {

@@ -1,12 +1,15 @@
 //! The values of the rows, in the format of postcard. That has the fields of a struct in their order, and the position of a
-//! variant. So no type here may change within the kind `s3store1`, except that an enum may gain variants at its end.
+//! variant. So no type here may change, except that an enum may gain variants at its end, and a row may get [`appended`] fields.
+//! Those belong to the format 2, and have their defaults while a store has the format 1.
 
 use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::appended;
 use crate::checksum::{Algorithm, Checksum, ETag};
+use crate::origin::Facts;
 
 /// Milliseconds since 1970.
 pub type Millis = u64;
@@ -26,6 +29,51 @@ pub struct State {
     pub(crate) day: Millis,
     /// From part 1 on.
     pub data_volumes: Vec<Space>,
+}
+
+/// What the format 2 adds to the [`State`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateExtension {
+    pub limits: Limits,
+    /// The sum of those of all entries of the trash.
+    pub trash_bytes: u64,
+    /// Buckets from this name on may have rows that are not counted yet.
+    pub(crate) uncounted_from: Option<String>,
+}
+
+/// What the owner of a store allows its tenants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    pub public_access: PublicAccess,
+    /// Zero: no further bucket gets Object Lock.
+    pub retention_days: Option<u32>,
+    /// The quota of each namespace; zero: none.
+    pub namespace_bytes: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits { public_access: PublicAccess::Get, retention_days: None, namespace_bytes: 0 }
+    }
+}
+
+/// What may be granted to everybody. Each includes the former ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum PublicAccess {
+    #[default]
+    None,
+    /// Reading current objects by their keys.
+    Get,
+    List,
+    Write,
+}
+
+/// What one or more buckets take.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Taken {
+    pub bytes: u64,
+    pub row_bytes: u64,
+    pub buckets: u64,
 }
 
 /// The segments of one data volume.
@@ -53,6 +101,12 @@ pub struct AccessKey {
     pub may_create_buckets: bool,
     /// By the name of the bucket, with its identifier.
     pub(crate) buckets: BTreeMap<String, (u64, Access)>,
+    /// What the buckets that it creates allow.
+    #[serde(with = "appended")]
+    pub public_access: PublicAccess,
+    /// Buckets up to this identifier are older than the key. A deleted key with the same identifier may have created them.
+    #[serde(with = "appended")]
+    pub(crate) created_after: u64,
 }
 
 pub type Tags = BTreeMap<String, String>;
@@ -71,6 +125,74 @@ pub struct Bucket {
     /// A zero is no limit.
     pub quota: Usage,
     pub usage: Usage,
+    #[serde(with = "appended")]
+    pub extension: BucketExtension,
+}
+
+/// What the format 2 adds to a [`Bucket`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketExtension {
+    /// What its clients may grant to everybody.
+    pub public_access: PublicAccess,
+    /// Its claim was deleted. Nothing in it expires or is granted until it has one again.
+    pub is_released: bool,
+    pub has_policy: bool,
+    pub acl: Acl,
+    pub block: Option<PublicAccessBlock>,
+    pub ownership: Option<Ownership>,
+    /// A setting of lifecycles that has no effect without transitions. Terraform waits until it reads it back.
+    pub transition_minimum_varies: bool,
+    /// What its counted rows take in the index.
+    pub row_bytes: u64,
+    pub(crate) counted: Counted,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Counted {
+    /// The rows with lower keys than this.
+    Below(Vec<u8>),
+    All,
+}
+
+impl Counted {
+    pub fn includes(&self, key: &[u8]) -> bool {
+        !matches!(self, Counted::Below(end) if key >= end.as_slice())
+    }
+}
+
+impl Default for Counted {
+    fn default() -> Counted {
+        Counted::Below(Vec::new())
+    }
+}
+
+/// The canned ACLs that differ in a store, where all objects have one owner.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Acl {
+    #[default]
+    Private,
+    PublicRead,
+    PublicReadWrite,
+    /// Every key of the store may read.
+    AuthenticatedRead,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PublicAccessBlock {
+    /// New public ones are refused.
+    pub blocks_acls: bool,
+    pub ignores_acls: bool,
+    /// A new public one is refused.
+    pub blocks_policy: bool,
+    /// Its public statements are ignored, and so is [`Bucket::is_public`].
+    pub restricts_policy: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ownership {
+    BucketOwnerEnforced,
+    BucketOwnerPreferred,
+    ObjectWriter,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,13 +216,16 @@ pub enum Configuration {
     Cors(Vec<CorsRule>),
     Lifecycle(Vec<Rule>),
     Tags(Tags),
+    /// As the client has sent it.
+    Policy(String),
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConfigurationKind {
     Cors = 0,
     Lifecycle = 1,
     Tags = 2,
+    Policy = 3,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -229,7 +354,7 @@ pub struct Object {
 /// What a client gives an object beside its data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
-    /// They are sent back with the object. The names are in lower case.
+    /// They are sent back with the object. The names are in lower case. The module `attributes` keeps further ones here.
     pub headers: Vec<(String, String)>,
     pub tags: Tags,
     pub retention: Option<Retention>,
@@ -260,6 +385,12 @@ pub(crate) struct Upload {
     pub(crate) attributes: Attributes,
     /// They have to hold at its completion too.
     pub(crate) conditions: Conditions,
+    /// The number of those that it has got in the format 2.
+    #[serde(with = "appended")]
+    pub(crate) parts: u16,
+    /// What the request that created it has specified for the object.
+    #[serde(with = "appended")]
+    pub(crate) facts: Facts,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -291,10 +422,28 @@ pub struct Piece {
     pub hash: [u8; 8],
 }
 
+/// What verifies and decrypts each slice of a piece by itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Slices {
+    /// The first bytes of the hash of each, as it is stored.
+    pub hashes: Vec<[u8; 4]>,
+    pub encryption: Option<Encryption>,
+}
+
+/// `services/s3/data/src/customer_key.rs` specifies the cipher.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Encryption {
+    pub salt: [u8; 16],
+    pub tags: Vec<[u8; 16]>,
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Trash {
     pub(crate) since: Millis,
     pub item: Item,
+    /// The data that it keeps.
+    #[serde(with = "appended")]
+    pub bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -324,6 +473,9 @@ pub(crate) struct Segment {
     pub stage: Stage,
     /// About the bytes of the pieces that bodies have in it.
     pub weight: u32,
+    /// The weight that it has lost in this generation.
+    #[serde(with = "appended")]
+    pub freed: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -342,6 +494,11 @@ pub(crate) struct StoredAnswer {
 }
 
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
+    // Most values are short, and growing a vector from nothing costs more than encoding them.
+    let mut buffer = [0; 512];
+    if let Ok(bytes) = postcard::to_slice(value, &mut buffer) {
+        return bytes.to_vec();
+    }
     postcard::to_allocvec(value).expect("every sequence has a length")
 }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Result;
 use crate::row_key::Span;
 use crate::rows::{CONFIGURATIONS, CURRENT, FORMER, PARTS, TRASH, UPLOADS};
-use crate::store::{Run, Store};
+use crate::store::{Run, Store, reduce};
 use crate::stored::{Content, Item, Millis, Trash};
 
 const KEPT_FOR: Millis = 10 * 60 * 1000;
@@ -15,13 +15,19 @@ const URGENT_PERCENT: u64 = 90;
 const STEP_WORK: usize = 128;
 
 impl Store<'_> {
-    pub(crate) fn discard(&mut self, item: Item) -> Result<()> {
+    /// `bytes`: the data that the item has.
+    pub(crate) fn discard(&mut self, item: Item, bytes: u64) -> Result<()> {
+        let mut trash = Trash { since: self.context.date, item, bytes: 0 };
+        if let Some(extension) = &mut self.extension {
+            extension.trash_bytes += bytes;
+            trash.bytes = bytes;
+        }
         let id = self.new_id();
-        self.put(TRASH, &id, &Trash { since: self.context.date, item })
+        self.put(TRASH, &id, &trash)
     }
 
-    pub(crate) fn discard_content(&mut self, content: Content) -> Result<()> {
-        if content == Content::Empty { Ok(()) } else { self.discard(Item::Content(content)) }
+    pub(crate) fn discard_content(&mut self, content: Content, bytes: u64) -> Result<()> {
+        if content == Content::Empty { Ok(()) } else { self.discard(Item::Content(content), bytes) }
     }
 
     /// Frees one body or row of the item. Returns the work, and whether the item is gone.
@@ -47,9 +53,9 @@ impl Store<'_> {
         versions.iter().try_for_each(|(key, version)| self.move_version_to_trash(id, key, version))?;
         let (uploads, configurations) =
             (self.range(UPLOADS, &rows, STEP_WORK)?, self.range(CONFIGURATIONS, &rows, STEP_WORK)?);
-        for (row, _) in &uploads {
+        for (row, upload) in &uploads {
             self.delete(UPLOADS, row)?;
-            self.discard_content(Content::Parts(row.2))?;
+            self.discard_content(Content::Parts(row.2), upload.bytes)?;
         }
         configurations.iter().try_for_each(|(row, _)| self.delete(CONFIGURATIONS, row))?;
         Ok(versions.len() + uploads.len() + configurations.len())
@@ -69,7 +75,7 @@ impl Run for EmptyTrash {
             || store.state.index_bytes * 100 >= store.context.index_quota_bytes * URGENT_PERCENT;
         let kept_for = KEPT_FOR.min(store.state.day() / 5);
         let mut work = 0;
-        for (id, Trash { since, item }) in store.range(TRASH, &Span::ALL, STEP_WORK)? {
+        for (id, Trash { since, item, bytes }) in store.range(TRASH, &Span::ALL, STEP_WORK)? {
             if since + kept_for > store.context.date && !is_urgent {
                 return Ok(false);
             }
@@ -80,6 +86,7 @@ impl Run for EmptyTrash {
                 let (done, is_gone) = store.free_some(item)?;
                 work += done;
                 if is_gone {
+                    store.extension.iter_mut().for_each(|extension| reduce(&mut extension.trash_bytes, bytes));
                     break store.delete(TRASH, &id)?;
                 }
             }

@@ -4,39 +4,58 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::bodies::NewBody;
+use crate::action::Action;
 pub use crate::bodies::PARTS_MAX;
+use crate::bodies::{NewBody, NewSlices};
 use crate::checksum::{Algorithm, Checksum, ETag};
 use crate::error::{Code, Error, Result};
-use crate::locks;
+use crate::guard::{Guard, Subject};
 use crate::objects::{Name, SEARCHED_VERSIONS_MAX, Written};
+use crate::origin::Fact;
 use crate::row_key::Span;
 use crate::rows::{PARTS, UPLOADS};
 use crate::store::{Run, Store, reduce};
 pub use crate::stored::Part;
-use crate::stored::{Access, Attributes, Bucket, Conditions, Content, Millis, Object, Upload, Version};
+use crate::stored::{Access, Attributes, Bucket, Conditions, Content, Millis, Object, PublicAccess, Upload, Version};
 use crate::versions::{Id, VersionId, no_key};
+use crate::{appended, locks};
 
 /// For all but the last one.
 pub const PART_BYTES_MIN: u64 = 5 << 20;
 
 impl Store<'_> {
-    pub(crate) fn upload(&self, bucket: &Bucket, key: &String, id: Id) -> Result<Upload> {
-        let upload = self.get(UPLOADS, &(bucket.id, key, id.sequence))?;
-        upload.filter(|upload| upload.random == id.random).ok_or_else(no_upload)
+    pub(crate) fn authorize_upload(
+        &self,
+        guard: &mut Guard<'_>,
+        action: Action,
+        key: &String,
+        id: Id,
+    ) -> Result<Upload> {
+        let upload =
+            self.get(UPLOADS, &(guard.bucket.id, key, id.sequence))?.filter(|upload| upload.random == id.random);
+        if let Some(upload) = &upload {
+            guard.replace_facts(Fact::describes_new_object, &upload.facts);
+        }
+        self.authorize_on_key(guard, action, key)?;
+        let upload = upload.ok_or_else(no_upload)?;
+        if upload.attributes.need_format_2() {
+            self.require_current_gateway()?;
+        }
+        Ok(upload)
     }
 
     pub(crate) fn abort_upload(&mut self, bucket: &mut Bucket, key: &String, id: u64, upload: &Upload) -> Result<()> {
         reduce(&mut bucket.usage.bytes, upload.bytes);
         self.delete(UPLOADS, &(bucket.id, key, id))?;
-        self.discard_content(Content::Parts(id))
+        self.discard_content(Content::Parts(id), upload.bytes)
     }
 
-    /// Gives the listed parts their offsets, and puts the others into the trash.
-    fn keep_parts(&mut self, upload: u64, listed: &[ListedPart]) -> Result<Vec<Part>> {
+    /// Gives the listed parts their offsets, and puts the others into the trash. Encrypted ones lose their checksums.
+    fn keep_parts(&mut self, upload: u64, listed: &[ListedPart], is_encrypted: bool) -> Result<Vec<Part>> {
         let rows = self.range(PARTS, &Span::within(&upload), PARTS_MAX.into())?;
         let mut unlisted: BTreeMap<u16, Part> = rows.into_iter().map(|((_, number), part)| (number, part)).collect();
-        let (mut parts, mut offset) = (Vec::<Part>::new(), 0);
+        let mut parts = Vec::<Part>::new();
+        let mut offset = 0;
         for ListedPart { number, md5, checksum } in listed {
             let is_meant = |part: &Part| {
                 let has_checksum = |(algorithm, text): &(Algorithm, String)| {
@@ -49,13 +68,17 @@ impl Store<'_> {
             let part = Part { offset, ..unlisted.remove(number).filter(is_meant).ok_or_else(invalid)? };
             let is_long_enough = parts.last().is_none_or(|former| former.size >= PART_BYTES_MIN);
             Code::EntityTooSmall.unless(is_long_enough, "every part but the last has at least 5 MiB")?;
-            self.put(PARTS, &(upload, number), &part)?;
+            let mut row = part.clone();
+            if is_encrypted {
+                row.checksum.digest.clear();
+            }
+            self.put(PARTS, &(upload, number), &row)?;
             offset += part.size;
             parts.push(part);
         }
         for (number, part) in unlisted {
             self.delete(PARTS, &(upload, number))?;
-            self.discard_content(part.content)?;
+            self.discard_content(part.content, part.size)?;
         }
         Ok(parts)
     }
@@ -79,23 +102,27 @@ impl Run for CreateUpload {
     type Answer = Id;
 
     fn run(&self, store: &mut Store<'_>) -> Result<Id> {
-        let (bucket, _) = store.bucket_for(&self.name.bucket, Access::Write)?;
-        locks::check_new(&bucket, &self.attributes)?;
-        self.conditions
-            .judge_change(store.current(&bucket, &self.name.key)?.as_ref().and_then(Version::object_and_time))?;
-        let (id, now) = (Id { sequence: store.new_id(), random: store.context.random }, store.now());
-        let (algorithm, is_composite, attributes) = (self.algorithm, self.is_composite, self.attributes.clone());
+        let key = &self.name.key;
+        let guard = store.guard(&self.name.bucket)?;
+        store.authorize_new_object(&guard, key, &self.attributes)?;
+        locks::check_new(&guard.bucket, &self.attributes)?;
+        store.check_retention_limit(self.attributes.retention)?;
+        self.conditions.judge_change(store.current(&guard.bucket, key)?.as_ref().and_then(Version::object_and_time))?;
+        let id = Id { sequence: store.new_id(), random: store.context.random };
         let upload = Upload {
             random: id.random,
-            created: now,
-            used: now,
+            created: store.now(),
+            used: store.now(),
             bytes: 0,
-            algorithm,
-            is_composite,
-            attributes,
+            algorithm: self.algorithm,
+            is_composite: self.is_composite,
+            attributes: self.attributes.clone(),
             conditions: self.conditions.clone(),
+            parts: 0,
+            facts: if store.has_format_2() { guard.facts_of_new_object() } else { Vec::new() },
         };
-        store.put(UPLOADS, &(bucket.id, &self.name.key, id.sequence), &upload).map(|()| id)
+        store.change_bucket(&guard, |store, bucket| store.put(UPLOADS, &(bucket.id, key, id.sequence), &upload))?;
+        Ok(id)
     }
 }
 
@@ -106,6 +133,8 @@ pub struct PutPart {
     pub upload: Id,
     pub number: u16,
     pub body: NewBody,
+    #[serde(with = "appended")]
+    pub slices: NewSlices,
 }
 
 impl Run for PutPart {
@@ -113,19 +142,33 @@ impl Run for PutPart {
 
     fn run(&self, store: &mut Store<'_>) -> Result<Millis> {
         Code::InvalidArgument.unless((1..=PARTS_MAX).contains(&self.number), "parts have the numbers 1 to 10,000")?;
-        store.change_bucket(&self.name.bucket, Access::Write, |store, bucket, _| {
-            let mut upload = store.upload(bucket, &self.name.key, self.upload)?;
-            let is_alike = upload.algorithm.is_none_or(|algorithm| algorithm == self.body.checksum.algorithm);
-            Code::InvalidRequest.unless(is_alike, "the part has another kind of checksum than its upload")?;
-            let (row, size, modified) = ((self.upload.sequence, self.number), self.body.size(), store.now());
-            let former = store.get(PARTS, &row)?;
-            former.iter().try_for_each(|former| store.discard_content(former.content))?;
-            let (content, checksum) = (store.add_body(&self.body.pieces)?, self.body.checksum.clone());
-            store.put(PARTS, &row, &Part { size, offset: 0, content, md5: self.body.md5, checksum, modified })?;
-            let replaced_bytes = former.map_or(0, |former| former.size);
-            bucket.usage.bytes = bucket.usage.bytes + size - replaced_bytes;
-            (upload.bytes, upload.used) = (upload.bytes + size - replaced_bytes, modified);
-            store.put(UPLOADS, &(bucket.id, &self.name.key, self.upload.sequence), &upload).map(|()| modified)
+        let mut guard = store.guard(&self.name.bucket)?;
+        let mut upload = store.authorize_upload(&mut guard, Action::PutObject, &self.name.key, self.upload)?;
+        let is_alike = upload.algorithm.is_none_or(|algorithm| algorithm == self.body.checksum.algorithm);
+        Code::InvalidRequest.unless(is_alike, "the part has another kind of checksum than its upload")?;
+        store.change_bucket(&guard, |store, bucket| {
+            let row = (self.upload.sequence, self.number);
+            match store.get(PARTS, &row)? {
+                Some(former) => {
+                    store.discard_content(former.content, former.size)?;
+                    reduce(&mut bucket.usage.bytes, former.size);
+                    reduce(&mut upload.bytes, former.size);
+                }
+                None => upload.parts += u16::from(store.has_format_2()),
+            }
+            let part = Part {
+                size: self.body.size(),
+                offset: 0,
+                content: store.add_body(&self.body.pieces, &self.slices)?,
+                md5: self.body.md5,
+                checksum: self.body.checksum.clone(),
+                modified: store.now(),
+            };
+            store.put(PARTS, &row, &part)?;
+            bucket.usage.bytes += part.size;
+            upload.bytes += part.size;
+            upload.used = part.modified;
+            store.put(UPLOADS, &(bucket.id, &self.name.key, self.upload.sequence), &upload).map(|()| part.modified)
         })
     }
 }
@@ -154,14 +197,21 @@ impl Run for CompleteUpload {
     type Answer = Written;
 
     fn run(&self, store: &mut Store<'_>) -> Result<Written> {
-        let (key, content) = (&self.name.key, Content::Parts(self.upload.sequence));
+        let key = &self.name.key;
+        let content = Content::Parts(self.upload.sequence);
         Code::MalformedXML.unless(!self.parts.is_empty(), "a completion lists at least one part")?;
         let is_ordered = self.parts.is_sorted_by(|former, later| former.number < later.number);
         Code::InvalidPartOrder.unless(is_ordered, "the numbers of the parts have to rise")?;
         let etag = ETag::of_parts(&self.parts.iter().map(|part| part.md5).collect::<Vec<_>>());
-        store.change_bucket(&self.name.bucket, Access::Write, |store, bucket, _| {
-            let upload = match store.upload(bucket, key, self.upload) {
-                Err(error) if error.code == Code::NoSuchUpload => {
+        let mut guard = store.guard(&self.name.bucket)?;
+        let upload = store.authorize_upload(&mut guard, Action::PutObject, key, self.upload);
+        store.change_bucket(&guard, |store, bucket| {
+            let upload = match upload {
+                // A repetition lacks the facts of its upload, which a policy may demand.
+                Err(error)
+                    if error.code == Code::NoSuchUpload
+                        || error.code == Code::AccessDenied && guard.access >= Some(Access::Write) =>
+                {
                     let is_result =
                         |it: &Version| it.object.as_ref().is_some_and(|it| (it.content, it.etag) == (content, etag));
                     let former = store.former_versions(bucket, key, SEARCHED_VERSIONS_MAX)?;
@@ -171,8 +221,11 @@ impl Run for CompleteUpload {
                 upload => upload?,
             };
             upload.conditions.judge_change(store.current(bucket, key)?.as_ref().and_then(Version::object_and_time))?;
-            let parts = store.keep_parts(self.upload.sequence, &self.parts)?;
-            let (size, checksum) = (parts.iter().map(|part| part.size).sum(), self.checksum_of(&upload, &parts)?);
+            guard.check_new_acl(upload.attributes.acl(), PublicAccess::Get)?;
+            let is_encrypted = upload.attributes.key_digest().is_some();
+            let parts = store.keep_parts(self.upload.sequence, &self.parts, is_encrypted)?;
+            let size = parts.iter().map(|part| part.size).sum();
+            let checksum = self.checksum_of(&upload, &parts)?.filter(|_| !is_encrypted);
             let has_size = self.size.is_none_or(|expected| expected == size);
             Code::InvalidRequest.unless(has_size, "the parts do not add up to x-amz-mp-object-size")?;
             store.delete(UPLOADS, &(bucket.id, key, self.upload.sequence))?;
@@ -211,10 +264,10 @@ impl Run for AbortUpload {
     type Answer = ();
 
     fn run(&self, store: &mut Store<'_>) -> Result<()> {
-        store.change_bucket(&self.name.bucket, Access::Write, |store, bucket, _| {
-            let upload = store.upload(bucket, &self.name.key, self.upload)?;
-            store.abort_upload(bucket, &self.name.key, self.upload.sequence, &upload)
-        })
+        let key = &self.name.key;
+        let mut guard = store.guard(&self.name.bucket)?;
+        let upload = store.authorize_upload(&mut guard, Action::AbortMultipartUpload, key, self.upload)?;
+        store.change_bucket(&guard, |store, bucket| store.abort_upload(bucket, key, self.upload.sequence, &upload))
     }
 }
 
@@ -238,18 +291,32 @@ impl Run for ListParts {
     type Answer = (Vec<(u16, Part)>, Option<Algorithm>);
 
     fn run(&self, store: &mut Store<'_>) -> Result<Self::Answer> {
-        let (bucket, _) = store.bucket_for(&self.name.bucket, Access::Read)?;
+        let key = &self.name.key;
+        let mut guard = store.guard(&self.name.bucket)?;
+        let mut hides_checksums = false;
         let (upload, algorithm) = match self.of {
-            PartsOf::Upload(id) => (id.sequence, store.upload(&bucket, &self.name.key, id)?.algorithm),
+            PartsOf::Upload(id) => {
+                let upload = store.authorize_upload(&mut guard, Action::ListMultipartUploadParts, key, id)?;
+                hides_checksums = upload.attributes.key_digest().is_some();
+                (id.sequence, upload.algorithm)
+            }
             PartsOf::Object(id, content) => {
-                let object = store.version(&bucket, &self.name.key, Some(id))?.and_then(|version| version.object);
+                let object = store.version(&guard.bucket, key, Some(id))?.and_then(|version| version.object);
+                let subject = Subject { key, attributes: object.as_ref().map(|object| &object.attributes) };
+                // The gateway has found the content with one of the two.
+                if !guard.allows(Action::GetObjectVersionAttributes, subject)? {
+                    guard.require(Action::GetObjectAttributes, subject)?;
+                }
                 match object.filter(|object| object.content == content).ok_or_else(no_key)?.content {
                     Content::Parts(upload) => (upload, None),
                     Content::Empty | Content::Body(_) => return Ok(Default::default()),
                 }
             }
         };
-        let rows = store.range(PARTS, &Span::within(&upload).after(&(upload, self.after)), self.limit)?;
+        let mut rows = store.range(PARTS, &Span::within(&upload).after(&(upload, self.after)), self.limit)?;
+        if hides_checksums {
+            rows.iter_mut().for_each(|(_, part)| part.checksum.digest.clear());
+        }
         Ok((rows.into_iter().map(|((_, number), part)| (number, part)).collect(), algorithm))
     }
 }

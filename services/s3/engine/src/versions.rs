@@ -44,6 +44,10 @@ impl Version {
         Some((self.object.as_ref()?, self.head.modified))
     }
 
+    pub(crate) fn attributes(&self) -> Option<&Attributes> {
+        self.object.as_ref().map(|object| &object.attributes)
+    }
+
     fn is_current(&self) -> bool {
         self.object.is_some() && self.head.replaced.is_none()
     }
@@ -136,7 +140,7 @@ impl Store<'_> {
     /// Deletes its rows, and puts its data into the trash.
     pub(crate) fn move_version_to_trash(&mut self, bucket_id: u64, key: &String, version: &Version) -> Result<()> {
         self.delete_version_rows(bucket_id, key, version)?;
-        version.object.as_ref().map_or(Ok(()), |object| self.discard_content(object.content))
+        version.object.as_ref().map_or(Ok(()), |object| self.discard_content(object.content, object.size))
     }
 
     fn delete_and_reduce_usage(&mut self, bucket: &mut Bucket, key: &String, version: &Version) -> Result<()> {

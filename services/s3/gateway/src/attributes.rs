@@ -1,25 +1,30 @@
 //! What the headers of a request give a new object.
 
+use holdfast_s3_engine::origin::Fact;
 use holdfast_s3_engine::versions::Attributes;
 use holdfast_s3_engine::{Code, Result};
 
+use crate::encryption::OptionalKey;
 use crate::request::Request;
 use crate::{locks, tags};
 
 pub const STORED_HEADERS: [&str; 6] =
     ["content-type", "content-language", "expires", "cache-control", "content-disposition", "content-encoding"];
-pub const ENCRYPTION: &str = "x-amz-server-side-encryption";
-/// They change nothing, since the key that may write has the same rights as the owner.
-pub const PRIVATE_ACLS: [&str; 2] = ["private", "bucket-owner-full-control"];
+const STORAGE_CLASS: &str = "x-amz-storage-class";
+/// Every object is stored like those of `STANDARD`, which keeps all that these promise.
+const OTHER_STORAGE_CLASSES: [&str; 7] =
+    ["REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE"];
 const METADATA_BYTES_MAX: usize = 8 << 10;
 
 impl Request<'_> {
-    pub fn attributes(&self) -> Result<Attributes> {
-        self.accept_only("x-amz-acl", &PRIVATE_ACLS)?;
-        self.accept_only("x-amz-storage-class", &["STANDARD", "REDUCED_REDUNDANCY"])?;
-        self.accept_only(ENCRYPTION, &["AES256"])?;
-        let can_encrypt = self.site.is_encrypted || !self.headers.contains_key(ENCRYPTION);
-        Code::NotImplemented.unless(can_encrypt, "the store is not encrypted, so it cannot encrypt an object")?;
+    /// `key`: the one with which the object will be encrypted.
+    pub fn attributes(&mut self, key: &OptionalKey) -> Result<Attributes> {
+        if let Some(class) = self.header(STORAGE_CLASS)?.filter(|class| class != "STANDARD") {
+            let message = format!("S3 has no storage class {class:.40}: use STANDARD");
+            Code::InvalidStorageClass.unless(OTHER_STORAGE_CLASSES.contains(&class.as_str()), &message)?;
+            self.ignored.push(STORAGE_CLASS.into());
+        }
+        self.note_header(Fact::StorageClass, STORAGE_CLASS);
         let mut headers = Vec::new();
         for name in self.headers.keys().map(|name| name.as_str()) {
             if STORED_HEADERS.contains(&name) || name.starts_with("x-amz-meta-") {
@@ -32,12 +37,14 @@ impl Request<'_> {
         Code::MetadataTooLarge.unless(bytes <= METADATA_BYTES_MAX, "the headers of an object have at most 8 KiB")?;
         let tags = self.parsed_header("x-amz-tagging", |_, query| tags::in_header(query))?.unwrap_or_default();
         let (retention, legal_hold) = locks::in_headers(self)?;
-        Ok(Attributes { headers, tags, retention, legal_hold })
-    }
-
-    /// For the response to a write or a read.
-    pub fn encryption(&self) -> Option<&'static str> {
-        self.site.is_encrypted.then_some("AES256")
+        self.note_tags(&tags);
+        let mut attributes = Attributes { headers, tags, retention, legal_hold };
+        attributes.set_acl(self.acl_in_headers()?.unwrap_or_default());
+        attributes.set_key_digest(key.as_ref().map(|key| key.new_digest()));
+        if attributes.need_format_2() {
+            self.require_format_2()?;
+        }
+        Ok(attributes)
     }
 }
 

@@ -1,24 +1,30 @@
 //! The operations on buckets themselves.
 
-use holdfast_s3_engine::access::Access;
 use holdfast_s3_engine::buckets::{
-    Bucket, Configuration, ConfigurationKind, CreateBucket, DeleteBucket, GetBucket, GetConfiguration, ListBuckets,
-    PutConfiguration, SetVersioning, Versioning,
+    Bucket, CreateBucket, DeleteBucket, GetBucket, ListBuckets, SetVersioning, Versioning,
 };
-use holdfast_s3_engine::{Code, Result};
+use holdfast_s3_engine::settings::{
+    Acl, ChangeSetting, Configuration, ConfigurationKind, GetConfiguration, PutConfiguration, Setting,
+};
+use holdfast_s3_engine::{Action, Code, Result};
 use holdfast_service_names::s3::REGION;
 
-use crate::attributes::PRIVATE_ACLS;
+use crate::acls::OWNERSHIPS;
 use crate::request::Request;
 use crate::response::{Answer, Response};
+use crate::tags;
 use crate::text::{self, iso_time};
-use crate::xml::{Writer, one_of};
-
-const GRANTEE: &str = r#"Grantee xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance" xsi:type="CanonicalUser""#;
+use crate::xml::one_of;
 
 impl Request<'_> {
-    pub async fn get_bucket(&self, access: Access) -> Result<Bucket> {
-        self.ask(GetBucket { name: self.bucket(), access }).await
+    pub async fn get_bucket(&self, action: Action) -> Result<Bucket> {
+        self.ask(GetBucket::for_action(self.bucket(), action)).await
+    }
+
+    pub async fn change_setting(&self, setting: Setting) -> Answer {
+        self.require_format_2()?;
+        self.change(ChangeSetting { bucket: self.bucket(), setting }).await?;
+        Ok(Response::ok())
     }
 
     pub async fn configuration(&self, kind: ConfigurationKind) -> Result<Option<Configuration>> {
@@ -56,13 +62,19 @@ pub async fn list(request: &mut Request<'_>) -> Answer {
 
 /// A store is in every region that a client names.
 pub async fn create(request: &mut Request<'_>) -> Answer {
-    request.accept_only("x-amz-acl", &PRIVATE_ACLS)?;
-    request.accept_only("x-amz-object-ownership", &["BucketOwnerEnforced"])?;
-    let (has_lock, expected) = (request.flag("x-amz-bucket-object-lock-enabled")?, request.expected()?);
-    if let Some(configuration) = request.optional_xml(&expected).await? {
-        configuration.only(&["LocationConstraint"])?;
+    let has_lock = request.flag("x-amz-bucket-object-lock-enabled")?;
+    let ownership = request.parsed_header("x-amz-object-ownership", one_of(&OWNERSHIPS))?;
+    let mut settings = Vec::from_iter(ownership.map(|ownership| Setting::Ownership(Some(ownership))));
+    let acl = request.acl_in_headers()?;
+    settings.extend(acl.map(Setting::Acl));
+    let expected = request.expected()?;
+    let configuration = request.optional_xml(&expected).await?.unwrap_or_default();
+    let tags =
+        tags::in_elements(configuration.only(&["LocationConstraint", "Tags"])?.child("Tags")?, tags::OF_BUCKET_MAX)?;
+    if acl.is_some_and(|acl| acl != Acl::Private) || !tags.is_empty() {
+        request.require_format_2()?;
     }
-    request.change(CreateBucket { name: request.bucket(), has_lock }).await?;
+    request.change(CreateBucket { name: request.bucket(), has_lock, settings, tags }).await?;
     Ok(Response::ok().header("location", format!("/{}", request.name.bucket)))
 }
 
@@ -72,17 +84,17 @@ pub async fn delete(request: &mut Request<'_>) -> Answer {
 }
 
 pub async fn head(request: &mut Request<'_>) -> Answer {
-    request.get_bucket(Access::Read).await?;
+    request.get_bucket(Action::ListBucket).await?;
     Ok(Response::ok().header("x-amz-bucket-region", REGION))
 }
 
 pub async fn location(request: &mut Request<'_>) -> Answer {
-    request.get_bucket(Access::Read).await?;
+    request.get_bucket(Action::GetBucketLocation).await?;
     Ok(Response::xml("LocationConstraint", |xml| xml.content(REGION)))
 }
 
 pub async fn get_versioning(request: &mut Request<'_>) -> Answer {
-    let status = match request.get_bucket(Access::Read).await?.versioning {
+    let status = match request.get_bucket(Action::GetBucketVersioning).await?.versioning {
         Versioning::Never => None,
         Versioning::Enabled => Some("Enabled"),
         Versioning::Suspended => Some("Suspended"),
@@ -97,54 +109,4 @@ pub async fn put_versioning(request: &mut Request<'_>) -> Answer {
     let is_enabled = configuration.required("Status", one_of(&[("Enabled", true), ("Suspended", false)]))?;
     request.change(SetVersioning { bucket: request.bucket(), is_enabled }).await?;
     Ok(Response::ok())
-}
-
-/// Of a bucket or an object. Rights are those of access keys, so it shows only the owner.
-pub async fn get_acl(request: &mut Request<'_>) -> Answer {
-    check_target(request, Access::Read).await?;
-    Ok(Response::xml("AccessControlPolicy", |xml| {
-        xml.owner("Owner").nested("AccessControlList", |xml| {
-            xml.nested("Grant", |xml| _ = xml.nested(GRANTEE, Writer::owner_fields).text("Permission", "FULL_CONTROL"));
-        });
-    }))
-}
-
-pub async fn put_acl(request: &mut Request<'_>) -> Answer {
-    request.accept_only("x-amz-acl", &PRIVATE_ACLS)?;
-    let expected = request.expected()?;
-    let is_canned = request.optional_xml(&expected).await?.is_none() && request.headers.contains_key("x-amz-acl");
-    Code::NotImplemented
-        .unless(is_canned, "ACLs are not supported: give access keys their rights, or make the bucket public")?;
-    let is_private = !check_target(request, Access::Write).await?.is_public;
-    Code::NotImplemented.unless(is_private, "the bucket is public, and only an administrator changes that")?;
-    Ok(Response::ok())
-}
-
-pub async fn get_policy(request: &mut Request<'_>) -> Answer {
-    request.get_bucket(Access::Read).await?;
-    Err(Code::NoSuchBucketPolicy.with("no bucket has a policy: rights are those of access keys").into())
-}
-
-pub async fn get_policy_status(request: &mut Request<'_>) -> Answer {
-    let is_public = request.get_bucket(Access::Read).await?.is_public;
-    Ok(Response::xml("PolicyStatus", |xml| _ = xml.text("IsPublic", is_public)))
-}
-
-pub async fn get_encryption(request: &mut Request<'_>) -> Answer {
-    request.get_bucket(Access::Read).await?;
-    let missing = || Code::ServerSideEncryptionConfigurationNotFoundError.with("the store is not encrypted");
-    let algorithm = request.encryption().ok_or_else(missing)?;
-    Ok(Response::xml("ServerSideEncryptionConfiguration", |xml| {
-        xml.nested("Rule", |xml| {
-            _ = xml.nested("ApplyServerSideEncryptionByDefault", |xml| _ = xml.text("SSEAlgorithm", algorithm))
-        });
-    }))
-}
-
-async fn check_target(request: &Request<'_>, access: Access) -> std::result::Result<Bucket, crate::response::Refusal> {
-    let bucket = request.get_bucket(access).await?;
-    if !request.name.key.is_empty() {
-        request.find_object().await?;
-    }
-    Ok(bucket)
 }

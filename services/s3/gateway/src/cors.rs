@@ -2,7 +2,7 @@
 
 use holdfast_s3_data::Client;
 use holdfast_s3_engine::access::Caller;
-use holdfast_s3_engine::buckets::{Configuration, ConfigurationKind, CorsRule, GetConfiguration};
+use holdfast_s3_engine::settings::{Configuration, ConfigurationKind, CorsRule, GetConfiguration};
 use holdfast_s3_engine::{Code, Result};
 use hyper::http::request::Parts;
 

@@ -1,7 +1,7 @@
 //! Deletes objects and versions.
 
 use holdfast_s3_engine::conditions::Conditions;
-use holdfast_s3_engine::objects::{DELETIONS_MAX, DeleteObjects, Deleted, Deletion};
+use holdfast_s3_engine::deletions::{DELETIONS_MAX, DeleteObjects, Deleted, Deletion};
 use holdfast_s3_engine::{Code, Result};
 
 use crate::locks::BYPASS;
@@ -11,6 +11,14 @@ use crate::text;
 use crate::xml::{Element, Writer};
 
 const OF_REQUEST_MAX: usize = 1000;
+
+/// One object of a request that deletes many.
+struct Entry {
+    key: String,
+    version: Option<String>,
+    /// One that cannot be read fails alone.
+    deletion: Result<Deletion>,
+}
 
 pub async fn delete(request: &mut Request<'_>) -> Answer {
     let deletion =
@@ -24,10 +32,10 @@ pub async fn delete(request: &mut Request<'_>) -> Answer {
 pub async fn delete_many(request: &mut Request<'_>) -> Answer {
     let list = request.xml().await?;
     let is_quiet = list.only(&["Object", "Quiet"])?.value("Quiet", text::boolean)? == Some(true);
-    let deletions: Vec<_> = list.all("Object").map(parse_deletion).collect::<Result<_>>()?;
+    let entries: Vec<_> = list.all("Object").map(parse_entry).collect::<Result<_>>()?;
     drop(list);
-    Code::MalformedXML
-        .unless((1..=OF_REQUEST_MAX).contains(&deletions.len()), "a request deletes 1 to 1,000 objects")?;
+    Code::MalformedXML.unless((1..=OF_REQUEST_MAX).contains(&entries.len()), "a request deletes 1 to 1,000 objects")?;
+    let deletions: Vec<_> = entries.iter().filter_map(|entry| entry.deletion.clone().ok()).collect();
     let mut outcomes = Vec::new();
     for some in deletions.chunks(DELETIONS_MAX) {
         match run(request, some).await {
@@ -41,8 +49,13 @@ pub async fn delete_many(request: &mut Request<'_>) -> Answer {
         }
     }
     Ok(Response::xml("DeleteResult", |xml| {
-        let shown = deletions.iter().zip(outcomes).filter(|(_, outcome)| !is_quiet || outcome.is_err());
-        shown.for_each(|(deletion, outcome)| write_outcome(xml, deletion, outcome));
+        let mut outcomes = outcomes.into_iter();
+        for entry in &entries {
+            let outcome = entry.deletion.clone().and_then(|_| outcomes.next().expect("each deletion has one"));
+            if !is_quiet || outcome.is_err() {
+                write_outcome(xml, entry, outcome);
+            }
+        }
     }))
 }
 
@@ -51,24 +64,27 @@ async fn run(request: &Request<'_>, deletions: &[Deletion]) -> Result<Vec<Result
     request.change(DeleteObjects { bucket: request.bucket(), deletions, bypasses_governance }).await
 }
 
-fn parse_deletion(object: &Element) -> Result<Deletion> {
-    let key =
-        checked_key(object.only(&["Key", "VersionId", "ETag", "LastModifiedTime", "Size"])?.required_text("Key")?)?;
-    Code::MalformedXML.unless(!key.is_empty(), "a key is not empty")?;
-    let version =
-        object.text_of("VersionId")?.filter(|id| !id.is_empty()).map(|id| version_id("VersionId", &id)).transpose()?;
-    let (if_modified_at, if_size) =
-        (object.value("LastModifiedTime", text::time)?, object.value("Size", text::number)?);
-    Ok(Deletion {
-        key,
-        version,
-        conditions: Conditions { if_match: object.text_of("ETag")?, if_modified_at, if_size, ..Conditions::default() },
-    })
+fn parse_entry(object: &Element) -> Result<Entry> {
+    let key = object.only(&["Key", "VersionId", "ETag", "LastModifiedTime", "Size"])?.required_text("Key")?;
+    Code::MalformedXML.unless(!key.is_empty(), "a key must not be empty")?;
+    let version = object.text_of("VersionId")?.filter(|id| !id.is_empty());
+    Ok(Entry { deletion: parse_deletion(object, &key, version.as_deref()), key, version })
 }
 
-fn write_outcome(xml: &mut Writer, deletion: &Deletion, outcome: Result<Deleted>) {
+fn parse_deletion(object: &Element, key: &str, version: Option<&str>) -> Result<Deletion> {
+    let conditions = Conditions {
+        if_match: object.text_of("ETag")?,
+        if_modified_at: object.value("LastModifiedTime", text::time)?,
+        if_size: object.value("Size", text::number)?,
+        ..Conditions::default()
+    };
+    let version = version.map(|id| version_id("VersionId", id)).transpose()?;
+    Ok(Deletion { key: checked_key(key.to_owned())?, version, conditions })
+}
+
+fn write_outcome(xml: &mut Writer, entry: &Entry, outcome: Result<Deleted>) {
     xml.nested(if outcome.is_ok() { "Deleted" } else { "Error" }, |xml| {
-        xml.text("Key", &deletion.key).maybe("VersionId", deletion.version);
+        xml.text("Key", &entry.key).maybe("VersionId", entry.version.as_ref());
         match outcome {
             Ok(Deleted { is_marker: true, version }) => {
                 xml.text("DeleteMarker", true).maybe("DeleteMarkerVersionId", version)

@@ -1,42 +1,37 @@
 //! [`Gateway`]: authenticates a request, admits it, and runs its operation.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use holdfast_s3_data::{Client, Room};
-use holdfast_s3_engine::access::{Caller, GetSecret};
 use holdfast_s3_engine::objects::Name;
 use holdfast_s3_engine::{Code, Result};
-use holdfast_s3_signature::{Claim, Head, Secret, split_query};
+use holdfast_s3_signature::{Claim, ClaimV2, Head, Payload, split_query};
 use holdfast_service_metrics::Requests;
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use hyper::body::Body as _;
 use hyper::http::request::Parts;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::limits::{Limits, REQUESTS_OF_KEY_MAX, Resources, admit};
+use crate::limits::{Limits, Resources};
 use crate::operation::Operation;
 use crate::request::body::Incoming;
-use crate::request::{Request, Site, name_in};
+use crate::request::{Peer, Request, Site, name_in};
 use crate::response::{Answer, Body, Refusal, Response};
+use crate::tenants::{Key, Tenants};
 use crate::{cors, text};
 
-const KEY_ID_BYTES_MAX: usize = 128;
 const UNKNOWN_OPERATION: &str = "Other";
 const PREFLIGHT: &str = "Preflight";
+/// Clients choose the names, so further ones are counted together.
+const IGNORED_NAMES_MAX: usize = 64;
 
 pub struct Gateway {
     client: Client,
-    resources: Arc<Resources>,
-    /// By their identifiers, with their secrets, which never change. The index checks in each call that a key still exists.
-    keys: Mutex<HashMap<String, Arc<(Secret, Limits)>>>,
-    anonymous: Arc<(Secret, Limits)>,
-    /// Requests that wait for the secret of their key.
-    lookups: Arc<Semaphore>,
+    tenants: Tenants,
     counts: Mutex<Counts>,
     pub requests: Requests,
 }
@@ -50,6 +45,8 @@ pub struct Counts {
     pub received_bytes: u64,
     /// As announced in the heads.
     pub sent_bytes: u64,
+    /// By the name of the header or parameter.
+    pub ignored: BTreeMap<String, u64>,
 }
 
 /// What is known of a request so far.
@@ -57,8 +54,9 @@ pub struct Counts {
 struct Progress {
     bucket: String,
     operation: Option<&'static str>,
-    key_id: Option<String>,
-    permits: Vec<OwnedSemaphorePermit>,
+    key: Option<Arc<Key>>,
+    /// Its tenant, and its place among the requests of that.
+    admission: Option<(Arc<Limits>, Room)>,
     listing: Option<Room>,
 }
 
@@ -73,22 +71,19 @@ impl AsRef<[u8]> for Unsent {
 
 impl Gateway {
     pub fn new(client: Client, resources: Arc<Resources>) -> Gateway {
-        Gateway {
-            client,
-            keys: Mutex::default(),
-            anonymous: Arc::new((Secret::default(), resources.limits())),
-            resources,
-            lookups: Arc::new(Semaphore::new(REQUESTS_OF_KEY_MAX)),
-            counts: Mutex::default(),
-            requests: Requests::default(),
-        }
+        Gateway { client, tenants: Tenants::new(resources), counts: Mutex::default(), requests: Requests::default() }
     }
 
     pub fn counts(&self) -> Counts {
         self.counts.lock().clone()
     }
 
-    pub async fn answer(&self, site: &Site, request: hyper::Request<hyper::body::Incoming>) -> hyper::Response<Body> {
+    pub async fn answer(
+        &self,
+        site: &Site,
+        peer: Peer,
+        request: hyper::Request<hyper::body::Incoming>,
+    ) -> hyper::Response<Body> {
         let began = Instant::now();
         let request_id = format!("{:016X}", getrandom::u64().unwrap_or(0));
         let (head, body) = request.into_parts();
@@ -97,19 +92,20 @@ impl Gateway {
         let mut body = Incoming::new(body, is_held_back);
         let mut progress = Progress::default();
         let mut counted = self.requests.begin(UNKNOWN_OPERATION);
-        let answer = self.run(site, &head, &mut body, &mut progress, &mut counted).await;
+        let answer = self.run(site, peer, &head, &mut body, &mut progress, &mut counted).await;
         counted.end(answer.as_ref().err().map(|Refusal(error, _)| error.code));
         let mut response = answer.unwrap_or_else(|refusal| {
             self.note_refusal(&refusal, &progress, &request_id);
             Response::of_refusal(refusal, &request_id)
         });
-        if head.method != Method::OPTIONS && !progress.permits.is_empty() {
+        if head.method != Method::OPTIONS && progress.admission.is_some() {
             response = cors::with_headers(&self.client, &progress.bucket, &head, response).await;
         }
         if !body.drain().await {
             response = response.header("connection", "close");
         }
-        let mut response = response.header("x-amz-request-id", request_id).0;
+        let mut response =
+            response.header("x-amz-request-id", request_id).header("date", text::http_time(text::now())).0;
         self.count(progress.operation.unwrap_or(UNKNOWN_OPERATION), began, body.received_bytes, &response);
         let progress = Arc::new(progress);
         let keep = move |bytes| Bytes::from_owner(Unsent(bytes, Arc::clone(&progress)));
@@ -127,66 +123,110 @@ impl Gateway {
     async fn run(
         &self,
         site: &Site,
+        peer: Peer,
         head: &Parts,
         body: &mut Incoming,
         progress: &mut Progress,
         counted: &mut holdfast_service_metrics::Request,
     ) -> Answer {
-        let name = name_of(head, site)?;
+        let bucket_of_host = site.bucket_of_host(&head.headers);
+        let name = name_in(head.uri.path(), bucket_of_host.as_deref())?;
         let query = split_query(head.uri.query().unwrap_or_default())?;
         counted.set_path(format_args!("{}/{}", name.bucket, name.key));
         progress.bucket.clone_from(&name.bucket);
-        let headers = head.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
-        let signed = Head { method: head.method.as_str(), path: head.uri.path(), query: &query, headers };
-        let claim = if head.method == Method::OPTIONS { None } else { Claim::of(&signed, text::now())? };
-        let mut caller = Caller::Anonymous;
-        let mut key = Arc::clone(&self.anonymous);
-        if let Some(claim) = claim {
-            key = self.key(&claim.key_id).await?;
-            body.protect(claim.payload()?, claim.verify(&signed, &key.0)?);
-            counted.set_client(&claim.key_id);
-            progress.key_id = Some(claim.key_id.clone());
-            caller = Caller::Key(claim.key_id);
+        if head.method != Method::OPTIONS {
+            let headers = head.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
+            let signed = Head { method: head.method.as_str(), path: head.uri.path(), query: &query, headers };
+            progress.key = self.authenticate(&signed, bucket_of_host.as_deref(), body).await?;
         }
-        progress.permits = vec![admit(&key.1.requests)?, admit(&self.resources.requests)?];
+        let limits = if let Some(key) = &progress.key {
+            counted.set_client(&key.id);
+            Arc::clone(&key.limits)
+        } else {
+            match self.tenants.strangers_of(&self.client, &name.bucket).await? {
+                None if is_health_check_of_minio(&head.method, &name) => return Ok(Response::ok()),
+                limits => limits.unwrap_or_else(|| Arc::clone(&self.tenants.nobody)),
+            }
+        };
+        progress.admission = Some((Arc::clone(&limits), limits.admit()?));
         if head.method == Method::OPTIONS {
             progress.operation = Some(PREFLIGHT);
             counted.method = PREFLIGHT;
             return cors::preflight(&self.client, &name.bucket, head).await;
         }
-        let method = head.method.clone();
-        let headers = head.headers.clone();
-        let mut request =
-            Request { client: &self.client, site, limits: &key.1, caller, method, name, query, headers, body };
+        let mut request = Request {
+            client: &self.client,
+            tenants: &self.tenants,
+            site,
+            peer,
+            limits,
+            key: progress.key.clone(),
+            method: head.method.clone(),
+            name,
+            query,
+            headers: head.headers.clone(),
+            facts: Vec::new(),
+            ignored: Vec::new(),
+            body,
+        };
         request.move_headers_out_of_query()?;
-        let operation = Operation::of(&request)?;
+        let operation = Operation::of(&mut request)?;
         progress.operation = Some(operation.name());
         counted.method = operation.name();
-        let response = operation.run(&mut request).await?;
+        request.note_facts();
+        let answer = operation.run(&mut request).await;
+        self.count_ignored(&request.ignored);
+        // A form has its signature in its body.
+        if let Some(key) = request.key.filter(|_| progress.key.is_none()) {
+            counted.set_client(&key.id);
+            progress.key = Some(key);
+        }
+        let response = answer?;
         let listed_bytes = response.0.body().size_hint().exact().filter(|_| head.method == Method::GET);
-        progress.listing = listed_bytes.map(|bytes| key.1.listings.try_take(bytes as usize)).transpose()?;
+        progress.listing = listed_bytes.map(|bytes| request.limits.listings.try_take(bytes as usize)).transpose()?;
         Ok(response)
     }
 
-    async fn key(&self, id: &str) -> Result<Arc<(Secret, Limits)>> {
-        if let Some(key) = self.keys.lock().get(id) {
-            return Ok(Arc::clone(key));
+    /// `None`: its head has no signature.
+    async fn authenticate(
+        &self,
+        head: &Head<'_>,
+        bucket_of_host: Option<&str>,
+        body: &mut Incoming,
+    ) -> Result<Option<Arc<Key>>> {
+        let now = text::now();
+        if let Some(claim) = ClaimV2::of(head, now)? {
+            let verify = |secret: &_| claim.verify(head, bucket_of_host, secret);
+            let (key, payload) = self.tenants.authenticate(&self.client, &claim.key_id, verify).await?;
+            body.protect(payload, None);
+            return Ok(Some(key));
         }
-        Code::InvalidAccessKeyId.unless(id.len() <= KEY_ID_BYTES_MAX, "the store has no such access key")?;
-        let _turn = admit(&self.lookups)?;
-        let secret = self.client.ask(&Caller::Server, GetSecret { id: id.to_owned() }).await?;
-        Ok(Arc::clone(
-            self.keys
-                .lock()
-                .entry(id.to_owned())
-                .or_insert_with(|| Arc::new((Secret::new(secret), self.resources.limits()))),
-        ))
+        let Some(claim) = Claim::of(head, now)? else {
+            // Over TLS, the SDKs send chunks with a checksum also without a signature.
+            if head.headers.contains(&("x-amz-content-sha256", b"STREAMING-UNSIGNED-PAYLOAD-TRAILER")) {
+                body.protect(Payload::Chunked { is_signed: false }, None);
+            }
+            return Ok(None);
+        };
+        let (key, signer) =
+            self.tenants.authenticate(&self.client, &claim.key_id, |secret| claim.verify(head, secret)).await?;
+        body.protect(claim.payload()?, Some(signer));
+        Ok(Some(key))
+    }
+
+    fn count_ignored(&self, names: &[String]) {
+        for name in names {
+            let ignored = &mut self.counts.lock().ignored;
+            let is_word = name.len() <= 64 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+            let is_named = is_word && (ignored.len() < IGNORED_NAMES_MAX || ignored.contains_key(name));
+            *ignored.entry(if is_named { name.clone() } else { "other".into() }).or_default() += 1;
+        }
     }
 
     fn note_refusal(&self, Refusal(error, _): &Refusal, progress: &Progress, request_id: &str) {
-        let (operation, bucket) = (progress.operation, &progress.bucket);
-        match (error.code, &progress.key_id) {
-            (Code::InvalidAccessKeyId, Some(id)) => drop(self.keys.lock().remove(id)),
+        let Progress { operation, bucket, key, .. } = progress;
+        match (error.code, key) {
+            (Code::InvalidAccessKeyId, Some(key)) => self.tenants.forget_key(&key.id),
             (Code::InternalError, _) => tracing::error!(operation, bucket, request_id, "a request has failed: {error}"),
             _ => tracing::debug!(operation, bucket, request_id, "refused a request: {error}"),
         }
@@ -203,9 +243,9 @@ impl Gateway {
     }
 }
 
-fn name_of(head: &Parts, Site { domain, host_names, .. }: &Site) -> Result<Name> {
-    let host = head.headers.get("host").and_then(|host| host.to_str().ok()).filter(|_| !domain.is_empty());
-    let host = host.unwrap_or_default().split(':').next().unwrap_or_default().to_ascii_lowercase();
-    let bucket = host.strip_suffix(domain).and_then(|bucket| bucket.strip_suffix('.'));
-    name_in(head.uri.path(), bucket.filter(|_| !host_names.iter().any(|own| own.eq_ignore_ascii_case(&host))))
+/// Scripts and `mc ready` wait for these before they begin.
+fn is_health_check_of_minio(method: &Method, name: &Name) -> bool {
+    let is_check =
+        ["health/live", "health/ready", "health/cluster", "health/cluster/read"].contains(&name.key.as_str());
+    matches!(*method, Method::GET | Method::HEAD) && name.bucket == "minio" && is_check
 }

@@ -1,31 +1,40 @@
 //! The lifecycle rules of a bucket, as XML.
 
-use holdfast_s3_engine::buckets::{Configuration, ConfigurationKind};
 use holdfast_s3_engine::lifecycle::{Expiry, Filter, Rule};
-use holdfast_s3_engine::{Code, Result};
+use holdfast_s3_engine::settings::{Configuration, ConfigurationKind, Setting};
+use holdfast_s3_engine::{Action, Code, Result};
 
 use crate::request::Request;
 use crate::response::{Answer, Response};
 use crate::tags;
 use crate::text::{self, iso_time};
-use crate::xml::{Element, Writer, malformed, one_of};
+use crate::xml::{Element, Writer, malformed, name_of, one_of};
 
 const CRITERIA: [&str; 5] = ["Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan", "And"];
 const NONCURRENT: &str = "NoncurrentVersionExpiration";
 const UPLOADS: &str = "AbortIncompleteMultipartUpload";
+const TRANSITION_MINIMUM: &str = "x-amz-transition-default-minimum-object-size";
+const TRANSITION_MINIMUMS: [(&str, bool); 2] = [("all_storage_classes_128K", false), ("varies_by_storage_class", true)];
 
 pub async fn get(request: &mut Request<'_>) -> Answer {
     let Some(Configuration::Lifecycle(rules)) = request.configuration(ConfigurationKind::Lifecycle).await? else {
         return Err(Code::NoSuchLifecycleConfiguration.with("the bucket has no lifecycle rules").into());
     };
-    Ok(Response::xml("LifecycleConfiguration", |xml| {
+    let varies = request.get_bucket(Action::GetLifecycleConfiguration).await?.extension.transition_minimum_varies;
+    let response = Response::xml("LifecycleConfiguration", |xml| {
         rules.iter().for_each(|rule| _ = xml.nested("Rule", |xml| write_rule(xml, rule)))
-    }))
+    });
+    Ok(response.header(TRANSITION_MINIMUM, name_of(&TRANSITION_MINIMUMS, varies)))
 }
 
 pub async fn put(request: &mut Request<'_>) -> Answer {
+    let varies = request.parsed_header(TRANSITION_MINIMUM, one_of(&TRANSITION_MINIMUMS))? == Some(true);
     let rules = request.xml().await?.only(&["Rule"])?.all("Rule").enumerate().map(parse_rule).collect::<Result<_>>()?;
-    request.configure(ConfigurationKind::Lifecycle, Some(Configuration::Lifecycle(rules))).await
+    if request.get_bucket(Action::PutLifecycleConfiguration).await?.extension.transition_minimum_varies != varies {
+        request.change_setting(Setting::TransitionMinimumVaries(varies)).await?;
+    }
+    let response = request.configure(ConfigurationKind::Lifecycle, Some(Configuration::Lifecycle(rules))).await?;
+    Ok(response.header(TRANSITION_MINIMUM, name_of(&TRANSITION_MINIMUMS, varies)))
 }
 
 pub async fn delete(request: &mut Request<'_>) -> Answer {

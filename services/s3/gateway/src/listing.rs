@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use holdfast_s3_engine::listing::{ListObjects, ListUploads, ListVersions, PAGE_ENTRIES_MAX, Page, Query};
+use holdfast_s3_engine::origin::Fact;
 use holdfast_s3_engine::versions::Summary;
 use holdfast_s3_engine::{Code, Result};
 use holdfast_s3_signature::percent_encode;
@@ -18,7 +19,7 @@ struct Listing {
 }
 
 impl Listing {
-    fn of(request: &Request<'_>, after: &str, limit: &str) -> Result<Listing> {
+    fn of(request: &mut Request<'_>, after: &str, limit: &str) -> Result<Listing> {
         let encoding = request.parameter("encoding-type").filter(|encoding| !encoding.is_empty());
         Code::InvalidArgument
             .unless(encoding.is_none_or(|it| it.eq_ignore_ascii_case("url")), "encoding-type is url")?;
@@ -26,10 +27,11 @@ impl Listing {
             request.parsed_parameter(limit, text::number::<u32>)?.map_or(PAGE_ENTRIES_MAX, |limit| limit as usize);
         let [prefix, delimiter, after] =
             ["prefix", "delimiter", after].map(|name| request.parameter(name).unwrap_or_default().to_owned());
-        Ok(Listing {
-            query: Query { bucket: request.bucket(), prefix, delimiter, after, limit },
-            encodes_keys: encoding.is_some(),
-        })
+        let encodes_keys = encoding.is_some();
+        request.note_fact(Fact::Prefix, Some(&prefix));
+        request.note_fact(Fact::Delimiter, Some(&delimiter).filter(|delimiter| !delimiter.is_empty()));
+        request.note_fact(Fact::MaxKeys, Some(limit));
+        Ok(Listing { query: Query { bucket: request.bucket(), prefix, delimiter, after, limit }, encodes_keys })
     }
 
     fn encoded(&self, key: &str) -> String {
@@ -52,10 +54,13 @@ impl Listing {
 
 pub async fn objects(request: &mut Request<'_>) -> Answer {
     let listing = Listing::of(request, "marker", "max-keys")?;
-    let (query, page) = (&listing.query, request.ask(ListObjects(listing.query.clone())).await?);
+    let query = &listing.query;
+    let page = request.ask(ListObjects(listing.query.clone())).await?;
     Ok(Response::xml("ListBucketResult", |xml| {
-        // In this version alone, clients do not decode the prefix.
-        xml.text("Name", &query.bucket).text("Prefix", &query.prefix).text("MaxKeys", query.limit);
+        // The SDK for Java decodes this prefix, and boto3 does not. So only what decoding would change is encoded.
+        let prefix =
+            if listing.encodes_keys { &query.prefix.replace('%', "%25").replace('+', "%2B") } else { &query.prefix };
+        xml.text("Name", &query.bucket).text("Prefix", prefix).text("MaxKeys", query.limit);
         xml.text("Marker", listing.encoded(&query.after));
         xml.maybe("NextMarker", last(&page).map(|(key, _)| listing.encoded(key)));
         listing.write(xml, &page, |xml, key, summary| {
@@ -66,15 +71,16 @@ pub async fn objects(request: &mut Request<'_>) -> Answer {
 
 pub async fn objects_v2(request: &mut Request<'_>) -> Answer {
     Code::InvalidArgument.unless(request.parameter("list-type") == Some("2"), "list-type is 2")?;
-    let (mut listing, token) =
-        (Listing::of(request, "start-after", "max-keys")?, request.parameter("continuation-token"));
+    let mut listing = Listing::of(request, "start-after", "max-keys")?;
+    let token = request.parameter("continuation-token");
     if let Some(token) = token.filter(|token| !token.is_empty()) {
         let after = BASE64_URL_SAFE_NO_PAD.decode(token).ok().and_then(|after| String::from_utf8(after).ok());
         listing.query.after =
             after.ok_or_else(|| Code::InvalidArgument.with("the continuation token is not of this store"))?;
     }
     let shows_owner = request.parsed_parameter("fetch-owner", text::boolean)? == Some(true);
-    let (query, page) = (&listing.query, request.ask(ListObjects(listing.query.clone())).await?);
+    let query = &listing.query;
+    let page = request.ask(ListObjects(listing.query.clone())).await?;
     Ok(Response::xml("ListBucketResult", |xml| {
         xml.text("Name", &query.bucket).text("Prefix", listing.encoded(&query.prefix)).text("MaxKeys", query.limit);
         xml.text("KeyCount", page.entries.len()).maybe("ContinuationToken", token);
@@ -92,10 +98,11 @@ pub async fn objects_v2(request: &mut Request<'_>) -> Answer {
 }
 
 pub async fn versions(request: &mut Request<'_>) -> Answer {
-    let (listing, marker) =
-        (Listing::of(request, "key-marker", "max-keys")?, request.parameter("version-id-marker").unwrap_or_default());
+    let listing = Listing::of(request, "key-marker", "max-keys")?;
+    let marker = request.parameter("version-id-marker").unwrap_or_default();
     let version = (!marker.is_empty()).then(|| version_id("version-id-marker", marker)).transpose()?;
-    let (query, page) = (&listing.query, request.ask(ListVersions(listing.query.clone(), version)).await?);
+    let query = &listing.query;
+    let page = request.ask(ListVersions(listing.query.clone(), version)).await?;
     Ok(Response::xml("ListVersionsResult", |xml| {
         xml.text("Name", &query.bucket).text("Prefix", listing.encoded(&query.prefix)).text("MaxKeys", query.limit);
         xml.text("KeyMarker", listing.encoded(&query.after)).text("VersionIdMarker", marker);
@@ -113,11 +120,12 @@ pub async fn versions(request: &mut Request<'_>) -> Answer {
 }
 
 pub async fn uploads(request: &mut Request<'_>) -> Answer {
-    let (listing, marker) =
-        (Listing::of(request, "key-marker", "max-uploads")?, request.parameter("upload-id-marker").unwrap_or_default());
+    let listing = Listing::of(request, "key-marker", "max-uploads")?;
+    let marker = request.parameter("upload-id-marker").unwrap_or_default();
     let upload = (!marker.is_empty()).then(|| marker.parse()).transpose();
     let upload = upload.map_err(|()| Code::InvalidArgument.with("upload-id-marker is no upload of this store"))?;
-    let (query, page) = (&listing.query, request.ask(ListUploads(listing.query.clone(), upload)).await?);
+    let query = &listing.query;
+    let page = request.ask(ListUploads(listing.query.clone(), upload)).await?;
     Ok(Response::xml("ListMultipartUploadsResult", |xml| {
         xml.text("Bucket", &query.bucket)
             .text("Prefix", listing.encoded(&query.prefix))

@@ -1,15 +1,14 @@
 //! Object Lock, as headers and XML.
 
-use holdfast_s3_engine::access::Access;
 use holdfast_s3_engine::locks::{Mode, ObjectLock, Period, Retention, SetObjectLock, check_enabled};
 use holdfast_s3_engine::objects::Change;
 use holdfast_s3_engine::versions::Attributes;
-use holdfast_s3_engine::{Code, Error, Result};
+use holdfast_s3_engine::{Action, Code, Error, Result};
 
 use crate::request::Request;
 use crate::response::{Answer, Refusal, Response};
 use crate::text::{self, iso_time};
-use crate::xml::{Element, malformed, one_of};
+use crate::xml::{Element, malformed, name_of, one_of};
 
 pub const BYPASS: &str = "x-amz-bypass-governance-retention";
 const MODE: &str = "x-amz-object-lock-mode";
@@ -31,13 +30,13 @@ pub fn in_headers(request: &Request<'_>) -> Result<(Option<Retention>, Option<bo
 }
 
 pub fn with_headers(response: Response, Attributes { retention, legal_hold, .. }: &Attributes) -> Response {
-    let response = response.maybe(MODE, retention.map(|it| name(&MODES, it.mode)));
-    response.maybe(UNTIL, retention.map(|it| iso_time(it.until))).maybe(HOLD, legal_hold.map(|it| name(&HOLDS, it)))
+    let response = response.maybe(MODE, retention.map(|it| name_of(&MODES, it.mode)));
+    response.maybe(UNTIL, retention.map(|it| iso_time(it.until))).maybe(HOLD, legal_hold.map(|it| name_of(&HOLDS, it)))
 }
 
 pub async fn get_configuration(request: &mut Request<'_>) -> Answer {
     let missing = || Code::ObjectLockConfigurationNotFoundError.with("the bucket has no Object Lock");
-    let lock = request.get_bucket(Access::Read).await?.lock.ok_or_else(missing)?;
+    let lock = request.get_bucket(Action::GetBucketObjectLockConfiguration).await?.lock.ok_or_else(missing)?;
     Ok(Response::xml("ObjectLockConfiguration", |xml| {
         xml.text("ObjectLockEnabled", "Enabled");
         let Some((mode, period)) = lock.default else { return };
@@ -46,7 +45,7 @@ pub async fn get_configuration(request: &mut Request<'_>) -> Answer {
             Period::Years(years) => ("Years", years),
         };
         xml.nested("Rule", |xml| {
-            _ = xml.nested("DefaultRetention", |xml| _ = xml.text("Mode", name(&MODES, mode)).text(unit, count))
+            _ = xml.nested("DefaultRetention", |xml| _ = xml.text("Mode", name_of(&MODES, mode)).text(unit, count))
         });
     }))
 }
@@ -60,10 +59,12 @@ pub async fn put_configuration(request: &mut Request<'_>) -> Answer {
 }
 
 pub async fn get_retention(request: &mut Request<'_>) -> Answer {
-    let Retention { mode, until } =
-        lockable_attributes(request).await?.retention.ok_or_else(|| missing("retention"))?;
+    let Retention { mode, until } = lockable_attributes(request, Action::GetObjectRetention)
+        .await?
+        .retention
+        .ok_or_else(|| missing("retention"))?;
     Ok(Response::xml("Retention", |xml| {
-        _ = xml.text("Mode", name(&MODES, mode)).text("RetainUntilDate", iso_time(until))
+        _ = xml.text("Mode", name_of(&MODES, mode)).text("RetainUntilDate", iso_time(until))
     }))
 }
 
@@ -79,8 +80,11 @@ pub async fn put_retention(request: &mut Request<'_>) -> Answer {
 }
 
 pub async fn get_legal_hold(request: &mut Request<'_>) -> Answer {
-    let is_on = lockable_attributes(request).await?.legal_hold.ok_or_else(|| missing("legal hold"))?;
-    Ok(Response::xml("LegalHold", |xml| _ = xml.text("Status", name(&HOLDS, is_on))))
+    let is_on = lockable_attributes(request, Action::GetObjectLegalHold)
+        .await?
+        .legal_hold
+        .ok_or_else(|| missing("legal hold"))?;
+    Ok(Response::xml("LegalHold", |xml| _ = xml.text("Status", name_of(&HOLDS, is_on))))
 }
 
 pub async fn put_legal_hold(request: &mut Request<'_>) -> Answer {
@@ -102,16 +106,12 @@ fn parse_default(rule: &Element) -> Result<(Mode, Period)> {
     Ok((default.required("Mode", one_of(&MODES))?, period))
 }
 
-async fn lockable_attributes(request: &Request<'_>) -> std::result::Result<Attributes, Refusal> {
-    let (found, object) = request.find_object().await?;
+async fn lockable_attributes(request: &Request<'_>, action: Action) -> std::result::Result<Attributes, Refusal> {
+    let (found, object) = request.find_object(action).await?;
     check_enabled(found.has_lock)?;
     Ok(object.attributes)
 }
 
 fn missing(what: &str) -> Error {
     Code::NoSuchObjectLockConfiguration.with(format!("the version has no {what}"))
-}
-
-fn name<T: PartialEq>(names: &[(&'static str, T)], value: T) -> &'static str {
-    names.iter().find(|(_, known)| *known == value).expect("every value has a name").0
 }

@@ -3,18 +3,18 @@
 use std::ops::Range;
 
 use futures::stream;
-use holdfast_s3_data::Download;
-use holdfast_s3_engine::access::Caller;
+use holdfast_s3_data::{Download, Source};
 use holdfast_s3_engine::conditions::Conditions;
 use holdfast_s3_engine::objects::{Found, GetObject, Selection};
 use holdfast_s3_engine::uploads::PartsOf;
 use holdfast_s3_engine::versions::{Object, no_key};
-use holdfast_s3_engine::{Code, Error, Result};
+use holdfast_s3_engine::{Action, Code, Error, Millis, Result};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::Method;
 use hyper::body::Frame;
 
-use crate::attributes::{ENCRYPTION, STORED_HEADERS};
+use crate::attributes::STORED_HEADERS;
+use crate::encryption::{OptionalKey, check_key};
 use crate::request::Request;
 use crate::response::{Answer, Refusal, Response};
 use crate::text::{self, http_time, quoted};
@@ -35,23 +35,35 @@ pub struct Opened {
 
 impl Request<'_> {
     /// The version that the request names.
-    pub async fn find_object(&self) -> std::result::Result<(Found, Object), Refusal> {
-        self.find(GetObject { name: self.name.clone(), version: self.version()?, ..GetObject::default() }).await
+    pub async fn find_object(&self, action: Action) -> std::result::Result<(Found, Object), Refusal> {
+        self.find(GetObject {
+            name: self.name.clone(),
+            version: self.version()?,
+            action: Some(action),
+            ..GetObject::default()
+        })
+        .await
     }
 
     /// Returns once the first piece is read, so that most failures still become a status.
-    pub async fn open(&self, get: GetObject, conditions: &Conditions) -> std::result::Result<Opened, Refusal> {
+    pub async fn open(
+        &self,
+        get: GetObject,
+        conditions: &Conditions,
+        key: &OptionalKey,
+    ) -> std::result::Result<Opened, Refusal> {
         for _ in 0..ATTEMPTS_MAX {
             let (mut found, object) = self.find(get.clone()).await?;
             let modified = found.version.head.modified;
-            let validators = || vec![("etag", quoted(object.etag)), ("last-modified", http_time(modified))];
-            conditions.judge_read(&object, modified).map_err(|error| Refusal(error, validators()))?;
+            conditions.judge_read(&object, modified).map_err(|error| unmet(error, &object, modified))?;
             let range = found.range.clone().ok_or_else(|| unsatisfiable(get.selection, object.size))?;
+            check_key(key, object.attributes.key_digest())?;
             if !get.reads_data {
                 return Ok(Opened { found, object, range, download: None });
             }
-            let pieces = std::mem::take(&mut found.pieces);
-            match self.client.download(&self.limits.downloads, object.content, range.clone(), pieces).await {
+            let locations = std::mem::take(&mut found.locations);
+            let source = Source { content: object.content, range: range.clone(), locations, key: key.clone() };
+            match self.client.download(&self.limits.downloads, source).await {
                 Err(error) if error.code == Code::NoSuchKey => {}
                 download => return Ok(Opened { found, object, range, download: Some(download?) }),
             }
@@ -78,16 +90,22 @@ pub async fn get(request: &mut Request<'_>) -> Answer {
     let range = request.header("range")?.as_deref().and_then(parse_range);
     let part = request.parsed_parameter("partNumber", text::number)?.map(Selection::Part);
     Code::InvalidRequest.unless(range.and(part).is_none(), "a request has either a range or a partNumber")?;
-    let (name, version, reads_data) = (request.name.clone(), request.version()?, request.method == Method::GET);
-    let mut get =
-        GetObject { name, version, selection: range.or(part).unwrap_or_default(), reads_data, is_for_public: true };
+    let mut get = GetObject {
+        name: request.name.clone(),
+        version: request.version()?,
+        selection: range.or(part).unwrap_or_default(),
+        reads_data: request.method == Method::GET,
+        is_for_public: true,
+        action: None,
+    };
+    let key = request.key_for_reading()?;
     let conditions = request.conditions("")?;
-    let mut opened = request.open(get.clone(), &conditions).await?;
+    let mut opened = request.open(get.clone(), &conditions, &key).await?;
     // The client has a part of another version, so it gets all of this one.
     if request.header("if-range")?.is_some_and(|known| range.is_some() && !is_known(&opened, &known)) {
         drop(opened);
         get.selection = Selection::All;
-        opened = request.open(get.clone(), &conditions).await?;
+        opened = request.open(get.clone(), &conditions, &key).await?;
     }
     let mut response = describe(request, &opened)?;
     let Opened { object, range, download, .. } = opened;
@@ -111,7 +129,8 @@ pub async fn attributes(request: &mut Request<'_>) -> Answer {
     let asked: Vec<_> = asked.split(',').map(str::trim).collect();
     let message = format!("x-amz-object-attributes lists some of {}", ATTRIBUTES.join(", "));
     Code::InvalidArgument.unless(asked.iter().all(|name| ATTRIBUTES.contains(name)), &message)?;
-    let (found, object) = request.find_object().await?;
+    let (found, object) = request.find_object(Action::GetObjectAttributes).await?;
+    check_key(&request.key_for_reading()?, object.attributes.key_digest())?;
     let mut parts = None;
     if asked.contains(&"ObjectParts") && object.etag.parts > 0 {
         let after = request.parsed_header("x-amz-part-number-marker", text::number)?;
@@ -153,10 +172,10 @@ pub fn parse_range(header: &str) -> Option<Selection> {
 fn describe(request: &Request<'_>, Opened { found, object, range, .. }: &Opened) -> Result<Response> {
     let attributes = &object.attributes;
     let response = Response::ok().header("content-type", "binary/octet-stream");
-    let mut response = attributes.headers.iter().fold(response, |response, (name, value)| response.header(name, value));
-    for name in STORED_HEADERS {
+    let mut response = attributes.metadata().fold(response, |response, (name, value)| response.header(name, value));
+    for name in STORED_HEADERS.into_iter().filter(|_| !request.query.is_empty()) {
         let replacement = request.parameter(&format!("response-{name}"));
-        let is_allowed = replacement.is_none() || request.caller != Caller::Anonymous;
+        let is_allowed = replacement.is_none() || request.key.is_some();
         Code::InvalidRequest.unless(is_allowed, "only a signed request replaces headers of the response")?;
         let is_header = replacement.is_none_or(|value| !value.contains(char::is_control));
         Code::InvalidArgument.unless(is_header, "a header of the response has no control characters")?;
@@ -165,14 +184,13 @@ fn describe(request: &Request<'_>, Opened { found, object, range, .. }: &Opened)
     let shows_checksum =
         request.header("x-amz-checksum-mode")?.is_some_and(|mode| mode.eq_ignore_ascii_case("enabled"));
     let checksum = found.checksum.as_ref().filter(|_| shows_checksum);
-    Ok(locks::with_headers(response, attributes)
+    Ok(locks::with_headers(request.with_encryption(response), attributes)
         .header("content-length", range.end - range.start)
         .header("etag", quoted(object.etag))
         .header("last-modified", http_time(found.version.head.modified))
         .header("accept-ranges", "bytes")
         .maybe("x-amz-version-id", found.shown_id)
         .maybe("x-amz-tagging-count", Some(attributes.tags.len()).filter(|count| *count > 0))
-        .maybe(ENCRYPTION, request.encryption())
         .expiration(found.expiration.as_ref())
         .checksum(checksum)
         .maybe("x-amz-checksum-type", checksum.and(object.checksum.as_ref()).map(|whole| whole.kind())))
@@ -180,6 +198,17 @@ fn describe(request: &Request<'_>, Opened { found, object, range, .. }: &Opened)
 
 fn is_known(opened: &Opened, validator: &str) -> bool {
     validator == quoted(opened.object.etag) || validator == http_time(opened.found.version.head.modified)
+}
+
+/// A 304 has the headers that a cache updates (RFC 9110, section 15.4.5).
+fn unmet(error: Error, object: &Object, modified: Millis) -> Refusal {
+    let mut headers = vec![("etag", quoted(object.etag)), ("last-modified", http_time(modified))];
+    for name in ["cache-control", "expires"].into_iter().filter(|_| error.code == Code::NotModified) {
+        headers.extend(
+            object.attributes.metadata().find(|(stored, _)| stored == name).map(|(_, value)| (name, value.clone())),
+        );
+    }
+    Refusal(error, headers)
 }
 
 fn unsatisfiable(selection: Selection, size: u64) -> Refusal {

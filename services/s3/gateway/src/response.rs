@@ -18,7 +18,8 @@ use crate::text::{http_time, quoted};
 use crate::xml::Writer;
 
 /// The one owner that all buckets and objects show.
-const OWNER: &str = "holdfast";
+pub(crate) const OWNER: &str = "holdfast";
+const TYPICAL_HEADERS: usize = 12;
 
 /// An error breaks the connection, so that no client takes a part of an object for all of it.
 pub type Body = UnsyncBoxBody<Bytes, Error>;
@@ -40,7 +41,9 @@ impl Response {
     }
 
     pub fn with_bytes(bytes: Bytes) -> Response {
-        Response(hyper::Response::new(Full::new(bytes).map_err(|never| match never {}).boxed_unsync()))
+        let mut response = hyper::Response::new(Full::new(bytes).map_err(|never| match never {}).boxed_unsync());
+        response.headers_mut().reserve(TYPICAL_HEADERS);
+        Response(response)
     }
 
     pub fn xml(root: &str, content: impl FnOnce(&mut Writer)) -> Response {

@@ -1,16 +1,16 @@
 //! The tags of buckets and objects.
 
-use holdfast_s3_engine::buckets::{Configuration, ConfigurationKind, Tags};
 use holdfast_s3_engine::objects::Change;
-use holdfast_s3_engine::{Code, Result};
+use holdfast_s3_engine::settings::{Configuration, ConfigurationKind, Tags};
+use holdfast_s3_engine::{Action, Code, Result};
 use holdfast_s3_signature::split_query;
 
 use crate::request::Request;
 use crate::response::{Answer, Response};
-use crate::xml::{Element, Writer, malformed};
+use crate::xml::{Element, Writer};
 
 pub const OF_OBJECT_MAX: usize = 10;
-const OF_BUCKET_MAX: usize = 50;
+pub const OF_BUCKET_MAX: usize = 50;
 const KEY_CHARACTERS_MAX: usize = 128;
 const VALUE_CHARACTERS_MAX: usize = 256;
 
@@ -31,17 +31,19 @@ pub async fn delete_of_bucket(request: &mut Request<'_>) -> Answer {
 }
 
 pub async fn get_of_object(request: &mut Request<'_>) -> Answer {
-    let (found, object) = request.find_object().await?;
+    let (found, object) = request.find_object(Action::GetObjectTagging).await?;
     Ok(document(&object.attributes.tags).maybe("x-amz-version-id", found.shown_id))
 }
 
 pub async fn put_of_object(request: &mut Request<'_>) -> Answer {
     let tags = in_document(&request.xml().await?, OF_OBJECT_MAX)?;
+    request.note_tags(&tags);
     request.change_object(Change::Tags(tags)).await
 }
 
 pub async fn delete_of_object(request: &mut Request<'_>) -> Answer {
-    Ok(request.change_object(Change::Tags(Tags::new())).await?.status(204))
+    let change = if request.site.has_format_2 { Change::DeleteTags } else { Change::Tags(Tags::new()) };
+    Ok(request.change_object(change).await?.status(204))
 }
 
 pub fn in_header(query: &str) -> Result<Tags> {
@@ -62,8 +64,8 @@ pub fn write(xml: &mut Writer, tags: &Tags) {
     }
 }
 
-fn in_document(tagging: &Element, limit: usize) -> Result<Tags> {
-    let set = tagging.only(&["TagSet"])?.child("TagSet")?.ok_or_else(|| malformed("it has no TagSet"))?;
+pub fn in_document(tagging: &Element, limit: usize) -> Result<Tags> {
+    let set = tagging.only(&["TagSet"])?.required_child("TagSet")?;
     in_elements([set.only(&["Tag"])?], limit)
 }
 

@@ -1,8 +1,10 @@
 //! Times and numbers as S3 writes them.
 
 use std::str::FromStr;
+use std::sync::LazyLock;
 use std::time::SystemTime;
 
+use chrono::format::{Item, StrftimeItems};
 use chrono::{DateTime, NaiveDate, SecondsFormat, Utc};
 use holdfast_s3_engine::{Code, Millis, Result};
 
@@ -16,7 +18,11 @@ pub fn iso_time(time: Millis) -> String {
 }
 
 pub fn http_time(time: Millis) -> String {
-    date_time(time).format("%a, %d %b %Y %H:%M:%S GMT").to_string()
+    static FORMAT: LazyLock<Vec<Item<'_>>> =
+        LazyLock::new(|| StrftimeItems::new("%a, %d %b %Y %H:%M:%S GMT").collect());
+    let mut text = String::with_capacity("Thu, 01 Jan 1970 00:00:00 GMT".len());
+    date_time(time).naive_utc().format_with_items(FORMAT.iter()).write_to(&mut text).expect("the format is valid");
+    text
 }
 
 /// Either of the two forms, or a date alone.

@@ -8,7 +8,7 @@ use holdfast_s3_engine::uploads::{
 use holdfast_s3_engine::{Code, Result};
 use holdfast_s3_signature::percent_encode;
 
-use crate::attributes::ENCRYPTION;
+use crate::intake::Destination;
 use crate::request::Request;
 use crate::request::body::named_algorithm;
 use crate::response::{Answer, Response};
@@ -16,8 +16,17 @@ use crate::text::{self, iso_time, quoted};
 use crate::xml::{Element, Writer};
 
 const KIND: &str = "x-amz-checksum-type";
-const PART_FIELDS: [&str; 7] =
-    ["PartNumber", "ETag", "ChecksumCRC32", "ChecksumCRC32C", "ChecksumCRC64NVME", "ChecksumSHA1", "ChecksumSHA256"];
+const PART_FIELDS: [&str; 9] = [
+    "PartNumber",
+    "ETag",
+    "ChecksumCRC32",
+    "ChecksumCRC32C",
+    "ChecksumCRC64NVME",
+    "ChecksumSHA1",
+    "ChecksumSHA256",
+    "ChecksumMD5",
+    "ChecksumSHA512",
+];
 
 /// One page of them.
 pub struct Parts {
@@ -46,15 +55,20 @@ impl Parts {
                 xml.text("PartNumber", number)
                     .text("Size", part.size)
                     .text("ETag", quoted(ETag { md5: part.md5, parts: 0 }));
-                xml.text("LastModified", iso_time(part.modified)).checksum(Some(&part.checksum));
+                xml.text("LastModified", iso_time(part.modified));
+                xml.checksum(Some(&part.checksum).filter(|checksum| !checksum.digest.is_empty()));
             });
         }
     }
 }
 
 pub async fn create(request: &mut Request<'_>) -> Answer {
-    let (name, attributes, conditions) = (request.name.clone(), request.attributes()?, request.conditions("")?);
+    let name = request.name.clone();
+    let key = request.key_for_writing()?;
+    let attributes = request.attributes(&key)?;
+    let conditions = request.conditions("")?;
     let algorithm = request.parsed_header("x-amz-checksum-algorithm", named_algorithm)?;
+    request.require_format_for(algorithm)?;
     let is_composite = match (algorithm, request.parsed_header(KIND, is_composite)?) {
         (None | Some(Algorithm::Crc64Nvme), None | Some(false)) => false,
         (Some(algorithm), Some(false)) if algorithm.is_crc() => false,
@@ -69,15 +83,24 @@ pub async fn create(request: &mut Request<'_>) -> Answer {
     let response = Response::xml("InitiateMultipartUploadResult", |xml| {
         xml.text("Bucket", &request.name.bucket).text("Key", &request.name.key).text("UploadId", id);
     });
-    Ok(response
+    Ok(request
+        .with_encryption(response)
         .maybe("x-amz-checksum-algorithm", algorithm.map(Algorithm::name))
-        .maybe(KIND, algorithm.map(|_| if is_composite { "COMPOSITE" } else { "FULL_OBJECT" }))
-        .maybe(ENCRYPTION, request.encryption()))
+        .maybe(KIND, algorithm.map(|_| if is_composite { "COMPOSITE" } else { "FULL_OBJECT" })))
 }
 
 pub async fn complete(request: &mut Request<'_>) -> Answer {
+    let upload = request.upload()?;
+    // A completion needs no key, but the response confirms one only if it is that of the parts.
+    let mut confirms_key = true;
+    if let key @ Some(_) = request.key_for_writing()? {
+        match request.prepare(0, &Destination::part(upload, 1, key)).await {
+            Err(error) if error.code == Code::NoSuchUpload => confirms_key = false,
+            outcome => _ = outcome?,
+        }
+    }
     // The checksum in its headers is that of the object.
-    let (upload, expected) = (request.upload()?, request.expected_md5()?);
+    let expected = request.expected_md5()?;
     let list = request.optional_xml(&expected).await?.unwrap_or_default();
     let parts: Vec<_> = list.only(&["Part"])?.all("Part").map(parse_part).collect::<Result<_>>()?;
     drop(list);
@@ -91,13 +114,16 @@ pub async fn complete(request: &mut Request<'_>) -> Answer {
         is_composite: request.parsed_header(KIND, is_composite)?,
         size: request.parsed_header("x-amz-mp-object-size", text::number)?,
     };
-    let (written, name) = (request.change(completion).await?, &request.name);
+    let name = &request.name;
+    let location = format!("{}/{}", request.url_of_bucket()?, percent_encode(&name.key));
+    let written = request.change(completion).await?;
     let response = Response::xml("CompleteMultipartUploadResult", |xml| {
-        xml.text("Location", format!("/{}/{}", name.bucket, percent_encode(&name.key)));
+        xml.text("Location", location);
         xml.text("Bucket", &name.bucket).text("Key", &name.key).text("ETag", quoted(written.etag));
         xml.checksum(written.checksum.as_ref()).maybe("ChecksumType", written.checksum.as_ref().map(|it| it.kind()));
     });
-    Ok(response.written(&written).maybe(ENCRYPTION, request.encryption()))
+    let response = response.written(&written);
+    Ok(if confirms_key { request.with_encryption(response) } else { response })
 }
 
 pub async fn abort(request: &mut Request<'_>) -> Answer {

@@ -79,6 +79,10 @@ impl Element {
         children.next().map_or(Ok(first), |_| Err(malformed(format_args!("{name} is given twice"))))
     }
 
+    pub fn required_child(&self, name: &str) -> Result<&Element> {
+        self.child(name)?.ok_or_else(|| malformed(format_args!("{:.60} has no {name}", self.name)))
+    }
+
     /// What `parse` makes of the name and the text of a child.
     pub fn value<T>(&self, name: &str, parse: impl FnOnce(&str, &str) -> Result<T>) -> Result<Option<T>> {
         self.child(name)?.map(|child| parse(name, &child.only(&[])?.text)).transpose()
@@ -89,7 +93,7 @@ impl Element {
     }
 
     pub fn required<T>(&self, name: &str, parse: impl FnOnce(&str, &str) -> Result<T>) -> Result<T> {
-        self.value(name, parse)?.ok_or_else(|| malformed(format_args!("{:.60} has no {name}", self.name)))
+        parse(name, &self.required_child(name)?.only(&[])?.text)
     }
 
     pub fn required_text(&self, name: &str) -> Result<String> {
@@ -107,14 +111,20 @@ pub fn one_of<T: Copy>(choices: &[(&str, T)]) -> impl FnOnce(&str, &str) -> Resu
     }
 }
 
+/// The inverse of [`one_of`].
+pub fn name_of<T: PartialEq>(names: &[(&'static str, T)], value: T) -> &'static str {
+    names.iter().find(|(_, known)| *known == value).expect("every value has a name").0
+}
+
 pub fn malformed(cause: impl Display) -> Error {
     Code::MalformedXML.with(format!("the XML of the request is not valid: {:.200}", cause.to_string()))
 }
 
 impl Writer {
     pub fn document(root: &str, content: impl FnOnce(&mut Writer)) -> String {
-        // Clients do not expect the namespace in an error.
-        let namespace = if root == "Error" { String::new() } else { format!(" xmlns=\"{NAMESPACE}\"") };
+        // Clients do not expect the namespace in these two.
+        let namespace =
+            if root == "Error" || root == "PostResponse" { String::new() } else { format!(" xmlns=\"{NAMESPACE}\"") };
         let mut writer = Writer(format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<{root}{namespace}>"));
         content(&mut writer);
         writer.0 + "</" + root + ">"
@@ -147,6 +157,10 @@ impl Writer {
 
 impl std::fmt::Write for Text<'_> {
     fn write_str(&mut self, text: &str) -> std::fmt::Result {
+        if !text.bytes().any(|byte| matches!(byte, b'&' | b'<' | b'>' | ..b' ')) {
+            self.0.push_str(text);
+            return Ok(());
+        }
         for character in text.chars() {
             match character {
                 '&' => self.0.push_str("&amp;"),

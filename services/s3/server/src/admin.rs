@@ -7,10 +7,11 @@ use std::time::Duration;
 use futures::future::join;
 use holdfast_reasons::Reason;
 use holdfast_s3_data::{Client, verify_data, verify_generations};
-use holdfast_s3_engine::access::{Access, Caller, DeleteKey, KeyDescription, ListKeys, PutKey};
-use holdfast_s3_engine::buckets::{Bucket, DropBucket, GetBucket, ListBuckets, PutBucket, Usage, Versioning};
+use holdfast_s3_engine::access::{Caller, DeleteKey, ListKeys, PutKey};
+use holdfast_s3_engine::buckets::{DescribeBuckets, DropBucket, GetBucket, PutBucket, Usage};
+use holdfast_s3_engine::quotas::SetLimits;
 use holdfast_s3_engine::state::GetStatus;
-use holdfast_s3_engine::{self as engine, Call};
+use holdfast_s3_engine::{self as engine, Action, Call};
 use holdfast_service_names::{S3_POOL, part_in, server_address};
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::refusal::refuse;
@@ -21,6 +22,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Request, Response, Status};
 
 use crate::Route;
+use crate::descriptions::{access_key, bucket, limits, parse_key, parse_limits, parse_public_access};
 use crate::held::Held;
 use crate::holders::StoreHolders;
 use crate::process::Process;
@@ -31,11 +33,6 @@ const OPEN_WITHIN: Duration = Duration::from_secs(3);
 /// A server that is silent for longer does not keep a change from being answered.
 const SETTINGS_READ_WITHIN: Duration = Duration::from_secs(2);
 const KEYS_AT_ONCE: usize = 500;
-const ACCESS: [(v1::BucketAccess, Access); 3] = [
-    (v1::BucketAccess::Read, Access::Read),
-    (v1::BucketAccess::Write, Access::Write),
-    (v1::BucketAccess::Owner, Access::Owner),
-];
 
 type Answer<T> = Result<Response<T>, Status>;
 type Guard = fn(Request<()>) -> Result<Request<()>, Status>;
@@ -65,10 +62,17 @@ impl S3Stores for Admin {
     async fn configure_s3_store(&self, request: Request<v1::ConfigureS3StoreRequest>) -> Answer<v1::S3StoreStatus> {
         let v1::ConfigureS3StoreRequest { volume_id, settings } = request.into_inner();
         let store = self.open(&volume_id).await?;
-        let stored = stored(&store.ask(GetStatus).await?)?.with_values(settings.unwrap_or_default());
+        let mut settings = settings.unwrap_or_default();
+        let limits =
+            settings.limits.take().map(|limits| parse_limits(limits).ok_or_else(unknown_access)).transpose()?;
+        let stored = stored(&store.ask(GetStatus).await?)?.with_values(settings);
         let stored = stored.map_err(|error| invalid(&format!("{error:#}")))?;
+        if let Some(limits) = limits {
+            store.ask(SetLimits(limits)).await?;
+        }
         stored.save(&store.client).await.map_err(unavailable)?;
-        let (process, index) = (&self.0, store.route.id);
+        let process = &self.0;
+        let index = store.route.id;
         let readings = join(process.read_settings(index), process.peers.announce_settings(&process.server, index));
         let _ = tokio::time::timeout(SETTINGS_READ_WITHIN, readings).await;
         store.status(&self.0).await.map(Response::new)
@@ -87,7 +91,7 @@ impl S3Stores for Admin {
         let store = self.open(&volume_id).await?;
         let buckets = match name.as_str() {
             "" => store.buckets().await?,
-            _ => vec![bucket((name.clone(), store.ask(GetBucket { name, access: Access::Read }).await?))],
+            _ => vec![bucket((name.clone(), store.ask(GetBucket::for_action(name, Action::ListBucket)).await?))],
         };
         Ok(Response::new(v1::Buckets { buckets }))
     }
@@ -103,6 +107,11 @@ impl S3Stores for Admin {
             is_public: settings.public_read,
             is_versioned: settings.versioning,
             has_lock: settings.object_lock,
+            public_access: settings
+                .allow_public
+                .map(|number| parse_public_access(number).ok_or_else(unknown_access))
+                .transpose()?,
+            is_released: settings.released,
         };
         Ok(Response::new(bucket((name, self.open(&volume_id).await?.ask(put).await?))))
     }
@@ -133,15 +142,15 @@ impl S3Stores for Admin {
     }
 
     async fn put_access_key(&self, request: Request<v1::PutAccessKeyRequest>) -> Answer<v1::AccessKey> {
-        let v1::PutAccessKeyRequest { volume_id, key } = request.into_inner();
-        let (key, mut random) = (key.unwrap_or_default(), [0; 29]);
-        getrandom::fill(&mut random).map_err(unavailable)?;
-        let (id, secret) = (format!("HF{}", hex::encode_upper(&random[..9])), hex::encode(&random[9..]));
-        let known = |(bucket, access)| Some((bucket, ACCESS.iter().find(|(known, _)| *known as i32 == access)?.1));
-        let buckets =
-            key.buckets.into_iter().map(known).collect::<Option<_>>().ok_or_else(|| invalid("an access is unknown"))?;
-        let key = KeyDescription { name: key.name, id, secret, may_create_buckets: key.may_create_buckets, buckets };
-        Ok(Response::new(access_key(self.open(&volume_id).await?.ask(PutKey(key)).await?)))
+        let v1::PutAccessKeyRequest { volume_id, key, imported } = request.into_inner();
+        let mut key = parse_key(key.unwrap_or_default()).ok_or_else(unknown_access)?;
+        if !imported {
+            let mut random = [0; 29];
+            getrandom::fill(&mut random).map_err(unavailable)?;
+            key.id = format!("HF{}", hex::encode_upper(&random[..9]));
+            key.secret = hex::encode(&random[9..]);
+        }
+        Ok(Response::new(access_key(self.open(&volume_id).await?.ask(PutKey { key, is_imported: imported }).await?)))
     }
 
     async fn delete_access_key(&self, request: Request<v1::S3StoreRequest>) -> Answer<v1::S3Deletion> {
@@ -182,21 +191,21 @@ impl OpenStore {
 
     pub async fn status(&self, process: &Process) -> Result<v1::S3StoreStatus, Status> {
         let status = self.ask(GetStatus).await?;
-        let (Stored { values, authority_certificate, .. }, state) = (stored(&status)?, status.state);
-        let (port, scheme) = (
-            self.route.volume().map_or(0, |volume| volume.port as u16),
-            if values.plain_http { "http" } else { "https" },
-        );
+        let Stored { values, authority_certificate, .. } = stored(&status)?;
+        let state = &status.state;
+        let limits = Some(limits(status.extension.clone().unwrap_or_default().limits));
+        let port = self.route.volume().map_or(0, |volume| volume.port as u16);
+        let scheme = if values.plain_http { "http" } else { "https" };
         let servers = process.server.standby.view().borrow().servers.clone();
         let addresses =
             servers.iter().filter_map(|holder| server_address(S3_POOL, holder)).chain([process.server.config.listen]);
         let addresses: std::collections::BTreeSet<_> = addresses.map(|api| SocketAddr::new(api.ip(), port)).collect();
         Ok(v1::S3StoreStatus {
-            settings: Some(v1::S3Settings { certificate_key: String::new(), ..values }),
+            settings: Some(v1::S3Settings { certificate_key: String::new(), limits, ..values }),
             authority: authority_certificate,
             urls: addresses.iter().map(|address| format!("{scheme}://{address}")).collect(),
             size_bytes: state.size_bytes(),
-            used_bytes: state.size_bytes() - state.free_bytes(),
+            used_bytes: status.used_bytes(),
             index_bytes: state.index_bytes,
             index_quota_bytes: status.index_quota_bytes,
             buckets: state.buckets,
@@ -205,7 +214,7 @@ impl OpenStore {
     }
 
     pub async fn buckets(&self) -> Result<Vec<v1::Bucket>, Status> {
-        Ok(self.ask(ListBuckets::default()).await?.into_iter().map(bucket).collect())
+        Ok(self.ask(DescribeBuckets).await?.into_iter().map(bucket).collect())
     }
 
     async fn ask<C: Call>(&self, call: C) -> Result<C::Answer, Status> {
@@ -226,30 +235,6 @@ fn stored(status: &engine::state::Status) -> Result<Stored, Status> {
     Stored::of(status).map_err(unavailable)?.ok_or_else(|| unavailable("the store has no settings yet"))
 }
 
-fn bucket((name, bucket): (String, Bucket)) -> v1::Bucket {
-    let settings = v1::BucketSettings {
-        quota_bytes: bucket.quota.bytes,
-        quota_objects: bucket.quota.objects,
-        versioning: (bucket.versioning != Versioning::Never).then_some(bucket.versioning == Versioning::Enabled),
-        public_read: bucket.is_public,
-        object_lock: bucket.lock.is_some(),
-        namespace: bucket.namespace,
-    };
-    v1::Bucket {
-        name,
-        settings: Some(settings),
-        used_bytes: bucket.usage.bytes,
-        objects: bucket.usage.objects,
-        created_ms: bucket.created,
-        creator_id: Some(bucket.creator.unwrap_or_default()),
-    }
-}
-
-fn access_key(KeyDescription { name, id, secret, may_create_buckets, buckets }: KeyDescription) -> v1::AccessKey {
-    let known = |(bucket, access)| Some((bucket, ACCESS.iter().find(|(_, known)| *known == access)?.0.into()));
-    v1::AccessKey { name, id, secret, may_create_buckets, buckets: buckets.into_iter().filter_map(known).collect() }
-}
-
 fn status(error: engine::Error) -> Status {
     use engine::Code::{BucketAlreadyExists, BucketNotEmpty, InternalError, InvalidAccessKeyId, NoSuchBucket};
     let (code, reason) = match error.code {
@@ -261,6 +246,10 @@ fn status(error: engine::Error) -> Status {
         _ => (Code::InvalidArgument, Reason::InvalidArgument),
     };
     refuse(code, reason, &error.message)
+}
+
+fn unknown_access() -> Status {
+    invalid("an access is unknown")
 }
 
 fn invalid(message: &str) -> Status {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use futures::FutureExt as _;
 use holdfast_s3_engine::Code;
-use holdfast_s3_gateway::{Gateway, Site, refuse};
+use holdfast_s3_gateway::{Gateway, Peer, Site, refuse};
 use holdfast_service_server::prepare_connection;
 use holdfast_wire_api::channel::accept_tls;
 use hyper::server::conn::http1::Builder;
@@ -18,9 +18,10 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::{ProtocolVersion, ServerConfig};
 
 use crate::settings::Stored;
+use crate::spelling::standard_spelling;
 
 /// For the first answer of the index and the handshake together.
 const OPENED_WITHIN: Duration = Duration::from_secs(10);
@@ -28,6 +29,8 @@ const OPENED_WITHIN: Duration = Duration::from_secs(10);
 const HEAD_WITHIN: Duration = Duration::from_secs(120);
 /// A client that takes nothing of a response for this long is cut off.
 const READ_WITHIN_MS: u32 = 60_000;
+/// The kernel would otherwise keep megabytes for each slow reader, which count for no tenant.
+const UNSENT_BYTES_MAX: u32 = 512 << 10;
 /// Also the longest head.
 const BUFFER_BYTES_MAX: usize = 128 << 10;
 const HEADERS_MAX: usize = 600;
@@ -51,30 +54,38 @@ pub(crate) async fn serve(
 ) -> Result<()> {
     prepare_connection(&stream)?;
     rustix::net::sockopt::set_tcp_user_timeout(&stream, READ_WITHIN_MS)?;
-    let (deadline, mut first) = (tokio::time::Instant::now() + OPENED_WITHIN, [0]);
+    socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+    let address = stream.peer_addr()?.ip();
+    let deadline = tokio::time::Instant::now() + OPENED_WITHIN;
+    let mut first = [0];
     let entrance = tokio::time::timeout_at(deadline, entrances.wait_for(Option::is_some)).await??.clone();
     let tls = TlsAcceptor::from(Arc::clone(&entrance.context("there is one")?.tls));
     tokio::time::timeout_at(deadline, stream.peek(&mut first)).await??;
     if first[0] != TLS_HANDSHAKE {
-        return serve_http(stream, false, entrances, is_stopping).await;
+        return serve_http(stream, Peer { address, tls_version: None }, entrances, is_stopping).await;
     }
-    serve_http(timeout(OPENED_WITHIN, accept_tls(tls, stream)).await??, true, entrances, is_stopping).await
+    let stream = timeout(OPENED_WITHIN, accept_tls(tls, stream)).await??;
+    let version = if stream.get_ref().1.protocol_version() == Some(ProtocolVersion::TLSv1_2) { "1.2" } else { "1.3" };
+    serve_http(stream, Peer { address, tls_version: Some(version) }, entrances, is_stopping).await
 }
 
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    has_tls: bool,
+    peer: Peer,
     entrances: Entrances,
     mut is_stopping: watch::Receiver<bool>,
 ) -> Result<()> {
     let mut of_store = entrances.clone();
+    let spelling = standard_spelling().await;
     let service = service_fn(move |request| {
         let entrance = entrances.borrow().clone().expect("the connection has waited for it");
         async move {
-            if !has_tls && !entrance.stored.values.plain_http {
+            if peer.tls_version.is_none() && !entrance.stored.values.plain_http {
                 return Ok(refuse(Code::InvalidRequest.with("this store needs TLS: use https, and its ca.crt")));
             }
-            Ok::<_, Infallible>(entrance.gateway.answer(&entrance.site, request).await)
+            let mut response = entrance.gateway.answer(&entrance.site, peer, request).await;
+            response.extensions_mut().clone_from(spelling);
+            Ok::<_, Infallible>(response)
         }
     });
     let mut builder = Builder::new();

@@ -49,7 +49,7 @@ pub(crate) struct HeldIndex {
 impl HeldIndex {
     pub async fn open<H>(store: &str, attached: &Attached<'_, H>, cache: Cache) -> anyhow::Result<HeldIndex> {
         let index = Index::open(Arc::clone(&attached.handle) as _, INDEX, cache).await?;
-        let request = Request { caller: Caller::Server, turn: None, call: GetStatus.into() };
+        let request = Request { caller: Caller::Server, turn: None, call: GetStatus.into(), circumstances: None };
         let status = decode::<holdfast_s3_engine::Result<Status>>(
             &execute(&index.durable_view(), Context::default(), &request)?.0,
         );

@@ -8,6 +8,7 @@
 mod admin;
 mod call_stream;
 mod connection;
+mod descriptions;
 mod held;
 mod holders;
 mod holding;
@@ -19,6 +20,7 @@ mod peers;
 mod process;
 mod settings;
 mod site;
+mod spelling;
 
 use std::sync::Arc;
 use std::time::Duration;

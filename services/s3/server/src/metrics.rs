@@ -101,7 +101,11 @@ fn add_stores(page: &mut Page, stores: &[Held]) {
     let served = stores.iter().map(|(name, sample)| (of_store(name, &[]), f64::from(u8::from(sample.is_some()))));
     page.gauge("holdfast_s3_served", "Whether an index that this server holds has answered within 2 s", served);
     page.gauge("holdfast_s3_size_bytes", "What objects can take in the store", each(|it| it.size_bytes));
-    page.gauge("holdfast_s3_used_bytes", "The part of that which is not free", each(|it| it.used_bytes));
+    page.gauge(
+        "holdfast_s3_used_bytes",
+        "The part of that which is taken, without the trash",
+        each(|it| it.used_bytes),
+    );
     page.gauge(
         "holdfast_s3_index_quota_bytes",
         "From this size of its index on, the store refuses uploads",
@@ -114,6 +118,7 @@ fn add_stores(page: &mut Page, stores: &[Held]) {
         of_buckets(|it| it.used_bytes),
     );
     page.gauge("holdfast_s3_bucket_objects", "Its versions, without delete markers", of_buckets(|it| it.objects));
+    page.gauge("holdfast_s3_bucket_index_bytes", "Size of its rows in the index", of_buckets(|it| it.index_bytes));
     let quotas = of_buckets(|it| it.settings.as_ref().map_or(0, |settings| settings.quota_bytes));
     page.gauge(
         "holdfast_s3_bucket_quota_bytes",
@@ -137,6 +142,10 @@ fn add_requests(page: &mut Page, stores: &[(String, Counts)]) {
         |value: fn(&Counts) -> u64| stores.iter().map(move |(name, counts)| (of_store(name, &[]), value(counts)));
     page.counter("holdfast_s3_received_bytes", "Bytes of their bodies", each(|it| it.received_bytes));
     page.counter("holdfast_s3_sent_bytes", "Bytes of the bodies of their responses", each(|it| it.sent_bytes));
+    let ignored = stores.iter().flat_map(|(store, counts)| {
+        counts.ignored.iter().map(|(name, count)| (of_store(store, &[("name", name)]), *count))
+    });
+    page.counter("holdfast_s3_ignored", "Headers and parameters of requests that had no effect", ignored);
 }
 
 fn add_memory(page: &mut Page, (cache_bytes, [reads, misses]): (u64, [u64; 2]), buffer_bytes: [usize; 2]) {
@@ -163,7 +172,12 @@ mod tests {
     #[test]
     fn the_reference_describes_every_metric() {
         let settings = Some(v1::BucketSettings { quota_bytes: 1, ..Default::default() });
-        let counts = Counts { requests: [(("", 200), 0)].into(), microseconds: [("", 0)].into(), ..Counts::default() };
+        let counts = Counts {
+            requests: [(("", 200), 0)].into(),
+            microseconds: [("", 0)].into(),
+            ignored: [(String::new(), 0)].into(),
+            ..Counts::default()
+        };
         let mut page = Page::new();
         add_stores(
             &mut page,

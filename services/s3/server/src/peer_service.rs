@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::holders::serve_here;
-use crate::peers::{MESSAGE_BYTES_MAX, VERSION};
+use crate::peers::{MESSAGE_BYTES_MAX, STORE_FORMAT, VERSION};
 use crate::process::Process;
 
 /// A caller that gives up does not say so. One that still waits sends its call again.
@@ -51,7 +51,7 @@ impl S3Servers for Service {
         check_caller(&request)?;
         let index = volume_of(request.get_ref()).map_err(|Unanswered(cause)| Status::invalid_argument(cause))?;
         self.0.read_settings(index).await;
-        Ok(Response::new(v1::S3Message::default()))
+        Ok(Response::new(v1::S3Message { store_format: STORE_FORMAT, ..v1::S3Message::default() }))
     }
 }
 

@@ -20,6 +20,7 @@ use crate::Server;
 use crate::call_stream::CallStream;
 
 pub(crate) const VERSION: u32 = 1;
+pub(crate) const STORE_FORMAT: u32 = 2;
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// For the opening of a stream, and for settings. The calls in a stream have no limit of their own.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -55,15 +56,26 @@ impl Peers {
 
     /// Has the other servers read the settings of a store again. One that this does not reach reads them by itself.
     pub async fn announce_settings(&self, server: &Server, index: VolumeId) {
-        let servers = server.standby.view().borrow().servers.clone();
-        let others = servers.iter().filter(|other| *other != server.standby.holder());
-        join_all(others.map(|other| self.announce_to(server, other, index))).await;
+        self.announce(server, index).await;
     }
 
-    async fn announce_to(&self, server: &Server, other: &str, index: VolumeId) {
-        if let Ok(stream) = self.stream(server, other, false).await {
-            let _ = stream.client.clone().read_settings(request(index, Message::default())).await;
-        }
+    /// Whether every server that can take an index over is known to open stores of [`STORE_FORMAT`].
+    pub async fn are_all_updated(&self, server: &Server) -> bool {
+        // They answer at once for a volume that is no index.
+        let no_volume = VolumeId::from_bytes([u8::MAX; 16]).expect("it is not zero");
+        let answers = self.announce(server, no_volume).await;
+        answers.iter().all(|answer| answer.as_ref().is_some_and(|answer| answer.store_format >= STORE_FORMAT))
+    }
+
+    async fn announce(&self, server: &Server, index: VolumeId) -> Vec<Option<v1::S3Message>> {
+        let servers = server.standby.view().borrow().servers.clone();
+        let others = servers.iter().filter(|other| *other != server.standby.holder());
+        join_all(others.map(|other| self.announce_to(server, other, index))).await
+    }
+
+    async fn announce_to(&self, server: &Server, other: &str, index: VolumeId) -> Option<v1::S3Message> {
+        let mut client = self.stream(server, other, false).await.ok()?.client.clone();
+        Some(client.read_settings(request(index, Message::default())).await.ok()?.into_inner())
     }
 
     /// One that has ended is replaced by a new connection, with the certificate that is valid then.

@@ -61,10 +61,17 @@ pub(crate) async fn serve(
 async fn update(holders: &Arc<StoreHolders>, entrance: &watch::Sender<Option<Arc<Entrance>>>) -> Result<()> {
     let StoreHolders { process, store, index, .. } = &**holders;
     let status = Client::status(Arc::clone(holders) as Arc<dyn Holders>).await?;
-    let (stored, former) = (Stored::of(&status)?.context("it has none")?, entrance.borrow().clone());
+    let stored = Stored::of(&status)?.context("it has none")?;
+    let former = entrance.borrow().clone();
     let volumes = process.routes_of(store).into_iter().filter_map(|(_, route)| route.volume());
     let is_encrypted = volumes.into_iter().all(|volume| !volume.wrapped_key.is_empty());
-    if former.as_ref().is_some_and(|former| former.stored == stored && former.site.is_encrypted == is_encrypted) {
+    let site = Site {
+        domain: stored.values.domain.to_ascii_lowercase(),
+        host_names: stored.values.names.clone(),
+        is_encrypted,
+        has_format_2: status.extension.is_some(),
+    };
+    if former.as_ref().is_some_and(|former| former.stored == stored && former.site == site) {
         return Ok(());
     }
     let gateway = former.map_or_else(
@@ -80,11 +87,6 @@ async fn update(holders: &Arc<StoreHolders>, entrance: &watch::Sender<Option<Arc
     if let Some(volume) = process.volumes().get_mut(&(store.clone(), 0, *index)) {
         volume.gateway = Some(Arc::clone(&gateway));
     }
-    let site = Site {
-        domain: stored.values.domain.to_ascii_lowercase(),
-        host_names: stored.values.names.clone(),
-        is_encrypted,
-    };
     let tls = stored.tls(process.server.config.listen.ip())?;
     entrance.send_replace(Some(Arc::new(Entrance { gateway, site, tls, stored })));
     Ok(())

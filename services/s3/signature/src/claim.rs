@@ -1,17 +1,19 @@
-//! [`Claim`]: who a request says that it is from, and the proof of that.
+//! [`Claim`]: who a request says that it is from, and the proof of that in Signature Version 4.
 
-use std::sync::Mutex;
+use std::sync::LazyLock;
 
+use chrono::format::{Item, Parsed, StrftimeItems};
 use chrono::{DateTime, NaiveDateTime};
-use hmac::{Hmac, KeyInit as _, Mac as _};
+use hmac::{Hmac, Mac as _};
 use holdfast_s3_engine::{Code, Error, Millis, Result};
 use holdfast_service_names::s3::REGION;
 use sha2::{Digest as _, Sha256};
 
 use crate::canonical::Head;
+use crate::secret::{Secret, is_signature, signing_key};
 
-const ALGORITHM: &str = "AWS4-HMAC-SHA256";
-const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+pub(crate) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+static TIME_FORMAT: LazyLock<Vec<Item<'_>>> = LazyLock::new(|| StrftimeItems::new("%Y%m%dT%H%M%SZ").collect());
 const SKEW_MAX: Millis = 15 * 60 * 1000;
 const URL_SECONDS_MAX: i64 = 7 * 24 * 60 * 60;
 const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
@@ -24,14 +26,6 @@ pub struct Claim {
     signed_headers: String,
     signature: String,
     payload: String,
-}
-
-/// The secret of an access key.
-#[derive(Default)]
-pub struct Secret {
-    text: String,
-    /// With its scope. Deriving it takes longer than the rest of a verification, and most requests of a day have the same.
-    last_key: Mutex<Option<(String, Hmac<Sha256>)>>,
 }
 
 /// How the body is protected.
@@ -63,7 +57,6 @@ impl Claim {
             }
             Some(header) => Claim::of_header(head, header, now)?,
             None if is_presigned => Claim::of_query(head, now)?,
-            None if head.parameter("AWSAccessKeyId").is_some() => return Err(other_version()),
             None => return Ok(None),
         };
         head.header("host")?.ok_or_else(|| Code::InvalidRequest.with("the request has no host"))?;
@@ -84,10 +77,9 @@ impl Claim {
             Signer { key, context: format!("{}\n{}", self.time, self.scope), previous: self.signature.clone() };
         let is_valid = head.canonical_paths().any(|path| {
             let request = hex::encode(Sha256::digest(head.canonical(&path, &self.signed_headers, &self.payload)));
-            signer.has_signed(&format!("{ALGORITHM}\n{}\n{request}", signer.context), &self.signature)
+            is_signature(&signer.key, &format!("{ALGORITHM}\n{}\n{request}", signer.context), &self.signature)
         });
-        let message = "the signature is wrong: check the secret key, and that no proxy changes the host or the path";
-        Code::SignatureDoesNotMatch.unless(is_valid, message).map(|()| signer)
+        check_signature(is_valid).map(|()| signer)
     }
 
     fn of_header(head: &Head<'_>, header: &str, now: Millis) -> Result<Claim> {
@@ -107,9 +99,7 @@ impl Claim {
             None => head.header("date")?.and_then(|date| Some(DateTime::parse_from_rfc2822(date).ok()?.naive_utc())),
         };
         let time = time.ok_or_else(|| Code::AccessDenied.with("the request has no valid x-amz-date"))?;
-        let is_recent = now.abs_diff(millis(time)) <= SKEW_MAX;
-        Code::RequestTimeTooSkewed
-            .unless(is_recent, "the clocks of the client and the server differ by over 15 minutes")?;
+        check_skew(millis(time), now)?;
         let payload = head.header("x-amz-content-sha256")?;
         let payload = payload.ok_or_else(|| Code::InvalidRequest.with("the request has no x-amz-content-sha256"))?;
         Claim::new(field("Credential")?, time, field("SignedHeaders")?, field("Signature")?, payload)
@@ -140,7 +130,7 @@ impl Claim {
         signature: &str,
         payload: &str,
     ) -> Result<Claim> {
-        let time = time.format(TIME_FORMAT).to_string();
+        let time = time.format_with_items(TIME_FORMAT.iter()).to_string();
         let (key_id, scope) = credential.split_once('/').unwrap_or_default();
         let is_scope = matches!(scope.split('/').collect::<Vec<_>>()[..], [date, _, "s3", "aws4_request"] if time.get(..8) == Some(date));
         if !is_scope {
@@ -160,25 +150,15 @@ impl Claim {
     /// # Errors
     /// It is none of those that are supported.
     pub fn payload(&self) -> Result<Payload> {
-        Ok(match self.payload.as_str() {
-            UNSIGNED => Payload::Unsigned,
-            "STREAMING-UNSIGNED-PAYLOAD-TRAILER" => Payload::Chunked { is_signed: false },
-            "STREAMING-AWS4-HMAC-SHA256-PAYLOAD" | "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER" => {
-                Payload::Chunked { is_signed: true }
-            }
-            hash => {
-                let mut bytes = [0; 32];
-                let is_hash = hex::decode_to_slice(hash, &mut bytes).is_ok();
-                Code::InvalidArgument
-                    .unless(is_hash, "x-amz-content-sha256 is neither a SHA-256 nor a known form of payload")?;
-                Payload::Sha256(bytes)
-            }
-        })
+        Payload::named(&self.payload)
     }
 
     /// The query that makes a request valid from `now` on, for this many seconds. `head` has only the header `host`.
     pub fn presign(head: &Head<'_>, (key_id, secret): (&str, &str), now: Millis, seconds: u32) -> String {
-        let time = DateTime::from_timestamp_millis(now as i64).unwrap_or_default().format(TIME_FORMAT).to_string();
+        let time = DateTime::from_timestamp_millis(now as i64)
+            .unwrap_or_default()
+            .format_with_items(TIME_FORMAT.iter())
+            .to_string();
         let scope = format!("{}/{REGION}/s3/aws4_request", &time[..8]);
         let fields = [
             ("X-Amz-Algorithm", ALGORITHM.to_owned()),
@@ -198,15 +178,22 @@ impl Claim {
     }
 }
 
-impl Secret {
-    pub fn new(text: impl Into<String>) -> Secret {
-        Secret { text: text.into(), last_key: Mutex::default() }
-    }
-
-    fn key(&self, scope: &str) -> Hmac<Sha256> {
-        let mut last_key = self.last_key.lock().expect("nothing panics while it is locked");
-        last_key.take_if(|(last_scope, _)| last_scope != scope);
-        last_key.get_or_insert_with(|| (scope.to_owned(), signing_key(&self.text, scope))).1.clone()
+impl Payload {
+    pub(crate) fn named(name: &str) -> Result<Payload> {
+        Ok(match name {
+            UNSIGNED => Payload::Unsigned,
+            "STREAMING-UNSIGNED-PAYLOAD-TRAILER" => Payload::Chunked { is_signed: false },
+            "STREAMING-AWS4-HMAC-SHA256-PAYLOAD" | "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER" => {
+                Payload::Chunked { is_signed: true }
+            }
+            hash => {
+                let mut bytes = [0; 32];
+                let is_hash = hex::decode_to_slice(hash, &mut bytes).is_ok();
+                Code::InvalidArgument
+                    .unless(is_hash, "x-amz-content-sha256 is neither a SHA-256 nor a known form of payload")?;
+                Payload::Sha256(bytes)
+            }
+        })
     }
 }
 
@@ -222,39 +209,40 @@ impl Signer {
     }
 
     fn verify_next(&mut self, kind: &str, hashes: &str, signature: &str) -> Result<()> {
-        let is_valid =
-            self.has_signed(&format!("{ALGORITHM}-{kind}\n{}\n{}\n{hashes}", self.context, self.previous), signature);
+        let is_valid = is_signature(
+            &self.key,
+            &format!("{ALGORITHM}-{kind}\n{}\n{}\n{hashes}", self.context, self.previous),
+            signature,
+        );
         signature.clone_into(&mut self.previous);
         Code::SignatureDoesNotMatch.unless(is_valid, "the signature of a chunk of the body is wrong")
     }
-
-    /// It compares in constant time.
-    fn has_signed(&self, text: &str, signature: &str) -> bool {
-        hex::decode(signature)
-            .is_ok_and(|signature| self.key.clone().chain_update(text).verify_slice(&signature).is_ok())
-    }
 }
 
-fn signing_key(secret: &str, scope: &str) -> Hmac<Sha256> {
-    let mac = |key: &[u8]| Hmac::<Sha256>::new_from_slice(key).expect("a key may have any length");
-    scope
-        .split('/')
-        .fold(mac(format!("AWS4{secret}").as_bytes()), |key, part| mac(&key.chain_update(part).finalize().into_bytes()))
+pub(crate) fn check_skew(time: Millis, now: Millis) -> Result<()> {
+    let message = "the clocks of the client and the server differ by over 15 minutes";
+    Code::RequestTimeTooSkewed.unless(now.abs_diff(time) <= SKEW_MAX, message)
+}
+
+pub(crate) fn check_signature(is_valid: bool) -> Result<()> {
+    let message = "the signature is wrong: check the secret key, and that no proxy changes the host or the path";
+    Code::SignatureDoesNotMatch.unless(is_valid, message)
 }
 
 fn parse_time(text: &str) -> Option<NaiveDateTime> {
-    NaiveDateTime::parse_from_str(text, TIME_FORMAT).ok()
+    let mut fields = Parsed::new();
+    chrono::format::parse(&mut fields, text, TIME_FORMAT.iter()).ok()?;
+    fields.to_naive_datetime_with_offset(0).ok()
 }
 
 fn millis(time: NaiveDateTime) -> Millis {
     time.and_utc().timestamp_millis().max(0) as Millis
 }
 
-fn malformed(message: &str) -> Error {
+pub(crate) fn malformed(message: &str) -> Error {
     Code::AuthorizationHeaderMalformed.with(message)
 }
 
 fn other_version() -> Error {
-    Code::NotImplemented
-        .with(format!("only Signature Version 4 is supported: set the region {REGION}, or the signature version s3v4"))
+    Code::NotImplemented.with("only the Signature Versions 2 and 4 are supported: set the signature version s3v4")
 }

@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use holdfast_s3_engine::Result;
 use holdfast_s3_engine::bodies::{PIECE_BYTES_MAX, Piece};
 use holdfast_service_names::s3::SEGMENT_BYTES;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
-use twox_hash::XxHash3_64;
 
 use crate::bugs;
 use crate::link::{ANSWER_WITHIN, ending};
+use crate::pieces::hash;
 use crate::session::{Lease, Use, no_space_in_time};
 use crate::volume::{BLOCK_BYTES, DataError, Operation};
 
@@ -28,8 +29,9 @@ const FURTHER_BATCH_PIECES_MIN: usize = 16;
 const BATCHES_IN_FLIGHT_MAX: usize = 4;
 
 pub(crate) struct Packs {
-    /// The open pack, and its first free byte.
-    open: tokio::sync::Mutex<Option<Place>>,
+    open: OpenPack,
+    /// A pack is not freed while an upload with a piece in it goes on, so slow uploads have one of their own.
+    open_for_slow: OpenPack,
     queue: Mutex<Queue>,
     writes: Semaphore,
 }
@@ -39,6 +41,9 @@ struct Queue {
     pieces: VecDeque<(Bytes, Reply)>,
     writers: usize,
 }
+
+/// With its first free byte.
+type OpenPack = tokio::sync::Mutex<Option<Place>>;
 
 type Reply = oneshot::Sender<Result<Placed>>;
 
@@ -50,7 +55,12 @@ pub(crate) type Placed = (Piece, Arc<Lease>);
 
 impl Default for Packs {
     fn default() -> Packs {
-        Packs { open: Default::default(), queue: Mutex::default(), writes: Semaphore::new(WRITES_IN_FLIGHT_MAX) }
+        Packs {
+            open: Default::default(),
+            open_for_slow: Default::default(),
+            queue: Mutex::default(),
+            writes: Semaphore::new(WRITES_IN_FLIGHT_MAX),
+        }
     }
 }
 
@@ -64,7 +74,7 @@ impl Use {
     /// `place`: in a segment of the caller.
     pub async fn write_piece(&self, data: Bytes, place: Option<Place>) -> Result<Placed> {
         if data.len() > BATCHED_BYTES_MAX || place.is_some() {
-            return self.write_together(&[data], place).await.map(|mut placed| placed.remove(0));
+            return self.write_alone(data, place, false).await;
         }
         let (sender, receiver) = oneshot::channel();
         {
@@ -78,8 +88,29 @@ impl Use {
         receiver.await.unwrap_or_else(|_| Err(ending()))
     }
 
+    /// Batches do not wait in its queue, so long uploads delay no short ones.
+    pub async fn write_alone(&self, data: Bytes, place: Option<Place>, is_slow: bool) -> Result<Placed> {
+        let pack = if is_slow { &self.packs.open_for_slow } else { &self.packs.open };
+        self.write(&[data], place, pack, Some(&self.packs.writes)).await.map(|mut placed| placed.remove(0))
+    }
+
+    pub async fn write_together(&self, pieces: &[Bytes]) -> Result<Vec<Placed>> {
+        self.write(pieces, None, &self.packs.open, None).await
+    }
+
+    /// What still fits into the open pack.
+    pub async fn room_in_pack(&self) -> usize {
+        self.packs.open.lock().await.as_ref().map_or(0, |(_, used)| (SEGMENT_BYTES - u64::from(*used)) as usize)
+    }
+
     /// In one write, which is padded to whole blocks. Together the pieces have at most [`PIECE_BYTES_MAX`].
-    pub async fn write_together(&self, pieces: &[Bytes], mut own_place: Option<Place>) -> Result<Vec<Placed>> {
+    async fn write(
+        &self,
+        pieces: &[Bytes],
+        mut own_place: Option<Place>,
+        pack: &OpenPack,
+        turns: Option<&Semaphore>,
+    ) -> Result<Vec<Placed>> {
         let data = match pieces {
             [piece] if piece.len().is_multiple_of(BLOCK_BYTES) => piece.clone(),
             _ => {
@@ -94,16 +125,17 @@ impl Use {
         for within in WRITTEN_WITHIN {
             let (lease, offset) = match own_place.take() {
                 Some(place) => place,
-                None => self.place_in_pack(data.len() as u32).await?,
+                None => self.place_in_pack(pack, data.len() as u32).await?,
             };
-            let (part, turn) = (lease.grant.segment.part, self.packs.writes.acquire().await);
+            let part = lease.grant.segment.part;
+            let turn = OptionFuture::from(turns.map(Semaphore::acquire)).await;
             match self.link.call_data::<()>(part, (Operation::Write(lease.grant, offset), data.clone()), within).await {
                 Err(error) if !bugs::S3_WRITE_FAILURE_IGNORED.is_planted() => failure = error,
                 _ => return Ok(describe(pieces, &lease, offset)),
             }
             drop(turn);
             self.avoid(part);
-            self.packs.open.lock().await.take_if(|(open, _)| open.grant.segment.part == part);
+            pack.lock().await.take_if(|(open, _)| open.grant.segment.part == part);
         }
         Err(failure.into())
     }
@@ -112,9 +144,9 @@ impl Use {
         self.packs.open.lock().await.take();
     }
 
-    async fn place_in_pack(&self, length: u32) -> Result<Place> {
+    async fn place_in_pack(&self, pack: &OpenPack, length: u32) -> Result<Place> {
         let placing = async {
-            let mut open = self.packs.open.lock().await;
+            let mut open = pack.lock().await;
             let (lease, offset) = match open.take().filter(|(_, used)| u64::from(used + length) <= SEGMENT_BYTES) {
                 Some(place) => place,
                 None => (Arc::new(self.lease_for_pack().await?), 0),
@@ -128,7 +160,7 @@ impl Use {
 
     async fn write_batches(self) {
         while let Some((pieces, senders)) = self.take_batch() {
-            match self.write_together(&pieces, None).await {
+            match self.write_together(&pieces).await {
                 Ok(placed) => senders.into_iter().zip(placed).for_each(|(sender, placed)| _ = sender.send(Ok(placed))),
                 Err(error) => senders.into_iter().for_each(|sender| _ = sender.send(Err(error.clone()))),
             }
@@ -146,10 +178,6 @@ impl Use {
         queue.writers -= usize::from(count == 0);
         (count > 0).then(|| queue.pieces.drain(..count).unzip())
     }
-}
-
-pub(crate) fn hash(data: &[u8]) -> [u8; 8] {
-    XxHash3_64::oneshot(data).to_le_bytes()
 }
 
 fn describe(pieces: &[Bytes], lease: &Arc<Lease>, mut offset: u32) -> Vec<Placed> {

@@ -3,7 +3,10 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-mod slow_readers;
+mod full_store;
+mod object;
+mod slices;
+mod slow_clients;
 mod world;
 mod writer;
 
@@ -15,15 +18,16 @@ use holdfast_s3_data::{Cache, Client, Holders, keep_up, verify_data, verify_gene
 use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::buckets::{DropBucket, PutBucket};
 use holdfast_s3_engine::check;
-use holdfast_s3_engine::state::Configure;
+use holdfast_s3_engine::state::{Configure, UpgradeFormat};
 use holdfast_service_names::s3::DATA_HEAD_BYTES;
 use holdfast_testkit_random::Prng;
 use holdfast_testkit_seeds::for_each_seed;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use crate::object::BUCKET;
 use crate::world::{DATA_VOLUMES, Server, World};
-use crate::writer::{BUCKET, Gateways, Writer};
+use crate::writer::{Gateways, Writer};
 
 const STORE_ID: u128 = 7;
 const SECOND: Duration = Duration::from_secs(1);
@@ -38,8 +42,22 @@ fn gateway(world: &Arc<World>, has_cache: bool) -> (Arc<Server>, Arc<Client>) {
 }
 
 async fn create_store(admin: &Client) {
+    admin.ask(&Caller::Server, UpgradeFormat).await.unwrap();
     admin.ask(&Caller::Server, Configure { store_id: STORE_ID, settings: Vec::new(), day: 10_000 }).await.unwrap();
     admin.ask(&Caller::Server, PutBucket { name: BUCKET.into(), ..PutBucket::default() }).await.unwrap();
+}
+
+/// A store without faults, and its only gateway, which has no cache.
+async fn quiet_store() -> (Arc<World>, Arc<Client>) {
+    let world = World::new(Prng::new(1)).await;
+    let (_, client) = gateway(&world, false);
+    create_store(&client).await;
+    start_upkeep(&world);
+    (world, client)
+}
+
+fn run<T>(simulation: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(simulation)
 }
 
 fn start_upkeep(world: &Arc<World>) -> (Arc<Server>, JoinHandle<()>) {
@@ -115,8 +133,7 @@ async fn simulate(seed: u64) -> u64 {
 #[test]
 fn no_object_is_lost_and_all_space_comes_back() {
     for_each_seed(1..=12, |seed| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-        let acknowledged = runtime.block_on(simulate(seed));
+        let acknowledged = run(simulate(seed));
         assert!(acknowledged >= 20, "only {acknowledged} changes have succeeded");
     });
 }

@@ -39,6 +39,7 @@ pub struct Volume {
     /// By their offsets.
     pub blocks: BTreeMap<u64, Bytes>,
     pub unreachable_until: Option<Instant>,
+    pub read_bytes: u32,
     epoch: u64,
     holder: Option<Arc<DataVolume>>,
 }
@@ -176,6 +177,7 @@ impl Device for Attachment {
 
     fn read(&self, offset: u64, length: u32) -> BoxFuture<'_, Result<Bytes, Error>> {
         self.submit(move |volume| {
+            volume.read_bytes = volume.read_bytes.wrapping_add(length);
             let mut data = vec![0; length as usize];
             for (at, block) in volume.blocks.range(offset..offset + u64::from(length)) {
                 data[(at - offset) as usize..][..BLOCK_BYTES].copy_from_slice(block);

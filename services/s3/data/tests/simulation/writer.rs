@@ -1,27 +1,21 @@
 //! [`Writer`]: a client that alone changes its keys, through any gateway, and so knows what each may have.
 
 use std::cell::RefCell;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_s3_data::{Buffers, Client, Share, Stored};
-use holdfast_s3_engine::access::Caller;
-use holdfast_s3_engine::bodies::NewBody;
-use holdfast_s3_engine::checksum::{Algorithm, Hasher};
-use holdfast_s3_engine::objects::{DeleteObjects, Deletion, GetObject, Name, PutObject};
+use holdfast_s3_data::{Buffers, Client, Share};
+use holdfast_s3_engine::objects::Selection;
 use holdfast_s3_engine::{Code, Result};
 use holdfast_testkit_random::Prng;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::object::{NOISE, Object};
 use crate::world::Server;
 
-pub const BUCKET: &str = "data";
 const KEYS: usize = 6;
 /// All timeouts of one request together.
 const ANSWER_WITHIN: Duration = Duration::from_secs(150);
-
-/// Every object is a part of it.
-static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| Prng::new(0).bytes(8 << 20));
 
 pub type Gateways = RefCell<Vec<(Arc<Server>, Arc<Client>)>>;
 /// `None`: the key has no object.
@@ -44,7 +38,9 @@ struct Key {
 
 impl Writer {
     pub fn new(number: u64, random: Prng) -> Writer {
-        Writer { number, random, share: Buffers::new(32 << 20).share(), keys: Default::default(), acknowledged: 0 }
+        // With little memory, it reads slices instead of whole pieces.
+        let share = Buffers::new(if number.is_multiple_of(2) { 32 << 20 } else { 3 << 20 }).share();
+        Writer { number, random, share, keys: Default::default(), acknowledged: 0 }
     }
 
     pub async fn run(&mut self, gateways: &Gateways, end: Instant) {
@@ -67,24 +63,19 @@ impl Writer {
     async fn step(&mut self, client: &Client, key: usize) -> Result<()> {
         let length_max = match self.random.below(20) {
             0..8 => return self.read(client, key).await,
-            8..10 => return self.delete(client, key).await,
+            8..10 => {
+                let outcome = self.object(client, key).delete().await;
+                return self.note_change(key, None, outcome);
+            }
             10..14 => 9000,
             14..19 => 1 << 20,
             _ => 7 << 20,
         };
         let data = &NOISE[self.random.index(1 << 20)..][..self.random.index(length_max)];
-        let mut upload = client.upload(&self.share, self.random.percent(80).then_some(data.len() as u64)).await?;
+        let object = self.object(client, key);
+        let mut upload = object.begin_upload(self.random.percent(80).then_some(data.len())).await?;
         upload.write(data).await?;
-        let outcome = put(upload.finish().await?, self.name(key)).await;
-        self.note_change(key, Some(data), outcome)
-    }
-
-    async fn delete(&mut self, client: &Client, key: usize) -> Result<()> {
-        let deletions = vec![Deletion { key: self.name(key).key, ..Deletion::default() }];
-        let outcome = client
-            .change(&Caller::Server, DeleteObjects { bucket: BUCKET.into(), deletions, bypasses_governance: false })
-            .await;
-        self.note_change(key, None, outcome.map(drop))
+        self.note_change(key, Some(data), object.commit(upload).await?)
     }
 
     fn note_change(&mut self, key: usize, value: Value, outcome: Result<()>) -> Result<()> {
@@ -96,28 +87,16 @@ impl Writer {
     }
 
     async fn read(&mut self, client: &Client, key: usize) -> Result<()> {
-        let get = GetObject { name: self.name(key), reads_data: true, ..GetObject::default() };
-        let (Key { known, open }, mut data) = (&mut self.keys[key], None);
-        match client.ask(&Caller::Server, get).await {
-            Err(error) if error.code == Code::NoSuchKey => {}
-            found => {
-                let (found, data) = (found?, data.insert(Vec::new()));
-                let reading = async {
-                    let object = found.version.object.expect("the bucket has no versioning");
-                    let mut download =
-                        client.download(&self.share, object.content, 0..object.size, found.pieces).await?;
-                    while let Some(bytes) = download.next().await? {
-                        data.extend_from_slice(&bytes);
-                    }
-                    Result::Ok(())
-                };
-                match reading.await {
-                    // A late change has replaced the object meanwhile.
-                    Err(error) if error.code == Code::NoSuchKey && !open.is_empty() => return Ok(()),
-                    outcome => outcome?,
-                }
-            }
-        }
+        let object = self.object(client, key);
+        let Key { known, open } = &mut self.keys[key];
+        let data = match object.find(Selection::All).await {
+            Err(error) if error.code == Code::NoSuchKey => None,
+            found => match object.read(found?).await {
+                // A late change has replaced the object meanwhile.
+                Err(error) if error.code == Code::NoSuchKey && !open.is_empty() => return Ok(()),
+                outcome => Some(outcome?),
+            },
+        };
         if data.as_deref() != *known {
             let position = open.iter().position(|value| *value == data.as_deref());
             *known = open.remove(position.expect("an acknowledged change is lost, or a former one is back"));
@@ -125,13 +104,7 @@ impl Writer {
         Ok(())
     }
 
-    fn name(&self, key: usize) -> Name {
-        Name { bucket: BUCKET.into(), key: format!("{}/{key}", self.number) }
+    fn object<'a>(&self, client: &'a Client, key: usize) -> Object<'a> {
+        Object { share: self.share.clone(), ..Object::new(client, format!("{}/{key}", self.number), key == 0) }
     }
-}
-
-pub async fn put(stored: Stored, name: Name) -> Result<()> {
-    let (checksum, (attributes, conditions)) = (Hasher::new(Algorithm::Crc32).finish(), Default::default());
-    let put = |pieces| PutObject { name, body: NewBody { pieces, md5: [0; 16], checksum }, attributes, conditions };
-    stored.commit(&Caller::Server, put).await.map(drop)
 }

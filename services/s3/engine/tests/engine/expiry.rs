@@ -1,9 +1,10 @@
 //! Lifecycle rules.
 
-use holdfast_s3_engine::buckets::{Configuration, ConfigurationKind, PutConfiguration};
+use holdfast_s3_engine::buckets::PutBucket;
 use holdfast_s3_engine::lifecycle::{Expiry, Filter, Rule, advance_date};
 use holdfast_s3_engine::listing::{ListVersions, Query};
 use holdfast_s3_engine::locks::{ObjectLock, SetObjectLock};
+use holdfast_s3_engine::settings::{Configuration, ConfigurationKind, PutConfiguration};
 use holdfast_s3_engine::state::DAY;
 use holdfast_s3_engine::versions::Attributes;
 
@@ -59,4 +60,16 @@ fn older_versions_expire_except_the_kept_and_the_held_ones() {
 #[test]
 fn the_date_neither_jumps_nor_goes_back_with_the_clock() {
     assert_eq!([0, DAY + 10, 900 * DAY].map(|now| advance_date(DAY, now, 10)), [DAY, DAY + 10, DAY + 20]);
+}
+
+#[test]
+fn nothing_expires_in_a_bucket_without_its_claim() {
+    let mut index = Index::new();
+    set_rule(&mut index, Rule { expiry: Some(Expiry::Days(1)), ..Rule::default() });
+    index.put("a", 1).unwrap();
+    for (is_released, size) in [(true, Some(1)), (false, None)] {
+        index.serve(PutBucket { name: BUCKET.into(), is_released, ..PutBucket::default() }).unwrap();
+        index.pass_days(3);
+        assert_eq!(index.size("a"), size);
+    }
 }

@@ -4,25 +4,29 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use holdfast_s3_engine::access::{Access, Caller, KeyDescription, PutKey};
-use holdfast_s3_engine::bodies::{NewBody, PIECE_BYTES_MAX, Piece};
+use holdfast_s3_engine::bodies::{NewBody, PIECE_BYTES_MAX, Piece, SLICE_BYTES, Slices, UNSLICED_BYTES_MAX};
 use holdfast_s3_engine::buckets::{CreateBucket, SetVersioning};
 use holdfast_s3_engine::checksum::{Algorithm, Hasher};
+use holdfast_s3_engine::deletions::{DeleteObjects, Deleted, Deletion};
 use holdfast_s3_engine::lifecycle::ApplyLifecycle;
-use holdfast_s3_engine::objects::{DeleteObjects, Deleted, Deletion, Found, GetObject, Name, PutObject, Written};
+use holdfast_s3_engine::objects::{Found, GetObject, Name, PutObject, Written};
+use holdfast_s3_engine::origin::{Circumstances, hash_of_secret};
 use holdfast_s3_engine::segments::{FreeSegments, Grant, ListDead, SetDataVolume};
 use holdfast_s3_engine::sessions::{OpenSession, RenewSession, Turn};
-use holdfast_s3_engine::state::{Configure, DAY};
+use holdfast_s3_engine::state::{Configure, DAY, UpgradeFormat};
 use holdfast_s3_engine::trash::EmptyTrash;
 use holdfast_s3_engine::versions::{Attributes, VersionId};
 use holdfast_s3_engine::{AnyCall, Call, Code, Context, Report, Request, Result, check, decode, execute};
 use holdfast_service_names::s3::SEGMENT_BYTES;
 
 pub const BUCKET: &str = "data";
+pub const SECRET: &str = "password";
 
 pub struct Index {
     pub rows: BTreeMap<Bytes, Bytes>,
     pub context: Context,
     pub caller: Caller,
+    pub circumstances: Option<Circumstances>,
     pub turn: Turn,
     /// The last one is being filled, up to `filled`.
     granted: Vec<Grant>,
@@ -34,13 +38,22 @@ impl Index {
         let context =
             Context { now: 1000 * DAY + 1, date: 1000 * DAY + 1, index_quota_bytes: 1 << 20, ..Context::default() };
         let turn = Turn { session: 0, slot: 0, number: 0 };
-        let mut index =
-            Index { rows: BTreeMap::new(), context, caller: Caller::Server, turn, granted: Vec::new(), filled: 0 };
+        let circumstances = Some(Circumstances { secret_hash: hash_of_secret(SECRET), facts: Vec::new() });
+        let mut index = Index {
+            rows: BTreeMap::new(),
+            context,
+            circumstances,
+            caller: Caller::Server,
+            turn,
+            granted: Vec::new(),
+            filled: 0,
+        };
+        index.serve(UpgradeFormat).unwrap();
         index.serve(Configure { store_id: 1, settings: Vec::new(), day: 0 }).unwrap();
         index.serve(SetDataVolume { part: 1, segments: 64 }).unwrap();
         index.turn.session = index.serve(OpenSession).unwrap().0;
         index.caller = index.add_key("owner", None);
-        index.call(CreateBucket { name: BUCKET.into(), has_lock: false }).unwrap();
+        index.call(CreateBucket { name: BUCKET.into(), ..CreateBucket::default() }).unwrap();
         index
     }
 
@@ -52,14 +65,15 @@ impl Index {
 
     pub fn add_key(&mut self, name: &str, access: Option<Access>) -> Caller {
         let buckets = access.map(|access| (BUCKET.into(), access)).into_iter().collect();
-        self.serve(PutKey(KeyDescription {
+        let key = KeyDescription {
             name: name.into(),
             id: name.into(),
-            secret: "s".into(),
+            secret: SECRET.into(),
             may_create_buckets: true,
             buckets,
-        }))
-        .unwrap();
+            ..KeyDescription::default()
+        };
+        self.serve(PutKey { key, is_imported: false }).unwrap();
         Caller::Key(name.into())
     }
 
@@ -67,7 +81,12 @@ impl Index {
         let call: AnyCall = call.into();
         let (is_change, turn) = (call.is_change(), turn.filter(|_| call.is_change()));
         self.context.random += 1;
-        let (answer, changes) = execute(&self.rows, self.context, &Request { caller, turn, call }).unwrap();
+        let (answer, changes) = execute(
+            &self.rows,
+            self.context,
+            &Request { caller, turn, call, circumstances: self.circumstances.clone() },
+        )
+        .unwrap();
         assert!(is_change || changes.is_empty(), "a read has changed rows");
         changes.apply_to(&mut self.rows);
         if is_change {
@@ -111,7 +130,13 @@ impl Index {
 
     pub fn put_with(&mut self, key: &str, size: u64, attributes: Attributes) -> Result<Written> {
         let body = self.body(size);
-        self.call(PutObject { name: name(key), body, attributes, conditions: Default::default() })
+        let slices = |piece: &Piece| Slices {
+            hashes: vec![[0; 4]; (piece.length as usize).div_ceil(SLICE_BYTES)],
+            encryption: None,
+        };
+        let long_pieces = (0..).zip(&body.pieces).filter(|(_, piece)| piece.length as usize > UNSLICED_BYTES_MAX);
+        let slices = long_pieces.map(|(position, piece)| (position, slices(piece))).collect();
+        self.call(PutObject { name: name(key), body, attributes, conditions: Default::default(), slices })
     }
 
     pub fn get(&mut self, key: &str) -> Result<Found> {
@@ -121,7 +146,7 @@ impl Index {
     /// What its pieces add up to. `None`: the key has no object.
     pub fn size(&mut self, key: &str) -> Option<u64> {
         let found = self.get(key).ok().filter(|found| found.version.object.is_some())?;
-        Some(found.pieces.iter().map(|(_, piece)| u64::from(piece.length)).sum())
+        Some(found.locations.pieces.iter().map(|(_, piece)| u64::from(piece.length)).sum())
     }
 
     pub fn delete(&mut self, key: &str, version: Option<VersionId>, bypasses_governance: bool) -> Result<Deleted> {

@@ -7,5 +7,7 @@ mod expiry;
 mod formats;
 mod index;
 mod listing;
+mod policies;
+mod quotas;
 mod space;
 mod uploads;

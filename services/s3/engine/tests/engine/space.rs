@@ -8,6 +8,7 @@ use holdfast_s3_engine::conditions::Conditions;
 use holdfast_s3_engine::objects::PutObject;
 use holdfast_s3_engine::segments::SetDataVolume;
 use holdfast_s3_engine::sessions::{EndSession, RenewSession};
+use holdfast_s3_engine::state::GetStatus;
 
 use crate::index::{BUCKET, Index, code, name};
 
@@ -16,7 +17,13 @@ fn a_commit_is_refused_once_its_segment_was_given_back() {
     let mut index = Index::new();
     let body = index.body(10);
     index.pass_days(1);
-    let late = PutObject { name: name("a"), body, attributes: Default::default(), conditions: Default::default() };
+    let late = PutObject {
+        name: name("a"),
+        body,
+        attributes: Default::default(),
+        conditions: Default::default(),
+        slices: Vec::new(),
+    };
     assert_eq!(code(index.call(late)), Some(ServiceUnavailable));
 }
 
@@ -37,6 +44,7 @@ fn a_repeated_change_gets_its_first_answer_and_a_late_one_is_refused() {
         body: body.clone(),
         attributes: Default::default(),
         conditions: conditions.clone(),
+        slices: Vec::new(),
     };
     let (written, caller, turn) = (index.call(create()).unwrap(), index.caller.clone(), Some(index.turn));
     assert_eq!(index.request(caller.clone(), turn, create()), Ok(written));
@@ -98,4 +106,14 @@ fn a_preferred_volume_gets_the_packs_until_it_is_fuller_by_a_tenth() {
     let parts: Vec<_> = (0..10).map(|_| index.renew(renewal())[0].segment.part).collect();
     assert_eq!(parts, [2, 2, 2, 2, 2, 2, 2, 1, 2, 1]);
     assert_eq!(index.renew(RenewSession { avoided: vec![2], ..renewal() })[0].segment.part, 1);
+}
+
+#[test]
+fn the_trash_does_not_count_as_used() {
+    let mut index = Index::new();
+    for _ in 0..10 {
+        index.put("state", 8 << 20).unwrap();
+    }
+    assert_eq!(index.report().used_segments, 20);
+    assert_eq!(index.serve(GetStatus).unwrap().used_bytes(), 8 << 20);
 }

@@ -18,7 +18,7 @@ pub fn begin(index: &mut Index, sizes: &[u64]) -> Id {
     upload
 }
 
-fn create(index: &mut Index, conditions: Conditions) -> Result<Id> {
+pub fn create(index: &mut Index, conditions: Conditions) -> Result<Id> {
     index.call(CreateUpload {
         name: name("a"),
         attributes: Default::default(),
@@ -28,9 +28,9 @@ fn create(index: &mut Index, conditions: Conditions) -> Result<Id> {
     })
 }
 
-fn put_part(index: &mut Index, upload: Id, number: u16, size: u64) -> Result<u64> {
+pub fn put_part(index: &mut Index, upload: Id, number: u16, size: u64) -> Result<u64> {
     let body = index.body(size);
-    index.call(PutPart { name: name("a"), upload, number, body })
+    index.call(PutPart { name: name("a"), upload, number, body, slices: Vec::new() })
 }
 
 /// `parts`: their numbers and sizes.
@@ -81,7 +81,7 @@ fn an_object_has_the_last_copy_of_each_listed_part_and_the_rest_is_freed() {
 
     let across_parts =
         GetObject { name: name("a"), selection: Selection::Last(5), reads_data: true, ..GetObject::default() };
-    let pieces = index.call(across_parts).unwrap().pieces;
+    let pieces = index.call(across_parts).unwrap().locations.pieces;
     assert_eq!(
         Vec::from_iter(pieces.iter().map(|(offset, piece)| (*offset, piece.length))),
         [(2 * LONG + 1, 3), (2 * LONG + 4, 4)]

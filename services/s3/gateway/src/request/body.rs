@@ -68,11 +68,11 @@ impl Incoming {
         }
     }
 
-    pub fn protect(&mut self, payload: Payload, signer: Signer) {
+    pub fn protect(&mut self, payload: Payload, signer: Option<Signer>) {
         match payload {
             Payload::Unsigned => {}
             Payload::Sha256(hash) => self.signed_hash = Some((Hasher::new(Algorithm::Sha256), hash)),
-            Payload::Chunked { is_signed } => self.decoder = Some(ChunkDecoder::new(is_signed.then_some(signer))),
+            Payload::Chunked { is_signed } => self.decoder = Some(ChunkDecoder::new(signer.filter(|_| is_signed))),
         }
     }
 
@@ -109,8 +109,12 @@ impl Incoming {
         };
         Code::BadDigest
             .unless(expected.md5.is_none_or(|expected| expected == *md5), "the body does not have its Content-MD5")?;
-        let message = format!("the body does not have its checksum {}", checksum.algorithm.name());
-        Code::BadDigest.unless(sent.is_none_or(|sent| checksum.matches(sent)), &message)
+        if sent.is_some_and(|sent| !checksum.matches(sent)) {
+            return Err(
+                Code::BadDigest.with(format!("the body does not have its checksum {}", checksum.algorithm.name()))
+            );
+        }
+        Ok(())
     }
 
     /// Returns whether the connection can take another request.
@@ -180,11 +184,10 @@ impl Request<'_> {
             return self.parsed_header("x-amz-decoded-content-length", text::number);
         }
         // Otherwise the framing of the chunks would be stored as data.
-        let is_plain =
-            !self.headers.contains_key("x-amz-decoded-content-length") && !self.headers.contains_key("x-amz-trailer");
+        let is_plain = !self.has_header("x-amz-decoded-content-length") && !self.has_header("x-amz-trailer");
         Code::InvalidRequest
             .unless(is_plain, "a body in chunks needs a signed x-amz-content-sha256 that begins with STREAMING-")?;
-        if self.headers.contains_key("transfer-encoding") {
+        if self.has_header("transfer-encoding") {
             return Ok(None);
         }
         let missing = || Code::MissingContentLength.with("the request has no Content-Length");
@@ -223,13 +226,21 @@ impl Request<'_> {
 
     /// `None`: the body is empty.
     pub async fn optional_xml(&mut self, expected: &Expected) -> Result<Option<Element>> {
-        self.require_signature()?;
-        let declared = self.parsed_header("content-length", text::number)?.unwrap_or(XML_BYTES_MAX);
         let too_long = || Code::MalformedXML.with("the XML of a request has at most 4 MiB");
-        if declared > XML_BYTES_MAX {
+        let document = self.document(expected, XML_BYTES_MAX, too_long).await?;
+        (!document.is_empty()).then(|| Element::parse(&document)).transpose()
+    }
+
+    /// The whole body, verified.
+    pub async fn document(&mut self, expected: &Expected, bytes_max: u64, too_long: fn() -> Error) -> Result<Vec<u8>> {
+        self.refuse_strangers().await?;
+        let declared = self.parsed_header("content-length", text::number)?.unwrap_or(bytes_max);
+        if declared > bytes_max {
             return Err(too_long());
         }
-        let (mut document, mut digests, mut room) = (Vec::new(), Digests::new(expected.algorithm), None);
+        let mut document = Vec::new();
+        let mut digests = Digests::new(expected.algorithm);
+        let mut room = None;
         while let Some(bytes) = self.body.next().await? {
             if room.is_none() {
                 room = Some(self.limits.uploads.take(declared as usize).await?);
@@ -241,7 +252,7 @@ impl Request<'_> {
             document.extend_from_slice(&bytes);
         }
         self.body.verify(expected, &digests.finish())?;
-        (!document.is_empty()).then(|| Element::parse(&document)).transpose()
+        Ok(document)
     }
 }
 
@@ -249,10 +260,11 @@ pub fn named_algorithm(_: &str, name: &str) -> Result<Algorithm> {
     Algorithm::named(name.trim()).ok_or_else(other_algorithm)
 }
 
-fn algorithm_of_header(name: &str) -> Option<Algorithm> {
-    Algorithm::named(name.trim().to_ascii_lowercase().strip_prefix("x-amz-checksum-")?)
+pub fn algorithm_of_header(name: &str) -> Option<Algorithm> {
+    let (start, algorithm) = name.trim().rsplit_once('-')?;
+    if start.eq_ignore_ascii_case("x-amz-checksum") { Algorithm::named(algorithm) } else { None }
 }
 
 fn other_algorithm() -> Error {
-    Code::NotImplemented.with("the supported checksums are CRC32, CRC32C, CRC64NVME, SHA1 and SHA256")
+    Code::NotImplemented.with("the supported checksums are CRC32, CRC32C, CRC64NVME, MD5, SHA1, SHA256 and SHA512")
 }

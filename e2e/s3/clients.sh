@@ -1,13 +1,17 @@
 #!/usr/bin/env bash
 # Runs unchanged clients of S3 with their default settings, over HTTP and TLS, while the servers of the store are killed in turn.
 #
-# Usage: clients.sh [CLIENT...]
+# Usage: clients.sh [pinned | CLIENT...]
+#
+# `pinned` stands for all clients that this script installs by itself.
 set -euo pipefail
 HERE=$(dirname "$(realpath "$0")")
 # shellcheck source-path=SCRIPTDIR
 . "$(dirname "$0")/../isolated.sh"
 # shellcheck source-path=SCRIPTDIR
 . "$(dirname "$0")/users.sh"
+# shellcheck source-path=SCRIPTDIR
+. "$(dirname "$0")/pinned.sh"
 
 readonly PORT=9000
 # A supervisor gives up after six deaths within a minute, and there are three servers.
@@ -41,12 +45,15 @@ has_three_servers() {
 }
 
 (($# > 0)) || set -- "${!PROGRAMS[@]}"
+if [[ $* == pinned ]]; then set -- "${PINNED_CLIENTS[@]}"; fi
 programs=(nft curl)
 for client in "$@"; do
     [[ -v PROGRAMS[$client] ]] || fail "there is no client $client, only ${!PROGRAMS[*]}"
     read -ra needed <<<"${PROGRAMS[$client]}"
     programs+=("${needed[@]}")
 done
+# The script starts again as the first process of its namespaces, where it reaches no registry.
+(($$ == 1)) || "$HERE/install.sh" "$CACHE" "$@"
 isolate "${programs[@]}"
 
 export HOME=$WORK HOLDFAST_CLUSTER=$WORK/cluster
@@ -55,7 +62,9 @@ wait_for "the store" test -s cluster/s3.env
 wait_for "all servers" has_three_servers
 # shellcheck source=/dev/null
 . cluster/s3.env
-export SSL_CERT_FILE=$AWS_CA_BUNDLE CURL_CA_BUNDLE=$AWS_CA_BUNDLE
+export SSL_CERT_FILE=$AWS_CA_BUNDLE CURL_CA_BUNDLE=$AWS_CA_BUNDLE NODE_EXTRA_CA_CERTS=$AWS_CA_BUNDLE
+export AWS_EC2_METADATA_DISABLED=true
+holdfast s3 set default --allow-public list >/dev/null
 route_to "${servers[@]}"
 touch kills
 kill_in_turn "${servers[@]}" >killer.log 2>&1 &
@@ -65,7 +74,7 @@ failures=0
 for client in "$@"; do
     for scheme in http https; do
         export AWS_ENDPOINT_URL=$scheme://127.0.0.1:$PORT BUCKET_NAME=$client-$scheme
-        holdfast s3 bucket create default "$BUCKET_NAME" >/dev/null
+        holdfast s3 bucket create default "$BUCKET_NAME" --allow-public list >/dev/null
         holdfast s3 key allow default admin "$BUCKET_NAME" owner >/dev/null
         mkdir "$BUCKET_NAME"
         began=$SECONDS former_kills=$(wc -l <kills) rounds=0 outcome=ok

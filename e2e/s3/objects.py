@@ -55,7 +55,7 @@ def checksums() -> None:
 def refusals() -> None:
     assert refusal("put_object", Body=b"a", ChecksumCRC32="AAAAAA==", **place("whole")) == "BadDigest"
     assert refusal("put_object", Body=b"a", IfNoneMatch="*", **place("whole")) == "PreconditionFailed"
-    assert refusal("put_bucket_policy", Bucket=BUCKET, Policy="{}") == "NotImplemented"
+    assert refusal("put_bucket_policy", Bucket=BUCKET, Policy="{}") == "MalformedPolicy"
 
 
 def presigned_urls() -> None:

@@ -5,6 +5,9 @@
 declare -rA PROGRAMS=(
     [boto3]=python3 [aws]=aws [rclone]=rclone [restic]=restic [pyarrow]=python3 [deltalake]=python3
     [barman]="barman-cloud-backup initdb pg_ctl psql setpriv" [registry]="docker-registry skopeo" [backup]=aws
+    # These are in pinned.sh.
+    [java1]="java keytool" [java2]="java keytool" [js2]=node [js3]=node [go2]="" [mc]="" [s3fs]=mountpoint [tofu]=""
+    [chromium]="node chromium certutil"
 )
 
 # make_files COUNT MIB: so many small files, some with odd names, and a large one.

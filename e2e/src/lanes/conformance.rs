@@ -13,6 +13,8 @@ use holdfast_e2e::specs::{Excuse, Specs};
 use crate::environment::Environment;
 use crate::lanes::Cases;
 
+/// The last one of the page.
+const SECTION: &str = "## Volumes\n\n";
 /// The declared capabilities. Each of the further files explains what it is for.
 const DEFINITIONS: [&str; 3] = ["driver.yaml", "xfs.yaml", "shares.yaml"];
 const CHOSEN: &str = concat!(
@@ -112,7 +114,10 @@ async fn conformance(environment: &Environment<'_>) -> Result<()> {
     let tables = specs.tables() + &not_run;
     println!("{tables}");
     if let (Some(page), None) = (&options.page, &options.focus) {
-        fs::write(page, page_of(environment, &program("e2e.test"), &tables).await?)?;
+        let former = fs::read_to_string(page).unwrap_or_default();
+        let other_suites = former.split(SECTION).next().unwrap_or_default();
+        let results = section_of(environment, &program("e2e.test"), &tables).await?;
+        fs::write(page, format!("{other_suites}{SECTION}{results}"))?;
     }
     ensure!(specs.failed.is_empty(), "{} specs failed, see {}", specs.failed.len(), log.display());
     ensure!(
@@ -125,16 +130,15 @@ async fn conformance(environment: &Environment<'_>) -> Result<()> {
     environment.no_leftovers().await
 }
 
-async fn page_of(environment: &Environment<'_>, suite: &str, tables: &str) -> Result<String> {
+async fn section_of(environment: &Environment<'_>, suite: &str, tables: &str) -> Result<String> {
     let suite = command(suite, &["-version"], REQUEST_TIMEOUT).await?;
     let server: serde_json::Value = serde_json::from_str(&kubectl(&["version", "--output=json"]).await?)?;
     let server = server["serverVersion"]["gitVersion"].as_str().context("kubectl version")?;
     let image = &environment.run.image;
     Ok(format!(
-        "# Conformance\n\n\
-         The results of the Kubernetes conformance tests for storage drivers (`test/e2e/storage/external`) with \
+        "The results of the Kubernetes conformance tests for storage drivers (`test/e2e/storage/external`) with \
          Holdfast.\n\
-         `cargo xtask e2e --lane conformance` writes this page; see [how the tests are \
+         `cargo xtask e2e --lane conformance` writes this section; see [how the tests are \
          run](../../e2e/conformance/README.md).\n\n\
          | | |\n|---|---|\n| Holdfast | `{image}` |\n| Kubernetes | {server} |\n| Tests | {} |\n\n{tables}",
         suite.trim()

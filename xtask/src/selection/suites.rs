@@ -63,7 +63,7 @@ pub const SUITES: &[Suite] = &[
     suite("mirrors", Lane, 100, 0),
     suite("undo", Lane, 150, 0),
     suite("console", Lane, 120, 0),
-    suite("s3-clients", S3Clients, 90, 30),
+    suite("s3-clients", S3Clients, 130, 30),
     suite("etcd-clients", EtcdClients, 120, 0),
     suite("browser", Browser, 90, 0),
     suite("features", Features, 120, 0),

@@ -116,7 +116,7 @@ fn checks(workspace: &Workspace, report: &mut Report) {
         check_with(workspace, "shellcheck", SHELLCHECK)
     });
     report.run("Go", || check_with(workspace, "go", GO_CHECKS));
-    report.run("Python", || s3_clients::check(workspace));
+    report.run("sources of the clients of S3", || s3_clients::check(workspace));
     report.run("TypeScript", || console::check(workspace));
     report.run("Python in e2e/etcd", || etcd_clients::check_python(workspace));
     report.run("TypeScript in e2e/etcd", || etcd_clients::check_typescript(workspace));

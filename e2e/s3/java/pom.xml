@@ -1,0 +1,27 @@
+<!-- Maven only fetches the libraries. ../install.sh runs javac. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>dev.holdfast</groupId>
+  <artifactId>use-s3</artifactId>
+  <version>0</version>
+  <dependencies>
+    <dependency>
+      <groupId>com.amazonaws</groupId>
+      <artifactId>aws-java-sdk-s3</artifactId>
+      <version>1.12.797</version>
+    </dependency>
+    <dependency>
+      <groupId>software.amazon.awssdk</groupId>
+      <artifactId>s3</artifactId>
+      <version>2.59.7</version>
+    </dependency>
+  </dependencies>
+  <build>
+    <plugins>
+      <plugin>
+        <artifactId>maven-dependency-plugin</artifactId>
+        <version>3.8.1</version>
+      </plugin>
+    </plugins>
+  </build>
+</project>

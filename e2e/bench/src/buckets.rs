@@ -1,6 +1,8 @@
 //! `--buckets`: an S3 store with three replicas and three servers, beside three nodes of Garage and a bare volume. All have the
 //! same disk. Both stores have the same client, without TLS, which spreads its requests over all three endpoints.
 
+mod slow_tenant;
+
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -13,12 +15,13 @@ use holdfast_testkit_random::Prng;
 use holdfast_testkit_s3::{Client, repeated};
 use tokio::runtime::Runtime;
 
+use self::slow_tenant::{Direction, SlowTenant};
 use crate::fio;
 use crate::garage::Garage;
 use crate::jobs::JOBS;
 use crate::processes::{peak_mib, wait_until_quiet};
 use crate::report::Must;
-use crate::turns::{Options, in_turn};
+use crate::turns::{Options, in_turn, median};
 use crate::volume::{Access, Volume, start_cluster};
 
 const STORE: &str = "default";
@@ -55,9 +58,11 @@ pub fn run(options: &Options<'_>, size_mib: u64) -> Result<()> {
     match options.only {
         "memory" => memory(options, &runtime()?),
         "million" => million(options, &runtime()?),
+        "slow" => slow_tenant(options, &runtime()?),
         "" => {
             compare(options, runtime()?, size_mib as usize)?;
             memory(options, &runtime()?)?;
+            slow_tenant(options, &runtime()?)?;
             million(options, &runtime()?)
         }
         _ => compare(options, runtime()?, size_mib as usize),
@@ -210,9 +215,44 @@ fn memory(options: &Options<'_>, runtime: &Runtime) -> Result<()> {
     report(&format!("1,000 uploads of 2 MiB at once, {} of them repeated after SlowDown", repetitions.get()))
 }
 
+/// The small requests of one tenant, alone and beside the slow clients of another one, all at one gateway.
+fn slow_tenant(options: &Options<'_>, runtime: &Runtime) -> Result<()> {
+    let (cluster, client) = start_store(options, runtime)?;
+    let tenant = SlowTenant::create(&cluster, STORE, runtime)?;
+    let data = Bytes::from(Prng::new(4).bytes(SMALL_BYTES));
+    let measure = async || {
+        let started = Instant::now();
+        let mut times = [Vec::new(), Vec::new()];
+        while started.elapsed() < options.length {
+            times[0]
+                .push(1000.0 / per_second(async { client.put("bench/small", data.clone()).await.map(|_| 1.0) }).await?);
+            times[1].push(1000.0 / per_second(async { client.get("bench/small").await.map(|_| 1.0) }).await?);
+        }
+        anyhow::Ok(times.map(|times| (times.iter().sum::<f64>() / times.len() as f64, median(times, |time| *time))))
+    };
+    let run = |direction: &Option<Direction>| {
+        wait_until_quiet()?;
+        tenant.run_beside(*direction, || runtime.block_on(measure()))
+    };
+    let runs =
+        in_turn(&[None, Some(Direction::Upload), Some(Direction::Download)], options.turns, run, |[put, _]| put.1)?;
+    for (load, times) in ["uploads", "downloads"].iter().zip(&runs[1..]) {
+        for (work, ((mean_alone, alone), (mean, beside))) in ["PUT", "GET"].iter().zip(runs[0].iter().zip(times)) {
+            println!(
+                "A {work} beside 1,000 slow {load}: {beside:.2} ms (mean {mean:.2}), alone {alone:.2} ms (mean {mean_alone:.2}); {:.2}, {}",
+                beside / alone,
+                Must::AtMost(2.0).judge(beside / alone)
+            );
+        }
+    }
+    Ok(())
+}
+
 /// Objects have one byte, so that the disk needs room only for the index.
 fn million(options: &Options<'_>, runtime: &Runtime) -> Result<()> {
-    let ((_cluster, client), random) = (start_store(options, runtime)?, RefCell::new(Prng::new(3)));
+    let (cluster, client) = start_store(options, runtime)?;
+    cluster.run(&["s3", "set", STORE, "--index-size", "1Gi"])?;
+    let random = RefCell::new(Prng::new(3));
     let measure = |keys: Range<usize>| {
         runtime.block_on(fill(&client, "many", keys.clone(), 1))?;
         wait_until_quiet()?;

@@ -66,6 +66,8 @@ async fn an_s3_store_has_its_versions_and_enforces_its_locks() -> Result<()> {
         let client = buckets::connect(cluster)?;
         until("the gateway answers", async || client.get("plain").await.is_ok()).await?;
         assert_eq!(buckets::read(cluster, &client).await?, expected["buckets"]);
+        let set_limit = ["s3", "set", "default", "--allow-public", "list"];
+        until("the store has the latest format", async || cluster.run(&set_limit).is_ok()).await?;
         for key in buckets::LOCKED_KEYS {
             let version =
                 client.send(&format!("HEAD /locked/{key}"), &[], "").await?.success()?.header("x-amz-version-id");

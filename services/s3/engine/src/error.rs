@@ -106,8 +106,10 @@ codes! {
 
 impl Error {
     pub fn not_updated() -> Error {
-        Code::ServiceUnavailable
-            .with("a server of S3 still has an earlier version, which lacks this: finish their update")
+        Code::ServiceUnavailable.with(
+            "a server of S3 still has an earlier version, which lacks this: finish their update. With fewer than \
+                   three servers, wait five minutes more",
+        )
     }
 
     pub fn disks_full() -> Error {

@@ -10,7 +10,7 @@ use holdfast_s3_engine::access::Caller;
 use holdfast_s3_engine::state::{GetStatus, UpgradeFormat};
 use holdfast_service_server::Attached;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
 use crate::held::Held;
@@ -21,6 +21,10 @@ use crate::settings::Stored;
 
 const PEERS_ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const UPGRADE_TRIED_EVERY: Duration = Duration::from_secs(1);
+/// With this many updated servers, a store does not depend on an earlier one that returns.
+const SUFFICIENT_SERVERS: usize = 3;
+/// With fewer, an earlier server that restarts or is paused has this long to return.
+const ABSENT_SERVERS_AWAITED_FOR: Duration = Duration::from_secs(300);
 
 pub(crate) async fn hold_data(attached: Attached<'_, Held>) -> Result<Infallible> {
     let volume = DataVolume::open(Arc::clone(&attached.handle) as _).await.map_err(anyhow::Error::msg)?;
@@ -50,7 +54,9 @@ pub(crate) async fn hold_index(
         // A new store, a clone or a restore.
         if Stored::of(&status)?.is_none_or(|stored| stored.volume_id != id.to_string()) {
             let client = Client::new(Arc::clone(&holders), store_id, None);
-            maybe_upgrade_format(process, &client).await?;
+            if status.extension.is_none() && updated_servers(process).await.is_some() {
+                client.ask(&Caller::Server, UpgradeFormat).await?;
+            }
             Stored::new(id)?.save(&client).await?;
             store_id = Client::status(Arc::clone(&holders)).await?.state.store_id;
         }
@@ -68,22 +74,56 @@ pub(crate) async fn hold_index(
     tasks.join_next().await.expect("there are tasks")?
 }
 
+/// The store keeps the former format while a server needs that to take it over.
 async fn upgrade_format(process: Arc<Process>, client: Client) -> Result<Infallible> {
-    while !maybe_upgrade_format(&process, &client).await.unwrap_or(false) {
-        sleep(UPGRADE_TRIED_EVERY).await;
+    while !client.ask(&Caller::Server, GetStatus).await.is_ok_and(|status| status.extension.is_some()) {
+        wait_for_update(|| updated_servers(&process)).await;
+        match client.ask(&Caller::Server, UpgradeFormat).await {
+            Ok(()) => tracing::info!("the store has the format 2 now, which earlier versions do not open"),
+            Err(_) => sleep(UPGRADE_TRIED_EVERY).await,
+        }
     }
     std::future::pending().await
 }
 
-/// Returns whether the store has the latest format. It keeps the former one while a server needs that to take it over.
-async fn maybe_upgrade_format(process: &Process, client: &Client) -> Result<bool> {
-    if client.ask(&Caller::Server, GetStatus).await?.extension.is_some() {
-        return Ok(true);
+async fn wait_for_update<F: Future<Output = Option<usize>>>(updated_servers: impl Fn() -> F) {
+    let mut updated_since = Instant::now();
+    loop {
+        match updated_servers().await {
+            None => updated_since = Instant::now(),
+            Some(SUFFICIENT_SERVERS..) => return,
+            Some(_) if updated_since.elapsed() >= ABSENT_SERVERS_AWAITED_FOR => return,
+            Some(_) => {}
+        }
+        sleep(UPGRADE_TRIED_EVERY).await;
     }
-    if timeout(PEERS_ANSWER_WITHIN, process.peers.are_all_updated(&process.server)).await != Ok(true) {
-        return Ok(false);
+}
+
+/// The number of servers that the pool has now. `None`: one of them has an earlier version, or is silent.
+async fn updated_servers(process: &Process) -> Option<usize> {
+    let servers = process.server.standby.view().borrow().servers.len();
+    let are_all_updated = timeout(PEERS_ANSWER_WITHIN, process.peers.are_all_updated(&process.server)).await;
+    (are_all_updated == Ok(true)).then_some(servers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn seconds_until_upgrade(servers_at: fn(u64) -> Option<usize>) -> u64 {
+        let began = Instant::now();
+        wait_for_update(|| async { servers_at(began.elapsed().as_secs()) }).await;
+        began.elapsed().as_secs()
     }
-    client.ask(&Caller::Server, UpgradeFormat).await?;
-    tracing::info!("the store has the format 2 now, which earlier versions do not open");
-    Ok(true)
+
+    #[tokio::test(start_paused = true)]
+    async fn earlier_servers_that_are_absent_for_a_while_keep_the_format() {
+        let with_pause = |second| match second {
+            10..200 => Some(1),
+            900.. => Some(3),
+            _ => None,
+        };
+        assert_eq!(seconds_until_upgrade(with_pause).await, 900);
+        assert_eq!(seconds_until_upgrade(|_| Some(2)).await, 300);
+    }
 }

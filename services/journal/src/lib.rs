@@ -14,15 +14,18 @@
 #![forbid(unsafe_code)]
 
 pub mod bugs;
+mod date;
 mod header;
 mod journal;
 mod record;
 mod replay;
+pub mod row_key;
 mod rows;
 mod table;
 mod transaction;
 mod view;
 
+pub use date::advance_date;
 pub use header::{BLOCK_BYTES, Header, HeaderError, Kind, RING_OFFSET};
 pub use journal::{Checkpoint, Journal, Limits, Request, Round, Ticket};
 pub use record::Position;

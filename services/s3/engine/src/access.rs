@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use holdfast_service_journal::row_key::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::appended;
 use crate::error::{Code, Error, Result};
 pub use crate::origin::Caller;
 use crate::origin::hash_of_secret;
-use crate::row_key::Span;
 use crate::rows::{ACCESS_KEYS, BUCKETS, KEY_NAMES};
 use crate::store::{Run, Store};
 pub use crate::stored::{Access, AccessKey};

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use holdfast_service_journal::row_key::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::appended;
 use crate::checksum::Checksum;
 use crate::error::{Code, Result, damaged};
-use crate::row_key::Span;
 use crate::rows::{BODIES, OWNERS, PARTS, SLICES};
 use crate::store::{Run, Store};
 use crate::stored::SegmentId;

@@ -2,13 +2,13 @@
 
 use std::net::Ipv4Addr;
 
+use holdfast_service_journal::row_key::{Prefix, Span};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Rights;
 use crate::action::Action;
 use crate::appended;
 use crate::error::{Code, Error, Result};
-use crate::row_key::{Prefix, Span};
 use crate::rows::{BUCKETS, CURRENT_SUMMARIES, FORMER_SUMMARIES};
 use crate::settings::{ChangeSetting, PutConfiguration, Setting};
 use crate::store::{Run, Store};

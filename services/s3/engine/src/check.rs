@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_service_journal::Rows;
+use holdfast_service_journal::row_key::{Decode, Encode, Span};
 use holdfast_service_names::s3::SEGMENT_BYTES;
 use serde::de::DeserializeOwned;
 use twox_hash::XxHash3_64;
@@ -10,7 +11,6 @@ use twox_hash::XxHash3_64;
 use crate::bodies::{SLICE_BYTES, size_of, weights};
 use crate::error::Result;
 use crate::origin::Caller;
-use crate::row_key::{Decode, Encode, Span};
 use crate::rows::{
     BODIES, BUCKETS, CURRENT, CURRENT_SUMMARIES, DEAD, FORMER, FREE, GRANTED, NAMESPACES, OWNERS, PARTS, SEGMENTS,
     SESSIONS, SLICES, SPARSE, TRASH, Table, UPLOADS,

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_service_journal::row_key::Span;
 use holdfast_service_names::s3::SEGMENT_BYTES;
 use serde::{Deserialize, Serialize};
 
 use crate::bodies::PIECE_BYTES_MAX;
 use crate::error::Result;
-use crate::row_key::Span;
 use crate::rows::{BODIES, OWNERS, SPARSE};
 use crate::segments::SPARSE_WEIGHT;
 use crate::store::{Run, Store};

@@ -3,12 +3,12 @@
 
 use std::ops::Range;
 
+use holdfast_service_journal::row_key::Span;
 use holdfast_service_names::s3::SEGMENT_BYTES;
 use serde::{Deserialize, Serialize};
 
 use crate::bodies::weights;
 use crate::error::Result;
-use crate::row_key::Span;
 use crate::rows::{BODIES, OWNERS, SPARSE};
 use crate::store::{Run, Store};
 use crate::stored::{Grant, Piece};

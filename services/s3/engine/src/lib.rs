@@ -33,7 +33,6 @@ pub mod objects;
 pub mod origin;
 mod policy;
 pub mod quotas;
-mod row_key;
 mod rows;
 pub mod segments;
 pub mod sessions;

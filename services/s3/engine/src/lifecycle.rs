@@ -5,11 +5,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use holdfast_service_journal::row_key::{Encode, Span};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Code, Result};
 use crate::locks;
-use crate::row_key::{Encode, Span};
 use crate::rows::{BUCKETS, CONFIGURATIONS, CURRENT, FORMER, FORMER_SUMMARIES, SCAN, UPLOADS};
 use crate::state::DAY;
 use crate::store::{Run, Store};
@@ -35,12 +35,6 @@ pub struct Expiration {
 struct Calendar {
     day: Millis,
     period: Millis,
-}
-
-/// The date advances at most twice as fast as time passes, so a wrong clock neither empties a bucket nor ends a lock at once.
-/// `elapsed` is by a monotonic clock.
-pub fn advance_date(date: Millis, now: Millis, elapsed: Millis) -> Millis {
-    if date == 0 { now } else { now.clamp(date, date + 2 * elapsed) }
 }
 
 pub(crate) fn validate(rules: &[Rule]) -> Result<()> {

@@ -3,11 +3,11 @@
 
 use std::cmp::Reverse;
 
+use holdfast_service_journal::row_key::{Encode, Prefix, Span};
 use serde::{Deserialize, Serialize};
 
 use crate::action::Action;
 use crate::error::Result;
-use crate::row_key::{Encode, Prefix, Span};
 use crate::rows::{CURRENT_SUMMARIES, FORMER_SUMMARIES, UPLOADS};
 use crate::store::{Run, Store};
 use crate::stored::{Millis, Summary};

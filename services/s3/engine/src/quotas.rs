@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_service_journal::row_key::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Code, Result};
 use crate::guard::Guard;
-use crate::row_key::Span;
 use crate::rows::{BUCKETS, NAMESPACES};
 use crate::store::{Run, Store};
 pub use crate::stored::Limits;

@@ -1,6 +1,6 @@
 //! The tables of an index of the kind `s3store1`.
 //!
-//! The key of a row is the byte of its table and then its parts, as `row_key` encodes them. `stored` has the values.
+//! The key of a row is the byte of its table and then its parts, as `row_key` of the journal encodes them. `stored` has the values.
 //!
 //! Identifiers of buckets, bodies, uploads and sessions, and the sequences of versions, come from one counter.
 

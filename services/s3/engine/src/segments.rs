@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use holdfast_service_journal::row_key::{Decode, Encode, Span};
 use holdfast_service_names::s3::{DATA_VOLUMES_MAX, RESERVED_SEGMENTS, SEGMENT_BYTES};
 use serde::{Deserialize, Serialize};
 
 use crate::bugs;
 use crate::error::{Code, Error, Result, damaged};
-use crate::row_key::{Decode, Encode, Span};
 use crate::rows::{DEAD, FREE, GRANTED, SEGMENTS, SPARSE, TRASH};
 use crate::store::{Run, Store};
 pub use crate::stored::{Grant, SegmentId};

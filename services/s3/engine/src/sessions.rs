@@ -3,11 +3,11 @@
 //! A gateway makes one change at a time in each slot, with rising numbers. The index keeps the last answer of a slot, so a
 //! repetition gets that answer, and a copy of an earlier change that arrives late is refused.
 
+use holdfast_service_journal::row_key::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::bugs;
 use crate::error::{Code, Result};
-use crate::row_key::Span;
 use crate::rows::{ANSWERS, GRANTED, SESSIONS};
 use crate::store::{Run, Store};
 use crate::stored::{Grant, Millis, StoredAnswer};

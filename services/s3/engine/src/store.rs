@@ -2,13 +2,13 @@
 
 use std::ops::ControlFlow;
 
+use holdfast_service_journal::row_key::{Decode, Encode, Span};
 use holdfast_service_journal::{Changes, Rows, Transaction};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{Error, Result, damaged};
 use crate::origin::{Caller, Circumstances};
-use crate::row_key::{Decode, Encode, Span};
 use crate::rows::{CURRENT, EXTENDED_STATE, FORMER, OF_BUCKETS, STATE, Table, UPLOADS};
 use crate::stored::{Limits, Millis, State, StateExtension, Summary, Upload, decode, encode};
 
@@ -23,7 +23,7 @@ const FORMAT: u8 = 2;
 pub struct Context {
     /// The wall clock.
     pub now: Millis,
-    /// The time by which objects expire and locks end. See [`crate::lifecycle::advance_date`].
+    /// The time by which objects expire and locks end. See [`holdfast_service_journal::advance_date`].
     pub date: Millis,
     /// Another one for each call, so that a restored store gives out no identifier again.
     pub random: u64,

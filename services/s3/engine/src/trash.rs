@@ -1,9 +1,9 @@
 //! What was deleted, and is freed later in small steps. It waits, so that reads that are under way can end.
 
+use holdfast_service_journal::row_key::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
-use crate::row_key::Span;
 use crate::rows::{CONFIGURATIONS, CURRENT, FORMER, PARTS, TRASH, UPLOADS};
 use crate::store::{Run, Store, reduce};
 use crate::stored::{Content, Item, Millis, Trash};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_service_journal::row_key::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::action::Action;
@@ -12,7 +13,6 @@ use crate::error::{Code, Error, Result};
 use crate::guard::{Guard, Subject};
 use crate::objects::{Name, SEARCHED_VERSIONS_MAX, Written};
 use crate::origin::Fact;
-use crate::row_key::Span;
 use crate::rows::{PARTS, UPLOADS};
 use crate::store::{Run, Store, reduce};
 pub use crate::stored::Part;

@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 use std::fmt;
 use std::str::FromStr;
 
+use holdfast_service_journal::row_key::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Code, Error, Result};
-use crate::row_key::Span;
 use crate::rows::{CURRENT, FORMER, FORMER_NULL};
 use crate::store::{Store, reduce};
 pub use crate::stored::{Attributes, Head, Object, Summary, Version};

@@ -1,12 +1,13 @@
 //! Lifecycle rules.
 
 use holdfast_s3_engine::buckets::PutBucket;
-use holdfast_s3_engine::lifecycle::{Expiry, Filter, Rule, advance_date};
+use holdfast_s3_engine::lifecycle::{Expiry, Filter, Rule};
 use holdfast_s3_engine::listing::{ListVersions, Query};
 use holdfast_s3_engine::locks::{ObjectLock, SetObjectLock};
 use holdfast_s3_engine::settings::{Configuration, ConfigurationKind, PutConfiguration};
 use holdfast_s3_engine::state::DAY;
 use holdfast_s3_engine::versions::Attributes;
+use holdfast_service_journal::advance_date;
 
 use crate::index::{BUCKET, Index};
 

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 
 const TYPICAL_KEY_BYTES: usize = 32;
 
-pub(crate) trait Encode {
+pub trait Encode {
     fn append_to(&self, bytes: &mut Vec<u8>);
 
     fn to_bytes(&self) -> Vec<u8> {
@@ -16,16 +16,16 @@ pub(crate) trait Encode {
     }
 }
 
-pub(crate) trait Decode: Encode + Sized {
+pub trait Decode: Encode + Sized {
     fn take_from(bytes: &mut &[u8]) -> Option<Self>;
 }
 
 /// The beginning of any text.
-pub(crate) struct Prefix<'a>(pub &'a str);
+pub struct Prefix<'a>(pub &'a str);
 
 /// The keys `[from, to)` of a table.
 #[derive(Clone, Default)]
-pub(crate) struct Span {
+pub struct Span {
     pub from: Vec<u8>,
     /// `None`: up to the end.
     pub to: Option<Vec<u8>>,
@@ -54,7 +54,7 @@ impl Span {
 }
 
 /// The first key that is higher than all which begin with these bytes.
-fn successor(mut bytes: Vec<u8>) -> Option<Vec<u8>> {
+pub fn successor(mut bytes: Vec<u8>) -> Option<Vec<u8>> {
     while bytes.pop_if(|last| *last == u8::MAX).is_some() {}
     *bytes.last_mut()? += 1;
     Some(bytes)
@@ -118,6 +118,19 @@ impl Decode for Reverse<u64> {
 impl Encode for Prefix<'_> {
     fn append_to(&self, bytes: &mut Vec<u8>) {
         bytes.extend(self.0.bytes().map(|byte| byte + 1));
+    }
+}
+
+/// Only as the last part of a key.
+impl Encode for Vec<u8> {
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        bytes.extend_from_slice(self);
+    }
+}
+
+impl Decode for Vec<u8> {
+    fn take_from(bytes: &mut &[u8]) -> Option<Vec<u8>> {
+        Some(std::mem::take(bytes).to_vec())
     }
 }
 

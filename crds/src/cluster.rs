@@ -118,6 +118,9 @@ pub struct StorageClusterSpec {
     /// The cache of the servers of S3Stores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3_cache: Option<S3Cache>,
+    /// The servers of TableStores. They run only while there is a store, and see the items of encrypted ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tables: Option<PoolServers>,
     /// Storage nodes whose disks are still on Kubernetes nodes after Kubernetes was installed anew. Only for `devices` and
     /// `hostPath`, and only when this object is created; it can be removed once the cluster is ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -159,7 +162,7 @@ pub struct CsiPlacement {
     pub controller_resources: Option<ResourceRequirements>,
 }
 
-/// The servers of shares, of keyspaces or of S3, at most one of each per Kubernetes node.
+/// The servers of shares, of keyspaces, of S3 or of tables, at most one of each per Kubernetes node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PoolServers {

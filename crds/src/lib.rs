@@ -35,6 +35,7 @@ mod s3_store;
 mod schedule;
 mod service;
 mod snapshot_schedule;
+mod table_store;
 mod volume;
 mod yaml;
 
@@ -66,6 +67,7 @@ pub use schedule::{
 };
 pub use service::{Service, ServiceObject};
 pub use snapshot_schedule::{VolumeSnapshotSchedule, VolumeSnapshotScheduleSpec, VolumeSnapshotScheduleStatus};
+pub use table_store::{TableAccess, TableKey, TableStore, TableStoreSource, TableStoreSpec, TableStoreStatus};
 pub use volume::{
     Attachment, BackupSource, KeyProvider, KubernetesUse, LastError, Locality, Placement, Qos, Spread, Volume,
     VolumeEncryption, VolumeReplica, VolumeSnapshot, VolumeSource, VolumeSpec, VolumeStatus, VolumeUsage,

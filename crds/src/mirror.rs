@@ -42,8 +42,8 @@ pub struct VolumeMirrorSpec {
     /// Holdfast.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<LabelSelector>,
-    /// `keyspace/NAME`, or in the namespace of the StorageCluster `s3/NAME`: selects only the claims of that Keyspace or
-    /// S3Store, also those that it gets later.
+    /// `keyspace/NAME`, `tables/NAME`, or in the namespace of the StorageCluster `s3/NAME`: selects only the claims of that
+    /// Keyspace, TableStore or S3Store, also those that it gets later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 80))]
     pub service: Option<String>,

@@ -38,6 +38,13 @@ pub const KEYSPACE_FINALIZER: &str = "holdfast.dev/keyspace";
 /// Finalizer of an S3Store and of a BucketClaim: keys end, and with `deletionPolicy: Delete` the data is deleted.
 pub const S3_FINALIZER: &str = "holdfast.dev/s3";
 
+/// Label of the claims, the Service and the Secrets of a TableStore; its value is the name of the TableStore.
+pub const LABEL_TABLE_STORE: &str = "holdfast.dev/table-store";
+/// Label of such a claim, with its number. Also an annotation of its Volume: `STORE.NAMESPACE/NUMBER`.
+pub const TABLE_PART: &str = "holdfast.dev/table-part";
+/// Finalizer of a TableStore: with `deletionPolicy: Delete` its claims are deleted. Also that of its claims, until then.
+pub const TABLE_STORE_FINALIZER: &str = "holdfast.dev/table-store";
+
 /// Finalizer of a VolumeMirror: its volumes are released. It needs neither the store nor the other site.
 pub const MIRROR_FINALIZER: &str = "holdfast.dev/mirror";
 /// Annotation of a claim that a VolumeMirror has created; its value is the name of the mirror.
@@ -67,7 +74,7 @@ pub const VOLUME_ID: &str = "holdfast.dev/volume-id";
 pub const BACKUP_ID: &str = "holdfast.dev/backup-id";
 /// Annotation of a BackupStore, for the same reason: `NAME/IDENTIFIER`.
 pub const STORE_ID: &str = "holdfast.dev/store-id";
-/// Annotation of a Keyspace, an S3Store or a BucketClaim, for the same reason: `NAME/VOLUME` or `NAME/BUCKET`.
+/// Annotation of a Keyspace, a TableStore, an S3Store or a BucketClaim, for the same reason: `NAME/VOLUME` or `NAME/BUCKET`.
 pub const SERVED: &str = "holdfast.dev/served";
 /// Annotation of a claim: `true` lets the backup of an encrypted volume be restored to it without encryption.
 pub const DECRYPT: &str = "holdfast.dev/decrypt";

@@ -35,8 +35,8 @@ pub struct VolumeBackupScheduleSpec {
     /// Selects claims of this namespace by their labels. Default: all that are volumes of Holdfast.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<LabelSelector>,
-    /// `keyspace/NAME`, or in the namespace of the StorageCluster `s3/NAME`: selects only the claims of that Keyspace or
-    /// S3Store, also those that it gets later.
+    /// `keyspace/NAME`, `tables/NAME`, or in the namespace of the StorageCluster `s3/NAME`: selects only the claims of that
+    /// Keyspace, TableStore or S3Store, also those that it gets later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 80))]
     pub service: Option<String>,
@@ -50,7 +50,8 @@ pub struct VolumeBackupScheduleSpec {
     /// Which backups of each claim are kept. The others that this schedule has made are deleted after each new one.
     #[x_kube(validation = Rule::new("has(self.last) || has(self.hourly) || has(self.daily) || has(self.weekly) || has(self.monthly)").message("give at least one of last, hourly, daily, weekly and monthly"))]
     pub keep: Keep,
-    /// Whether the backups of all selected claims, at most 64, show the same instant. Those of an S3Store always do.
+    /// Whether the backups of all selected claims, at most 64, show the same instant. Those of an S3Store or a TableStore
+    /// always do.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub together: bool,
     /// What is done before each snapshot; see `spec.consistency` of a VolumeBackup.

@@ -42,7 +42,7 @@ use crate::{ClusterRef, Service};
     validation = Rule::new("has(self.logicalBlockSize) == has(oldSelf.logicalBlockSize)").message("the logical block size of a volume cannot be changed: create another volume and copy the data"),
     validation = Rule::new("has(self.source) == has(oldSelf.source)").message("the source of a volume cannot be changed"),
     validation = Rule::new("has(self.encryption) == has(oldSelf.encryption)").message("the encryption of a volume cannot be changed: restore a backup of it to another volume"),
-    validation = Rule::new("has(self.service) == has(oldSelf.service)").message("a volume cannot become a share, a keyspace or a part of an S3 store, nor stop being one: clone it"),
+    validation = Rule::new("has(self.service) == has(oldSelf.service)").message("a volume cannot become a share, a keyspace or a part of a store, nor stop being one: clone it"),
 )]
 pub struct VolumeSpec {
     /// The StorageCluster that stores the volume; immutable.
@@ -81,9 +81,9 @@ pub struct VolumeSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<KeyProvider>,
     /// The servers that hold the volume instead of a Kubernetes node; immutable. Set for claims that are `ReadWriteMany`
-    /// or `ReadOnlyMany` and have a file system, and for the claims of Keyspaces and S3Stores.
+    /// or `ReadOnlyMany` and have a file system, and for the claims of Keyspaces, S3Stores and TableStores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self == oldSelf").message("a volume cannot become a share, a keyspace or a part of an S3 store, nor stop being one: clone it"))]
+    #[x_kube(validation = Rule::new("self == oldSelf").message("a volume cannot become a share, a keyspace or a part of a store, nor stop being one: clone it"))]
     pub service: Option<Service>,
 }
 

@@ -4,8 +4,8 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::CustomResourceExt as _;
 
 use crate::{
-    BackupStore, BucketClaim, Keyspace, S3Store, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup,
-    VolumeBackupSchedule, VolumeMirror, VolumeRevert, VolumeSnapshotSchedule, describe,
+    BackupStore, BucketClaim, Keyspace, S3Store, StorageCluster, StorageDisk, StorageNode, TableStore, Volume,
+    VolumeBackup, VolumeBackupSchedule, VolumeMirror, VolumeRevert, VolumeSnapshotSchedule, describe,
 };
 
 /// One file of the chart.
@@ -30,6 +30,7 @@ pub fn documents() -> Vec<Document> {
         Keyspace::crd(),
         S3Store::crd(),
         BucketClaim::crd(),
+        TableStore::crd(),
     ]
     .into_iter()
     .map(|mut definition| {

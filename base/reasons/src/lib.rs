@@ -40,6 +40,8 @@ pub enum Place {
     S3(&'static str),
     /// A condition of a BucketClaim.
     Bucket(&'static str),
+    /// A condition of a TableStore.
+    Tables(&'static str),
     /// An event that no condition expresses.
     Event,
     /// A request that a storage node refused; also `status.lastError` of a Volume.

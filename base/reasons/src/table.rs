@@ -4,7 +4,7 @@
 use super::Meaning;
 use super::Place::{
     Backup, Bucket, Cluster, Disk, Event, Explain, Health, Keyspace, Mirror, Node, Refusal, Revert, S3, Schedule,
-    SnapshotSchedule, Store, Volume,
+    SnapshotSchedule, Store, Tables, Volume,
 };
 
 reasons! {
@@ -136,6 +136,10 @@ reasons! {
             "Kubernetes refuses a claim or the Service of the store, or a Secret of the bucket"
             => "correct the cause that the message gives, such as a quota; if the chart has `operator.namespaces`, add the \
                 namespace of the object";
+        [Tables("Stalled")]
+            "Kubernetes refuses a claim, the Service or a Secret of the store"
+            => "correct the cause that the message gives, such as a quota; if the chart has `operator.namespaces`, add the \
+                namespace of the store";
     }
     OperatorRefused "OperatorRefused" {
         [Cluster("Stalled")]
@@ -238,7 +242,7 @@ reasons! {
     }
     VolumesAttached "VolumesAttached" {
         [Cluster("DeletionBlocked")]
-            "pods, Keyspaces or S3Stores use volumes of the StorageCluster" => "delete these objects";
+            "pods, Keyspaces, S3Stores or TableStores use volumes of the StorageCluster" => "delete these objects";
     }
     VolumesExist "VolumesExist" {
         [Cluster("DeletionBlocked")]
@@ -253,7 +257,7 @@ reasons! {
         [Volume("Ready")] "all replicas are up to date" => "nothing";
     }
     Degraded "Degraded" {
-        [Volume("Ready"), Volume("Degraded"), Keyspace("Degraded"), S3("Degraded")]
+        [Volume("Ready"), Volume("Degraded"), Keyspace("Degraded"), S3("Degraded"), Tables("Degraded")]
             "the volume works, but a replica is missing or behind"
             => "check the storage node that the message names, and start it if it does not run; `kubectl holdfast \
                 explain volume NAME` says whether a repair makes progress";
@@ -262,7 +266,7 @@ reasons! {
         [Volume("Reconciling")] "the replicas of the volume are being created" => "wait";
     }
     ClusterNotReady "ClusterNotReady" {
-        [Volume("Reconciling"), Volume("DeletionBlocked"), Keyspace("Reconciling"), S3("Reconciling")]
+        [Volume("Reconciling"), Volume("DeletionBlocked"), Keyspace("Reconciling"), S3("Reconciling"), Tables("Reconciling")]
             "the StorageCluster of the volume does not exist or is not ready yet"
             => "check the StorageCluster, which has to create and delete the data";
     }
@@ -299,7 +303,7 @@ reasons! {
             "the storage cluster no longer has the volume of this object; no empty volume takes its place"
             => "restore a backup to a new claim, and delete the former claim, or the object if it has none";
         [Explain]
-            "a volume of an S3 store is missing, so objects cannot be read"
+            "a volume of an S3 store or a table store is missing, so objects or items cannot be read"
             => "unless the store is still being created or restored, create another one from a snapshot or a backup";
     }
     Deleted "Deleted" {
@@ -768,7 +772,7 @@ reasons! {
         [Refusal] "identifiers of planned replicas are missing or repeated" => "report this bug";
     }
     InvalidSpec "InvalidSpec" {
-        [Refusal, Volume("Stalled"), Keyspace("Stalled"), S3("Stalled"), Bucket("Stalled")]
+        [Refusal, Volume("Stalled"), Keyspace("Stalled"), S3("Stalled"), Bucket("Stalled"), Tables("Stalled")]
             "a name, size, block size, number of replicas, spread, limit, label, address or zone is invalid"
             => "change it as the message says";
     }
@@ -795,6 +799,10 @@ reasons! {
         [S3("Stalled"), Bucket("Stalled")]
             "a claim, a Secret or a bucket that belongs to somebody else has a name that this object needs"
             => "choose another name, or delete what has it";
+        [Tables("Stalled")]
+            "a claim, a Service or a Secret that does not belong to the store has a name that it needs, or a volume of a \
+             former store of this name is left"
+            => "give the TableStore another name, or delete that object";
         [Mirror("Stalled")]
             "a claim of this site has the name of a member, and data that is not from the mirror"
             => "save its data if it is needed, and delete the claim; the mirror then creates it again";
@@ -804,7 +812,7 @@ reasons! {
             "no answer within ten seconds: the metadata plane has no quorum, or the disk of the storage node hangs"
             => "start the storage nodes that do not run; if all run, check the disks with `holdfast explain cluster`";
         [Explain]
-            "a server holds the share, the keyspace or the S3 store, and does not report its state"
+            "a server holds the share, the keyspace or the store, and does not report its state"
             => "if this lasts, read the log of that server, and restart it";
     }
     NodeRemoved "NodeRemoved" {
@@ -886,13 +894,14 @@ reasons! {
             => "try again; the leader does so itself";
     }
     NoServer "NoServer" {
-        [Explain, Refusal, Health, Volume("Reconciling"), Keyspace("Reconciling"), S3("Reconciling")]
-            "no server serves the share, the keyspace or the volume of the S3 store, and its calls wait"
-            => "check the pods of the Deployment `NAME-shares`, `NAME-keyspaces` or `NAME-s3`; without Kubernetes, start the cluster with `--serve share`, `etcd` or `s3`";
+        [Explain, Refusal, Health, Volume("Reconciling"), Keyspace("Reconciling"), S3("Reconciling"), Tables("Reconciling")]
+            "no server serves the share, the keyspace or the volume of the store, and its calls wait"
+            => "check the pods of the Deployment `NAME-shares`, `NAME-keyspaces`, `NAME-s3` or `NAME-tables`; \
+                without Kubernetes, start the cluster with `--serve share`, `etcd`, `s3` or `tables`";
     }
     ServerFailed "ServerFailed" {
-        [Explain, Volume("Reconciling"), Keyspace("Reconciling"), S3("Reconciling")]
-            "the server of the share, the keyspace or the S3 store has failed to serve it, and tries again"
+        [Explain, Volume("Reconciling"), Keyspace("Reconciling"), S3("Reconciling"), Tables("Reconciling")]
+            "the server of the share, the keyspace or the store has failed to serve it, and tries again"
             => "correct the cause that the message gives";
     }
     ShareFull "ShareFull" {
@@ -902,7 +911,7 @@ reasons! {
     }
     ServiceFilling "ServiceFilling" {
         [Explain]
-            "a share, a keyspace or an S3 store uses at least 85 % of its size"
+            "a share, a keyspace, an S3 store or a part of a table store uses at least 85 % of its size"
             => "delete what is not needed, or raise its size";
     }
     UnsuitableFileSystem "UnsuitableFileSystem" {
@@ -1214,20 +1223,21 @@ reasons! {
             => "repair the Secret or the KMS plugin of `spec.encryption` in the StorageCluster";
     }
 
-    // Conditions of a Keyspace, an S3Store and a BucketClaim.
+    // Conditions of a Keyspace, an S3Store, a BucketClaim and a TableStore.
     Serving "Serving" {
-        [Keyspace("Ready"), S3("Ready"), Bucket("Ready")] "clients can use it" => "nothing";
+        [Keyspace("Ready"), S3("Ready"), Bucket("Ready"), Tables("Ready")] "clients can use it" => "nothing";
     }
     ClaimPending "ClaimPending" {
         [Keyspace("Reconciling")]
             "the volume of the keyspace is being created, restored or grown"
             => "wait; if it stays, run `kubectl holdfast explain pvc NAMESPACE/NAME-etcd`";
-        [S3("Reconciling")]
+        [S3("Reconciling"), Tables("Reconciling")]
             "a volume of the store is being created, restored or grown"
             => "wait; if it stays, run `kubectl holdfast explain pvc NAMESPACE/CLAIM` for the claim that the \
                 message names";
         [Mirror("Reconciling")]
-            "the claim of a member is being created or grown, or its Keyspace or S3Store does not exist at this site"
+            "the claim of a member is being created or grown, or its Keyspace, S3Store or TableStore \
+             does not exist at this site"
             => "create that object; if it stays, run `kubectl holdfast explain pvc NAMESPACE/CLAIM` for the claim";
     }
     Importing "Importing" {
@@ -1243,6 +1253,9 @@ reasons! {
         [Keyspace("Degraded")]
             "its claim was deleted, and ends with the Keyspace, whatever `spec.deletionPolicy` says"
             => "to keep the data beyond that, back up the claim, and create another Keyspace from the backup";
+        [Tables("Degraded")]
+            "one of its claims was deleted, and ends with the TableStore, whatever `spec.deletionPolicy` says"
+            => "to keep the data beyond that, back up the store, and create another TableStore from the backups";
     }
     KeyspaceFull "KeyspaceFull" {
         [Keyspace("Stalled")]
@@ -1260,6 +1273,9 @@ reasons! {
             "a claim or a volume of the store was deleted; it is not replaced by an empty one"
             => "create another S3Store, with backups of this one as its `spec.source`; then delete this one, and \
                 create its BucketClaims again with the new `spec.store`";
+        [Tables("Stalled")]
+            "a claim or a volume of the store was deleted, or is not in its source; it is not replaced by an empty one"
+            => "delete the TableStore and its claims, and create it again with the backups of all parts as its `spec.source`";
     }
     StoreFull "StoreFull" {
         [S3("Stalled")]
@@ -1295,6 +1311,23 @@ reasons! {
         [Bucket("DeletionBlocked")]
             "the bucket has Object Lock and is not empty"
             => "delete its versions when their locks have ended, or set `spec.deletionPolicy` to `Retain`";
+    }
+    TableStoreFull "TableStoreFull" {
+        [Tables("Stalled")]
+            "a part of the store is full, so it refuses writes that need space; it still reads and deletes"
+            => "raise `spec.size` or `spec.maxSize`, or delete items, indexes or tables";
+        [Explain]
+            "a part of a table store has reached its size, and refuses writes that need space"
+            => "delete items, indexes or tables, or grow it: `holdfast tables set NAME --size SIZE`, or `spec.size` on \
+                Kubernetes";
+    }
+    PartsDiffer "PartsDiffer" {
+        [Tables("Stalled")]
+            "the volumes of the store are not of one store and one instant, so it refuses its clients"
+            => "delete the TableStore and its claims, and create it again with the backups of one group as its `spec.source`";
+        [Explain]
+            "the volumes of a table store are not of one store and one instant, so it refuses its clients"
+            => "revert all its volumes to one snapshot of the store, or restore a backup of the whole store";
     }
 
     // Conditions of a VolumeMirror.

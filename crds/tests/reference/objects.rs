@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use holdfast_crds::{
-    BackupStore, BucketClaim, Keyspace, S3Store, StorageCluster, StorageDisk, StorageNode, Volume, VolumeBackup,
-    VolumeBackupSchedule, VolumeMirror, VolumeRevert, VolumeSnapshotSchedule, describe,
+    BackupStore, BucketClaim, Keyspace, S3Store, StorageCluster, StorageDisk, StorageNode, TableStore, Volume,
+    VolumeBackup, VolumeBackupSchedule, VolumeMirror, VolumeRevert, VolumeSnapshotSchedule, describe,
 };
 use holdfast_testkit_released::reference::{Table, check};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::JSONSchemaProps;
@@ -30,6 +30,7 @@ fn the_reference_describes_every_field() {
         ("objects.md", StorageNode::crd()),
         ("objects.md", StorageDisk::crd()),
         ("objects.md", Keyspace::crd()),
+        ("objects.md", TableStore::crd()),
         ("objects.md", VolumeRevert::crd()),
         ("objects.md", VolumeSnapshotSchedule::crd()),
         ("buckets.md", S3Store::crd()),

@@ -33,6 +33,24 @@ impl v1::S3StoreStatus {
     }
 }
 
+impl v1::TableStoreStatus {
+    /// Whether it uses more volumes than this.
+    pub fn lacks_volume(&self, volume_count: usize) -> bool {
+        self.parts.len() > volume_count
+    }
+
+    /// Of its fullest part.
+    pub fn used_percent(&self) -> u8 {
+        self.parts.iter().map(v1::TablePart::used_percent).max().unwrap_or(0)
+    }
+}
+
+impl v1::TablePart {
+    pub fn used_percent(&self) -> u8 {
+        if self.full { 100 } else { percent(self.used_bytes, self.quota_bytes) }
+    }
+}
+
 fn percent(used_bytes: u64, size_bytes: u64) -> u8 {
     (used_bytes.saturating_mul(100) / size_bytes.max(1)).min(100) as u8
 }

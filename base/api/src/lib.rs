@@ -19,6 +19,7 @@ pub mod refusal;
 mod s3;
 mod services;
 mod shares;
+mod tables;
 
 /// Package `holdfast.v1`. Included and not declared as a module, so that rustfmt does not change generated code.
 #[allow(clippy::all)]

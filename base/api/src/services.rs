@@ -21,7 +21,7 @@ impl v1::Volume {
         Kind::of_pool(pool_of(&self.labels)?)
     }
 
-    /// Whether it is a keyspace or a part of an S3 store, whose clients are no hosts of the cluster.
+    /// Whether it is a keyspace or a part of a store, whose clients are no hosts of the cluster.
     pub fn is_only_for_servers(&self) -> bool {
         self.service_kind().is_some_and(|kind| !kind.is_mounted())
     }

@@ -1,8 +1,8 @@
-//! [`Kind`]: what distinguishes shares, keyspaces and S3 stores where they are otherwise treated alike.
+//! [`Kind`]: what distinguishes the kinds of services where they are otherwise treated alike.
 
 use crate::{
-    KEYSPACE_POOL, KEYSPACES_API_PORT, S3_API_PORT, S3_POOL, SERVICE_LABEL, SHARE_POOL, SHARES_API_PORT, part_in,
-    part_label,
+    KEYSPACE_POOL, KEYSPACES_API_PORT, S3_API_PORT, S3_POOL, SERVICE_LABEL, SHARE_POOL, SHARES_API_PORT,
+    TABLES_API_PORT, TABLES_POOL, part_in, part_label,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -10,6 +10,7 @@ pub enum Kind {
     Share,
     Keyspace,
     S3Store,
+    TableStore,
 }
 
 /// One row of the table of kinds. The methods of [`Kind`] explain its fields.
@@ -34,7 +35,7 @@ pub struct Part<'a> {
 }
 
 impl Kind {
-    pub const ALL: [Kind; 3] = [Kind::Share, Kind::Keyspace, Kind::S3Store];
+    pub const ALL: [Kind; 4] = [Kind::Share, Kind::Keyspace, Kind::S3Store, Kind::TableStore];
 
     pub fn of_pool(pool: &str) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| kind.pool() == pool)
@@ -80,7 +81,7 @@ impl Kind {
         self.description().has_parts
     }
 
-    /// Whether its clients are hosts of the cluster. Otherwise they connect to a port, and its first volume has an index.
+    /// Whether its clients are hosts of the cluster. Otherwise they connect to a port.
     pub fn is_mounted(self) -> bool {
         self.description().is_mounted
     }
@@ -117,6 +118,16 @@ impl Kind {
                 has_parts: true,
                 is_mounted: false,
             },
+            Kind::TableStore => Description {
+                pool: TABLES_POOL,
+                noun: "table store",
+                command: "tables",
+                server_command: "tables",
+                api_port: TABLES_API_PORT,
+                http_port: 7782,
+                has_parts: true,
+                is_mounted: false,
+            },
         }
     }
 }
@@ -150,6 +161,15 @@ impl<'a> Part<'a> {
     /// Whether its volume needs a [`PORT_LABEL`](crate::PORT_LABEL).
     pub fn has_port(self) -> bool {
         !self.kind.is_mounted() && self.number == 0
+    }
+
+    /// Whether its volume has an index, which has to write in order to free space.
+    pub fn has_index(self) -> bool {
+        match self.kind {
+            Kind::Share => false,
+            Kind::S3Store => self.number == 0,
+            Kind::Keyspace | Kind::TableStore => true,
+        }
     }
 
     /// Whether both belong to one service of several volumes.

@@ -9,6 +9,7 @@ pub mod hold;
 mod kind;
 pub mod s3;
 pub mod s3_layout;
+pub mod tables;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -38,6 +39,10 @@ pub const KEYSPACES_API_PORT: u16 = 7775;
 pub const S3_POOL: &str = "s3";
 /// As for shares.
 pub const S3_API_PORT: u16 = 7777;
+/// The pool whose servers have the table stores.
+pub const TABLES_POOL: &str = "tables";
+/// As for shares.
+pub const TABLES_API_PORT: u16 = 7781;
 
 /// A new share has one inode for this many bytes, as a decimal number. It is also an annotation of its Volume object.
 pub const BYTES_PER_INODE_LABEL: &str = "holdfast.dev/bytes-per-inode";
@@ -45,7 +50,7 @@ pub const BYTES_PER_INODE_LABEL: &str = "holdfast.dev/bytes-per-inode";
 pub const BYTES_PER_INODE: RangeInclusive<u64> = 4 << 10..=1 << 20;
 pub const BYTES_PER_INODE_EXPECTED: &str = "4Ki to 1Mi are allowed";
 
-/// The TCP port at which every server of the pool accepts the clients of a keyspace or an S3 store.
+/// The TCP port at which every server of the pool accepts the clients of a keyspace or a store.
 pub const PORT_LABEL: &str = "holdfast.dev/port";
 /// The ports that those get unless they name one. They lie below those that Linux and Kubernetes give out.
 pub const CLIENT_PORTS: Range<u16> = 20_000..30_000;

@@ -8213,6 +8213,9 @@ pub struct StandByRequest {
     /// Identifier of a volume that it holds, and that is to go to a server with at least two fewer; empty: none.
     #[prost(string, tag = "7")]
     pub offered_volume_id: ::prost::alloc::string::String,
+    /// The server that is to get that volume, however many it has, by its name as a holder; empty: the node chooses.
+    #[prost(string, tag = "8")]
+    pub offered_to: ::prost::alloc::string::String,
 }
 /// What the node knows of the pool.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10337,7 +10340,8 @@ pub struct S3Message {
     /// The version of `content`, in a call: 1.
     #[prost(uint32, tag = "2")]
     pub version: u32,
-    /// As `services/s3/engine` encodes it for an index, and `services/s3/data` for a data volume.
+    /// As `services/s3/engine` encodes it for an index, `services/s3/data` for a data volume, and `services/table/parts` for a
+    /// part of a table store.
     #[prost(bytes = "bytes", tag = "3")]
     pub content: ::prost::bytes::Bytes,
     /// What is to be written, or was read.
@@ -11566,7 +11570,7 @@ pub mod s3_servers_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// What the servers of S3 do for each other. Only for role service, of the same pool.
+    /// What the servers of S3 do for each other, and likewise those of tables. Only for role service, of the same pool.
     #[derive(Debug, Clone)]
     pub struct S3ServersClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -11673,7 +11677,7 @@ pub mod s3_servers_client {
                 .insert(GrpcMethod::new("holdfast.v1.S3Servers", "Call"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Returns when this server has read the settings of the store again whose index is on the volume.
+        /// Returns when this server has read the settings of the store again whose part 0 is the volume.
         pub async fn read_settings(
             &mut self,
             request: impl tonic::IntoRequest<super::S3Message>,
@@ -11722,13 +11726,13 @@ pub mod s3_servers_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::S3Message>>,
         ) -> std::result::Result<tonic::Response<Self::CallStream>, tonic::Status>;
-        /// Returns when this server has read the settings of the store again whose index is on the volume.
+        /// Returns when this server has read the settings of the store again whose part 0 is the volume.
         async fn read_settings(
             &self,
             request: tonic::Request<super::S3Message>,
         ) -> std::result::Result<tonic::Response<super::S3Message>, tonic::Status>;
     }
-    /// What the servers of S3 do for each other. Only for role service, of the same pool.
+    /// What the servers of S3 do for each other, and likewise those of tables. Only for role service, of the same pool.
     #[derive(Debug)]
     pub struct S3ServersServer<T> {
         inner: Arc<T>,
@@ -11929,6 +11933,910 @@ pub mod s3_servers_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "holdfast.v1.S3Servers";
     impl<T> tonic::server::NamedService for S3ServersServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// A store, or a key in it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TableStoreRequest {
+    /// Identifier of the volume that is its part 0.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// The name of an access key, if the call takes one.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+/// What to report.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetTableStoreRequest {
+    /// Identifier of the volume that is part 0.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Also list the tables, which takes a call to each part for each table.
+    #[prost(bool, tag = "2")]
+    pub lists_tables: bool,
+}
+/// The settings of a store. They are in its part 0. A clone or a restore begins with the defaults.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TableSettings {
+    /// Clients may also connect without TLS.
+    #[prost(bool, tag = "1")]
+    pub plain_http: bool,
+    /// Names and addresses for the certificate of the servers, beside their own addresses and `localhost`. At most 16.
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A certificate with its chain, as PEM; empty: the authority of the store issues one.
+    #[prost(string, tag = "3")]
+    pub certificate: ::prost::alloc::string::String,
+    /// Its private key, as PEM. A status never has it.
+    #[prost(string, tag = "4")]
+    pub certificate_key: ::prost::alloc::string::String,
+}
+/// The new settings.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfigureTableStoreRequest {
+    /// Identifier of the volume that is part 0.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// All settings.
+    #[prost(message, optional, tag = "2")]
+    pub settings: ::core::option::Option<TableSettings>,
+}
+/// The state of a store.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TableStoreStatus {
+    /// Its settings.
+    #[prost(message, optional, tag = "1")]
+    pub settings: ::core::option::Option<TableSettings>,
+    /// The certificate of its authority, as PEM; empty: a clone or a restore that is not served has none yet.
+    #[prost(string, tag = "2")]
+    pub authority: ::prost::alloc::string::String,
+    /// The URL of each server of the pool.
+    #[prost(string, repeated, tag = "3")]
+    pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The sum of the quotas of its parts.
+    #[prost(uint64, tag = "4")]
+    pub size_bytes: u64,
+    /// What the rows take in the parts that have answered.
+    #[prost(uint64, tag = "5")]
+    pub used_bytes: u64,
+    /// It takes requests. A clone or a restore does so only if it has all its parts, from one moment.
+    #[prost(bool, tag = "6")]
+    pub served: bool,
+    /// What keeps it from working, each as a sentence.
+    #[prost(string, repeated, tag = "7")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The parts that it uses, in the order of their numbers.
+    #[prost(message, repeated, tag = "8")]
+    pub parts: ::prost::alloc::vec::Vec<TablePart>,
+    /// Number of its tables.
+    #[prost(uint64, tag = "9")]
+    pub table_count: u64,
+    /// Those in the order of their names; empty without `lists_tables`, and while a part does not answer.
+    #[prost(message, repeated, tag = "10")]
+    pub tables: ::prost::alloc::vec::Vec<TableSummary>,
+}
+/// One part of a store.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TablePart {
+    /// Its number.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// Its holder has answered. Otherwise only `quota_bytes` is known.
+    #[prost(bool, tag = "2")]
+    pub answered: bool,
+    /// What its rows may take; zero: its volume is missing or has no quorum.
+    #[prost(uint64, tag = "3")]
+    pub quota_bytes: u64,
+    /// What they take.
+    #[prost(uint64, tag = "4")]
+    pub used_bytes: u64,
+    /// It refuses what needs space.
+    #[prost(bool, tag = "5")]
+    pub full: bool,
+    /// Size of the messages that other parts have not acknowledged yet.
+    #[prost(uint64, tag = "6")]
+    pub outbox_bytes: u64,
+    /// Number of items that transactions have locked.
+    #[prost(uint64, tag = "7")]
+    pub locks: u64,
+    /// What it has given to other parts.
+    #[prost(uint64, tag = "8")]
+    pub moved_bytes: u64,
+    /// Number of items that it has deleted because their time was over.
+    #[prost(uint64, tag = "9")]
+    pub expired_items: u64,
+}
+/// A table.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TableSummary {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Number of its items.
+    #[prost(uint64, tag = "2")]
+    pub items: u64,
+    /// Their size, as Amazon counts it.
+    #[prost(uint64, tag = "3")]
+    pub size_bytes: u64,
+    /// Number of its local and global indexes.
+    #[prost(uint32, tag = "4")]
+    pub indexes: u32,
+    /// Their size.
+    #[prost(uint64, tag = "5")]
+    pub index_bytes: u64,
+    /// When it was created, in milliseconds since 1970.
+    #[prost(uint64, tag = "6")]
+    pub created_ms: u64,
+}
+/// The result of a check.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TableCheck {
+    /// Each as a sentence. None: the store is intact.
+    #[prost(string, repeated, tag = "1")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of items.
+    #[prost(uint64, tag = "2")]
+    pub items: u64,
+    /// Otherwise the store was in use, so each part was checked only by itself.
+    #[prost(bool, tag = "3")]
+    pub complete: bool,
+}
+/// An access key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TableKey {
+    /// Its name for people: 1 to 400 of `A-Z`, `a-z`, `0-9`, `.`, `_`, `/` and `-`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// What clients take as `AWS_ACCESS_KEY_ID`; ignored in a request without `imported`.
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    /// What clients take as `AWS_SECRET_ACCESS_KEY`; ignored in a request without `imported`.
+    #[prost(string, tag = "3")]
+    pub secret: ::prost::alloc::string::String,
+    /// What it may do.
+    #[prost(enumeration = "TableAccess", tag = "4")]
+    pub access: i32,
+}
+/// Access keys.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TableKeys {
+    /// In the order of their names.
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<TableKey>,
+}
+/// An access key as it is to be.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutTableKeyRequest {
+    /// Identifier of the volume that is part 0.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Its name and its access.
+    #[prost(message, optional, tag = "2")]
+    pub key: ::core::option::Option<TableKey>,
+    /// It gets the identifier and the secret in `key`, also if it has others.
+    #[prost(bool, tag = "3")]
+    pub imported: bool,
+}
+/// It is deleted.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TableKeyDeletion {}
+/// What an access key may do in all tables of its store. Each includes the former ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TableAccess {
+    /// Read items, and list and describe tables.
+    Read = 0,
+    /// Write and delete items.
+    Write = 1,
+    /// Create, change and delete tables.
+    Owner = 2,
+}
+impl TableAccess {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Read => "TABLE_ACCESS_READ",
+            Self::Write => "TABLE_ACCESS_WRITE",
+            Self::Owner => "TABLE_ACCESS_OWNER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TABLE_ACCESS_READ" => Some(Self::Read),
+            "TABLE_ACCESS_WRITE" => Some(Self::Write),
+            "TABLE_ACCESS_OWNER" => Some(Self::Owner),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod table_stores_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// What a server of tables does for the command line and the operator. Only for role admin. Each request names the volume that
+    /// is part 0 of a store. A server that does not hold that now refuses with UNAVAILABLE and `NoServer`. All calls are safe to
+    /// repeat. Among each other, the servers use `S3Servers`.
+    #[derive(Debug, Clone)]
+    pub struct TableStoresClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl TableStoresClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> TableStoresClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> TableStoresClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            TableStoresClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the state of a store, also if some of its parts do not answer. Changes nothing.
+        pub async fn get_table_store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetTableStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TableStoreStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.TableStores/GetTableStore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.TableStores", "GetTableStore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces the settings. It returns when the servers of the pool have them. Those that do not answer, and those that are
+        /// only gateways, get them within seconds.
+        pub async fn configure_table_store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfigureTableStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TableStoreStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.TableStores/ConfigureTableStore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("holdfast.v1.TableStores", "ConfigureTableStore"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Compares the rows of all parts with each other. Changes nothing.
+        pub async fn check_table_store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TableStoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::TableCheck>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.TableStores/CheckTableStore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.TableStores", "CheckTableStore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists all access keys without their secrets, or those that begin with a name that ends with `/`. For any other name it
+        /// returns that key, with its secret.
+        pub async fn list_table_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TableStoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::TableKeys>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.TableStores/ListTableKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.TableStores", "ListTableKeys"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates an access key, or replaces the access of the one with this name.
+        pub async fn put_table_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PutTableKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::TableKey>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.TableStores/PutTableKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.TableStores", "PutTableKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes the access key with the name. No later request succeeds with it. Refuses with NOT_FOUND if there is none.
+        pub async fn delete_table_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TableStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TableKeyDeletion>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.TableStores/DeleteTableKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.TableStores", "DeleteTableKey"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod table_stores_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with TableStoresServer.
+    #[async_trait]
+    pub trait TableStores: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the state of a store, also if some of its parts do not answer. Changes nothing.
+        async fn get_table_store(
+            &self,
+            request: tonic::Request<super::GetTableStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TableStoreStatus>,
+            tonic::Status,
+        >;
+        /// Replaces the settings. It returns when the servers of the pool have them. Those that do not answer, and those that are
+        /// only gateways, get them within seconds.
+        async fn configure_table_store(
+            &self,
+            request: tonic::Request<super::ConfigureTableStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TableStoreStatus>,
+            tonic::Status,
+        >;
+        /// Compares the rows of all parts with each other. Changes nothing.
+        async fn check_table_store(
+            &self,
+            request: tonic::Request<super::TableStoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::TableCheck>, tonic::Status>;
+        /// Lists all access keys without their secrets, or those that begin with a name that ends with `/`. For any other name it
+        /// returns that key, with its secret.
+        async fn list_table_keys(
+            &self,
+            request: tonic::Request<super::TableStoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::TableKeys>, tonic::Status>;
+        /// Creates an access key, or replaces the access of the one with this name.
+        async fn put_table_key(
+            &self,
+            request: tonic::Request<super::PutTableKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::TableKey>, tonic::Status>;
+        /// Deletes the access key with the name. No later request succeeds with it. Refuses with NOT_FOUND if there is none.
+        async fn delete_table_key(
+            &self,
+            request: tonic::Request<super::TableStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TableKeyDeletion>,
+            tonic::Status,
+        >;
+    }
+    /// What a server of tables does for the command line and the operator. Only for role admin. Each request names the volume that
+    /// is part 0 of a store. A server that does not hold that now refuses with UNAVAILABLE and `NoServer`. All calls are safe to
+    /// repeat. Among each other, the servers use `S3Servers`.
+    #[derive(Debug)]
+    pub struct TableStoresServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> TableStoresServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for TableStoresServer<T>
+    where
+        T: TableStores,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.TableStores/GetTableStore" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetTableStoreSvc<T: TableStores>(pub Arc<T>);
+                    impl<
+                        T: TableStores,
+                    > tonic::server::UnaryService<super::GetTableStoreRequest>
+                    for GetTableStoreSvc<T> {
+                        type Response = super::TableStoreStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetTableStoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TableStores>::get_table_store(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetTableStoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.TableStores/ConfigureTableStore" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfigureTableStoreSvc<T: TableStores>(pub Arc<T>);
+                    impl<
+                        T: TableStores,
+                    > tonic::server::UnaryService<super::ConfigureTableStoreRequest>
+                    for ConfigureTableStoreSvc<T> {
+                        type Response = super::TableStoreStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfigureTableStoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TableStores>::configure_table_store(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfigureTableStoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.TableStores/CheckTableStore" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckTableStoreSvc<T: TableStores>(pub Arc<T>);
+                    impl<
+                        T: TableStores,
+                    > tonic::server::UnaryService<super::TableStoreRequest>
+                    for CheckTableStoreSvc<T> {
+                        type Response = super::TableCheck;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TableStoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TableStores>::check_table_store(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckTableStoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.TableStores/ListTableKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTableKeysSvc<T: TableStores>(pub Arc<T>);
+                    impl<
+                        T: TableStores,
+                    > tonic::server::UnaryService<super::TableStoreRequest>
+                    for ListTableKeysSvc<T> {
+                        type Response = super::TableKeys;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TableStoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TableStores>::list_table_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTableKeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.TableStores/PutTableKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct PutTableKeySvc<T: TableStores>(pub Arc<T>);
+                    impl<
+                        T: TableStores,
+                    > tonic::server::UnaryService<super::PutTableKeyRequest>
+                    for PutTableKeySvc<T> {
+                        type Response = super::TableKey;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PutTableKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TableStores>::put_table_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PutTableKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.TableStores/DeleteTableKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteTableKeySvc<T: TableStores>(pub Arc<T>);
+                    impl<
+                        T: TableStores,
+                    > tonic::server::UnaryService<super::TableStoreRequest>
+                    for DeleteTableKeySvc<T> {
+                        type Response = super::TableKeyDeletion;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TableStoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TableStores>::delete_table_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteTableKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for TableStoresServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.TableStores";
+    impl<T> tonic::server::NamedService for TableStoresServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

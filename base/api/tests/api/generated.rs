@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "holdfast/v1/common.proto",
     "holdfast/v1/node.proto",
     "holdfast/v1/balancer.proto",
@@ -14,6 +14,7 @@ const FILES: [&str; 12] = [
     "holdfast/v1/share.proto",
     "holdfast/v1/keyspace.proto",
     "holdfast/v1/s3.proto",
+    "holdfast/v1/tables.proto",
     "kms/v2/api.proto",
 ];
 const GENERATED: [&str; 2] = ["holdfast.v1.rs", "v2.rs"];

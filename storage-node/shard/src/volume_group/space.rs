@@ -28,7 +28,7 @@ const SERVER_NOTICE_TIME: Duration = Duration::from_secs(1);
 /// Services have to write in order to delete.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Service {
-    /// Of a keyspace or an S3 store.
+    /// Of a keyspace, an S3 store or a part of a table store.
     Index,
     Share,
 }
@@ -199,6 +199,9 @@ impl VolumeGroup {
 /// The data volumes of an S3 store are its later parts, and free space without writing.
 fn service_of(description: &[u8]) -> Option<Service> {
     let labels = Description::decode(description)?.labels;
-    let first_part = Part::of(&labels).filter(|part| part.number == 0)?;
-    Some(if first_part.kind.is_mounted() { Service::Share } else { Service::Index })
+    let part = Part::of(&labels)?;
+    if part.kind.is_mounted() {
+        return Some(Service::Share);
+    }
+    part.has_index().then_some(Service::Index)
 }

@@ -25,7 +25,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
 
 pub use crate::identity::read_tls;
-use crate::spreading::Spreading;
+use crate::spreading::{Offer, Spreading};
 pub use crate::tasks::{Assignment, Tasks};
 use crate::view::Reports;
 pub use crate::view::View;
@@ -62,7 +62,7 @@ pub struct Standby {
     state: Mutex<State>,
     view: watch::Sender<View>,
     /// The last volume that this server has offered to the others, with the time of that.
-    offer: watch::Sender<Option<(VolumeId, Instant)>>,
+    offer: watch::Sender<Option<(Offer, Instant)>>,
     has_changed: Notify,
 }
 
@@ -118,7 +118,9 @@ impl Standby {
     /// Returns when this server next offers the volume to one with fewer.
     pub async fn wait_for_offer_of(&self, volume: VolumeId) {
         let mut offers = self.offer.subscribe();
-        while offers.changed().await.is_ok() && offers.borrow().is_none_or(|(offered, _)| offered != volume) {}
+        while offers.changed().await.is_ok() && offers.borrow().as_ref().is_none_or(|(offer, _)| offer.volume != volume)
+        {
+        }
     }
 
     /// Has the volumes of this server attached to others at once. Returns when the storage nodes have heard that.
@@ -146,9 +148,12 @@ impl Standby {
                 state.held = view.volumes.values().filter(|volume| volume.holder == self.holder).count() as u32;
                 view
             };
-            if let Some(id) = spreading.on_view(Instant::now(), &view, &self.holder) {
-                tracing::info!(volume = view.volumes[&id].name, "offering a volume to a server that has fewer");
-                self.offer.send_replace(Some((id, Instant::now())));
+            if let Some(offer) = spreading.on_view(Instant::now(), &view, &self.holder) {
+                tracing::info!(
+                    volume = view.volumes[&offer.volume].name,
+                    "offering a volume to a server that has fewer"
+                );
+                self.offer.send_replace(Some((offer, Instant::now())));
             }
             let addresses: BTreeSet<&String> = view.api_addresses.iter().chain(&self.config.seeds).collect();
             of_nodes.extract_if(.., |address, _| !addresses.contains(address)).for_each(|(_, task)| task.abort());
@@ -197,7 +202,7 @@ impl Standby {
 
     fn heartbeat(&self, revision: u64) -> v1::StandByRequest {
         let state = self.state();
-        let offer = self.offer.borrow().filter(|(_, since)| OFFER_STANDS.contains(&since.elapsed()));
+        let offer = self.offer.borrow().clone().filter(|(_, since)| OFFER_STANDS.contains(&since.elapsed()));
         v1::StandByRequest {
             holder: self.holder.clone(),
             patience: self.config.patience,
@@ -205,7 +210,8 @@ impl Standby {
             leaving: state.is_leaving || !self.config.takes_volumes,
             failures: state.failures.iter().map(|(volume, (_, reason))| (volume.to_string(), reason.clone())).collect(),
             revision,
-            offered_volume_id: offer.map(|(id, _)| id.to_string()).unwrap_or_default(),
+            offered_volume_id: offer.as_ref().map(|(offer, _)| offer.volume.to_string()).unwrap_or_default(),
+            offered_to: offer.and_then(|(offer, _)| offer.receiver).unwrap_or_default(),
         }
     }
 }

@@ -52,6 +52,8 @@ pub struct Heartbeat {
     pub failed: BTreeSet<VolumeId>,
     /// It holds this volume, and wants a server with at least two fewer to take it.
     pub offered: Option<VolumeId>,
+    /// Only this server is to take it, however many it has.
+    pub offered_to: Option<String>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -121,13 +123,13 @@ impl Pool {
         };
         let has_failed = |server: &Server| server.last.failed.contains(&volume);
         let holder_has_failed = present.is_some_and(has_failed);
-        let offerer_holds = present.filter(|server| server.last.offered == Some(volume)).map(|server| server.last.held);
-        if missed < PRESENT_TICKS && !holder_has_failed && offerer_holds.is_none() {
+        let offer = present.filter(|server| server.last.offered == Some(volume)).map(|server| server.last.clone());
+        if missed < PRESENT_TICKS && !holder_has_failed && offer.is_none() {
             return None;
         }
         let may_replace = |server: &&mut Server| {
             let is_present = !server.last.is_leaving && ticks - server.tick <= PRESENT_TICKS;
-            let evens_out = offerer_holds.is_some_and(|held| held.saturating_sub(server.last.held) >= 2);
+            let evens_out = offer.as_ref().is_some_and(|offer| offer.is_offer_for(&server.last));
             let has_cause =
                 missed >= u64::from(server.last.patience) || (holder_has_failed || evens_out) && !has_failed(server);
             is_present && has_cause && Some(server.last.holder.as_str()) != holder
@@ -140,6 +142,15 @@ impl Pool {
         // Until its next heartbeat, so that the volumes of a lost server are spread.
         successor.last.held = successor.last.held.saturating_add(1);
         Some(successor.last.holder.clone())
+    }
+}
+
+impl Heartbeat {
+    fn is_offer_for(&self, other: &Heartbeat) -> bool {
+        match &self.offered_to {
+            Some(receiver) => *receiver == other.holder,
+            None => self.held.saturating_sub(other.held) >= 2,
+        }
     }
 }
 

@@ -92,6 +92,15 @@ fn an_offered_volume_goes_only_to_a_server_that_has_two_fewer_and_has_not_failed
 }
 
 #[test]
+fn an_offer_that_names_its_receiver_goes_to_that_one_however_many_it_has() {
+    let mut world = World::new(1);
+    let [a, b, c] = [1, 2, 3].map(|port| server(port, 0));
+    world.run(1, &[&a]);
+    world.run(3, &[&Heartbeat { offered: Some(volume(0)), offered_to: Some(c.holder.clone()), ..a }, &b, &c]);
+    assert_eq!(world.held_by(&c), 1);
+}
+
+#[test]
 fn a_server_that_leaves_or_has_restarted_is_replaced_at_once() {
     let (mut world, [a, b]) = (World::new(1), [1, 2].map(|port| server(port, 0)));
     world.run(1, &[&a]);

@@ -86,8 +86,16 @@ impl Table {
         pool_name: &str,
         request: v1::StandByRequest,
     ) -> Result<(v1::StandByResponse, Vec<(VolumeId, String)>), Status> {
-        let v1::StandByRequest { holder, patience, held, leaving, failures, revision: known, offered_volume_id } =
-            request;
+        let v1::StandByRequest {
+            holder,
+            patience,
+            held,
+            leaving,
+            failures,
+            revision: known,
+            offered_volume_id,
+            offered_to,
+        } = request;
         let failures = failures.into_iter().filter_map(|(volume, reason)| Some((volume.parse().ok()?, reason)));
         let mut failures: BTreeMap<VolumeId, v1::Reason> = failures.collect();
         failures.retain(|volume, _| self.volumes.get(volume).is_some_and(|(pool, _)| pool == pool_name));
@@ -99,6 +107,7 @@ impl Table {
             is_leaving: leaving,
             failed: failures.keys().copied().collect(),
             offered: offered_volume_id.parse().ok(),
+            offered_to: Some(offered_to).filter(|receiver| !receiver.is_empty()),
         };
         let pool = self.pools.entry(pool_name.to_owned()).or_insert_with(|| Pool::new(pool_name.to_owned()));
         let has_ticked = pool.on_heartbeat(now, heartbeat).map_err(|refusal| refused(&refusal, pool_name))?;

@@ -54,7 +54,7 @@ struct Sparing<T, R> {
 pub fn plan<'a>(volume: &'a v1::Volume, snapshot_id: &'a str) -> Result<RevertHolder<'a>, Failure> {
     let refuse = |reason, why: &str| Err(Failure::new(reason, anyhow::anyhow!("volume {} {why}", volume.name)));
     if pool_of(&volume.labels).is_some() {
-        let why = "belongs to a share, a keyspace or an S3 store, whose locks and revisions must not go back; create another \
+        let why = "belongs to a share, a keyspace or a store, whose locks and revisions must not go back; create another \
                    one from the snapshot";
         return refuse(Reason::InvalidSource, why);
     }

@@ -71,7 +71,7 @@ pub enum ControllerError {
     )]
     NoDevice(String),
     #[error(
-        "volume {0} belongs to a Keyspace or an S3Store, so no pod can attach it: connect to the endpoint in the status of that"
+        "volume {0} belongs to a Keyspace, an S3Store or a TableStore, so no pod can attach it: connect to the endpoint in the status of that"
     )]
     OnlyForServers(String),
     #[error(

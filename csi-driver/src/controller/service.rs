@@ -1,4 +1,4 @@
-//! Which claims are those of keyspaces and of S3 stores.
+//! Which claims are those of keyspaces and of stores.
 
 use std::collections::BTreeMap;
 
@@ -13,28 +13,32 @@ type PartAnnotation = (String, String);
 impl DesiredVolume {
     /// `namespace` and `labels` are those of its claim.
     pub fn assign_service(&mut self, namespace: &str, labels: &BTreeMap<String, String>) {
-        if let Some((service, part)) = service_of(labels, namespace == self.spec.cluster_ref.namespace) {
+        if let Some((service, part)) = service_of(labels, namespace, &self.spec.cluster_ref.namespace) {
             self.spec.service = Some(service);
             self.annotations.extend(part);
         }
     }
 }
 
-fn service_of(labels: &BTreeMap<String, String>, is_beside_cluster: bool) -> Option<(Service, Option<PartAnnotation>)> {
+fn service_of(
+    labels: &BTreeMap<String, String>,
+    namespace: &str,
+    cluster_namespace: &str,
+) -> Option<(Service, Option<PartAnnotation>)> {
     Kind::ALL.map(Service::from).into_iter().find_map(|service| {
         let object = service.object()?;
         let name = labels.get(object.label)?;
         let Some(part_label) = object.part_label else { return Some((service, None)) };
-        // A service writes the data of all namespaces to every volume that is named as its part. So only the namespace of the
-        // StorageCluster may name one.
-        let number: u8 = labels.get(part_label).filter(|_| is_beside_cluster)?.parse().ok()?;
-        Some((service, Some((part_label.to_owned(), format!("{name}/{number}")))))
+        // A service writes its data to every volume that is named as its part. So only the namespace of its claims may name one.
+        let may_name_part = object.is_namespaced || namespace == cluster_namespace;
+        let number: u8 = labels.get(part_label).filter(|_| may_name_part)?.parse().ok()?;
+        Some((service, Some((part_label.to_owned(), format!("{}/{number}", object.service_name(namespace, name))))))
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use holdfast_crds::names::{LABEL_S3_STORE, S3_PART};
+    use holdfast_crds::names::{LABEL_S3_STORE, LABEL_TABLE_STORE, S3_PART, TABLE_PART};
 
     use super::*;
 
@@ -42,7 +46,21 @@ mod tests {
     fn only_a_claim_in_the_namespace_of_the_cluster_becomes_a_part_of_a_store() {
         let labels =
             [(LABEL_S3_STORE, "default"), (S3_PART, "4")].map(|(key, value)| (key.into(), value.into())).into();
-        assert_eq!(service_of(&labels, true), Some((Service::S3, Some((S3_PART.into(), "default/4".into())))));
-        assert_eq!(service_of(&labels, false), None);
+        assert_eq!(
+            service_of(&labels, "storage", "storage"),
+            Some((Service::S3, Some((S3_PART.into(), "default/4".into()))))
+        );
+        assert_eq!(service_of(&labels, "shop", "storage"), None);
+    }
+
+    #[test]
+    fn a_claim_becomes_a_part_only_of_a_table_store_of_its_own_namespace() {
+        let part_of = |store: &str, namespace| {
+            let labels = [(LABEL_TABLE_STORE.into(), store.into()), (TABLE_PART.into(), "1".into())].into();
+            let (_, annotation) = service_of(&labels, namespace, "storage")?;
+            annotation.map(|(_, part)| part)
+        };
+        assert_eq!(part_of("app", "shop").unwrap(), "app.shop/1");
+        assert_eq!(part_of("app.shop", "other").unwrap(), "app.shop.other/1");
     }
 }

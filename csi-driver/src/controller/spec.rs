@@ -241,7 +241,7 @@ impl DesiredVolume {
         }
         if ours.service != theirs.service {
             return Some(
-                "only one of the two is a file system for several nodes, a keyspace, or a part of an S3 store".into(),
+                "only one of the two is a file system for several nodes, a keyspace, or a part of a store".into(),
             );
         }
         match quantity::bytes(&theirs.size) {

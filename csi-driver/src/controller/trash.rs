@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_crds::Volume;
+use holdfast_crds::{Service, Volume};
 use holdfast_types::units::parse_interval;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;
@@ -39,7 +39,7 @@ enum Standing {
 /// Fails if the volume has to stay, and moves it to the trash if it is not there yet.
 pub(super) async fn intercept_deletion(objects: &Objects, volume: &Volume) -> Result<(), ControllerError> {
     // The operator sets the policy of the parts of an S3 store, which is deleted only without buckets.
-    if volume.spec.service.is_some_and(|service| service.kind().has_parts()) {
+    if volume.spec.service == Some(Service::S3) {
         return Ok(());
     }
     let disk = objects.persistent_volume(&volume.name_any()).await?;

@@ -5,7 +5,17 @@ import axe from "axe-core";
 import { type Browser, type BrowserContextOptions, chromium, type Page } from "playwright-core";
 import { output, WAIT_MS } from "./cluster.js";
 
-export const PAGES = ["/", "/volumes", "/nodes", "/shares", "/keyspaces", "/buckets", "/backups", "/mirrors"];
+export const PAGES = [
+  "/",
+  "/volumes",
+  "/nodes",
+  "/shares",
+  "/keyspaces",
+  "/buckets",
+  "/tables",
+  "/backups",
+  "/mirrors",
+];
 export const DESKTOP = { width: 1280, height: 800 };
 export const PHONE = { width: 390, height: 800 };
 

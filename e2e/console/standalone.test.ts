@@ -27,7 +27,7 @@ before(async () => {
     "--disk-size",
     "4GiB",
     "--serve",
-    HAS_SHARES ? "share,etcd,s3" : "etcd,s3",
+    HAS_SHARES ? "share,etcd,s3,tables" : "etcd,s3,tables",
   ]);
   [browser, address] = await Promise.all([launch(), cluster.startConsole()]);
   user = await User.open(browser, address, { timezoneId: "Asia/Kolkata" });
@@ -175,6 +175,7 @@ test("every page is accessible, fits a phone, and has no secret", async () => {
     "/shares": HAS_SHARES ? /files.*healthy.*%/ : /There are none/,
     "/keyspaces": /healthy.*%.*connections: \d/,
     "/buckets": /photos.*0B of 16MiB/,
+    "/tables": /healthy.*%/,
     "/nodes/node-0": /If it went now.*nothing stops/,
   };
   for (const path of [...PAGES, "/volumes/data", "/nodes/node-0"]) {

@@ -21,7 +21,8 @@ pub struct Counters {
 
 #[derive(Debug, Default)]
 pub struct Readings {
-    /// By a name of the process, and then by the identifier of a volume or the name of an S3 store.
+    /// By a name of the process, and then by the identifier of a volume, the name of an S3 store, or the label of the first
+    /// part of a table store.
     pub counters: BTreeMap<String, BTreeMap<String, Counters>>,
     /// The number of processes that did not answer.
     pub silent: usize,

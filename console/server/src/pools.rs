@@ -1,6 +1,6 @@
 //! [`POOLS`]: the page of each kind of service.
 
-use holdfast_service_names::{KEYSPACE_POOL, Kind, S3_POOL, SHARE_POOL};
+use holdfast_service_names::{KEYSPACE_POOL, Kind, S3_POOL, SHARE_POOL, TABLES_POOL};
 
 pub struct Pool {
     /// Of its table.
@@ -33,5 +33,12 @@ pub static POOLS: [Pool; Kind::ALL.len()] = [
         address: "/buckets",
         title: "Buckets",
         first: ["An object of the kind BucketClaim gets one.", "Create one with: holdfast s3 bucket create"],
+    },
+    Pool {
+        name: "table-stores",
+        pool: TABLES_POOL,
+        address: "/tables",
+        title: "Tables",
+        first: ["An object of the kind TableStore gets one.", "Create one with: holdfast tables create"],
     },
 ];

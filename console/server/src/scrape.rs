@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::BoxError;
 use futures::StreamExt as _;
+use holdfast_service_names::{Kind, TABLES_POOL, service_label};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
 use hyper_util::client::legacy::Client;
@@ -66,13 +67,27 @@ fn add_line(counters: &mut BTreeMap<String, Counters>, line: &str) -> Option<()>
         }
         "agent_request_duration_seconds_sum" => (|counters| &mut counters.latency_us, 1e6),
         "s3_request_microseconds_total" => (|counters| &mut counters.latency_us, 1.0),
+        "service_requests_total" => (|counters| &mut counters.requests, 1.0),
+        "service_request_duration_seconds_sum" => (|counters| &mut counters.latency_us, 1e6),
         _ => return None,
     };
     let (labels, value) = rest.rsplit_once("} ")?;
-    let key = labels.split(',').find_map(|label| label.strip_prefix("volume=").or(label.strip_prefix("store=")))?;
-    let sum = figure(counters.entry(key.trim_matches('"').to_owned()).or_default());
+    let sum = figure(counters.entry(load_key(labels)?).or_default());
     *sum = sum.saturating_add((value.parse::<f64>().ok()? * factor) as u64);
     Some(())
+}
+
+/// Of the metrics that all services have, only those of table stores count. The other kinds have their own.
+fn load_key(labels: &str) -> Option<String> {
+    let value_of = |name| {
+        let mut pairs = labels.split(',').filter_map(|label| label.split_once('='));
+        pairs.find(|(key, _)| *key == name).map(|(_, value)| value.trim_matches('"'))
+    };
+    if value_of("kind") == Some(Kind::TableStore.command()) {
+        let (_, label) = service_label(TABLES_POOL, value_of("name")?);
+        return Some(label);
+    }
+    value_of("volume").or(value_of("store")).map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -97,6 +112,8 @@ mod tests {
             let took = Distribution { sum: 0.5, buckets: vec![(f64::INFINITY, 7)] };
             page.histogram("holdfast_agent_request_duration_seconds", "", [(volume, took)]);
             page.counter("holdfast_s3_requests", "", [(store("200"), 2), (store("404"), 3)]);
+            let service = |kind: &str| vec![("kind", kind.to_owned()), ("name", "s".to_owned())];
+            page.counter("holdfast_service_requests", "", [(service("s3"), 5), (service("tables"), 9)]);
             page
         }
     }
@@ -111,5 +128,6 @@ mod tests {
         let counters = &readings.counters[&address.to_string()];
         assert_eq!(counters["v"], Counters { requests: 7, latency_us: 500_000, ..Counters::default() });
         assert_eq!((counters["s"].requests, readings.silent), (5, 1));
+        assert_eq!(counters["tables/s/0"].requests, 9);
     }
 }

@@ -1,4 +1,4 @@
-//! [`Service`]: a share, a keyspace or an S3 store, as its server reports it.
+//! [`Service`]: a share, a keyspace or a store, as its server reports it.
 
 use holdfast_service_names::{Kind, Part, S3_POOL, SERVICE_LABEL, part_in, pool_of, server_address};
 use holdfast_views::Volume;
@@ -41,6 +41,9 @@ pub fn server_of(volume: &Volume) -> Option<String> {
 
 /// The key of a volume in [`crate::load::Loads`].
 pub fn load_key(volume: &Volume) -> &str {
+    if served_kind(volume) == Some(Kind::TableStore) {
+        return &volume.labels[SERVICE_LABEL];
+    }
     store_of(volume).unwrap_or(&volume.id)
 }
 

@@ -23,7 +23,7 @@ impl Severity {
         match code.parse() {
             Ok(
                 DiskFull | NoMetadataLeader | CatalogueDiffers | BelowQuorum | BlocksLost | CopiesDiffer | NoServer
-                | ServerFailed | UnsuitableFileSystem | DuplicateIdentity | QuorumLost | VolumeLost,
+                | ServerFailed | UnsuitableFileSystem | DuplicateIdentity | QuorumLost | VolumeLost | PartsDiffer,
             ) => Severity::Critical,
             Ok(
                 Draining | Removing | DisksChanged | DiskRemoving | DiskRemoved | LogRepaired | WaitingForReplica

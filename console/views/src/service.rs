@@ -1,4 +1,4 @@
-//! [`Report`]: a share, a keyspace or an S3 store as its server sees it, and the problem that follows from that.
+//! [`Report`]: a share, a keyspace or a store as its server sees it, and the problem that follows from that.
 
 use std::time::Duration;
 
@@ -24,6 +24,12 @@ pub struct Report {
     pub is_importing: bool,
     /// The number of volumes that it uses besides the first one.
     pub further_volumes: usize,
+    /// Why its volumes do not belong together.
+    pub mismatch: Option<String>,
+    /// The numbers of its parts whose servers have not answered.
+    pub silent_parts: Vec<u32>,
+    /// The number of tables of a table store.
+    pub table_count: u64,
 }
 
 /// A service that is judged.
@@ -45,6 +51,7 @@ impl Report {
             Kind::Share => Report::from(&client.share(&volume.server()?, &volume.volume_id).await?),
             Kind::Keyspace => Report::from(&client.keyspace(volume).await?),
             Kind::S3Store => Report::from(&client.s3_store(volume).await?),
+            Kind::TableStore => Report::from(&client.table_store(volume).await?),
         })
     }
 }
@@ -69,7 +76,7 @@ impl From<&v1::KeyspaceStatus> for Report {
             used_percent: keyspace.used_percent(),
             clients: format!("connections: {}, watchers: {}", keyspace.connections, keyspace.watchers),
             is_importing: keyspace.is_importing,
-            further_volumes: 0,
+            ..Report::default()
         }
     }
 }
@@ -81,6 +88,23 @@ impl From<&v1::S3StoreStatus> for Report {
             size_bytes: store.size_bytes,
             used_percent: store.used_percent(),
             further_volumes: store.data_volumes as usize,
+            ..Report::default()
+        }
+    }
+}
+
+impl From<&v1::TableStoreStatus> for Report {
+    fn from(store: &v1::TableStoreStatus) -> Report {
+        let silent_parts: Vec<_> = store.parts.iter().filter(|part| !part.answered).map(|part| part.number).collect();
+        let is_refused = !store.served && silent_parts.is_empty() && !store.problems.is_empty();
+        Report {
+            used_bytes: store.used_bytes,
+            size_bytes: store.size_bytes,
+            used_percent: store.used_percent(),
+            further_volumes: store.parts.len().saturating_sub(1),
+            mismatch: is_refused.then(|| store.problems.join("; ")),
+            silent_parts,
+            table_count: store.table_count,
             ..Report::default()
         }
     }
@@ -106,6 +130,7 @@ pub fn when_full(kind: Kind) -> (Code, &'static str) {
         Kind::Share => (Code::ShareFull, "writes that need space fail"),
         Kind::Keyspace => (Code::KeyspaceFull, "it refuses puts"),
         Kind::S3Store => (Code::StoreFull, "it refuses uploads"),
+        Kind::TableStore => (Code::TableStoreFull, "it refuses writes that need space"),
     }
 }
 
@@ -127,6 +152,12 @@ impl<'a> Subject<'a> {
     pub fn problem(&self, report: &Report) -> Option<Reason> {
         if self.volume_count <= report.further_volumes {
             return Some(self.missing_volume());
+        }
+        if let Some(mismatch) = &report.mismatch {
+            return Some(self.reason(Code::PartsDiffer, &format!("refuses its clients: {mismatch}")));
+        }
+        if let Some(part) = report.silent_parts.first() {
+            return Some(self.silence(&format!("the server of its part {part} has not answered")));
         }
         if report.is_importing {
             return Some(self.reason(Code::Importing, "refuses its clients until an import has finished"));
@@ -181,5 +212,22 @@ mod tests {
         );
         assert_eq!(problem(100, 3).message, "S3 store files lacks one of its volumes");
         assert!(problem(85, 2).action.contains("s3 set files --size"));
+    }
+
+    #[test]
+    fn a_table_store_is_judged_by_its_worst_part() {
+        let subject = Subject::new(Part::parse("tables/app.shop/0").unwrap(), "pvc-1", 2);
+        let code_after = |change: fn(&mut v1::TableStoreStatus)| {
+            let part = v1::TablePart { answered: true, quota_bytes: 100, ..Default::default() };
+            let mut store = v1::TableStoreStatus { parts: vec![part; 2], ..Default::default() };
+            change(&mut store);
+            subject.problem(&Report::from(&store)).unwrap_or_default().code
+        };
+        assert_eq!(code_after(|_| {}), "");
+        assert_eq!(code_after(|store| store.parts[1].used_bytes = 90), "ServiceFilling");
+        assert_eq!(code_after(|store| store.parts[1].full = true), "TableStoreFull");
+        assert_eq!(code_after(|store| store.parts[1].answered = false), "NoAnswer");
+        assert_eq!(code_after(|store| store.problems.push("part 1 is older".into())), "PartsDiffer");
+        assert_eq!(code_after(|store| store.parts.push(v1::TablePart::default())), "VolumeLost");
     }
 }

@@ -1,6 +1,6 @@
-//! The pages of shares, keyspaces and buckets.
+//! The pages of shares, keyspaces, buckets and tables.
 
-use holdfast_service_names::{S3_POOL, pool_of};
+use holdfast_service_names::{Part, S3_POOL, TABLES_POOL, pool_of};
 use holdfast_views::Volume;
 use maud::html;
 
@@ -29,7 +29,7 @@ pub fn page(context: &Context<'_>, pool: &Pool) -> Page {
             (bucket_table(shown).section(&count(all.len(), "bucket"), &none))
             (pager)
         } @else {
-            (services.section(&count(services.rows.len(), pool.name.trim_end_matches('s')), &none))
+            (services.section(&count(services.rows.len(), &pool.name.trim_end_matches('s').replace('-', " ")), &none))
         }
     };
     Page { title: pool.title.to_owned(), section: pool.address, body }
@@ -44,14 +44,21 @@ pub fn table(context: &Context<'_>, pool: &Pool) -> Table {
     volumes.retain(|volume| served_kind(volume).is_some_and(|kind| kind.pool() == pool.pool));
     volumes.sort_by_cached_key(|volume| context.inventory.title_of(volume));
     let row = |volume: &Volume| {
-        let (read, status) = (context.state.services.get(&volume.id), context.state.status(volume));
+        let read = context.state.services.get(&volume.id);
+        let status = context.state.status(volume);
+        let store = Part::of(&volume.labels).filter(|part| part.kind.has_parts()).map(|part| part.service);
         let service = read.and_then(|read| read.as_ref().ok());
         let rates = context.state.loads.current(load_key(volume));
         vec![
-            store_of(volume)
-                .map_or_else(|| context.volume_link(volume), |it| Cell::Link(it.into(), volume_path(&volume.name))),
+            store.map_or_else(|| context.volume_link(volume), |it| Cell::Link(it.into(), volume_path(&volume.name))),
             match read {
                 Some(Err(_)) if status.severity < Severity::Critical => Cell::Badge(Severity::Warning, "no answer"),
+                Some(Ok(service)) if service.report.mismatch.is_some() => {
+                    Cell::Badge(Severity::Critical, "parts differ")
+                }
+                Some(Ok(service)) if !service.report.silent_parts.is_empty() => {
+                    Cell::Badge(Severity::Warning, "no answer")
+                }
                 Some(Ok(service)) if service.report.used_percent == 100 => Cell::Badge(Severity::Critical, "full"),
                 _ => context.status_cell(volume),
             },
@@ -59,6 +66,7 @@ pub fn table(context: &Context<'_>, pool: &Pool) -> Table {
             rates.map_or(Cell::Empty, |rates| Cell::Number(rates.requests.round() as u64)),
             match service {
                 Some(service) if pool.pool == S3_POOL => Cell::Number(service.buckets.len() as u64),
+                Some(service) if pool.pool == TABLES_POOL => Cell::Number(service.report.table_count),
                 Some(service) => Cell::text(&service.report.clients),
                 None => Cell::Empty,
             },
@@ -66,7 +74,11 @@ pub fn table(context: &Context<'_>, pool: &Pool) -> Table {
             Cell::text(server_of(volume).unwrap_or_default()),
         ]
     };
-    let clients = if pool.pool == S3_POOL { "Buckets" } else { "Clients" };
+    let clients = match pool.pool {
+        S3_POOL => "Buckets",
+        TABLES_POOL => "Tables",
+        _ => "Clients",
+    };
     let mut columns: Vec<_> = ["Name", "State", "Used", "Requests/s", clients].map(major).into();
     columns.extend(["Quota", "Holder"].map(minor));
     Table { name: pool.name, columns, rows: volumes.into_iter().map(row).collect() }

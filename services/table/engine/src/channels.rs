@@ -1,0 +1,261 @@
+//! The channels between parts.
+//!
+//! A message is a row, written in the transaction that causes it, and sent once that is durable. The receiver applies messages
+//! in their order, and stores the last number in the same transaction. After its receipt the sender deletes them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::bugs;
+use crate::calls::Run;
+use crate::catalogue::Entry;
+use crate::encoding::{Blob, decode, encode};
+use crate::error::{Error, Refusal, Reply};
+use crate::global_index::IndexUpdate;
+use crate::locks::End;
+use crate::moves::Shipment;
+use crate::part::{Part, full_part};
+use crate::position::Interval;
+use crate::rows::{CHANNELS, DATA, OUTBOX};
+use crate::table::Target;
+use crate::transactions::{Action, Vote};
+
+/// Within these, an outbox has an equal share of the quota. A part is sent at most about its quota after it has become full.
+const OUTBOX_BYTES_MIN: u64 = 1 << 20;
+const OUTBOX_BYTES_MAX: u64 = 8 << 20;
+const BATCH_BYTES: u64 = 1 << 20;
+/// What a short message counts in a batch.
+const MESSAGE_BYTES_MIN: u64 = BATCH_BYTES / 1000;
+
+/// Both directions between this part and another one. Messages are numbered from 1.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Channel {
+    pub written: u64,
+    /// The messages up to this one are deleted.
+    pub acknowledged: u64,
+    pub outbox_bytes: u64,
+    /// The last message that has removed or replaced an entry of the catalogue.
+    pub last_withdrawal: u64,
+    pub is_receiver_full: bool,
+    /// The last message from the other part.
+    pub applied: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Message {
+    Catalogue {
+        version: u64,
+        entry: Entry,
+    },
+    Shipment(Shipment),
+    IndexUpdate(IndexUpdate),
+    /// The sender owns this interval of a global index.
+    Route {
+        target: Target,
+        interval: Interval,
+    },
+    Prepare {
+        transaction: u64,
+        actions: Vec<Action>,
+    },
+    /// One for each action of the `Prepare`.
+    Votes {
+        transaction: u64,
+        votes: Vec<Vote>,
+    },
+    End(End),
+}
+
+#[derive(Serialize, Deserialize)]
+struct Envelope {
+    /// The message waits until its receiver has this version too.
+    catalogue_version: u64,
+    message: Message,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Batch {
+    store_id: Option<u64>,
+    sender: u8,
+    /// That of the sender.
+    pub channel: Channel,
+    /// The first ones that are not acknowledged.
+    envelopes: Vec<Blob>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Receipt {
+    pub applied: u64,
+    pub is_full: bool,
+}
+
+impl Channel {
+    /// Otherwise the sender has to call: it has messages, or waits for the receiver to have room again.
+    pub fn is_idle(&self) -> bool {
+        self.acknowledged == self.written && !self.is_receiver_full
+    }
+
+    pub(crate) fn awaits_withdrawal(&self) -> bool {
+        self.acknowledged < self.last_withdrawal
+    }
+}
+
+impl Part<'_> {
+    pub(crate) fn channel(&self, other_part: u8) -> Reply<Channel> {
+        Ok(self.get(CHANNELS, &other_part)?.unwrap_or_default())
+    }
+
+    /// A message is never refused, so the request that would cause it is.
+    pub(crate) fn check_outbox(&self, receiver: u8, receiver_grows: bool) -> Reply<()> {
+        let channel = self.channel(receiver)?;
+        let is_receiver_full = if self.is_own(receiver) { self.is_full() } else { channel.is_receiver_full };
+        if receiver_grows && is_receiver_full {
+            return Err(full_part(receiver));
+        }
+        let share_bytes = self.context.room.quota_bytes / u64::from(self.state.catalogue.parts.max(1));
+        if channel.outbox_bytes >= share_bytes.clamp(OUTBOX_BYTES_MIN, OUTBOX_BYTES_MAX) {
+            return Err(Refusal::AwaitsPart(receiver));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn send(&mut self, receiver: u8, message: Message) -> Reply<()> {
+        if self.is_own(receiver) {
+            self.own_messages.push_back(message);
+            return Ok(());
+        }
+        self.put_into_outbox(receiver, message)
+    }
+
+    /// What exceeds the budget of the call goes through the outbox, like a message for another part.
+    pub(crate) fn apply_own_messages(&mut self) -> Reply<()> {
+        let own_part = self.context.part;
+        while let Some(message) = self.own_messages.pop_front() {
+            let channel = self.channel(own_part)?;
+            if self.has_budget() && channel.applied == channel.written {
+                self.on_message(own_part, message)?;
+            } else {
+                self.put_into_outbox(own_part, message)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn put_into_outbox(&mut self, receiver: u8, message: Message) -> Reply<()> {
+        let envelope = encode(&Envelope { catalogue_version: self.state.catalogue.version, message });
+        let mut channel = self.channel(receiver)?;
+        channel.written += 1;
+        channel.outbox_bytes += envelope.len() as u64;
+        self.receivers.insert(receiver);
+        self.put(OUTBOX, &(receiver, channel.written), &Blob(envelope))?;
+        self.put(CHANNELS, &receiver, &channel)
+    }
+
+    fn on_message(&mut self, sender: u8, message: Message) -> Reply<()> {
+        match message {
+            Message::Catalogue { version, entry } => self.on_entry(version, entry),
+            Message::Shipment(shipment) => self.on_shipment(shipment),
+            Message::IndexUpdate(update) => self.on_index_update(sender, update),
+            Message::Route { target, interval } => self.on_route(sender, target, &interval),
+            Message::Prepare { transaction, actions } => self.on_prepare(sender, transaction, &actions),
+            Message::Votes { transaction, votes } => self.on_votes(sender, transaction, votes),
+            Message::End(end) => self.on_end(end),
+        }
+    }
+
+    fn on_receipt(&mut self, receiver: u8, receipt: Receipt) -> Reply<()> {
+        let former = self.channel(receiver)?;
+        let mut channel = Channel { is_receiver_full: receipt.is_full, ..former };
+        while channel.acknowledged < receipt.applied {
+            channel.acknowledged += 1;
+            let key = (receiver, channel.acknowledged);
+            let Blob(envelope) = self.get(OUTBOX, &key)?.ok_or_else(|| Refusal::damaged("an outbox"))?;
+            channel.outbox_bytes -= envelope.len() as u64;
+            self.delete(OUTBOX, &key)?;
+        }
+        if channel == former { Ok(()) } else { self.put(CHANNELS, &receiver, &channel) }
+    }
+}
+
+/// Deletes the messages that the receipt covers, and returns the next ones.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadOutbox {
+    pub receiver: u8,
+    pub receipt: Option<Receipt>,
+}
+
+impl Run for ReadOutbox {
+    type Answer = Batch;
+
+    fn run(&self, part: &mut Part<'_>) -> Reply<Batch> {
+        if let Some(receipt) = self.receipt {
+            part.on_receipt(self.receiver, receipt)?;
+        }
+        let channel = part.channel(self.receiver)?;
+        let mut envelopes = Vec::new();
+        let mut batch_bytes = 0;
+        // By their numbers, since a scan would read every level of the tree.
+        for number in channel.acknowledged + 1..=channel.written {
+            let envelope = part.get(OUTBOX, &(self.receiver, number))?.ok_or_else(|| Refusal::damaged("an outbox"))?;
+            batch_bytes += MESSAGE_BYTES_MIN.max(envelope.0.len() as u64);
+            envelopes.push(envelope);
+            if batch_bytes >= BATCH_BYTES {
+                break;
+            }
+        }
+        Ok(Batch { store_id: part.state.store_id, sender: part.context.part, channel, envelopes })
+    }
+}
+
+/// Applies some or all messages of a batch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Deliver {
+    /// That of the receiver, which the sender has learnt before it read the batch. So the sender has held its volume during
+    /// this opening, and the batch is not from before a mirror has set the volumes back.
+    pub opening: u64,
+    pub batch: Batch,
+}
+
+impl Run for Deliver {
+    type Answer = Receipt;
+
+    fn run(&self, part: &mut Part<'_>) -> Reply<Receipt> {
+        let Batch { store_id, sender, channel, ref envelopes } = self.batch;
+        if self.opening != part.context.opening && !bugs::TABLES_OPENING_UNCHECKED.is_planted() {
+            return Err(Refusal::Again);
+        }
+        let applied_before = part.channel(sender)?.applied;
+        if store_id != part.state.store_id || !(channel.acknowledged..=channel.written).contains(&applied_before) {
+            return Err(Error::Unavailable(crate::admission::mismatch(sender, part.context.part)).into());
+        }
+        let mut applied =
+            if bugs::TABLES_MESSAGE_REPEATED.is_planted() { channel.acknowledged } else { applied_before };
+        let new_envelopes = envelopes.iter().skip((applied - channel.acknowledged) as usize);
+        let envelopes: Option<Vec<Envelope>> = new_envelopes.map(|envelope| decode(&envelope.0)).collect();
+        let envelopes = envelopes.ok_or_else(|| Refusal::damaged("a message"))?;
+        part.prefetch(&envelopes.iter().flat_map(|envelope| rows_read_by(&envelope.message)).collect::<Vec<_>>())?;
+        for Envelope { catalogue_version, message } in envelopes {
+            // The catalogue itself comes from part 0.
+            if !part.has_budget() || sender != 0 && catalogue_version > part.state.catalogue.version {
+                break;
+            }
+            part.on_message(sender, message)?;
+            part.apply_own_messages()?;
+            applied += 1;
+        }
+        if applied > applied_before {
+            part.put(CHANNELS, &sender, &Channel { applied, ..part.channel(sender)? })?;
+        }
+        Ok(Receipt { applied, is_full: part.is_full() })
+    }
+}
+
+fn rows_read_by(message: &Message) -> Vec<Vec<u8>> {
+    let row_key = |target: Target, position: &Vec<u8>| DATA.row_key(&(target.space.id, position.clone()));
+    match message {
+        Message::IndexUpdate(update) => vec![row_key(update.target, &update.position)],
+        Message::Prepare { actions, .. } => {
+            actions.iter().map(|action| row_key(action.target, &action.position)).collect()
+        }
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,113 @@
+//! The rows that are derived from an item: those of its indexes, and that of its expiry.
+
+use std::ops::RangeInclusive;
+
+use holdfast_table_language::{Item, item_bytes};
+
+use crate::channels::Message;
+use crate::encoding::PackedItem;
+use crate::error::Reply;
+use crate::expiry;
+use crate::global_index::IndexUpdate;
+use crate::part::Part;
+use crate::position::Position;
+use crate::rows::LOCAL_ROWS;
+use crate::table::{Table, Target};
+
+/// The derived rows of one item.
+#[derive(Default)]
+pub(crate) struct DerivedRows {
+    pub local: Vec<LocalRow>,
+    pub global: Vec<GlobalRow>,
+}
+
+/// It lies in the part of its item, and changes in the same transaction.
+#[derive(Clone, PartialEq)]
+pub(crate) struct LocalRow {
+    pub key: (u64, Position),
+    pub value: Position,
+    pub bytes: u64,
+}
+
+pub(crate) struct GlobalRow {
+    pub target: Target,
+    pub position: Position,
+    pub projection: PackedItem,
+}
+
+/// What has to happen to the derived rows when an item changes.
+pub(crate) struct DerivedChanges {
+    removed_rows: Vec<LocalRow>,
+    added_rows: Vec<LocalRow>,
+    /// Each with the part that gets it first.
+    updates: Vec<(u8, IndexUpdate)>,
+}
+
+impl DerivedRows {
+    /// Those of the indexes, and of the expiry, that have one of these versions.
+    pub fn of(table: &Table, versions: RangeInclusive<u64>, position: &Position, item: Option<&Item>) -> DerivedRows {
+        let mut rows = DerivedRows::default();
+        let Some(item) = item else { return rows };
+        for (index, definition) in table.definition.indexes.iter().enumerate() {
+            if !versions.contains(&table.index_version(index)) {
+                continue;
+            }
+            let Some(in_index) = table.index_position(index, item, position) else { continue };
+            let target = table.target(Some(index));
+            let projection = definition.project(&table.definition.keys, item);
+            if definition.is_global {
+                rows.global.push(GlobalRow { target, position: in_index, projection: PackedItem::new(&projection) });
+            } else {
+                let bytes = item_bytes(&projection) as u64;
+                rows.local.push(LocalRow { key: (target.space.id, in_index), value: position.clone(), bytes });
+            }
+        }
+        if let Some(derivation) = table.expiry.filter(|derivation| versions.contains(&derivation.version))
+            && let Some(second) = expiry::second_of(table, item)
+        {
+            let key = (derivation.space.id, expiry::position(second, position));
+            rows.local.push(LocalRow { key, value: Position::new(), bytes: 0 });
+        }
+        rows
+    }
+}
+
+impl Part<'_> {
+    pub(crate) fn derive_changes(&self, former: DerivedRows, new: DerivedRows) -> Reply<DerivedChanges> {
+        let without =
+            |rows: &[LocalRow], others: &[LocalRow]| rows.iter().filter(|row| !others.contains(row)).cloned().collect();
+        let updates = IndexUpdate::between(self.context.part, former.global, new.global).into_iter();
+        Ok(DerivedChanges {
+            removed_rows: without(&former.local, &new.local),
+            added_rows: without(&new.local, &former.local),
+            updates: updates.map(|update| Ok((self.route_of(&update)?, update))).collect::<Reply<_>>()?,
+        })
+    }
+
+    /// Refuses changes for whose messages there is no room.
+    pub(crate) fn check_receivers(&self, changes: &DerivedChanges) -> Reply<()> {
+        changes.updates.iter().try_for_each(|(receiver, update)| self.check_outbox(*receiver, update.grows))
+    }
+
+    pub(crate) fn apply_derived(&mut self, changes: DerivedChanges) -> Reply<()> {
+        self.remove_local_rows(&changes.removed_rows)?;
+        self.add_local_rows(&changes.added_rows)?;
+        changes.updates.into_iter().try_for_each(|(receiver, update)| self.send(receiver, Message::IndexUpdate(update)))
+    }
+
+    pub(crate) fn remove_local_rows(&mut self, rows: &[LocalRow]) -> Reply<()> {
+        for LocalRow { key: key @ (space_id, _), bytes, .. } in rows {
+            self.delete(LOCAL_ROWS, key)?;
+            self.tally(*space_id, Some(*bytes), None)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn add_local_rows(&mut self, rows: &[LocalRow]) -> Reply<()> {
+        for LocalRow { key: key @ (space_id, _), value, bytes } in rows {
+            self.put(LOCAL_ROWS, key, value)?;
+            self.tally(*space_id, None, Some(*bytes))?;
+        }
+        Ok(())
+    }
+}

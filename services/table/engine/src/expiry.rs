@@ -1,0 +1,105 @@
+//! Items that expire. Each has a derived row, and those are ordered by the second of the expiry.
+
+use holdfast_table_language::{Item, Value};
+use serde::{Deserialize, Serialize};
+
+use crate::bugs;
+use crate::calls::Run;
+use crate::error::{Refusal, Reply};
+use crate::part::Part;
+use crate::position::{Interval, Position};
+use crate::rows::{DATA, EXPIRING, TABLES};
+use crate::table::Table;
+use crate::tokens::TOKEN_TABLE;
+
+const SECOND_BYTES: usize = 8;
+/// As at Amazon, a time that is more than five years ago is taken for a mistake.
+const AGE_SECONDS_MAX: u64 = 5 * 365 * 24 * 60 * 60;
+const STEP_ITEMS: u64 = 250;
+const STEP_READ_BYTES: u64 = 4 << 20;
+
+/// Deletes some expired items of the first table that has any. Returns where the next call should go on, so that all tables get
+/// their turn.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Expire {
+    pub from_space_id: u64,
+}
+
+impl Run for Expire {
+    type Answer = u64;
+
+    fn run(&self, part: &mut Part<'_>) -> Reply<u64> {
+        let second = part.context.date_ms.min(part.context.now_ms) / 1000;
+        let due =
+            Interval { from: position(second.saturating_sub(AGE_SECONDS_MAX), &[]), to: position(second + 1, &[]) };
+        let mut spaces = part.all(EXPIRING)?;
+        spaces.sort_by_key(|(space_id, _)| *space_id < self.from_space_id);
+        for (space_id, table_id) in spaces {
+            let rows = part.list(DATA, &due.span_in(space_id), STEP_ITEMS)?;
+            let positions: Vec<_> = rows.iter().map(|((_, position), ())| position[SECOND_BYTES..].to_vec()).collect();
+            if !positions.is_empty() {
+                part.expire_items(table_id, &positions, second)?;
+            }
+            if part.changed_bytes() > 0 {
+                return Ok(space_id + 1);
+            }
+        }
+        Ok(0)
+    }
+}
+
+impl Part<'_> {
+    fn expire_items(&mut self, table_id: u64, positions: &[Position], second: u64) -> Reply<()> {
+        let table = self.get(TABLES, &table_id)?.ok_or_else(|| Refusal::damaged("the catalogue"))?;
+        self.prefetch(
+            &positions.iter().map(|position| DATA.row_key(&(table_id, position.clone()))).collect::<Vec<_>>(),
+        )?;
+        let mut read_bytes = 0;
+        for position in positions {
+            if !self.has_budget() || read_bytes >= STEP_READ_BYTES {
+                break;
+            }
+            if self.lock_at(&table, position)?.is_some() && !bugs::TABLES_EXPIRY_IGNORES_LOCK.is_planted() {
+                continue;
+            }
+            let place = self.place(&table, position)?;
+            read_bytes += place.bytes.unwrap_or(0);
+            if place.item.as_ref().and_then(|item| second_of(&table, item)).is_none_or(|expiry| expiry > second) {
+                return Err(Refusal::damaged("a row of expiry"));
+            }
+            let replacement = self.replacement(&place, None)?;
+            if self.check_receivers(&replacement.derived).is_ok() {
+                self.replace(&place, replacement)?;
+                self.apply_own_messages()?;
+                self.state.expired_items += u64::from(table.definition.name != TOKEN_TABLE);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Stores the date, from which the next holder goes on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SaveDate;
+
+impl Run for SaveDate {
+    type Answer = ();
+
+    fn run(&self, part: &mut Part<'_>) -> Reply<()> {
+        part.state.date_ms = part.context.date_ms;
+        Ok(())
+    }
+}
+
+/// `None`: the item never expires.
+pub(crate) fn second_of(table: &Table, item: &Item) -> Option<u64> {
+    match item.get(table.definition.expiry_attribute.as_ref()?)? {
+        // Like that of any other row, its position has to begin with a zero bit.
+        Value::Number(number) => number.to_seconds().filter(|second| *second < 1 << 63),
+        _ => None,
+    }
+}
+
+pub(crate) fn position(second: u64, in_table: &[u8]) -> Position {
+    [&second.to_be_bytes(), in_table].concat()
+}

@@ -1,0 +1,54 @@
+//! The tokens by which clients make a transaction take effect once. Each is an item of a hidden table, which its transaction
+//! writes like any other, and which expires.
+
+use holdfast_table_language::{Definition, Item, KeyAttribute, KeySchema, KeyType, Number, Value};
+use serde::Serialize;
+
+use crate::bugs;
+use crate::encoding::{encode, hash};
+use crate::error::{Error, Refusal, Reply};
+use crate::items::{Change, Write};
+use crate::part::Part;
+
+/// No client can give a table this name.
+pub const TOKEN_TABLE: &str = "";
+/// As at Amazon.
+const TOKEN_SECONDS: u64 = 600;
+/// The names of its attributes are short, since a busy store has millions of tokens.
+const TOKEN: &str = "t";
+const REQUEST_HASH: &str = "h";
+const EXPIRY: &str = "e";
+
+impl Part<'_> {
+    /// The item that a commit stores. Refuses a token that is known.
+    pub(crate) fn new_token(&self, stored: Option<&Item>, requested: &Item) -> Reply<Item> {
+        match stored.filter(|_| !bugs::TABLES_TOKEN_FORGOTTEN.is_planted()) {
+            Some(stored) if stored.get(REQUEST_HASH) == requested.get(REQUEST_HASH) => return Err(Refusal::Committed),
+            Some(_) => return Err(Error::TokenMismatch.into()),
+            // SDKs also give a token to a transaction that only deletes.
+            None => self.check_room(false)?,
+        }
+        let expiry = self.context.now_ms.max(self.context.date_ms).div_ceil(1000) + TOKEN_SECONDS;
+        let mut item = requested.clone();
+        item.insert(EXPIRY.into(), Value::Number(Number::from(expiry as i64)));
+        Ok(item)
+    }
+}
+
+/// The further write of a transaction with this token and this content.
+pub fn token_write(token: &str, request: &impl Serialize) -> Write {
+    let request_hash = Value::Binary(hash(0, &encode(request)).to_be_bytes().to_vec());
+    let item = Item::from([(TOKEN.into(), Value::String(token.into())), (REQUEST_HASH.into(), request_hash)]);
+    Write::new(item, Change::Put)
+}
+
+pub(crate) fn token_table() -> Definition {
+    Definition {
+        name: TOKEN_TABLE.into(),
+        keys: KeySchema { partition: KeyAttribute { name: TOKEN.into(), kind: KeyType::String }, sort: None },
+        indexes: Vec::new(),
+        expiry_attribute: Some(EXPIRY.into()),
+        is_protected: true,
+        notes: String::new(),
+    }
+}

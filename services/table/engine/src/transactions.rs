@@ -1,0 +1,164 @@
+//! The coordinator of a transaction, which commits in two phases. Any part can be it.
+//!
+//! It records the transaction and sends `Prepare`. With all votes, or when its holder finds them late, it decides: it sends `End`
+//! for each item, and stores the votes as the answer of the turn. A transaction within one part does all that in one call.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use holdfast_service_journal::row_key::{Encode, Span};
+use holdfast_table_language::item_bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::calls::Run;
+use crate::channels::Message;
+use crate::encoding::encode;
+use crate::error::{Error, Refusal, Reply};
+use crate::items::{Change, Write, Written};
+use crate::locks::{End, TransactionId};
+use crate::part::Part;
+use crate::position::Position;
+use crate::rows::{SLOTS, TRANSACTIONS};
+use crate::sessions::Turn;
+use crate::table::Target;
+
+/// Of all its items, as at Amazon.
+const TRANSACTION_BYTES_MAX: usize = 4 << 20;
+pub const TRANSACTION_TOO_LARGE: &str = "Transaction request cannot be larger than 4 MB";
+
+/// A transaction is committed exactly if all its votes are `Ok`.
+pub type Vote = Reply<Written>;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Action {
+    pub target: Target,
+    pub position: Position,
+    /// As far as the gateway knows.
+    pub owner: u8,
+    pub write: Write,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct OpenTransaction {
+    turn: Turn,
+    /// One for each action.
+    participants: Vec<Participant>,
+    /// Of the items in the votes so far.
+    total_bytes: usize,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Participant {
+    part: u8,
+    target: Target,
+    position: Position,
+    vote: Option<Vote>,
+}
+
+impl Part<'_> {
+    pub(crate) fn on_votes(&mut self, sender: u8, number: u64, votes: Vec<Vote>) -> Reply<()> {
+        let Some(mut transaction) = self.get(TRANSACTIONS, &number)? else { return Ok(()) };
+        let of_sender = transaction.participants.iter_mut().filter(|participant| participant.part == sender);
+        for (participant, vote) in of_sender.zip(votes) {
+            participant.vote = Some(limit_vote(vote, &mut transaction.total_bytes));
+        }
+        if transaction.participants.iter().any(|participant| participant.vote.is_none()) {
+            return self.put(TRANSACTIONS, &number, &transaction);
+        }
+        self.decide(number, transaction)
+    }
+
+    fn decide(&mut self, number: u64, OpenTransaction { turn, participants, .. }: OpenTransaction) -> Reply<()> {
+        let transaction = TransactionId { coordinator: self.context.part, number };
+        let commits = participants.iter().all(|participant| matches!(participant.vote, Some(Ok(_))));
+        let mut votes = Vec::new();
+        for Participant { part, target, position, vote } in participants {
+            self.send(part, Message::End(End { transaction, target, position, commits }))?;
+            votes.push(vote.unwrap_or(Err(Refusal::AwaitsPart(part))));
+        }
+        // Otherwise the gateway has given up.
+        if self.get(SLOTS, &(turn.session, turn.slot))?.is_some_and(|slot| slot.number == turn.number) {
+            let answer = encode_answer(Some(votes));
+            self.store_answer(turn, answer.clone())?;
+            self.decisions.push((turn, answer));
+        }
+        self.delete(TRANSACTIONS, &number)
+    }
+}
+
+/// Returns `None`. After the decision, a repetition of its turn gets a vote for each action.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Transact(pub Vec<Action>);
+
+impl Transact {
+    pub fn is_undecided(answer: &[u8]) -> bool {
+        answer == encode_answer(None)
+    }
+
+    pub(crate) fn only_reads(&self) -> bool {
+        self.0.iter().all(|action| action.write.change == Change::Get)
+    }
+}
+
+impl Run for Transact {
+    type Answer = Option<Vec<Vote>>;
+
+    fn run(&self, part: &mut Part<'_>) -> Reply<Self::Answer> {
+        let turn = part.turn.ok_or_else(|| Refusal::invalid("a transaction needs a turn"))?;
+        let mut actions_of_parts: BTreeMap<u8, Vec<Action>> = BTreeMap::new();
+        let mut participants = Vec::new();
+        for action @ Action { target, position, owner, .. } in &self.0 {
+            // The other parts then have the table too, since a message waits for the catalogue of its sender.
+            part.resolve(*target)?;
+            if *owner >= part.state.catalogue.parts {
+                return Err(Refusal::Again);
+            }
+            actions_of_parts.entry(*owner).or_default().push(action.clone());
+            participants.push(Participant { part: *owner, target: *target, position: position.clone(), vote: None });
+        }
+        part.state.last_transaction += 1;
+        let transaction = part.state.last_transaction;
+        for (receiver, actions) in actions_of_parts {
+            part.check_outbox(receiver, false)?;
+            part.send(receiver, Message::Prepare { transaction, actions })?;
+        }
+        part.put(TRANSACTIONS, &transaction, &OpenTransaction { turn, participants, total_bytes: 0 })?;
+        part.store_answer(turn, encode_answer(None)).map(|()| None)
+    }
+}
+
+/// Cancels undecided transactions with these numbers, as many as fit into a call.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CancelTransactions(pub RangeInclusive<u64>);
+
+impl Run for CancelTransactions {
+    type Answer = ();
+
+    fn run(&self, part: &mut Part<'_>) -> Reply<()> {
+        let span = Span { from: self.0.start().to_bytes(), to: Some(self.0.end().saturating_add(1).to_bytes()) };
+        for (number, ()) in part.list(TRANSACTIONS.keys(), &span, u64::MAX)? {
+            if !part.has_budget() {
+                break;
+            }
+            if let Some(transaction) = part.get(TRANSACTIONS, &number)? {
+                part.decide(number, transaction)?;
+                part.apply_own_messages()?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Counts the item of a vote, and turns the vote into a refusal if the transaction has too many bytes.
+pub(crate) fn limit_vote(vote: Vote, total_bytes: &mut usize) -> Vote {
+    *total_bytes += match &vote {
+        Ok(written) => written.bytes,
+        Err(Refusal::Error(Error::ConditionFailed(Some(item)))) => item_bytes(item),
+        Err(_) => return vote,
+    };
+    if *total_bytes > TRANSACTION_BYTES_MAX { Err(Refusal::invalid(TRANSACTION_TOO_LARGE)) } else { vote }
+}
+
+fn encode_answer(votes: Option<Vec<Vote>>) -> Vec<u8> {
+    encode(&Reply::Ok(votes))
+}

@@ -1,0 +1,126 @@
+//! Transactions. The owner of the first item coordinates each attempt.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_table_engine::tokens::{TOKEN_TABLE, token_write};
+use holdfast_table_engine::transactions::{Action, TRANSACTION_TOO_LARGE, Transact, Vote};
+use holdfast_table_engine::{Caller, Error, Refusal, Result, Table, Write, Written};
+use tokio::time::{Instant, sleep};
+
+use super::patience::Patience;
+use super::{Client, Freshness};
+
+/// SDKs do not repeat a cancelled transaction, so this outlasts the take-over of a coordinator.
+const CONFLICTS_RETRIED_FOR: Duration = Duration::from_secs(3);
+
+impl Client {
+    /// With a token, a repetition within ten minutes of the commit succeeds without an effect.
+    pub async fn transact(
+        &self,
+        caller: &Caller,
+        mut writes: Vec<(Arc<Table>, Write)>,
+        token: Option<&str>,
+    ) -> Result<Vec<Written>> {
+        let count = writes.len();
+        if let Some(token) = token {
+            let content: Vec<_> = writes.iter().map(|(table, write)| (&table.definition.name, write)).collect();
+            let write = token_write(token, &content);
+            writes.push((self.table(caller, TOKEN_TABLE, Freshness::Cached).await?, write));
+        }
+        let began = Instant::now();
+        let mut patience = Patience::new();
+        loop {
+            let mut votes = self.attempt(caller, &writes, patience.deadline).await?;
+            match votes.get(count) {
+                Some(Err(Refusal::Committed)) => return Ok(vec![Written::default(); count]),
+                Some(Err(Refusal::Error(Error::TokenMismatch))) => return Err(Error::TokenMismatch),
+                _ => {}
+            }
+            if let Some(refusal) = self.learn_from_votes(caller, &writes, &votes).await? {
+                patience.wait_after(refusal).await?;
+            } else if votes.iter().any(is_locked) && began.elapsed() < CONFLICTS_RETRIED_FOR {
+                let jitter = self.random.lock().duration(Duration::ZERO, 2 * patience.next_pause);
+                sleep(jitter).await;
+                patience.pause().await;
+            } else {
+                return match votes.split_off(count).pop() {
+                    Some(Err(Refusal::Locked(_))) => Err(Error::TokenInUse),
+                    Some(Err(refusal)) => Err(refusal.into()),
+                    _ => conclude(votes),
+                };
+            }
+        }
+    }
+
+    /// A refusal of the coordinator counts as the vote of each action.
+    async fn attempt(&self, caller: &Caller, writes: &[(Arc<Table>, Write)], deadline: Instant) -> Result<Vec<Vote>> {
+        let mut actions = Vec::new();
+        let mut items = BTreeSet::new();
+        for (table, write) in writes {
+            let target = table.target(None);
+            let position = table.position(None, &write.item)?;
+            if !items.insert((target, position.clone())) {
+                return Err(Error::Invalid(
+                    "Transaction request cannot include multiple operations on one item".into(),
+                ));
+            }
+            let owner = self.with_owners(target.space, |owners| owners.at(&position).owner);
+            actions.push(Action { target, position, owner, write: write.clone() });
+        }
+        let Some(coordinator) = actions.first().map(|action| action.owner) else { return Ok(Vec::new()) };
+        match self.call(coordinator, caller, Transact(actions), deadline).await {
+            Ok(votes) => Ok(votes.expect("a call is repeated until its transaction is decided")),
+            Err(Refusal::Error(error)) if !matches!(error, Error::NoTable | Error::UnknownKey) => Err(error),
+            Err(refusal) => {
+                // The coordinator may not have a part that the cache names.
+                if refusal == Refusal::Again {
+                    self.owners
+                        .lock()
+                        .retain(|space, _| writes.iter().all(|(table, _)| table.owned_space(None) != *space));
+                }
+                Ok(vec![Err(refusal); writes.len()])
+            }
+        }
+    }
+
+    /// Returns a refusal if an action has not reached its item.
+    async fn learn_from_votes(
+        &self,
+        caller: &Caller,
+        writes: &[(Arc<Table>, Write)],
+        votes: &[Vote],
+    ) -> Result<Option<Refusal>> {
+        let mut last_refusal = None;
+        let mut confirmed_tables = BTreeSet::new();
+        for ((table, _), vote) in writes.iter().zip(votes) {
+            let Err(refusal) = vote else { continue };
+            let is_news = match refusal {
+                Refusal::Error(Error::NoTable | Error::UnknownKey) => confirmed_tables.insert(table.target(None)),
+                Refusal::Error(_) | Refusal::Locked(_) => false,
+                _ => true,
+            };
+            if is_news {
+                last_refusal = Some(self.learn_from(refusal.clone(), caller, table, None).await?);
+            }
+        }
+        Ok(last_refusal)
+    }
+}
+
+fn is_locked(vote: &Vote) -> bool {
+    matches!(vote, Err(Refusal::Locked(_)))
+}
+
+fn conclude(votes: Vec<Vote>) -> Result<Vec<Written>> {
+    if votes.iter().all(Vote::is_ok) {
+        return Ok(votes.into_iter().flatten().collect());
+    }
+    let reasons: Vec<Option<Error>> = votes.into_iter().map(|vote| vote.err().map(Error::from)).collect();
+    let concerns_all = |error: &&Error| match error {
+        Error::Invalid(message) => message == TRANSACTION_TOO_LARGE,
+        _ => matches!(error, Error::Full(_) | Error::Unavailable(_)),
+    };
+    Err(reasons.iter().flatten().find(concerns_all).cloned().unwrap_or(Error::Cancelled(reasons)))
+}

@@ -1,4 +1,4 @@
-//! What the servers of keyspaces and of S3 have in common. A [`Server`] stands by for the volumes of its pool, has a
+//! What the servers of keyspaces and of stores have in common. A [`Server`] stands by for the volumes of its pool, has a
 //! [`Route`] to each of them, and opens those that it holds. What an open volume is, `T`, is the matter of the service.
 
 #![forbid(unsafe_code)]

@@ -17,10 +17,8 @@ use crate::stored::{Bucket, PublicAccess};
 
 const KEYS_MAX: u64 = 50_000;
 const KEY_BUCKETS_MAX: usize = 1000;
-const KEY_NAME_BYTES_MAX: usize = 400;
 /// They include what MinIO allows.
 pub const KEY_ID_BYTES: RangeInclusive<usize> = 3..=128;
-const SECRET_BYTES: RangeInclusive<usize> = 8..=256;
 
 /// The caller, with what the index has about it.
 pub(crate) enum Rights {
@@ -154,7 +152,7 @@ impl Run for PutKey {
     type Answer = KeyDescription;
 
     fn run(&self, store: &mut Store<'_>) -> Result<KeyDescription> {
-        self.check()?;
+        Code::InvalidArgument.unless(self.key.buckets.len() <= KEY_BUCKETS_MAX, "a key has at most 1,000 buckets")?;
         let KeyDescription { name, mut id, secret, may_create_buckets, public_access, buckets } = self.key.clone();
         if self.is_imported || public_access != PublicAccess::None {
             store.require_format_2()?;
@@ -189,29 +187,6 @@ impl Run for PutKey {
         store.put(KEY_NAMES, &key.name, &id)?;
         store.put(ACCESS_KEYS, &id, &key)?;
         store.describe_key(id, key)
-    }
-}
-
-impl PutKey {
-    fn check(&self) -> Result<()> {
-        let KeyDescription { name, id, secret, buckets, .. } = &self.key;
-        let has_only =
-            |text: &str, signs: &[u8]| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || signs.contains(&byte));
-        Code::InvalidArgument.unless(
-            (1..=KEY_NAME_BYTES_MAX).contains(&name.len()) && has_only(name, b"._/-"),
-            "the name of a key has 1 to 400 letters, digits, dots, underscores, slashes and hyphens",
-        )?;
-        if self.is_imported {
-            Code::InvalidArgument.unless(
-                KEY_ID_BYTES.contains(&id.len()) && has_only(id, b"._@+-"),
-                "the identifier of a key must have 3 to 128 letters, digits and signs of ._@+-",
-            )?;
-            Code::InvalidArgument.unless(
-                SECRET_BYTES.contains(&secret.len()) && !secret.contains(char::is_control),
-                "the secret of a key must be one line of 8 to 256 bytes",
-            )?;
-        }
-        Code::InvalidArgument.unless(buckets.len() <= KEY_BUCKETS_MAX, "a key has at most 1,000 buckets")
     }
 }
 

@@ -1,10 +1,7 @@
 //! The service `S3Stores`.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::future::join;
 use holdfast_reasons::Reason;
 use holdfast_s3_data::{Client, verify_data, verify_generations};
 use holdfast_s3_engine::access::{Caller, DeleteKey, ListKeys, PutKey};
@@ -12,45 +9,35 @@ use holdfast_s3_engine::buckets::{DescribeBuckets, DropBucket, GetBucket, PutBuc
 use holdfast_s3_engine::quotas::SetLimits;
 use holdfast_s3_engine::state::GetStatus;
 use holdfast_s3_engine::{self as engine, Action, Call};
-use holdfast_service_names::{S3_POOL, part_in, server_address};
-use holdfast_types::id::VolumeId;
+use holdfast_service_store::Credentials;
+use holdfast_service_store::admin::{admit_admins, invalid, unavailable};
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::s3_stores_server::{S3Stores, S3StoresServer};
-use holdfast_wire_transport::{Bearer, PeerRole};
-use tonic::service::interceptor::InterceptedService;
+use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status};
 
-use crate::Route;
 use crate::descriptions::{access_key, bucket, limits, parse_key, parse_limits, parse_public_access};
 use crate::held::Held;
 use crate::holders::StoreHolders;
-use crate::process::Process;
-use crate::settings::Stored;
+use crate::settings::{self, Stored};
+use crate::{Process, StoreRoutes, Volume};
 
-/// Time for an index that is being opened.
-const OPEN_WITHIN: Duration = Duration::from_secs(3);
-/// A server that is silent for longer does not keep a change from being answered.
-const SETTINGS_READ_WITHIN: Duration = Duration::from_secs(2);
 const KEYS_AT_ONCE: usize = 500;
 
 type Answer<T> = Result<Response<T>, Status>;
-type Guard = fn(Request<()>) -> Result<Request<()>, Status>;
 
 pub(crate) struct Admin(Arc<Process>);
 
 /// A store whose index this server has open.
 pub(crate) struct OpenStore {
-    route: Arc<Route>,
+    index: Arc<Volume>,
     held: Arc<Held>,
     client: Client,
 }
 
-pub(crate) fn service(process: Arc<Process>) -> InterceptedService<S3StoresServer<Admin>, Guard> {
-    S3StoresServer::with_interceptor(Admin(process), |request| match request.extensions().get::<Bearer>() {
-        Some(bearer) if bearer.peer.role == PeerRole::Admin => Ok(request),
-        _ => Err(refuse(Code::PermissionDenied, Reason::NotAllowed, "only the role admin uses this service")),
-    })
+pub(crate) fn service(process: Arc<Process>) -> Routes {
+    Routes::new(S3StoresServer::with_interceptor(Admin(process), admit_admins))
 }
 
 #[tonic::async_trait]
@@ -70,11 +57,8 @@ impl S3Stores for Admin {
         if let Some(limits) = limits {
             store.ask(SetLimits(limits)).await?;
         }
-        stored.save(&store.client).await.map_err(unavailable)?;
-        let process = &self.0;
-        let index = store.route.id;
-        let readings = join(process.read_settings(index), process.peers.announce_settings(&process.server, index));
-        let _ = tokio::time::timeout(SETTINGS_READ_WITHIN, readings).await;
+        settings::save(&stored, &store.client).await.map_err(unavailable)?;
+        self.0.announce_settings(store.index.route.id).await;
         store.status(&self.0).await.map(Response::new)
     }
 
@@ -82,7 +66,7 @@ impl S3Stores for Admin {
         let store = self.open(&request.get_ref().volume_id).await?;
         tokio::select! {
             check = store.check(request.get_ref().reads_data) => check.map(Response::new),
-            () = store.route.wait_for_closing_of(&store.held) => Err(unavailable("the index has moved to another server")),
+            () = store.index.route.wait_for_closing_of(&store.held) => Err(unavailable("the index has moved to another server")),
         }
     }
 
@@ -144,12 +128,10 @@ impl S3Stores for Admin {
     async fn put_access_key(&self, request: Request<v1::PutAccessKeyRequest>) -> Answer<v1::AccessKey> {
         let v1::PutAccessKeyRequest { volume_id, key, imported } = request.into_inner();
         let mut key = parse_key(key.unwrap_or_default()).ok_or_else(unknown_access)?;
-        if !imported {
-            let mut random = [0; 29];
-            getrandom::fill(&mut random).map_err(unavailable)?;
-            key.id = format!("HF{}", hex::encode_upper(&random[..9]));
-            key.secret = hex::encode(&random[9..]);
-        }
+        let credentials =
+            Credentials::for_key(&key.name, imported.then_some(Credentials { id: key.id, secret: key.secret }))?;
+        key.id = credentials.id;
+        key.secret = credentials.secret;
         Ok(Response::new(access_key(self.open(&volume_id).await?.ask(PutKey { key, is_imported: imported }).await?)))
     }
 
@@ -162,48 +144,29 @@ impl S3Stores for Admin {
 
 impl Admin {
     async fn open(&self, volume_id: &str) -> Result<OpenStore, Status> {
-        let id: VolumeId = volume_id.parse().map_err(|_| invalid("volume_id: it is no identifier"))?;
-        let route = self.0.server.routes().get(&id).cloned();
-        let store =
-            tokio::time::timeout(OPEN_WITHIN, async { OpenStore::of(&self.0, route?).await }).await.ok().flatten();
-        store.ok_or_else(|| {
-            unavailable(format_args!("the server at {} does not serve the index yet", self.0.server.config.listen))
-        })
+        self.0.open_store(volume_id, |index| OpenStore::of(&self.0, index)).await
     }
 }
 
 impl OpenStore {
-    /// Waits until the volume is open. `None`: it is no index, or does not answer.
-    pub async fn of(process: &Arc<Process>, route: Arc<Route>) -> Option<OpenStore> {
-        let (store, _) = part_in(S3_POOL, &route.volume()?.service)
-            .filter(|(_, part)| *part == 0)
-            .map(|(store, part)| (store.to_owned(), part))?;
-        let held = route.opened().await;
-        let holders = Arc::new(StoreHolders {
-            process: Arc::clone(process),
-            store,
-            index: route.id,
-            opening: Some(Arc::clone(&held)),
-        });
+    /// Waits until the volume is open. `None`: it does not answer.
+    pub async fn of(process: &Arc<Process>, index: Arc<Volume>) -> Option<OpenStore> {
+        let held = index.route.opened().await;
+        let holders =
+            Arc::new(StoreHolders { routes: StoreRoutes::new(process, &index), opening: Some(Arc::clone(&held)) });
         let store_id = Client::status(Arc::clone(&holders) as _).await.ok()?.state.store_id;
-        Some(OpenStore { route, held, client: Client::new(holders, store_id, None) })
+        Some(OpenStore { index, held, client: Client::new(holders, store_id, None) })
     }
 
     pub async fn status(&self, process: &Process) -> Result<v1::S3StoreStatus, Status> {
         let status = self.ask(GetStatus).await?;
-        let Stored { values, authority_certificate, .. } = stored(&status)?;
+        let stored = stored(&status)?;
         let state = &status.state;
         let limits = Some(limits(status.extension.clone().unwrap_or_default().limits));
-        let port = self.route.volume().map_or(0, |volume| volume.port as u16);
-        let scheme = if values.plain_http { "http" } else { "https" };
-        let servers = process.server.standby.view().borrow().servers.clone();
-        let addresses =
-            servers.iter().filter_map(|holder| server_address(S3_POOL, holder)).chain([process.server.config.listen]);
-        let addresses: std::collections::BTreeSet<_> = addresses.map(|api| SocketAddr::new(api.ip(), port)).collect();
         Ok(v1::S3StoreStatus {
-            settings: Some(v1::S3Settings { certificate_key: String::new(), limits, ..values }),
-            authority: authority_certificate,
-            urls: addresses.iter().map(|address| format!("{scheme}://{address}")).collect(),
+            settings: Some(v1::S3Settings { limits, ..stored.public_values() }),
+            urls: process.urls(&self.index, &stored.values),
+            authority: stored.authority_certificate,
             size_bytes: state.size_bytes(),
             used_bytes: status.used_bytes(),
             index_bytes: state.index_bytes,
@@ -232,7 +195,9 @@ impl OpenStore {
 }
 
 fn stored(status: &engine::state::Status) -> Result<Stored, Status> {
-    Stored::of(status).map_err(unavailable)?.ok_or_else(|| unavailable("the store has no settings yet"))
+    Stored::of(status.settings.as_deref())
+        .map_err(unavailable)?
+        .ok_or_else(|| unavailable("the store has no settings yet"))
 }
 
 fn status(error: engine::Error) -> Status {
@@ -250,12 +215,4 @@ fn status(error: engine::Error) -> Status {
 
 fn unknown_access() -> Status {
     invalid("an access is unknown")
-}
-
-fn invalid(message: &str) -> Status {
-    refuse(Code::InvalidArgument, Reason::InvalidArgument, message)
-}
-
-fn unavailable(cause: impl ToString) -> Status {
-    refuse(Code::Unavailable, Reason::NoServer, &cause.to_string())
 }

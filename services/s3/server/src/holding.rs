@@ -16,8 +16,8 @@ use tracing::Instrument as _;
 use crate::held::Held;
 use crate::holders::StoreHolders;
 use crate::index::HeldIndex;
-use crate::process::Process;
-use crate::settings::Stored;
+use crate::settings::{self, Stored};
+use crate::{Process, StoreRoutes};
 
 const PEERS_ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const UPGRADE_TRIED_EVERY: Duration = Duration::from_secs(1);
@@ -32,18 +32,14 @@ pub(crate) async fn hold_data(attached: Attached<'_, Held>) -> Result<Infallible
     Err(attached.handle.fenced().await.into())
 }
 
-pub(crate) async fn hold_index(
-    process: &Arc<Process>,
-    store: &str,
-    attached: Attached<'_, Held>,
-) -> Result<Infallible> {
-    let index =
-        Arc::new(HeldIndex::open(store, &attached, process.index_cache.clone()).await.context("open its index")?);
+pub(crate) async fn hold_index(routes: StoreRoutes, attached: Attached<'_, Held>) -> Result<Infallible> {
+    let process = &routes.process;
+    let cache = process.service.index_cache.clone();
+    let index = Arc::new(HeldIndex::open(&routes.store, &attached, cache).await.context("open its index")?);
     let held = Arc::new(Held::Index(Arc::clone(&index)));
     let id = attached.route.id;
     let opening = Some(Arc::clone(&held));
-    let holders: Arc<dyn Holders> =
-        Arc::new(StoreHolders { process: Arc::clone(process), store: store.to_owned(), index: id, opening });
+    let holders: Arc<dyn Holders> = Arc::new(StoreHolders { routes: routes.clone(), opening });
     // Tasks of their own, since a read that blocks would keep the journal from being written.
     let mut tasks = JoinSet::new();
     let of_journal = Arc::clone(&index);
@@ -52,12 +48,12 @@ pub(crate) async fn hold_index(
         let status = Client::status(Arc::clone(&holders)).await?;
         let mut store_id = status.state.store_id;
         // A new store, a clone or a restore.
-        if Stored::of(&status)?.is_none_or(|stored| stored.volume_id != id.to_string()) {
+        if Stored::of(status.settings.as_deref())?.is_none_or(|stored| !stored.belongs_to(id)) {
             let client = Client::new(Arc::clone(&holders), store_id, None);
             if status.extension.is_none() && updated_servers(process).await.is_some() {
                 client.ask(&Caller::Server, UpgradeFormat).await?;
             }
-            Stored::new(id)?.save(&client).await?;
+            settings::save(&Stored::new(id)?, &client).await?;
             store_id = Client::status(Arc::clone(&holders)).await?.state.store_id;
         }
         anyhow::Ok(store_id)
@@ -102,7 +98,7 @@ async fn wait_for_update<F: Future<Output = Option<usize>>>(updated_servers: imp
 /// The number of servers that the pool has now. `None`: one of them has an earlier version, or is silent.
 async fn updated_servers(process: &Process) -> Option<usize> {
     let servers = process.server.standby.view().borrow().servers.len();
-    let are_all_updated = timeout(PEERS_ANSWER_WITHIN, process.peers.are_all_updated(&process.server)).await;
+    let are_all_updated = timeout(PEERS_ANSWER_WITHIN, process.are_all_updated()).await;
     (are_all_updated == Ok(true)).then_some(servers)
 }
 

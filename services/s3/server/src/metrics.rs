@@ -11,7 +11,7 @@ use holdfast_wire_api::http::{Labels, Page, Source};
 use holdfast_wire_api::v1;
 
 use crate::admin::OpenStore;
-use crate::process::{Process, Volume};
+use crate::{Process, Volume};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
@@ -32,52 +32,50 @@ impl Source for Probes {
 
     async fn metrics(&self) -> Page {
         let process = &self.0;
-        let holder = process.server.standby.holder();
-        let indexes: Vec<_> = process
-            .volumes()
+        let mut indexes = process.volumes();
+        indexes.retain(|volume| volume.part == 0);
+        let own = indexes.iter().filter(|index| process.holds(index));
+        let samples: Vec<_> = own.map(|index| sample(process, Arc::clone(index))).collect();
+        let counts: Vec<_> = indexes
             .iter()
-            .filter(|((_, part, _), _)| *part == 0)
-            .map(|((name, ..), it)| (name.clone(), it.clone()))
+            .filter_map(|index| Some((index.store.clone(), index.entrance()?.gateway.inner.counts())))
             .collect();
-        let own =
-            indexes.iter().filter(|(_, index)| index.route.volume().is_some_and(|volume| volume.holder == holder));
-        let samples: Vec<_> =
-            own.map(|(name, index)| sample(process, name.clone(), Arc::clone(&index.route))).collect();
-        let counts: Vec<_> =
-            indexes.iter().filter_map(|(name, index)| Some((name.clone(), index.gateway.as_ref()?.counts()))).collect();
         let mut page = Page::new();
         let held = join_all(samples).await;
-        let services: Vec<_> = indexes.iter().map(|(name, index)| service(process, name, index, &held)).collect();
+        let services: Vec<_> = indexes.iter().map(|index| service(process, index, &held)).collect();
         add_services(&mut page, Kind::S3Store, &services);
         add_stores(&mut page, &held);
         add_requests(&mut page, &counts);
-        let cache = process.cache.as_ref().map_or((0, [0; 2]), |cache| (cache.used_bytes(), cache.reads_and_misses()));
+        let cache =
+            process.service.cache.as_ref().map_or((0, [0; 2]), |cache| (cache.used_bytes(), cache.reads_and_misses()));
         add_memory(
             &mut page,
             cache,
-            [&process.resources.uploads, &process.resources.downloads].map(|it| it.used_bytes()),
+            [&process.service.resources.uploads, &process.service.resources.downloads].map(|it| it.used_bytes()),
         );
         page
     }
 }
 
-async fn sample(process: &Arc<Process>, name: String, route: Arc<crate::Route>) -> Held {
+async fn sample(process: &Arc<Process>, index: Arc<Volume>) -> Held {
+    let name = index.store.clone();
     let sampling = async {
-        let store = OpenStore::of(process, route).await?;
+        let store = OpenStore::of(process, index).await?;
         Some((store.status(process).await.ok()?, store.buckets().await.ok()?))
     };
     (name, tokio::time::timeout(ANSWER_WITHIN, sampling).await.ok().flatten())
 }
 
-fn service(process: &Process, name: &str, index: &Volume, held: &[Held]) -> Sample {
+fn service(process: &Process, index: &Volume, held: &[Held]) -> Sample {
+    let name = &index.store;
     let held = held.iter().find(|(store, _)| store == name);
     let fill = held.and_then(|(_, answer)| answer.as_ref()).map(|(status, _)| Fill {
         size_bytes: status.size_bytes,
         used_bytes: status.used_bytes,
         used_percent: status.used_percent(),
-        is_refusing: status.lacks_volume(process.routes_of(name).len()),
+        is_refusing: status.lacks_volume(process.volumes_of(name).len()),
     });
-    let requests = index.gateway.as_ref().map(|gateway| gateway.requests.counts()).unwrap_or_default();
+    let requests = index.entrance().map(|entrance| entrance.gateway.inner.requests.counts()).unwrap_or_default();
     Sample { name: name.to_owned(), is_held: held.is_some(), fill, requests }
 }
 

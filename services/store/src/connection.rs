@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::FutureExt as _;
-use holdfast_s3_engine::Code;
-use holdfast_s3_gateway::{Gateway, Peer, Site, refuse};
 use holdfast_service_server::prepare_connection;
 use holdfast_wire_api::channel::accept_tls;
 use hyper::server::conn::http1::Builder;
@@ -18,12 +16,12 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::{ProtocolVersion, ServerConfig};
+use tokio_rustls::rustls::ProtocolVersion;
 
-use crate::settings::Stored;
-use crate::spelling::standard_spelling;
+use crate::service::{Entrance, Peer, Service};
+use crate::settings::Settings as _;
 
-/// For the first answer of the index and the handshake together.
+/// For the first answer of part 0 and the handshake together.
 const OPENED_WITHIN: Duration = Duration::from_secs(10);
 /// For the head of a request. It is also how long a connection may be idle, which has to be longer than clients keep theirs.
 const HEAD_WITHIN: Duration = Duration::from_secs(120);
@@ -36,20 +34,12 @@ const BUFFER_BYTES_MAX: usize = 128 << 10;
 const HEADERS_MAX: usize = 600;
 const TLS_HANDSHAKE: u8 = 22;
 
-/// What a connection needs. It is replaced when the settings change.
-pub(crate) struct Entrance {
-    pub gateway: Arc<Gateway>,
-    pub site: Site,
-    pub tls: Arc<ServerConfig>,
-    pub stored: Stored,
-}
+/// `None` until part 0 has answered. It is closed when the store is gone.
+pub(crate) type Entrances<S> = watch::Receiver<Option<Arc<Entrance<S>>>>;
 
-/// `None` until the index has answered. It is closed when the store is gone.
-pub(crate) type Entrances = watch::Receiver<Option<Arc<Entrance>>>;
-
-pub(crate) async fn serve(
+pub(crate) async fn serve<S: Service>(
     stream: TcpStream,
-    mut entrances: Entrances,
+    mut entrances: Entrances<S>,
     is_stopping: watch::Receiver<bool>,
 ) -> Result<()> {
     prepare_connection(&stream)?;
@@ -69,23 +59,20 @@ pub(crate) async fn serve(
     serve_http(stream, Peer { address, tls_version: Some(version) }, entrances, is_stopping).await
 }
 
-async fn serve_http(
+async fn serve_http<S: Service>(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     peer: Peer,
-    entrances: Entrances,
+    entrances: Entrances<S>,
     mut is_stopping: watch::Receiver<bool>,
 ) -> Result<()> {
     let mut of_store = entrances.clone();
-    let spelling = standard_spelling().await;
     let service = service_fn(move |request| {
         let entrance = entrances.borrow().clone().expect("the connection has waited for it");
         async move {
-            if peer.tls_version.is_none() && !entrance.stored.values.plain_http {
-                return Ok(refuse(Code::InvalidRequest.with("this store needs TLS: use https, and its ca.crt")));
+            if peer.tls_version.is_none() && !entrance.stored.values.tls().is_optional {
+                return Ok(S::refuse_plain_http());
             }
-            let mut response = entrance.gateway.answer(&entrance.site, peer, request).await;
-            response.extensions_mut().clone_from(spelling);
-            Ok::<_, Infallible>(response)
+            Ok::<_, Infallible>(S::answer(&entrance.gateway, peer, request).await)
         }
     });
     let mut builder = Builder::new();

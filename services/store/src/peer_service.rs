@@ -1,13 +1,10 @@
-//! The service `S3Servers`, which takes the calls of the other servers of the pool.
+//! The service `S3Servers`, which takes the calls of the other servers of the pool. It has that name in every pool.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
-use holdfast_s3_data::{Message, Unanswered};
-use holdfast_s3_gateway::DOWNLOAD_BUFFER_BYTES;
-use holdfast_service_names::S3_POOL;
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::s3_servers_server::{S3Servers, S3ServersServer};
@@ -16,28 +13,28 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::holders::serve_here;
-use crate::peers::{MESSAGE_BYTES_MAX, STORE_FORMAT, VERSION};
+use crate::peers::{MESSAGE_BYTES_MAX, VERSION};
 use crate::process::Process;
+use crate::service::{Message, Service, Unanswered};
+use crate::store_routes::serve_here;
 
 /// A caller that gives up does not say so. One that still waits sends its call again.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
-/// Of one stream. It is what a gateway has for downloads, so only answers that nobody waits for can exceed it.
-const UNSENT_BYTES_MAX: usize = DOWNLOAD_BUFFER_BYTES;
 
-pub(crate) struct Service(Arc<Process>);
+pub(crate) struct PeerService<S: Service>(Arc<Process<S>>);
 
-pub(crate) fn service(process: Arc<Process>) -> S3ServersServer<Service> {
-    S3ServersServer::new(Service(process)).max_decoding_message_size(MESSAGE_BYTES_MAX)
+pub(crate) fn service<S: Service>(process: Arc<Process<S>>) -> S3ServersServer<PeerService<S>> {
+    S3ServersServer::new(PeerService(process)).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 #[tonic::async_trait]
-impl S3Servers for Service {
+impl<S: Service> S3Servers for PeerService<S> {
     type CallStream = BoxStream<'static, Result<v1::S3Message, Status>>;
 
     async fn call(&self, request: Request<Streaming<v1::S3Message>>) -> Result<Response<Self::CallStream>, Status> {
-        check_caller(&request)?;
-        let (process, unsent) = (Arc::clone(&self.0), Arc::new(Semaphore::new(UNSENT_BYTES_MAX)));
+        check_caller(&request, self.0.server.config.pool)?;
+        let process = Arc::clone(&self.0);
+        let unsent = Arc::new(Semaphore::new(S::UNSENT_BYTES_MAX));
         // Each in a task, since one that reads a page of the index blocks its thread.
         let begin = move |call| {
             let answering = tokio::spawn(answer(Arc::clone(&process), Arc::clone(&unsent), call));
@@ -48,23 +45,22 @@ impl S3Servers for Service {
     }
 
     async fn read_settings(&self, request: Request<v1::S3Message>) -> Result<Response<v1::S3Message>, Status> {
-        check_caller(&request)?;
-        let index = volume_of(request.get_ref()).map_err(|Unanswered(cause)| Status::invalid_argument(cause))?;
-        self.0.read_settings(index).await;
-        Ok(Response::new(v1::S3Message { store_format: STORE_FORMAT, ..v1::S3Message::default() }))
+        check_caller(&request, self.0.server.config.pool)?;
+        let first_part = volume_of(request.get_ref()).map_err(|Unanswered(cause)| Status::invalid_argument(cause))?;
+        self.0.read_settings(first_part).await;
+        Ok(Response::new(v1::S3Message { store_format: S::STORE_FORMAT, ..v1::S3Message::default() }))
     }
 }
 
-fn check_caller<T>(request: &Request<T>) -> Result<(), Status> {
-    let is_of_pool =
-        |bearer: &Bearer| bearer.peer.role == PeerRole::Service && bearer.holder.as_deref() == Some(S3_POOL);
+fn check_caller<T>(request: &Request<T>, pool: &str) -> Result<(), Status> {
+    let is_of_pool = |bearer: &Bearer| bearer.peer.role == PeerRole::Service && bearer.holder.as_deref() == Some(pool);
     let is_allowed = request.extensions().get().is_some_and(is_of_pool);
-    is_allowed.then_some(()).ok_or_else(|| Status::permission_denied("only servers of S3 make this call"))
+    is_allowed.then_some(()).ok_or_else(|| Status::permission_denied("only servers of the same pool make this call"))
 }
 
 /// With the room that it takes until it is sent.
-async fn answer(
-    process: Arc<Process>,
+async fn answer<S: Service>(
+    process: Arc<Process<S>>,
     unsent: Arc<Semaphore>,
     call: v1::S3Message,
 ) -> (v1::S3Message, Option<OwnedSemaphorePermit>) {
@@ -73,7 +69,8 @@ async fn answer(
         let id = volume_of(&call)?;
         let route = process.server.routes().get(&id).cloned();
         let route = route.ok_or_else(|| Unanswered("this server does not know the volume".into()))?;
-        let answer = timeout(ANSWER_WITHIN, serve_here(&route, Message { content: call.content, data: call.data }));
+        let answer =
+            timeout(ANSWER_WITHIN, serve_here::<S>(&route, Message { content: call.content, data: call.data }));
         let answer = answer.await.map_err(|_| Unanswered("the volume is silent".into()))??;
         let room = unsent.try_acquire_many_owned((answer.content.len() + answer.data.len()) as u32);
         Ok((answer, room.map_err(|_| Unanswered("the connection is slower than the answers".into()))?))

@@ -46,7 +46,8 @@ impl CallStream {
     /// # Errors
     /// The stream has ended, and takes no further calls.
     pub async fn call(&self, message: S3Message) -> Result<S3Message, String> {
-        let (number, (sender, answer)) = (self.last_number.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        let number = self.last_number.fetch_add(1, Ordering::Relaxed);
+        let (sender, answer) = oneshot::channel();
         self.callers.lock().as_mut().map_err(|cause| cause.clone())?.insert(number, sender);
         let _waiting = Waiting(&self.callers, number);
         let sending = async { self.calls.send(S3Message { number, ..message }).await.map_err(drop) };

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::TryFutureExt as _;
 use futures::future::join_all;
-use holdfast_s3_data::{Message, Unanswered};
-use holdfast_service_names::{S3_POOL, server_address};
+use holdfast_service_names::server_address;
+use holdfast_service_server::Server;
 use holdfast_types::id::VolumeId;
 use holdfast_wire_api::v1::s3_servers_client::S3ServersClient;
 use holdfast_wire_api::{channel, v1};
@@ -16,11 +16,10 @@ use holdfast_wire_transport::PeerRole;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use crate::Server;
 use crate::call_stream::CallStream;
+use crate::service::{Message, Unanswered};
 
 pub(crate) const VERSION: u32 = 1;
-pub(crate) const STORE_FORMAT: u32 = 2;
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// For the opening of a stream, and for settings. The calls in a stream have no limit of their own.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -34,15 +33,15 @@ type Connection = Arc<OnceCell<Arc<CallStream>>>;
 pub(crate) struct Peers(Mutex<BTreeMap<(String, bool), Connection>>);
 
 impl Peers {
-    pub async fn call(
+    pub async fn call<T>(
         &self,
-        server: &Server,
+        server: &Server<T>,
         holder: &str,
         volume: VolumeId,
         message: Message,
-        answer_bytes: usize,
+        long_bytes: usize,
     ) -> Result<Message, Unanswered> {
-        let is_long = message.data.len().max(answer_bytes) > SHORT_BYTES_MAX;
+        let is_long = message.data.len().max(long_bytes) > SHORT_BYTES_MAX;
         let stream = self.stream(server, holder, is_long).await?;
         let cause = match stream.call(request(volume, message)).await {
             Ok(v1::S3Message { content, data, failure, .. }) if failure.is_empty() => {
@@ -55,31 +54,19 @@ impl Peers {
     }
 
     /// Has the other servers read the settings of a store again. One that this does not reach reads them by itself.
-    pub async fn announce_settings(&self, server: &Server, index: VolumeId) {
-        self.announce(server, index).await;
-    }
-
-    /// Whether every server that can take an index over is known to open stores of [`STORE_FORMAT`].
-    pub async fn are_all_updated(&self, server: &Server) -> bool {
-        // They answer at once for a volume that is no index.
-        let no_volume = VolumeId::from_bytes([u8::MAX; 16]).expect("it is not zero");
-        let answers = self.announce(server, no_volume).await;
-        answers.iter().all(|answer| answer.as_ref().is_some_and(|answer| answer.store_format >= STORE_FORMAT))
-    }
-
-    async fn announce(&self, server: &Server, index: VolumeId) -> Vec<Option<v1::S3Message>> {
+    pub async fn announce<T>(&self, server: &Server<T>, first_part: VolumeId) -> Vec<Option<v1::S3Message>> {
         let servers = server.standby.view().borrow().servers.clone();
         let others = servers.iter().filter(|other| *other != server.standby.holder());
-        join_all(others.map(|other| self.announce_to(server, other, index))).await
+        join_all(others.map(|other| self.announce_to(server, other, first_part))).await
     }
 
-    async fn announce_to(&self, server: &Server, other: &str, index: VolumeId) -> Option<v1::S3Message> {
+    async fn announce_to<T>(&self, server: &Server<T>, other: &str, first_part: VolumeId) -> Option<v1::S3Message> {
         let mut client = self.stream(server, other, false).await.ok()?.client.clone();
-        Some(client.read_settings(request(index, Message::default())).await.ok()?.into_inner())
+        Some(client.read_settings(request(first_part, Message::default())).await.ok()?.into_inner())
     }
 
     /// One that has ended is replaced by a new connection, with the certificate that is valid then.
-    async fn stream(&self, server: &Server, holder: &str, is_long: bool) -> Result<Arc<CallStream>, Unanswered> {
+    async fn stream<T>(&self, server: &Server<T>, holder: &str, is_long: bool) -> Result<Arc<CallStream>, Unanswered> {
         let connection = {
             let mut connections = self.0.lock();
             let connection = connections.entry((holder.to_owned(), is_long)).or_default();
@@ -92,12 +79,13 @@ impl Peers {
         connection.get_or_try_init(|| Box::pin(self.connect(server, holder).map_ok(Arc::new))).await.cloned()
     }
 
-    async fn connect(&self, server: &Server, holder: &str) -> Result<CallStream, Unanswered> {
+    async fn connect<T>(&self, server: &Server<T>, holder: &str) -> Result<CallStream, Unanswered> {
         let servers = server.standby.view().borrow().servers.clone();
         self.0.lock().retain(|(known, _), _| known == holder || servers.contains(known));
-        let address = server_address(S3_POOL, holder).ok_or_else(|| Unanswered("no server holds it".into()))?;
-        let (address, tls) = (address.to_string(), server.config.tls().map_err(Unanswered)?);
-        let channel = channel::connect_to_role(&address, PeerRole::Service, &tls, ANSWER_WITHIN).await;
+        let address =
+            server_address(server.config.pool, holder).ok_or_else(|| Unanswered("no server holds it".into()))?;
+        let tls = server.config.tls().map_err(Unanswered)?;
+        let channel = channel::connect_to_role(&address.to_string(), PeerRole::Service, &tls, ANSWER_WITHIN).await;
         let channel = channel.map_err(|error| Unanswered(error.to_string()))?;
         let stream = CallStream::open(S3ServersClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)).await;
         stream.map_err(|status| Unanswered(format!("{holder}: {}", status.message())))

@@ -110,7 +110,14 @@ impl Cluster {
 
     /// The endpoints of an S3 store, and the processes of the holders of its volumes. The first of each has the index.
     pub fn s3_store(&self, name: &str) -> Result<(Vec<String>, Vec<Process>)> {
-        let (store, servers) = (self.json(&["s3", "get", name, "--json"])?, self.processes("serve"));
+        self.store("s3", name)
+    }
+
+    /// The same for a store of the kind with this command.
+    pub fn store(&self, command: &str, name: &str) -> Result<(Vec<String>, Vec<Process>)> {
+        let store = self.json(&[command, "get", name, "--json"])?;
+        let mut servers = self.processes("serve");
+        servers.retain(|server| server.has_option("serve", command));
         let mut urls: Vec<String> = serde_json::from_value(store["status"]["endpoints"].clone())?;
         let volumes = store["volumes"].as_array().context("it has no volumes")?;
         let hosts = volumes.iter().map(|volume| Some(volume["server"].as_str()?.rsplit_once(':')?.0));
@@ -123,9 +130,14 @@ impl Cluster {
 
     /// The identifier and the secret of an access key, and the authority of its store.
     pub fn s3_key(&self, store: &str, key: &str) -> Result<[String; 3]> {
+        self.store_key("s3", store, key)
+    }
+
+    /// The same for a store of the kind with this command.
+    pub fn store_key(&self, command: &str, store: &str, key: &str) -> Result<[String; 3]> {
         let path = self.dir().join(format!("{store}-authority.crt"));
         let exports =
-            self.json(&["s3", "key", "get", store, key, "--json", "--ca-file", path.to_str().context("UTF-8")?])?;
+            self.json(&[command, "key", "get", store, key, "--json", "--ca-file", path.to_str().context("UTF-8")?])?;
         let [id, secret] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]
             .map(|name| exports[name].as_str().unwrap_or_default().to_owned());
         Ok([id, secret, fs::read_to_string(path)?])

@@ -16,11 +16,13 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 
 const REGION: &str = "holdfast";
+const S3: &str = "s3";
 
 #[derive(Clone)]
 pub struct Client {
     /// It uses the first one.
     pub urls: Vec<String>,
+    service: &'static str,
     credential: Arc<AwsCredential>,
     http: reqwest::Client,
 }
@@ -43,9 +45,15 @@ impl Client {
             reqwest::Client::builder().no_proxy().tcp_user_timeout(None).tls_backend_preconfigured(tls).build()?;
         Ok(Client {
             urls,
+            service: S3,
             credential: Arc::new(AwsCredential { key_id: key_id.into(), secret_key: secret.into(), token: None }),
             http,
         })
+    }
+
+    /// It signs for another service of AWS, and also signs the bodies.
+    pub fn for_service(self, service: &'static str) -> Client {
+        Client { service, ..self }
     }
 
     /// A client of the endpoint with this number, counted round.
@@ -98,12 +106,13 @@ impl Client {
     async fn begin(&self, request: &str, headers: &[(&str, &str)], body: Body) -> Result<Response> {
         let (method, target) = request.split_once(' ').context("a request has a method and a path")?;
         let builder = hyper::Request::builder().method(method).uri(format!("{}{target}", self.urls[0]));
+        let signed_body = body.as_bytes().filter(|_| self.service != S3);
         let mut request = headers
             .iter()
             .fold(builder, |builder, (name, value)| builder.header(*name, *value))
-            .body(HttpRequestBody::empty())?;
-        AwsAuthorizer::new(&self.credential, "s3", REGION)
-            .with_sign_payload(false)
+            .body(HttpRequestBody::from(signed_body.unwrap_or_default().to_vec()))?;
+        AwsAuthorizer::new(&self.credential, self.service, REGION)
+            .with_sign_payload(signed_body.is_some())
             .try_authorize(&mut request, None)?;
         if let Some(bytes) = body.as_bytes().filter(|_| ["PUT", "POST"].contains(&method)) {
             request.headers_mut().insert("content-length", bytes.len().into());

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_s3_signature::{Claim, Head, percent_encode};
+use holdfast_s3_signature::Claim;
 use holdfast_service_names::s3::REGION;
+use holdfast_service_signature::{Head, percent_encode};
 use holdfast_wire_api::v1;
 use holdfast_wire_transport::pki;
 use serde_json::json;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use holdfast_s3_engine::objects::Written;
 use holdfast_s3_engine::{Code, Error, Result};
-use holdfast_s3_signature::{Fields, FormClaim, percent_encode};
+use holdfast_s3_signature::{Fields, FormClaim};
+use holdfast_service_signature::percent_encode;
 
 use crate::intake::{Destination, Intake};
 use crate::multipart::{Event, Multipart, malformed};

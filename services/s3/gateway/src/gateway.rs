@@ -8,8 +8,9 @@ use bytes::Bytes;
 use holdfast_s3_data::{Client, Room};
 use holdfast_s3_engine::objects::Name;
 use holdfast_s3_engine::{Code, Result};
-use holdfast_s3_signature::{Claim, ClaimV2, Head, Payload, split_query};
+use holdfast_s3_signature::{Claim, ClaimV2, Payload, split_query};
 use holdfast_service_metrics::Requests;
+use holdfast_service_signature::Head;
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use hyper::body::Body as _;
@@ -209,7 +210,7 @@ impl Gateway {
             return Ok(None);
         };
         let (key, signer) =
-            self.tenants.authenticate(&self.client, &claim.key_id, |secret| claim.verify(head, secret)).await?;
+            self.tenants.authenticate(&self.client, claim.key_id(), |secret| claim.verify(head, secret)).await?;
         body.protect(claim.payload()?, Some(signer));
         Ok(Some(key))
     }

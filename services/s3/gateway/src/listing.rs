@@ -6,7 +6,7 @@ use holdfast_s3_engine::listing::{ListObjects, ListUploads, ListVersions, PAGE_E
 use holdfast_s3_engine::origin::Fact;
 use holdfast_s3_engine::versions::Summary;
 use holdfast_s3_engine::{Code, Result};
-use holdfast_s3_signature::percent_encode;
+use holdfast_service_signature::percent_encode;
 
 use crate::request::{Request, version_id};
 use crate::response::{Answer, Response};

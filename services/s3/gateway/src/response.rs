@@ -8,7 +8,7 @@ use holdfast_s3_engine::lifecycle::Expiration;
 use holdfast_s3_engine::objects::Written;
 use holdfast_s3_engine::versions::VersionId;
 use holdfast_s3_engine::{Code, Error};
-use holdfast_s3_signature::percent_encode;
+use holdfast_service_signature::percent_encode;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full};
 use hyper::StatusCode;

@@ -12,7 +12,7 @@ use holdfast_s3_engine::access::{Caller, GetSecret, KEY_ID_BYTES};
 use holdfast_s3_engine::buckets::GetBucket;
 use holdfast_s3_engine::origin::hash_of_secret;
 use holdfast_s3_engine::{Action, Call, Code, Result};
-use holdfast_s3_signature::Secret;
+use holdfast_service_signature::Secret;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 

@@ -6,7 +6,7 @@ use holdfast_s3_engine::uploads::{
     AbortUpload, CompleteUpload, CreateUpload, ListParts, ListedPart, PARTS_MAX, Part, PartsOf,
 };
 use holdfast_s3_engine::{Code, Result};
-use holdfast_s3_signature::percent_encode;
+use holdfast_service_signature::percent_encode;
 
 use crate::intake::Destination;
 use crate::request::Request;

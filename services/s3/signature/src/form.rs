@@ -7,10 +7,10 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use chrono::DateTime;
 use holdfast_s3_engine::{Code, Error, Millis, Result};
+use holdfast_service_signature::{ALGORITHM, Secret};
 use serde_json::Value;
 
-use crate::claim::ALGORITHM;
-use crate::secret::{Secret, is_signature};
+use crate::version2;
 
 /// The fields that a policy need not name. A checksum can only make an upload fail, and minio-go does not name its key.
 const FREE_FIELDS: [&str; 4] = ["policy", "signature", "awsaccesskeyid", "x-amz-signature"];
@@ -64,8 +64,8 @@ impl<'a> FormClaim<'a> {
     /// The signature is wrong, or the policy is malformed, has expired, or does not allow all fields.
     pub fn verify(&self, secret: &Secret, key_as_sent: &str, now: Millis) -> Result<RangeInclusive<u64>> {
         let is_signed = match self.scope {
-            Some(scope) => is_signature(&secret.key(scope), self.policy, self.signature),
-            None => secret.has_signed_in_version_2(self.policy.as_bytes(), self.signature),
+            Some(scope) => secret.key(scope).has_signed(self.policy, self.signature),
+            None => version2::has_signed(secret, self.policy.as_bytes(), self.signature),
         };
         Code::SignatureDoesNotMatch
             .unless(is_signed, "the signature is not that of the policy: check the secret key")?;
@@ -151,7 +151,6 @@ fn invalid(cause: impl std::fmt::Display) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use hmac::Mac as _;
     use proptest::prelude::*;
 
     use super::*;
@@ -165,7 +164,7 @@ mod tests {
     fn verify(policy: &[u8], changes: &[(&str, &str)], now: Millis) -> std::result::Result<RangeInclusive<u64>, Code> {
         let secret = Secret::new("password");
         let policy = BASE64_STANDARD.encode(policy);
-        let signature = hex::encode(secret.key(SCOPE).chain_update(&policy).finalize().into_bytes());
+        let signature = secret.key(SCOPE).sign(&policy);
         let credential = format!("key/{SCOPE}");
         let fields = [
             ("bucket", "data"),

@@ -5,16 +5,14 @@
 
 #![forbid(unsafe_code)]
 
-mod canonical;
 mod chunked;
 mod claim;
 mod form;
-mod secret;
+mod query;
 mod version2;
 
-pub use canonical::{Head, percent_encode, split_query};
 pub use chunked::{ChunkDecoder, Trailer};
 pub use claim::{Claim, Payload, Signer};
 pub use form::{Fields, FormClaim};
-pub use secret::Secret;
+pub use query::split_query;
 pub use version2::{ClaimV2, SIGNED_PARAMETERS};

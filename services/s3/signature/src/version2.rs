@@ -3,12 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use chrono::DateTime;
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use holdfast_s3_engine::{Code, Millis, Result};
+use holdfast_service_signature::{Error, Head, Secret, check_skew};
+use sha1::Sha1;
 
-use crate::canonical::Head;
-use crate::claim::{Payload, check_signature, check_skew, malformed};
-use crate::secret::Secret;
+use crate::claim::{Payload, header_of, malformed, refusal};
 
 /// This version signs only these parameters, and those that begin with `response-`. Beyond Amazon's list it has all that select
 /// an operation of a store, so that nobody can turn a presigned PUT into a legal hold.
@@ -30,7 +33,7 @@ impl ClaimV2 {
     /// # Errors
     /// It is malformed, or too old.
     pub fn of(head: &Head<'_>, now: Millis) -> Result<Option<ClaimV2>> {
-        match (head.header("authorization")?, head.parameter("AWSAccessKeyId")) {
+        match (header_of(head, "authorization")?, head.parameter("AWSAccessKeyId")) {
             (Some(_), Some(_)) => Err(malformed("a request has one signature, in its header or in its query")),
             (Some(header), None) => {
                 header.strip_prefix("AWS ").map(|fields| ClaimV2::of_header(head, fields, now)).transpose()
@@ -55,7 +58,9 @@ impl ClaimV2 {
         }
         let query = signed_query(head);
         let text = |path: &String| [&beginning, path.as_bytes(), query.as_bytes()].concat();
-        check_signature(paths.iter().any(|path| secret.has_signed_in_version_2(&text(path), &self.signature)))?;
+        if !paths.iter().any(|path| has_signed(secret, &text(path), &self.signature)) {
+            return Err(refusal(Error::WrongSignature));
+        }
         let payload = effective_header(head, "x-amz-content-sha256")?.map_or(Ok(Payload::Unsigned), Payload::named)?;
         Code::InvalidRequest
             .unless(payload != Payload::Chunked { is_signed: true }, "signed chunks need Signature Version 4")?;
@@ -67,12 +72,13 @@ impl ClaimV2 {
         let (key_id, signature) = fields.split_once(':').ok_or_else(invalid)?;
         // The query could otherwise keep the signed date, while a header gives a recent one.
         let has_one_date = head.query.iter().all(|(name, _)| !name.eq_ignore_ascii_case("x-amz-date"));
-        let amazon_date = head.header("x-amz-date")?;
-        let date = head.header("date")?.filter(|_| amazon_date.is_none());
+        let amazon_date = header_of(head, "x-amz-date")?;
+        let date = header_of(head, "date")?.filter(|_| amazon_date.is_none());
         let time =
             amazon_date.or(date).filter(|_| has_one_date).and_then(|date| DateTime::parse_from_rfc2822(date).ok());
         let time = time.and_then(|time| Millis::try_from(time.timestamp_millis()).ok());
-        check_skew(time.ok_or_else(|| Code::AccessDenied.with("the request has no valid Date or x-amz-date"))?, now)?;
+        let time = time.ok_or_else(|| Code::AccessDenied.with("the request has no valid Date or x-amz-date"))?;
+        check_skew(time, now).map_err(refusal)?;
         Ok(ClaimV2 { key_id: key_id.into(), signature: signature.into(), time: date.unwrap_or_default().into() })
     }
 
@@ -98,7 +104,7 @@ impl ClaimV2 {
 fn effective_header<'a>(head: &'a Head<'_>, name: &str) -> Result<Option<&'a str>> {
     match head.query.iter().rfind(|(key, _)| key.eq_ignore_ascii_case(name)) {
         Some((_, value)) => Ok(Some(value)),
-        None => head.header(name),
+        None => header_of(head, name),
     }
 }
 
@@ -141,10 +147,16 @@ fn signed_query(head: &Head<'_>) -> String {
     query
 }
 
+/// The comparison takes constant time.
+pub(crate) fn has_signed(secret: &Secret, text: &[u8], signature: &str) -> bool {
+    let key = Hmac::<Sha1>::new_from_slice(secret.text().as_bytes()).expect("a key may have any length");
+    BASE64_STANDARD.decode(signature).is_ok_and(|signature| key.chain_update(text).verify_slice(&signature).is_ok())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::canonical::split_query;
+    use crate::split_query;
 
     /// botocore has presigned these with the secret `password`.
     const PUT: &str = "/data/a%20b?AWSAccessKeyId=key\

@@ -4,7 +4,8 @@
 
 use bytes::Bytes;
 use holdfast_s3_engine::{Code, Result};
-use holdfast_s3_signature::{ChunkDecoder, Claim, Head, Secret, Signer, Trailer, split_query};
+use holdfast_s3_signature::{ChunkDecoder, Claim, Signer, Trailer, split_query};
+use holdfast_service_signature::{Head, Secret};
 use proptest::prelude::*;
 
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";

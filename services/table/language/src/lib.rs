@@ -44,6 +44,9 @@ impl Invalid {
 
     /// A value has more than [`LEVELS_MAX`] levels.
     pub fn too_deep() -> Self {
-        Self::new("Nesting Levels have exceeded supported limits")
+        Self::new(
+            "Nesting Levels have exceeded supported limits: \
+             Attributes in the item have nested levels beyond supported limit",
+        )
     }
 }

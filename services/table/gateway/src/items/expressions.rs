@@ -98,7 +98,9 @@ pub fn project(projection: Option<&Projection>, item: Item) -> Item {
 
 fn check_forms(fields: Fields<'_>) -> Result<()> {
     let has_expression = EXPRESSION_PARAMETERS.iter().any(|name| fields.has(name));
-    if has_expression && OLDER_PARAMETERS.iter().any(|name| fields.has(name)) {
+    // Amazon had no expression for keys at first, so `KeyConditions` may stand beside the other expressions.
+    let excludes_expressions = |name: &str| name != "KeyConditions" || fields.has("KeyConditionExpression");
+    if has_expression && OLDER_PARAMETERS.iter().any(|name| fields.has(name) && excludes_expressions(name)) {
         let list_present =
             |names: &[&str]| names.iter().copied().filter(|name| fields.has(name)).collect::<Vec<_>>().join(", ");
         return Err(invalid(format!(

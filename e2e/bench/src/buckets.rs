@@ -19,6 +19,7 @@ use self::slow_tenant::{Direction, SlowTenant};
 use crate::fio;
 use crate::garage::Garage;
 use crate::jobs::JOBS;
+use crate::load;
 use crate::processes::{peak_mib, wait_until_quiet};
 use crate::report::Must;
 use crate::turns::{Options, in_turn, median};
@@ -325,16 +326,10 @@ async fn repeat(
     length: Duration,
     request: impl AsyncFn(&Client, usize) -> Result<()>,
 ) -> Result<f64> {
-    let (requests, started) = (Cell::new(0), Instant::now());
+    let started = Instant::now();
     let endpoints: Vec<_> = (0..all.urls.len()).map(|number| all.at(number)).collect();
-    let client = async |_| {
-        while started.elapsed() < length {
-            let number = requests.replace(requests.get() + 1);
-            request(&endpoints[number % endpoints.len()], number).await?;
-        }
-        anyhow::Ok(())
-    };
-    try_join_all((0..clients).map(client)).await.map(|_| requests.get() as f64)
+    let send = async |_, serial: usize| request(&endpoints[serial % endpoints.len()], serial).await;
+    Ok(load::repeat_while(clients, |_| started.elapsed() < length, send).await? as f64)
 }
 
 async fn fill(all: &Client, prefix: &str, numbers: Range<usize>, bytes: usize) -> Result<()> {

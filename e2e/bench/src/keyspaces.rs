@@ -3,19 +3,19 @@
 
 mod sizes;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
-use holdfast_testkit_cluster::{Cluster, signal, wait_for};
+use holdfast_testkit_cluster::{Cluster, wait_for};
 use holdfast_testkit_etcd::{Client, Method, Target, pb};
 use tokio::runtime::Runtime;
-use tokio::time::{sleep, timeout};
 
 use crate::etcd::Etcd;
+use crate::load;
 use crate::processes::{of_cluster, proportional_mib};
-use crate::report::{Must, verdict};
+use crate::report::{Must, print_row, verdict};
 use crate::turns::{Options, in_turn, median};
 use crate::volume::start_cluster;
 
@@ -25,8 +25,6 @@ const KEYS: usize = 100_000;
 const KEYS_PER_TRANSACTION: usize = 100;
 const CONNECTIONS: usize = 6;
 const WATCHERS: usize = 1000;
-/// During a fault, a client sends its put again after this time.
-const PUT_WITHIN: Duration = Duration::from_millis(100);
 const IDLE_KEYSPACES: u32 = 200;
 /// Time without requests, in which both systems give back the memory that only the writes needed.
 const REST: Duration = Duration::from_secs(30);
@@ -170,10 +168,6 @@ impl<'a> Bench<'a> {
     }
 }
 
-fn print_row(work: &str, [own, etcd]: [f64; 2], judgement: &str) {
-    println!("{work:52}{own:10.2}{etcd:10.2}{:7.2}  {judgement}", own / etcd);
-}
-
 /// How long the latest opening has taken, by the logs of the servers.
 fn opening_ms(cluster: &Cluster) -> Result<f64> {
     let logs: String = (0..3).map(|server| cluster.log(&format!("keyspaces-{server}"))).collect();
@@ -251,17 +245,10 @@ async fn rate<E: Into<anyhow::Error>>(
     call: impl AsyncFn(&Client, &str) -> Result<(), E>,
 ) -> Result<f64> {
     let connections = (0..CONNECTIONS).map(|number| target.client(number)).collect::<Result<Vec<_>>>()?;
-    let (calls, started) = (Cell::new(0), Instant::now());
-    let client = async |number: usize| {
-        while started.elapsed() < length {
-            call(&connections[number % CONNECTIONS], &key(calls.replace(calls.get() + 1) % KEYS))
-                .await
-                .map_err(Into::into)?;
-        }
-        anyhow::Ok(())
+    let request = async |client: usize, serial| {
+        call(&connections[client % CONNECTIONS], &key(serial % KEYS)).await.map_err(Into::into)
     };
-    try_join_all((0..clients).map(client)).await?;
-    Ok(calls.get() as f64 / started.elapsed().as_secs_f64())
+    load::rate(clients, length, request).await
 }
 
 /// The median time from the start of a put to the arrival of its event at a watcher.
@@ -295,19 +282,5 @@ async fn event_ms(target: &Target) -> Result<f64> {
 /// The time from the fault to the next acknowledged put through another endpoint.
 async fn gap_ms(target: &Target, leader: u32, fault: libc::c_int) -> Result<f64> {
     let client = target.client(1)?;
-    client.put("gap", "before").await?;
-    let started = Instant::now();
-    signal(leader, fault)?;
-    // A signal takes effect a moment after it was sent.
-    sleep(PUT_WITHIN / 10).await;
-    while !matches!(timeout(PUT_WITHIN, client.put("gap", "after")).await, Ok(Ok(_)))
-        && started.elapsed().as_secs() < 60
-    {
-        sleep(PUT_WITHIN / 20).await;
-    }
-    let gap = started.elapsed();
-    if fault == libc::SIGSTOP {
-        signal(leader, libc::SIGCONT)?;
-    }
-    Ok(gap.as_secs_f64() * 1000.0)
+    load::pause_ms(leader, fault, 1, async |_| Ok(client.put("gap", "value").await.map(drop)?)).await
 }

@@ -17,6 +17,7 @@ mod garage;
 mod gluster;
 mod jobs;
 mod keyspaces;
+mod load;
 mod mirrors;
 mod moves;
 mod pgbench;
@@ -26,6 +27,7 @@ mod scale;
 mod shards;
 mod shares;
 mod slow_leader;
+mod tables;
 mod targets;
 mod turns;
 mod volume;
@@ -107,6 +109,12 @@ struct Arguments {
     /// Instead measure an S3 store beside three nodes of Garage and a volume; needs the program garage
     #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
     buckets: bool,
+    /// Instead measure a table store beside three keyspaces and two peers; needs the programs dynalite and kvrocks
+    #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
+    tables: bool,
+    /// Items of the table that --tables compares with one of ten times as many; the table that moves has twice as many
+    #[arg(long, requires = "tables", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1000..=500_000))]
+    items: u32,
     /// Instead measure a mirror between two clusters; with --peer ceph beside rbd-mirror, from the package of that name
     #[arg(long, group = "mode", conflicts_with = "json")]
     mirrors: bool,
@@ -137,11 +145,15 @@ fn main() -> Result<()> {
         Some(dir) => builder.tempdir_in(dir)?,
         None => builder.tempdir()?,
     };
-    let (dir, holdfast) = (dir.path(), &arguments.holdfast);
+    let dir = dir.path();
+    let holdfast = &arguments.holdfast;
     let length = Duration::from_secs(arguments.seconds.into());
     let options = Options { dir, holdfast, turns: arguments.turns, length, only: &arguments.only };
     if arguments.keyspaces || arguments.buckets {
         return if arguments.buckets { buckets::run(&options, arguments.size_mib) } else { keyspaces::run(&options) };
+    }
+    if arguments.tables {
+        return tables::run(&options, arguments.items as usize);
     }
     fio::require(&["fio"])?;
     if arguments.counts {

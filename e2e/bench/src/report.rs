@@ -38,6 +38,11 @@ impl Must {
     }
 }
 
+/// A figure of a service, another one, and their ratio.
+pub fn print_row(work: &str, [own, other]: [f64; 2], judgement: &str) {
+    println!("{work:52}{own:10.2}{other:10.2}{:7.2}  {judgement}", own / other);
+}
+
 /// One job on one target: the run with the median rate.
 pub struct Measured {
     pub job: &'static Job,

@@ -8,9 +8,9 @@ use futures::future::try_join_all;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use holdfast_testkit_etcd::{Client, Method, Target, pb, prefix_end};
 
-use super::{Bench, VALUE_BYTES, fill, fill_with, key, print_row, rate, start_keyspace};
+use super::{Bench, VALUE_BYTES, fill, fill_with, key, rate, start_keyspace};
 use crate::processes::{seconds, wait_until_quiet};
-use crate::report::Must;
+use crate::report::{Must, print_row};
 use crate::turns::Options;
 
 const STREAMS: usize = 10;

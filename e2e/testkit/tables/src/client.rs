@@ -38,12 +38,27 @@ impl Client {
 
     /// Its items have a [`key`]. It may exist already.
     pub async fn create_table(&self, table: &str) -> Result<()> {
-        let request = json!({
+        self.create(table, None).await
+    }
+
+    /// The same with a global index of whole items. It has the name of the string attribute that is its key.
+    pub async fn create_table_with_index(&self, table: &str, attribute: &str) -> Result<()> {
+        self.create(table, Some(attribute)).await
+    }
+
+    async fn create(&self, table: &str, index: Option<&str>) -> Result<()> {
+        let schema = |name| json!([{ "AttributeName": name, "KeyType": "HASH" }]);
+        let definition = |name| json!({ "AttributeName": name, "AttributeType": "S" });
+        let mut request = json!({
             "TableName": table,
-            "AttributeDefinitions": [{ "AttributeName": "id", "AttributeType": "S" }],
-            "KeySchema": [{ "AttributeName": "id", "KeyType": "HASH" }],
+            "AttributeDefinitions": std::iter::once("id").chain(index).map(definition).collect::<Value>(),
+            "KeySchema": schema("id"),
             "BillingMode": "PAY_PER_REQUEST",
         });
+        if let Some(name) = index {
+            request["GlobalSecondaryIndexes"] =
+                json!([{ "IndexName": name, "KeySchema": schema(name), "Projection": { "ProjectionType": "ALL" } }]);
+        }
         let reply = self.send("CreateTable", &request).await?;
         if reply.code() == "ResourceInUseException" { Ok(()) } else { reply.success().map(drop) }
     }
@@ -67,7 +82,11 @@ impl Client {
 
     /// The items of all pages, with the attributes of the projection.
     pub async fn scan(&self, table: &str, projection: &str) -> Result<Vec<Value>> {
-        let mut request = json!({ "TableName": table, "ProjectionExpression": projection, "ConsistentRead": true });
+        self.scan_pages(json!({ "TableName": table, "ProjectionExpression": projection, "ConsistentRead": true })).await
+    }
+
+    /// The items of all pages of any scan.
+    pub async fn scan_pages(&self, mut request: Value) -> Result<Vec<Value>> {
         let mut items = Vec::new();
         loop {
             let mut page = self.call("Scan", &request).await?;

@@ -55,7 +55,7 @@ tests:
             exp_annotations:
               runbook: docs/operations/monitoring.md#holdfastshareunserved
               runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastshareunserved
-              summary: No server serves the share, keyspace or S3 volume 7a
+              summary: No server serves the share, keyspace or store with the volume 7a
               description: Its clients wait. Run holdfast explain volume to see the cause.
       - {eval_time: 3m30s, alertname: HoldfastServiceUnserved, exp_alerts: []}
       - eval_time: 4m
@@ -65,7 +65,7 @@ tests:
             exp_annotations:
               runbook: docs/operations/monitoring.md#holdfastserviceunserved
               runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastserviceunserved
-              summary: No server serves the share, keyspace or S3 volume 7a
+              summary: No server serves the share, keyspace or store with the volume 7a
               description: Its clients wait. Run holdfast explain volume to see the cause.
 
   - name: a keyspace refuses its clients for a moment, and then for long
@@ -182,6 +182,45 @@ tests:
     alert_rule_test:
       - {eval_time: 20m, alertname: HoldfastS3StoreFull, exp_alerts: []}
       - {eval_time: 20m, alertname: HoldfastS3Errors, exp_alerts: []}
+
+  - name: a table store fills up, and fails requests
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_service_fill_ratio{kind="tables", name="app.shop"}', values: "0.5x9 0.9x30"}
+      - {series: 'holdfast_service_fill_ratio{kind="s3", name="default"}', values: "0.9x40"}
+      - {series: 'holdfast_service_requests_total{kind="tables", name="app.shop", code="OK"}', values: "0+90x40"}
+      - {series: 'holdfast_service_requests_total{kind="tables", name="app.shop", code="InternalServerError"}', values: "0+10x40"}
+    alert_rule_test:
+      - {eval_time: 24m, alertname: HoldfastTableStoreFull, exp_alerts: []}
+      - eval_time: 25m
+        alertname: HoldfastTableStoreFull
+        exp_alerts:
+          - exp_labels: {severity: warning, name: app.shop}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfasttablestorefull
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfasttablestorefull
+              summary: A part of the table store app.shop is 90% full
+              description: Raise the size of its TableStore, or delete items, indexes or tables.
+      - eval_time: 25m
+        alertname: HoldfastTableErrors
+        exp_alerts:
+          - exp_labels: {severity: warning, name: app.shop}
+            exp_annotations:
+              runbook: docs/operations/monitoring.md#holdfasttableerrors
+              runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfasttableerrors
+              summary: The table store app.shop fails or throttles 10% of its requests
+              description: Run holdfast explain, and read the logs of its servers.
+
+  - name: a table store grows in time, and conditions of its clients fail
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_service_fill_ratio{kind="tables", name="app.shop"}', values: "0.9x5 0.7x34"}
+      - {series: 'holdfast_service_fill_ratio{kind="s3", name="default"}', values: "0.9x40"}
+      - {series: 'holdfast_service_requests_total{kind="tables", name="app.shop", code="OK"}', values: "0+90x40"}
+      - {series: 'holdfast_service_requests_total{kind="tables", name="app.shop", code="ConditionalCheckFailedException"}', values: "0+10x40"}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: HoldfastTableStoreFull, exp_alerts: []}
+      - {eval_time: 20m, alertname: HoldfastTableErrors, exp_alerts: []}
 
   - name: another replica becomes the leader
     interval: 30s

@@ -31,7 +31,7 @@ subjects:
 {{- $parts := splitList "/" . }}
 {{- $namespace := first $parts }}
 {{- $name := last $parts }}
-{{- range $role, $accounts := dict "privileged" (list "agent" "csi-node" "nodes" "shares" "keyspaces" "s3") "nonroot-v2" (list "csi-controller") }}
+{{- range $role, $accounts := dict "privileged" (list "agent" "csi-node" "nodes" "shares" "keyspaces" "s3" "tables") "nonroot-v2" (list "csi-controller") }}
 ---
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
 apiVersion: rbac.authorization.k8s.io/v1

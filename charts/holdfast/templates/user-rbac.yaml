@@ -9,7 +9,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [holdfast.dev]
-    resources: [bucketclaims, keyspaces, volumebackups, volumebackupschedules, volumemirrors, volumereverts, volumesnapshotschedules]
+    resources: [bucketclaims, keyspaces, tablestores, volumebackups, volumebackupschedules, volumemirrors, volumereverts, volumesnapshotschedules]
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -21,5 +21,5 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [holdfast.dev]
-    resources: [bucketclaims, keyspaces, volumebackupschedules, volumereverts, volumesnapshotschedules]
+    resources: [bucketclaims, keyspaces, tablestores, volumebackupschedules, volumereverts, volumesnapshotschedules]
     verbs: [create, update, patch, delete, deletecollection]

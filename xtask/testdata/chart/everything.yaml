@@ -404,13 +404,13 @@ rules:
     verbs: [get, list, watch]
   # Stores of backups, and backups, get their identifiers as annotations. The others get a finalizer.
   - apiGroups: [holdfast.dev]
-    resources: [backupstores, volumemirrors, volumereverts, keyspaces, s3stores, bucketclaims]
+    resources: [backupstores, volumemirrors, volumereverts, keyspaces, s3stores, bucketclaims, tablestores]
     verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.dev]
     resources: [volumebackups]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.dev]
-    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, volumemirrors/status, keyspaces/status, s3stores/status, bucketclaims/status]
+    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, volumemirrors/status, keyspaces/status, s3stores/status, bucketclaims/status, tablestores/status]
     verbs: [patch]
   - apiGroups: [holdfast.dev]
     resources: [volumereverts/status, volumesnapshotschedules/status]
@@ -432,7 +432,7 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list]
-  # To reconcile a Keyspace, an S3Store or a VolumeMirror when one of its claims or Services changes.
+  # To reconcile a Keyspace, an S3Store, a TableStore or a VolumeMirror when one of its claims or Services changes.
   - apiGroups: [""]
     resources: [persistentvolumeclaims, services]
     verbs: [list, watch]
@@ -482,7 +482,7 @@ rules:
     verbs: [create, patch]
 ---
 # Source: holdfast/templates/operator/rbac.yaml
-# Permissions for the objects of a StorageCluster, a Keyspace or a BucketClaim, in its namespace.
+# Permissions for the objects of a StorageCluster, a Keyspace, a TableStore or a BucketClaim, in its namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -512,7 +512,7 @@ rules:
     verbs: [get, create, patch, delete]
   # The operator restarts storage nodes and agents one by one by deleting their pods. It deletes claims with
   # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces,
-  # S3Stores and VolumeMirrors.
+  # S3Stores, TableStores and VolumeMirrors.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch, delete]
@@ -583,7 +583,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [holdfast.dev]
-    resources: [bucketclaims, keyspaces, volumebackups, volumebackupschedules, volumemirrors, volumereverts, volumesnapshotschedules]
+    resources: [bucketclaims, keyspaces, tablestores, volumebackups, volumebackupschedules, volumemirrors, volumereverts, volumesnapshotschedules]
     verbs: [get, list, watch]
 ---
 # Source: holdfast/templates/user-rbac.yaml
@@ -600,7 +600,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [holdfast.dev]
-    resources: [bucketclaims, keyspaces, volumebackupschedules, volumereverts, volumesnapshotschedules]
+    resources: [bucketclaims, keyspaces, tablestores, volumebackupschedules, volumereverts, volumesnapshotschedules]
     verbs: [create, update, patch, delete, deletecollection]
 ---
 # Source: holdfast/templates/console/rbac.yaml
@@ -860,6 +860,9 @@ subjects:
   - kind: ServiceAccount
     name: main-s3
     namespace: holdfast-system
+  - kind: ServiceAccount
+    name: main-tables
+    namespace: holdfast-system
 ---
 # Source: holdfast/templates/openshift.yaml
 # For a StorageCluster. Kept when the release is uninstalled, because volumes stay in use and their pods can restart.
@@ -926,6 +929,9 @@ subjects:
     namespace: databases
   - kind: ServiceAccount
     name: fast-s3
+    namespace: databases
+  - kind: ServiceAccount
+    name: fast-tables
     namespace: databases
 ---
 # Source: holdfast/templates/operator/rbac.yaml
@@ -1367,7 +1373,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: In
-        values: [agent, keeper, csi-node, csi-controller, mover, shares, keyspaces, s3, s3-cache]
+        values: [agent, keeper, csi-node, csi-controller, mover, shares, keyspaces, s3, s3-cache, tables]
   podMetricsEndpoints:
     - port: http
       interval: 30s
@@ -1415,7 +1421,7 @@ spec:
           annotations:
             runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastserviceunserved
             runbook: docs/operations/monitoring.md#holdfastserviceunserved
-            summary: No server serves the share, keyspace or S3 volume {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }}
+            summary: No server serves the share, keyspace or store with the volume {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }}
             description: Its clients wait. Run holdfast explain volume to see the cause.
         - alert: HoldfastShareUnserved
           expr: max by (volume) (holdfast_volume_unserved) > 0
@@ -1424,7 +1430,7 @@ spec:
           annotations:
             runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfastshareunserved
             runbook: docs/operations/monitoring.md#holdfastshareunserved
-            summary: No server serves the share, keyspace or S3 volume {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }}
+            summary: No server serves the share, keyspace or store with the volume {{ with printf "holdfast_volume_replicas_wanted{volume='%s'}" $labels.volume | query }}{{ . | first | label "name" }} {{ . | first | label "claim" }}{{ else }}{{ $labels.volume }}{{ end }}
             description: Its clients wait. Run holdfast explain volume to see the cause.
         - alert: HoldfastServiceRefusing
           expr: max by (kind, name) (holdfast_service_refusing) > 0
@@ -1472,6 +1478,26 @@ spec:
             runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfasts3errors
             runbook: docs/operations/monitoring.md#holdfasts3errors
             summary: The S3 store {{ $labels.store }} fails {{ $value | humanizePercentage }} of its requests
+            description: Run holdfast explain, and read the logs of its servers.
+        - alert: HoldfastTableStoreFull
+          expr: max by (name) (holdfast_service_fill_ratio{kind="tables"}) > 0.85
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfasttablestorefull
+            runbook: docs/operations/monitoring.md#holdfasttablestorefull
+            summary: A part of the table store {{ $labels.name }} is {{ $value | humanizePercentage }} full
+            description: Raise the size of its TableStore, or delete items, indexes or tables.
+        - alert: HoldfastTableErrors
+          expr: >-
+            sum by (name) (rate(holdfast_service_requests_total{kind="tables", code=~"InternalServerError|ThrottlingException"}[5m]))
+            / sum by (name) (rate(holdfast_service_requests_total{kind="tables"}[5m])) > 0.01
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            runbook_url: https://docs.example.com/holdfast/operations/monitoring.md#holdfasttableerrors
+            runbook: docs/operations/monitoring.md#holdfasttableerrors
+            summary: The table store {{ $labels.name }} fails or throttles {{ $value | humanizePercentage }} of its requests
             description: Run holdfast explain, and read the logs of its servers.
         - alert: HoldfastVolumeDegraded
           expr: holdfast_volume_replicas_healthy < holdfast_volume_replicas_wanted

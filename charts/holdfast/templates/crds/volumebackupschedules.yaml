@@ -178,8 +178,8 @@ spec:
                 type: object
               service:
                 description: |-
-                  `keyspace/NAME`, or in the namespace of the StorageCluster `s3/NAME`: selects only the claims of that Keyspace or
-                  S3Store, also those that it gets later. Allowed: at most 80 characters.
+                  `keyspace/NAME`, `tables/NAME`, or in the namespace of the StorageCluster `s3/NAME`: selects only the claims of that
+                  Keyspace, TableStore or S3Store, also those that it gets later. Allowed: at most 80 characters.
                 maxLength: 80
                 nullable: true
                 type: string
@@ -196,9 +196,9 @@ spec:
                 nullable: true
                 type: string
               together:
-                description: >-
-                  Whether the backups of all selected claims, at most 64, show the same instant.
-                  Those of an S3Store always do.
+                description: |-
+                  Whether the backups of all selected claims, at most 64, show the same instant. Those of an S3Store or a TableStore
+                  always do.
                 type: boolean
             required:
             - keep

@@ -138,8 +138,8 @@ spec:
                 type: object
               service:
                 description: |-
-                  `keyspace/NAME`, or in the namespace of the StorageCluster `s3/NAME`: selects only the claims of that Keyspace or
-                  S3Store, also those that it gets later. Allowed: at most 80 characters.
+                  `keyspace/NAME`, `tables/NAME`, or in the namespace of the StorageCluster `s3/NAME`: selects only the claims of that
+                  Keyspace, TableStore or S3Store, also those that it gets later. Allowed: at most 80 characters.
                 maxLength: 80
                 nullable: true
                 type: string

@@ -186,10 +186,11 @@ spec:
                 - share
                 - keyspace
                 - s3
+                - tables
                 nullable: true
                 type: string
                 x-kubernetes-validations:
-                - message: "a volume cannot become a share, a keyspace or a part of an S3 store, nor stop being one: clone it"
+                - message: "a volume cannot become a share, a keyspace or a part of a store, nor stop being one: clone it"
                   rule: self == oldSelf
               size:
                 description: >-
@@ -267,7 +268,7 @@ spec:
               rule: has(self.source) == has(oldSelf.source)
             - message: "the encryption of a volume cannot be changed: restore a backup of it to another volume"
               rule: has(self.encryption) == has(oldSelf.encryption)
-            - message: "a volume cannot become a share, a keyspace or a part of an S3 store, nor stop being one: clone it"
+            - message: "a volume cannot become a share, a keyspace or a part of a store, nor stop being one: clone it"
               rule: has(self.service) == has(oldSelf.service)
           status:
             description: Observed state of the volume.

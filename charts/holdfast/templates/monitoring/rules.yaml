@@ -42,7 +42,7 @@ spec:
           labels: { severity: critical }
           annotations:
             {{- include "holdfast.runbook" (list $ (lower $alert)) | nindent 12 }}
-            summary: No server serves the share, keyspace or S3 volume {{ $volume }}
+            summary: No server serves the share, keyspace or store with the volume {{ $volume }}
             description: Its clients wait. Run holdfast explain volume to see the cause.
         {{- end }}
         - alert: HoldfastServiceRefusing
@@ -86,6 +86,24 @@ spec:
           annotations:
             {{- include "holdfast.runbook" (list . "holdfasts3errors") | nindent 12 }}
             summary: The S3 store {{ `{{ $labels.store }}` }} fails {{ `{{ $value | humanizePercentage }}` }} of its requests
+            description: Run holdfast explain, and read the logs of its servers.
+        - alert: HoldfastTableStoreFull
+          expr: max by (name) (holdfast_service_fill_ratio{kind="tables"}) > 0.85
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfasttablestorefull") | nindent 12 }}
+            summary: A part of the table store {{ `{{ $labels.name }}` }} is {{ `{{ $value | humanizePercentage }}` }} full
+            description: Raise the size of its TableStore, or delete items, indexes or tables.
+        - alert: HoldfastTableErrors
+          expr: >-
+            sum by (name) (rate(holdfast_service_requests_total{kind="tables", code=~"InternalServerError|ThrottlingException"}[5m]))
+            / sum by (name) (rate(holdfast_service_requests_total{kind="tables"}[5m])) > 0.01
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            {{- include "holdfast.runbook" (list . "holdfasttableerrors") | nindent 12 }}
+            summary: The table store {{ `{{ $labels.name }}` }} fails or throttles {{ `{{ $value | humanizePercentage }}` }} of its requests
             description: Run holdfast explain, and read the logs of its servers.
         - alert: HoldfastVolumeDegraded
           expr: holdfast_volume_replicas_healthy < holdfast_volume_replicas_wanted

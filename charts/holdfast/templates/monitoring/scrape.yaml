@@ -41,7 +41,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: In
-        values: [agent, keeper, csi-node, csi-controller, mover, shares, keyspaces, s3, s3-cache]
+        values: [agent, keeper, csi-node, csi-controller, mover, shares, keyspaces, s3, s3-cache, tables]
   podMetricsEndpoints:
     - port: http
       interval: {{ .Values.monitoring.scrape.interval }}

@@ -29,13 +29,13 @@ rules:
     verbs: [get, list, watch]
   # Stores of backups, and backups, get their identifiers as annotations. The others get a finalizer.
   - apiGroups: [holdfast.dev]
-    resources: [backupstores, volumemirrors, volumereverts, keyspaces, s3stores, bucketclaims]
+    resources: [backupstores, volumemirrors, volumereverts, keyspaces, s3stores, bucketclaims, tablestores]
     verbs: [get, list, watch, patch]
   - apiGroups: [holdfast.dev]
     resources: [volumebackups]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [holdfast.dev]
-    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, volumemirrors/status, keyspaces/status, s3stores/status, bucketclaims/status]
+    resources: [backupstores/status, volumebackups/status, volumebackupschedules/status, volumemirrors/status, keyspaces/status, s3stores/status, bucketclaims/status, tablestores/status]
     verbs: [patch]
   - apiGroups: [holdfast.dev]
     resources: [volumereverts/status, volumesnapshotschedules/status]
@@ -57,7 +57,7 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list]
-  # To reconcile a Keyspace, an S3Store or a VolumeMirror when one of its claims or Services changes.
+  # To reconcile a Keyspace, an S3Store, a TableStore or a VolumeMirror when one of its claims or Services changes.
   - apiGroups: [""]
     resources: [persistentvolumeclaims, services]
     verbs: [list, watch]
@@ -121,7 +121,7 @@ subjects:
     name: holdfast-operator
     namespace: {{ .Release.Namespace }}
 ---
-# Permissions for the objects of a StorageCluster, a Keyspace or a BucketClaim, in its namespace.
+# Permissions for the objects of a StorageCluster, a Keyspace, a TableStore or a BucketClaim, in its namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -147,7 +147,7 @@ rules:
     verbs: [get, create, patch, delete]
   # The operator restarts storage nodes and agents one by one by deleting their pods. It deletes claims with
   # deletionPolicy Delete, and creates claims for the disks of a former installation. It creates and grows those of Keyspaces,
-  # S3Stores and VolumeMirrors.
+  # S3Stores, TableStores and VolumeMirrors.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch, delete]

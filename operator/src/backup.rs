@@ -9,6 +9,7 @@
 
 mod act;
 mod observe;
+mod parts;
 pub mod plan;
 pub mod reconcile;
 pub mod snapshot;

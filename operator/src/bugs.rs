@@ -25,6 +25,8 @@ holdfast_testkit_planted::bugs! {
     NEWEST_DISK_CLAIMED,
     /// The claim of a keyspace can be deleted while that is served.
     SERVED_CLAIM_UNPROTECTED,
+    /// The claim of a new part of a table store ends with that object until it is bound.
+    NEW_PART_UNPROTECTED,
     /// The deletion of a BucketClaim at a standby waits until the site is primary.
     STANDBY_AWAITS_STORE,
     /// Each reconcile applies its Services and Secrets again.

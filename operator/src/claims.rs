@@ -1,6 +1,6 @@
 //! What controllers need to know about any claim. Pure.
 
-use holdfast_crds::names::KEYSPACE_FINALIZER;
+use holdfast_crds::names::{KEYSPACE_FINALIZER, TABLE_STORE_FINALIZER};
 use holdfast_crds::{Service, ServiceObject, quantity};
 use holdfast_service_names::Kind;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -10,9 +10,11 @@ use kube::core::{Expression, Selector, SelectorExt as _};
 
 use crate::apply::has_finalizer;
 
-/// Whether the claim is deleted, and no Keyspace keeps it in use.
+/// Whether the claim is deleted, and no Keyspace or TableStore keeps it in use.
 pub fn is_ending(claim: &PersistentVolumeClaim) -> bool {
-    claim.metadata.deletion_timestamp.is_some() && !has_finalizer(claim, KEYSPACE_FINALIZER)
+    claim.metadata.deletion_timestamp.is_some()
+        && !has_finalizer(claim, KEYSPACE_FINALIZER)
+        && !has_finalizer(claim, TABLE_STORE_FINALIZER)
 }
 
 /// Whether it is a generic ephemeral volume, which is created again, empty, with each pod.
@@ -41,7 +43,7 @@ pub fn selector(labels: Option<&LabelSelector>, service: Option<&str>) -> Result
     }
     let (object, name) = named_service(service).ok_or_else(|| {
         format!(
-            "spec.service is {service:?}; it must be keyspace/NAME or s3/NAME, and spec.selector selects other claims"
+            "spec.service is {service:?}; it must be keyspace/NAME, s3/NAME or tables/NAME, and spec.selector selects other claims"
         )
     })?;
     Ok(Expression::Equal(object.label.into(), name.into()).into())

@@ -177,6 +177,9 @@ impl Context {
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
     {
+        if !is_object_name(name) {
+            return Ok(None);
+        }
         Api::namespaced(self.client.clone(), namespace).get_opt(name).await
     }
 
@@ -240,4 +243,10 @@ fn event_type(condition: &Condition) -> Option<EventType> {
         (_, "True") if is_bad => Some(EventType::Warning),
         _ => None,
     }
+}
+
+/// A name from a spec becomes a part of a URL, in which other characters could lead out of its namespace.
+pub fn is_object_name(name: &str) -> bool {
+    name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
 }

@@ -2,7 +2,7 @@
 //!
 //! It brings StorageClusters and Volumes into the state that their specs request: workloads, certificates and the
 //! bootstrap of a storage cluster (`cluster`), requests to the metadata plane (`volume`), keyspaces (`keyspace`), buckets
-//! (`s3`), backups (`backup_store`, `backup`, `schedule`), mirrors (`mirror`), reverts (`revert`) and snapshots
+//! (`s3`), tables (`tables`), backups (`backup_store`, `backup`, `schedule`), mirrors (`mirror`), reverts (`revert`) and snapshots
 //! (`snapshot_schedule`). Each of these kinds has one module, and `reconciler` has what
 //! their controllers share. Beside them, it moves pods away from dead Kubernetes nodes (`failover`), and issues the
 //! certificates of agents and storage nodes (`enroll`).
@@ -13,7 +13,7 @@
 //!
 //! It has permission to change objects of its own API group; Services, ServiceAccounts, Secrets, ConfigMaps,
 //! StatefulSets, DaemonSets, Deployments, PodDisruptionBudgets, bindings to the ClusterRoles of the chart, and one
-//! CSIDriver; to delete pods and claims of its clusters; to create and grow the claims of keyspaces, S3 stores and mirrors;
+//! CSIDriver; to delete pods and claims of its clusters; to create and grow the claims of keyspaces, stores and mirrors;
 //! to create and delete VolumeSnapshots; and to create TokenReviews, Leases and Events.
 
 #![forbid(unsafe_code)]
@@ -53,6 +53,7 @@ mod settings;
 #[cfg(test)]
 mod simulation;
 mod snapshot_schedule;
+mod tables;
 mod volume;
 
 use std::sync::Arc;
@@ -60,7 +61,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::Context as _;
 use futures::FutureExt as _;
-use holdfast_crds::{Keyspace, S3Store};
+use holdfast_crds::{Keyspace, S3Store, TableStore};
 use tokio::sync::oneshot;
 
 use crate::cluster::subscription::{self, TriggerReceivers};
@@ -119,11 +120,13 @@ async fn run_controllers(context: Arc<Context>, receivers: TriggerReceivers, shu
     let keyspaces = service::reconcile::run_with_claims::<Keyspace>(&context, shutdown.clone());
     let s3_stores = service::reconcile::run_with_claims::<S3Store>(&context, shutdown.clone());
     let buckets = s3::bucket::controller(&context, shutdown.clone());
+    let tables = service::reconcile::run_with_claims::<TableStore>(&context, shutdown.clone());
     let reverts = revert::reconcile::controller(&context, shutdown.clone());
     let snapshots = snapshot_schedule::reconcile::controller(&context, shutdown.clone());
     let mirrors = mirror::reconcile::controller(&context, shutdown.clone());
     let schedules = schedule::reconcile::controller(&context, shutdown);
     futures::join!(
-        clusters, volumes, stores, backups, schedules, mirrors, keyspaces, s3_stores, buckets, reverts, snapshots
+        clusters, volumes, stores, backups, schedules, mirrors, keyspaces, s3_stores, buckets, tables, reverts,
+        snapshots
     );
 }

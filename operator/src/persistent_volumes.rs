@@ -1,6 +1,7 @@
 //! Changes of PersistentVolumes, and how a claim without a pod gets one.
 
 use holdfast_crds::names::{CSI_DRIVER, TOPOLOGY_NODE};
+use holdfast_crds::quantity;
 use holdfast_reasons::{Obstacle, Reason};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt as _;
@@ -27,6 +28,10 @@ pub async fn some_node(context: &Context, claim: &str) -> Result<Result<String, 
 pub async fn patch_disk(context: &Context, disk: &str, patch: Value) -> Result<(), kube::Error> {
     let volumes: Api<PersistentVolume> = Api::all(context.client.clone());
     ignore_missing(volumes.patch(disk, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop))
+}
+
+pub fn capacity_bytes(disk: &PersistentVolume) -> Option<u64> {
+    quantity::bytes(disk.spec.as_ref()?.capacity.as_ref()?.get("storage")?).ok()
 }
 
 /// Lets a new claim with the name of its former one bind a PersistentVolume.

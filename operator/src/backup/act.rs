@@ -12,7 +12,7 @@ use kube::ResourceExt as _;
 use super::plan::{self, Step, volume_of};
 use super::snapshot::{self, Locks};
 use super::source::{Snapshot, Sources, not_ready};
-use super::status;
+use super::{parts, status};
 use crate::backup_store::mover;
 use crate::cluster::build::fingerprint;
 use crate::context::Mover;
@@ -58,6 +58,7 @@ impl Making<'_> {
             let volume = sources.volume_of(spec.claim.as_deref().unwrap_or_default()).await?;
             let (snapshot, achieved) =
                 snapshot::take(sources, locks, (self.backup, &self.mover.store_id), &volume).await?;
+            parts::check_group(&sources.client, self.backup, &volume).await?;
             self.status.consistency = achieved.or(self.status.consistency);
             (volume, snapshot, spec.claim.clone())
         };

@@ -10,7 +10,7 @@ mod csi;
 mod hosts;
 mod local;
 mod nodes;
-mod pool;
+pub mod pool;
 mod shares;
 mod unprivileged;
 

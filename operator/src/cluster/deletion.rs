@@ -113,7 +113,7 @@ pub async fn finish_deletion(
     Ok(None)
 }
 
-/// The Keyspaces and S3Stores that have these volumes. Their volumes never count as attached.
+/// The Keyspaces and stores that have these volumes. Their volumes never count as attached.
 async fn services_on(context: &Context, volumes: &[&Volume]) -> Result<Vec<String>, kube::Error> {
     let names: BTreeSet<String> =
         volumes.iter().filter(|it| it.spec.service.is_some()).map(|it| it.name_any()).collect();
@@ -121,7 +121,11 @@ async fn services_on(context: &Context, volumes: &[&Volume]) -> Result<Vec<Strin
         return Ok(Vec::new());
     }
     let mut services = Vec::new();
-    for ServiceObject { resource, .. } in Kind::ALL.into_iter().filter_map(|kind| Service::from(kind).object()) {
+    // Only kinds with volumes are listed: the right to a newer kind may not have been installed with an update.
+    let has_volume = |service: &Service| volumes.iter().any(|volume| volume.spec.service == Some(*service));
+    let kinds: Vec<_> =
+        Kind::ALL.map(Service::from).into_iter().filter(has_volume).filter_map(Service::object).collect();
+    for ServiceObject { resource, .. } in kinds {
         let title = |object: DynamicObject| {
             let status = &object.data["status"];
             names.get(status["volume"].as_str().or(status["volumes"][0].as_str())?)?;

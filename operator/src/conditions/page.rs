@@ -14,7 +14,7 @@ struct Kind {
     note: &'static str,
 }
 
-const KINDS: [Kind; 13] = [
+const KINDS: [Kind; 14] = [
     Kind {
         name: "StorageCluster",
         place: Place::Cluster,
@@ -171,6 +171,17 @@ const KINDS: [Kind; 13] = [
             (condition::RECONCILING, "it waits for its store"),
             (condition::STALLED, "it makes no progress until somebody acts"),
             (condition::DELETION_BLOCKED, "it is deleted, and its keys or its bucket cannot be deleted yet"),
+        ],
+        note: "",
+    },
+    Kind {
+        name: "TableStore",
+        place: Place::Tables,
+        conditions: &[
+            (condition::READY, "clients can use it"),
+            (condition::RECONCILING, "it waits for a claim or for a server"),
+            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::DEGRADED, "it works, but a replica of a volume is missing or behind, or a claim was deleted"),
         ],
         note: "",
     },

@@ -41,7 +41,7 @@ pub async fn observe(context: &Context, keyspace: &Keyspace) -> Result<Observed,
         && !keyspace.is_deleted()
     {
         observed.served = volume.client.keyspace(&volume.volume).await.map_err(|error| volume.unserved(&error));
-        let target = objects::target_name(&volume.volume.volume_id);
+        let target = objects::ENDPOINT.target_name(volume);
         observed.target = context.get(&volume.object.spec.cluster_ref.namespace, &target).await?;
         observed.alias = unless_refused::<Keyspace, _>(context.get(namespace, name).await)?;
         let names = objects::secrets(keyspace)

@@ -1,8 +1,8 @@
 //! Decides what a Keyspace needs next, and what its status is. Pure.
 
-use holdfast_crds::names::{KEYSPACE_FINALIZER, condition};
+use holdfast_crds::names::KEYSPACE_FINALIZER;
 use holdfast_crds::{DataPolicy, Keyspace, KeyspaceTls, quantity};
-use holdfast_reasons::{Meaning, Obstacle, Reason};
+use holdfast_reasons::{Obstacle, Reason};
 use holdfast_service_names::keyspace_volume_bytes;
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
@@ -10,11 +10,9 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
 
-use super::objects::{self, AUTHORITY_KEY, ENDPOINT_KEY};
+use super::objects::{self, AUTHORITY_KEY, ENDPOINT, ENDPOINT_KEY};
 use super::observe::Observed;
-use crate::apply;
 use crate::service::change::Change;
-use crate::service::claim::ObservedClaim;
 use crate::service::owner::{Owner as _, reference_to};
 use crate::service::plan::{Plan, Planned, Secrets};
 
@@ -36,13 +34,10 @@ pub fn serve(plan: &mut Plan<'_, Keyspace>, observed: &Observed) -> Planned<Keys
     plan.change(volume.record_for(keyspace)?)?;
     plan.status.volume = Some(volume.object.name_any());
     volume.note_health(&mut plan.conditions);
-    if claim.object.metadata.deletion_timestamp.is_some() {
-        let Meaning { text, action, .. } = Reason::ClaimTerminating.meanings()[0];
-        plan.conditions.set(condition::DEGRADED, true, Reason::ClaimTerminating, format!("{text}: {action}"));
-    }
+    claim.note_deletion(plan);
 
-    let target = objects::target(&volume.object, &volume.volume.volume_id, volume.port()?);
-    let alias = objects::alias(keyspace, &target, &observed.cluster_domain);
+    let target = ENDPOINT.target(volume)?;
+    let alias = ENDPOINT.alias(keyspace, &target, &observed.cluster_domain);
     plan.change(Change::apply(target, observed.target.as_ref()))?;
     let address = observed.target.as_ref().and_then(|target| target.spec.as_ref()?.cluster_ip.clone());
 
@@ -63,10 +58,9 @@ pub fn serve(plan: &mut Plan<'_, Keyspace>, observed: &Observed) -> Planned<Keys
 }
 
 pub fn delete(plan: &Plan<'_, Keyspace>, observed: &Observed) -> Planned<Keyspace> {
-    let Some(ObservedClaim { object: claim, .. }) = &observed.claim else { return Ok(()) };
-    if apply::has_finalizer(claim, KEYSPACE_FINALIZER) {
-        plan.change([Change::merge(claim, apply::finalizer_patch(claim, KEYSPACE_FINALIZER, false))])?;
-    }
+    let Some(observed_claim) = &observed.claim else { return Ok(()) };
+    plan.change(observed_claim.release(KEYSPACE_FINALIZER))?;
+    let claim = &observed_claim.object;
     // A keyspace that never had a volume has not taken over a claim that it may have found.
     let is_own = plan.status.volume.is_some() && plan.owner.check_label(claim).is_ok();
     plan.change((is_own && plan.owner.spec.deletion_policy == DataPolicy::Delete).then(|| Change::delete(claim)))
@@ -109,7 +103,7 @@ fn settings(
     let further = address.into_iter().chain(spec.server_names.iter().map(|name| name.trim())).map(str::to_owned);
     v1::KeyspaceSettings {
         tls: tls.into(),
-        names: objects::host_names(keyspace, cluster_domain).into_iter().chain(further).collect(),
+        names: ENDPOINT.host_names(keyspace, cluster_domain).into_iter().chain(further).collect(),
         url: objects::endpoint(keyspace),
         authority_generation: spec.credentials_generation.unwrap_or(0).unsigned_abs(),
         history_seconds: spec.history_seconds.unwrap_or(0).unsigned_abs().into(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use holdfast_backup_mirror::{Claim, Names};
 use holdfast_backup_site::Candidate;
-use holdfast_crds::names::{APART, CREATED_BY_MIRROR, CSI_DRIVER, GROUP};
+use holdfast_crds::names::{APART, CREATED_BY_MIRROR, CSI_DRIVER, GROUP, LABEL_TABLE_STORE};
 use holdfast_crds::{MirrorRole, MirrorStanding, Volume, VolumeMirror};
 use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::calls;
@@ -18,7 +18,7 @@ use kube::runtime::reflector::ObjectRef;
 
 use super::plan;
 use crate::backup::source::{Sources, not_ready};
-use crate::claims::{bound_disk, is_ending, is_ephemeral};
+use crate::claims::{bound_disk, is_ending, is_ephemeral, select};
 use crate::context::{Context, cached};
 
 /// For each member. A record of the journal has them once for each point.
@@ -74,7 +74,11 @@ impl Claims<'_> {
 
     pub async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Obstacle>>, Obstacle> {
         let mut candidates = Vec::new();
-        for claim in self.api().list(&ListParams::default()).await.map_err(not_ready)? {
+        let claims = self.api().list(&ListParams::default()).await.map_err(not_ready)?.items;
+        if self.mirror.metadata.deletion_timestamp.is_none() {
+            candidates.extend(omitted_part(&claims, &self.selector).map(Err));
+        }
+        for claim in claims {
             let name = claim.name_any();
             let is_selected = self.selector.matches(claim.labels()) && !is_ephemeral(&claim);
             let disk = bound_disk(&claim);
@@ -137,6 +141,16 @@ impl Claims<'_> {
             .filter(|source| source.driver == CSI_DRIVER)
             .map(|source| source.volume_handle))
     }
+}
+
+/// A TableStore gets further claims without the labels of its users, and a point without one of them cannot be served.
+fn omitted_part(claims: &[PersistentVolumeClaim], selector: &Selector) -> Option<Obstacle> {
+    let mut omitted_claims = select(claims, selector).into_iter().filter(|claim| !selector.matches(claim.labels()));
+    let store = omitted_claims.find_map(|claim| claim.labels().get(LABEL_TABLE_STORE))?;
+    let message = format!(
+        "spec.selector must select all claims of the TableStore {store}; label them, or set spec.service to tables/{store}"
+    );
+    Some(Obstacle::new(Reason::InvalidMirror, message))
 }
 
 fn has_traces(names: &Names, object: &Volume) -> bool {

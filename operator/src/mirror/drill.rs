@@ -182,7 +182,7 @@ fn persistent_volume(name: &str, claim: &PersistentVolumeClaim, mut spec: Persis
 
 fn volume(name: &str, claim: &PersistentVolumeClaim, origin: VolumeSpec, snapshot: &str) -> Volume {
     let source = Some(VolumeSource { snapshot: Some(snapshot.into()), ..VolumeSource::default() });
-    // A keyspace or a part of an S3 store needs an object of its own to be served.
+    // A keyspace or a part of a store needs an object of its own to be served.
     let service = origin.service.filter(|service| service.object().is_none());
     let mut volume = Volume::new(name, VolumeSpec { source, service, ..origin });
     let about =

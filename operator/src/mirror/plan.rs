@@ -189,10 +189,10 @@ fn remedy(mirror: &VolumeMirror, status: &VolumeMirrorStatus, reason: Reason) ->
         Reason::WaitingForRelease => format!("; set spec.role to Standby there, or if that site is lost, {force} here"),
         Reason::MembersInUse => "; stop these pods".into(),
         Reason::NameTaken => "; save the data of the claim if it is needed, and delete it, with its Keyspace if it \
-                              has one; for the claim of an S3Store, delete that with deletionPolicy Delete, and create it \
+                              has one; for the claim of a store, delete that with deletionPolicy Delete, and create it \
                               again; a claim of a standby must have no data source".into(),
         Reason::StandbyUnfit => "; if its class is the cause, first set spec.storageClassName to one like that of the \
-                                 primary; delete its Keyspace too, if it has one, and create that again".into(),
+                                 primary; delete its Keyspace or TableStore too, if it has one, and create that again".into(),
         Reason::BackupGone | Reason::BackupDamaged if status.role == Some(MirrorStanding::Standby) && !is_forced => {
             format!("; the next point of the primary repairs that; without a primary, {force}")
         }

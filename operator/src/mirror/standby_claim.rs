@@ -2,7 +2,7 @@
 
 use holdfast_backup_mirror::{Claim, Member};
 use holdfast_crds::names::{CREATED_BY_MIRROR, CSI_DRIVER};
-use holdfast_crds::{S3Store, Service, VolumeMirror, quantity};
+use holdfast_crds::{S3Store, Service, TableStore, VolumeMirror, quantity};
 use holdfast_reasons::{Obstacle, Reason};
 use holdfast_service_names::Kind;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements};
@@ -13,22 +13,24 @@ use kube::core::{Selector, SelectorExt as _};
 use serde_json::json;
 
 use super::claims::{Claims, portable};
+use crate::backup::source::Sources;
 use crate::claims::{bound_disk, requested_bytes};
 use crate::object::Object;
 use crate::persistent_volumes::SELECTED_NODE;
 use crate::s3::store::objects as s3;
 use crate::service::change::{Change, StepError};
 use crate::service::owner::Owner as _;
+use crate::service::parts::{claim_name, part_of_claim};
+use crate::tables::objects as tables;
 
 enum Observed {
     Present {
         claim: Box<PersistentVolumeClaim>,
         is_of_other_driver: bool,
     },
-    /// The member is a part of this S3Store, and `is_next` if the part before it is bound.
+    /// The member is a part of a store of this site, and `is_next` if the part before it is bound.
     MissingPart {
-        store: Box<S3Store>,
-        part: usize,
+        creation: Change,
         is_next: bool,
     },
     Missing {
@@ -62,20 +64,45 @@ async fn observe(claims: &Claims<'_>, request: &Request<'_>) -> Result<Observed,
         };
         return Ok(Observed::Present { claim: Box::new(claim), is_of_other_driver });
     }
-    if request.kind() == Some(Kind::S3Store)
-        && claims.sources.namespace == claims.sources.cluster.namespace
-        && let Some((store, part)) = s3::part_of_claim(name)
-        && let Some(store) = Api::<S3Store>::all(client()).get_opt(store).await?.filter(|store| !store.is_deleted())
+    if let Some(kind) = request.kind()
+        && let Some((store, part)) = part_of_claim(kind, name)
+        && let Some(creation) = part_creation(claims, kind, store, part, request.member.size_bytes).await?
     {
         let is_next = part > 0
-            && claims.api().get_opt(&s3::claim_name(&store, part - 1)).await?.as_ref().and_then(bound_disk).is_some();
-        return Ok(Observed::MissingPart { store: Box::new(store), part, is_next });
+            && claims.api().get_opt(&claim_name(kind, store, part - 1)).await?.as_ref().and_then(bound_disk).is_some();
+        return Ok(Observed::MissingPart { creation, is_next });
     }
     let class = match &*request.claim().storage_class {
         "" => None,
         name => Api::<StorageClass>::all(client()).get_opt(name).await?,
     };
     Ok(Observed::Missing { has_class: class.is_some_and(|class| class.provisioner == CSI_DRIVER) })
+}
+
+/// The claim gets its data from the mirror, so it may replace one that was deleted. `None`: this site lacks the store.
+async fn part_creation(
+    claims: &Claims<'_>,
+    kind: Kind,
+    store: &str,
+    part: usize,
+    bytes: u64,
+) -> Result<Option<Change>, kube::Error> {
+    let Sources { context, namespace, cluster, .. } = &claims.sources;
+    Ok(match kind {
+        Kind::S3Store if *namespace == cluster.namespace => {
+            let store = Api::<S3Store>::all(context.client.clone()).get_opt(store).await?;
+            store
+                .filter(|store| !store.is_deleted())
+                .map(|store| s3::claim(&store, namespace, part, bytes).replacement())
+        }
+        Kind::TableStore => {
+            let store = context.get::<TableStore>(namespace, store).await?;
+            store
+                .filter(|store| !store.is_deleted())
+                .map(|store| tables::claim(&store, part, bytes, None).replacement())
+        }
+        Kind::S3Store | Kind::Share | Kind::Keyspace => None,
+    })
 }
 
 impl Request<'_> {
@@ -98,16 +125,8 @@ impl Request<'_> {
                 Ok((!is_bound && !claim.annotations().contains_key(SELECTED_NODE))
                     .then(|| Change::select_node(&**claim)))
             }
-            // The S3Store creates its first claim itself, and takes a gap for a loss.
-            Observed::MissingPart { is_next: false, .. } => Ok(None),
-            // It adds data volumes only while it is served.
-            Observed::MissingPart { store, part, .. } => {
-                let mut claim =
-                    s3::claim(store, &self.mirror.namespace().unwrap_or_default(), *part, self.member.size_bytes);
-                // It gets its data from the mirror, so it may replace one that was deleted.
-                claim.had_volume = false;
-                claim.creation().map(Some)
-            }
+            // A store creates its first claim itself, and takes a gap for a loss. It adds others only while it is served.
+            Observed::MissingPart { creation, is_next } => Ok(is_next.then(|| creation.clone())),
             Observed::Missing { has_class } => self.creation(*has_class).map(Some),
         }
     }

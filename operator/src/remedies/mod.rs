@@ -11,5 +11,6 @@ mod keyspaces;
 mod kubelet;
 mod mirrors;
 mod stores;
+mod tables;
 mod volumes;
 mod world;

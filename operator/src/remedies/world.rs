@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use anyhow::{Context as _, Result, ensure};
 use futures::FutureExt as _;
 use holdfast_crds::names::{CSI_DRIVER, TOPOLOGY_NODE};
-use holdfast_crds::{ClusterRef, Keyspace, S3Store};
+use holdfast_crds::{ClusterRef, Keyspace, S3Store, TableStore};
 use holdfast_reasons::{Place, Reason};
 use holdfast_testkit_cluster::{Cluster, wait_for};
 use holdfast_testkit_kubernetes::api_server::ApiServer;
@@ -187,6 +187,7 @@ impl World {
         tokio::spawn(mirror::reconcile::controller(context, never()));
         tokio::spawn(service::reconcile::run_with_claims::<Keyspace>(context, never()));
         tokio::spawn(service::reconcile::run_with_claims::<S3Store>(context, never()));
+        tokio::spawn(service::reconcile::run_with_claims::<TableStore>(context, never()));
         tokio::spawn(s3::bucket::controller(context, never()));
         tokio::spawn(provisioner::run(self.api.clone(), cluster, self.client.clone(), replicas));
     }

@@ -5,7 +5,6 @@ pub mod objects;
 mod observe;
 mod plan;
 mod sizes;
-mod sources;
 
 use holdfast_crds::S3Store;
 use holdfast_crds::names::S3_FINALIZER;

@@ -42,7 +42,7 @@ impl<'a> Observed<'a> {
         let group_name = format!("{}-{}", self.schedule.uid().unwrap_or_default(), time.as_second());
         if self.schedule.spec.together {
             let is_busy = self.backups.iter().any(VolumeBackup::is_under_way);
-            return self.due_in_group(BackupGroup { name: group_name, claims: self.claims.to_vec() }, is_busy, time);
+            return self.due_in_group(&BackupGroup { name: group_name, claims: self.claims.to_vec() }, is_busy, time);
         }
         let is_busy = |claim: &String| self.of(claim).any(VolumeBackup::is_under_way);
         let mut due = Vec::new();
@@ -50,33 +50,54 @@ impl<'a> Observed<'a> {
         for claim in self.claims {
             match self.stores.get(claim) {
                 Some(store) => stores.entry(store).or_default().push(claim.clone()),
-                None if self.exists(claim, time) || is_busy(claim) => {}
-                None => due.push(self.backup(claim, time, None)),
+                None if self.exists(&self.name(claim, time)) || is_busy(claim) => {}
+                None => due.push(self.backup(&self.name(claim, time), claim, None)),
             }
         }
-        // The index of an S3 store names data in its other claims, so they must be of one instant.
+        // Each part of a store names data in its other claims, so they must be of one instant.
         for (store, claims) in stores {
             let is_busy = claims.iter().any(is_busy);
             let name = format!("{group_name}-{store:.STORE_NAME_BYTES_MAX$}");
-            due.extend(self.due_in_group(BackupGroup { name, claims }, is_busy, time));
+            due.extend(self.due_in_group(&BackupGroup { name, claims }, is_busy, time));
         }
         due
     }
 
-    /// A group keeps its claims once it has begun. `is_busy`: it must not begin now.
-    fn due_in_group(&self, new: BackupGroup, is_busy: bool, time: Timestamp) -> Vec<VolumeBackup> {
-        let mut groups = self.backups.iter().filter_map(|backup| backup.spec.group.as_ref());
-        let group = match groups.find(|group| group.name == new.name) {
-            Some(begun) => begun,
-            None if is_busy => return Vec::new(),
-            None => &new,
-        };
-        let missing = group.claims.iter().filter(|claim| !self.exists(claim, time));
-        missing.map(|claim| self.backup(claim, time, Some(group.clone()))).collect()
+    /// A group keeps its claims once it has begun. If it fails because a store has got another, a further group follows at once.
+    /// `is_busy`: none must begin now.
+    fn due_in_group(&self, new: &BackupGroup, is_busy: bool, time: Timestamp) -> Vec<VolumeBackup> {
+        let mut attempt = 1;
+        loop {
+            let suffix = if attempt == 1 { String::new() } else { format!(".{attempt}") };
+            let group_name = format!("{}{suffix}", new.name);
+            let mut groups = self.backups.iter().filter_map(|backup| backup.spec.group.as_ref());
+            let group = match groups.find(|group| group.name == group_name) {
+                Some(begun) if self.has_missed_part(begun, &new.claims) => {
+                    attempt += 1;
+                    continue;
+                }
+                Some(begun) => begun.clone(),
+                None if is_busy => return Vec::new(),
+                None => BackupGroup { name: group_name, claims: new.claims.clone() },
+            };
+            let backups = group
+                .claims
+                .iter()
+                .map(|claim| self.backup(&(self.name(claim, time) + &suffix), claim, Some(group.clone())));
+            return backups.filter(|backup| !self.exists(&backup.name_any())).collect();
+        }
     }
 
-    fn exists(&self, claim: &str, time: Timestamp) -> bool {
-        self.of(claim).any(|backup| backup.name_any() == self.name(claim, time))
+    /// `claims`: those that the group would have now.
+    fn has_missed_part(&self, group: &BackupGroup, claims: &[String]) -> bool {
+        let members = self.backups.iter().filter(|backup| backup.spec.group.as_ref() == Some(group));
+        let mut failures = members.filter_map(|backup| backup.holding(condition::STALLED));
+        failures.any(|failure| failure.reason == Reason::InvalidSource.code())
+            && claims.iter().any(|claim| self.stores.contains_key(claim) && !group.claims.contains(claim))
+    }
+
+    fn exists(&self, name: &str) -> bool {
+        self.backups.iter().any(|backup| backup.metadata.name.as_deref() == Some(name))
     }
 
     /// Objects of former times that stand for no backup that can be restored, or that ever could. `is_locked`: the store has
@@ -85,7 +106,8 @@ impl<'a> Observed<'a> {
         let current = |backup: &VolumeBackup| Some(self.name(backup.spec.claim.as_ref()?, self.times.last(self.now)?));
         let is_failed = |backup: &&VolumeBackup| {
             let is_stalled = backup.holding(condition::STALLED).is_some() && !(is_locked && backup.has_vanished());
-            (is_stalled || self.is_stuck(backup)) && current(backup) != Some(backup.name_any())
+            (is_stalled || self.is_stuck(backup))
+                && current(backup).is_none_or(|name| !backup.name_any().starts_with(&name))
         };
         self.backups.iter().filter(is_failed).collect()
     }
@@ -257,12 +279,12 @@ impl<'a> Observed<'a> {
         format!("{schedule}-{}-{}-{hash:06x}", format!("{claim:.150}").replace('.', "-"), time.strftime("%Y%m%d-%H%M"))
     }
 
-    fn backup(&self, claim: &str, time: Timestamp, group: Option<BackupGroup>) -> VolumeBackup {
+    fn backup(&self, name: &str, claim: &str, group: Option<BackupGroup>) -> VolumeBackup {
         let store = self.schedule.spec.store.clone();
         let consistency = self.schedule.spec.consistency;
         let spec =
             VolumeBackupSpec { store, claim: Some(claim.into()), consistency, group, ..VolumeBackupSpec::default() };
-        let mut backup = VolumeBackup::new(&self.name(claim, time), spec);
+        let mut backup = VolumeBackup::new(name, spec);
         backup.labels_mut().insert(LABEL_SCHEDULE.into(), self.schedule.name_any());
         backup
     }

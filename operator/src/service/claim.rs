@@ -1,7 +1,8 @@
 //! [`Claim`]: one claim of a service. What it needs next is decided purely.
 
+use holdfast_crds::names::condition;
 use holdfast_crds::{Service, quantity};
-use holdfast_reasons::{Obstacle, Reason};
+use holdfast_reasons::{Meaning, Obstacle, Reason};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Api, ResourceExt as _};
@@ -31,6 +32,8 @@ pub struct Claim<'a, K> {
     /// The PersistentVolume that a deleted claim of this name has left.
     pub former_disk: Option<String>,
     pub had_volume: bool,
+    /// Its servers move data to its volume before Kubernetes has bound it, so it is protected from the beginning.
+    pub is_used_unbound: bool,
     /// Keeps it while its owner exists, as a pod would.
     pub finalizer: Option<&'static str>,
 }
@@ -74,6 +77,21 @@ impl ObservedClaim {
         };
         Ok(ObservedClaim { object, disk, volume })
     }
+
+    /// Reports it if only the finalizer of its owner keeps it.
+    pub fn note_deletion<K: Reconciled>(&self, plan: &mut Plan<'_, K>) {
+        if self.object.metadata.deletion_timestamp.is_some() {
+            let Meaning { text, action, .. } = Reason::ClaimTerminating.meaning_at(K::PLACE(condition::DEGRADED));
+            plan.conditions.set(condition::DEGRADED, true, Reason::ClaimTerminating, format!("{text}: {action}"));
+        }
+    }
+
+    /// Removes the finalizer. `None`: it does not have it.
+    pub fn release(&self, finalizer: &str) -> Option<Change> {
+        let claim = &self.object;
+        apply::has_finalizer(claim, finalizer)
+            .then(|| Change::merge(claim, apply::finalizer_patch(claim, finalizer, false)))
+    }
 }
 
 impl<K: Reconciled> Claim<'_, K> {
@@ -102,7 +120,12 @@ impl<K: Reconciled> Claim<'_, K> {
         if matches!(step, ClaimStep::Use { .. }) { Ok(observed) } else { Err(self.pending(plan)) }
     }
 
-    pub fn creation(&self) -> Result<Change, Obstacle> {
+    /// Creates it, also if it has had a volume.
+    pub fn replacement(&self) -> Change {
+        Change::CreateClaim(self.object())
+    }
+
+    fn creation(&self) -> Result<Change, Obstacle> {
         if self.had_volume && self.former_disk.is_none() {
             return Err(self.lost());
         }
@@ -134,6 +157,10 @@ impl<K: Reconciled> Claim<'_, K> {
             claim.0["spec"]["volumeName"] = json!(disk);
             claim.0["metadata"]["ownerReferences"] = json!([]);
         }
+        if self.is_used_unbound {
+            claim.0["metadata"]["ownerReferences"] = json!([]);
+            claim.0["metadata"]["finalizers"] = json!(self.finalizer.as_slice());
+        }
         self.label.iter().for_each(|(label, value)| claim.0["metadata"]["labels"][label] = json!(value));
         claim
     }
@@ -145,7 +172,7 @@ impl<K: Reconciled> Claim<'_, K> {
         let persistent_volume = spec.volume_name.filter(|name| !name.is_empty());
         // A claim without data ends with the object, so that a service that could not be created can be made anew.
         // One with data has no owner: the garbage collector would follow a policy that was changed a moment ago.
-        let is_owned = persistent_volume.is_none();
+        let is_owned = persistent_volume.is_none() && !self.is_used_unbound;
         let owner = reference_to(self.owner);
         let mut owners = claim.owner_references().to_vec();
         let is_of_predecessor = owners.iter().any(|other| other.kind == owner.kind && other.uid != owner.uid);

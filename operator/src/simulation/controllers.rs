@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::sync::{Arc, OnceLock};
 
-use holdfast_crds::{BackupStore, BackupStoreStatus, BucketClaim, ClusterRef, Keyspace, S3Store};
+use holdfast_crds::{BackupStore, BackupStoreStatus, BucketClaim, ClusterRef, Keyspace, S3Store, TableStore};
 use holdfast_reasons::Obstacle;
 use holdfast_testkit_kubernetes::api_server::ApiServer;
 use holdfast_testkit_kubernetes::dice::Dice;
@@ -136,6 +136,7 @@ impl Operator for Controllers {
         self.reconcile(&ServiceReconciler::<Keyspace>(PhantomData)).await;
         self.reconcile(&ServiceReconciler::<S3Store>(PhantomData)).await;
         self.reconcile(&ServiceReconciler::<BucketClaim>(PhantomData)).await;
+        self.reconcile(&ServiceReconciler::<TableStore>(PhantomData)).await;
         self.reconcile(&MirrorReconciler).await;
         janitor::sweep(&self.context, &self.schedules.tests).await;
         let client = self.context.running(&self.cluster).unwrap().client;

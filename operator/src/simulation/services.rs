@@ -1,9 +1,12 @@
-//! Runs the controllers of a Keyspace, an S3Store and a BucketClaim, and in every second seed of their mirrors between two sites.
+//! Runs the controllers of a Keyspace or a TableStore, of an S3Store and of a BucketClaim, and in every second seed those of
+//! their mirrors between two sites.
+//!
 //! Objects and what was created for them are deleted, and come back without their status. The sites change their roles, the
 //! operator dies at any point, and requests fail before or after they took effect.
 
 mod events;
 mod object;
+mod tables;
 mod user;
 
 use std::fmt::Write as _;
@@ -13,18 +16,20 @@ use holdfast_testkit_kubernetes::dice::Dice;
 use holdfast_testkit_kubernetes::kubernetes::WORKERS;
 use serde_json::json;
 
-use self::object::{BUCKET, KEYSPACE, KEYSPACE_CLAIM, MIRRORS, STORE};
+use self::object::{BUCKET, KEYSPACE, KEYSPACE_CLAIM, MIRRORS, Object, STORE, TABLES};
 use self::user::User;
 use super::controllers::World;
 use super::{EVENTS, ROUNDS_MAX, with_simulated_clock};
 
 const SEEDS: u64 = 12;
 /// The kinds whose controllers are under test.
-const RESOURCES: [&str; 4] = ["keyspaces", "s3stores", "bucketclaims", "volumemirrors"];
+const RESOURCES: [&str; 5] = ["tablestores", "keyspaces", "s3stores", "bucketclaims", "volumemirrors"];
 
 struct Simulation {
     /// The first one is to be the primary.
     sites: Vec<World>,
+    /// The keyspace or the table store.
+    database: Object,
     users: [User; 2],
     dice: Dice,
     size_mib: u64,
@@ -33,7 +38,7 @@ struct Simulation {
 }
 
 impl Simulation {
-    fn new(seed: u64) -> Simulation {
+    fn new(seed: u64, database: Object) -> Simulation {
         let mut sites = vec![World::start()];
         if seed.is_multiple_of(2) {
             sites.push(sites[0].start_second_site());
@@ -48,7 +53,8 @@ impl Simulation {
         }
         Simulation {
             sites,
-            users: [KEYSPACE, BUCKET].map(User::new),
+            database,
+            users: [database, BUCKET].map(User::new),
             dice: Dice(seed),
             size_mib: 64,
             last_write: 0,
@@ -80,7 +86,7 @@ impl Simulation {
     async fn round(&mut self) -> Result<(), String> {
         for site in &self.sites {
             Box::pin(site.run_services()).await;
-            let reasons = [KEYSPACE, STORE, BUCKET, MIRRORS[0].0, MIRRORS[1].0].map(|object| object.reason(site));
+            let reasons = [self.database, STORE, BUCKET, MIRRORS[0], MIRRORS[1]].map(|object| object.reason(site));
             writeln!(self.log, "  {reasons:?}").unwrap();
             if let Some(violation) = site.violation() {
                 return Err(violation);
@@ -111,15 +117,13 @@ impl Simulation {
 
     fn check_desired_state(&self) -> Result<(), String> {
         let primary = &self.sites[0];
-        let mut expected = [KEYSPACE, STORE, BUCKET].map(|object| (primary, object, "Serving")).to_vec();
+        let mut expected = [self.database, STORE, BUCKET].map(|object| (primary, object, "Serving")).to_vec();
         if let Some(standby) = self.sites.get(1) {
             expected.extend(
-                MIRRORS
-                    .into_iter()
-                    .flat_map(|(mirror, _)| [(primary, mirror, "Mirroring"), (standby, mirror, "Following")]),
+                MIRRORS.into_iter().flat_map(|mirror| [(primary, mirror, "Mirroring"), (standby, mirror, "Following")]),
             );
             expected.extend([
-                (standby, KEYSPACE, "NoServer"),
+                (standby, self.database, "NoServer"),
                 (standby, STORE, "NoServer"),
                 (standby, BUCKET, "WaitingForStore"),
             ]);
@@ -161,8 +165,12 @@ fn search() {
 }
 
 fn simulate(seed: u64) {
+    simulate_with(seed, KEYSPACE);
+}
+
+fn simulate_with(seed: u64, database: Object) {
     with_simulated_clock(async {
-        let mut simulation = Simulation::new(seed);
+        let mut simulation = Simulation::new(seed, database);
         if let Err(violation) = simulation.run().await {
             panic!("seed {seed}: {violation}\n{}{}", simulation.log, simulation.describe());
         }
@@ -174,6 +182,11 @@ fn simulate(seed: u64) {
 #[test]
 fn events_in_any_order_keep_the_data_of_services() {
     search();
+}
+
+#[test]
+fn events_in_any_order_keep_the_data_of_all_parts_of_a_table_store() {
+    holdfast_testkit_seeds::for_each_seed(1..=SEEDS, |seed| simulate_with(seed, TABLES));
 }
 
 /// In the first, a site misses a whole term. In the second, a store is deleted right after the claim with its index.
@@ -190,9 +203,9 @@ fn a_deleted_store_leaves_no_volume_of_a_claim_that_was_deleted_before() {
 #[test]
 fn a_standby_with_an_invalid_selection_serves_no_empty_volume() {
     with_simulated_clock(async {
-        let mut simulation = Simulation::new(2);
+        let mut simulation = Simulation::new(2, KEYSPACE);
         simulation.apply_mirrors();
-        MIRRORS[0].0.apply(&simulation.sites[1], json!({ "service": "keyspaces/config" }));
+        MIRRORS[0].apply(&simulation.sites[1], json!({ "service": "keyspaces/config" }));
         simulation.create_all();
         for _ in 0..ROUNDS_MAX {
             simulation.round().await.unwrap();
@@ -206,7 +219,7 @@ fn a_standby_with_an_invalid_selection_serves_no_empty_volume() {
 #[test]
 fn a_claim_with_the_label_of_a_keyspace_gets_its_volume_only_with_that() {
     with_simulated_clock(async {
-        let mut simulation = Simulation::new(1);
+        let mut simulation = Simulation::new(1, KEYSPACE);
         let spec = json!({ "storageClassName": "holdfast", "volumeMode": "Block", "resources": { "requests": { "storage": "1Gi" } } });
         let claim = json!({ "metadata": { "labels": { "holdfast.dev/keyspace": "config" } }, "spec": spec });
         simulation.sites[0].api.apply(KEYSPACE_CLAIM.resource, KEYSPACE_CLAIM.name, claim);

@@ -17,7 +17,7 @@ use super::status::{Seen, claim, is_restoring};
 use crate::backup_store::mover;
 use crate::context::Context;
 use crate::keys::{Wrapping, provider_of};
-use crate::{keyspace, mirror};
+use crate::{keyspace, mirror, tables};
 
 /// Adds the key and the backup to the request for a new volume.
 pub async fn prepare(
@@ -27,6 +27,9 @@ pub async fn prepare(
 ) -> Result<(), Obstacle> {
     if let Some((namespace, name)) = claim(object).filter(|_| object.spec.service == Some(Service::Keyspace)) {
         keyspace::check_claim(context, &namespace, &name).await?;
+    }
+    if object.spec.service == Some(Service::Tables) {
+        tables::admission::check(context, object, request).await?;
     }
     let cluster = &object.spec.cluster_ref;
     if let Some(source) = object.spec.source.as_ref().and_then(|source| source.backup.as_ref()) {

@@ -459,7 +459,8 @@ fn exists(desired: &DesiredVolume, volume: &v1::Volume) -> Step {
         differences.push("no encryption".to_owned());
     }
     let noun = |service: Service| match service.kind() {
-        kind if kind.has_parts() => format!("part of an {}", kind.noun()),
+        holdfast_service_names::Kind::S3Store => "part of an S3 store".to_owned(),
+        kind if kind.has_parts() => format!("part of a {}", kind.noun()),
         kind => kind.noun().to_owned(),
     };
     match (service_of(volume), desired.service) {

@@ -1,4 +1,4 @@
-//! Gives the volume of a new keyspace or S3 store a port that no other one of its cluster has.
+//! Gives the volume of a new keyspace or store a port that no other one of its cluster has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,10 +24,7 @@ pub async fn reserve(context: &Context, cluster: &ClusterRef, client: &Client, n
     choose(name, &stored, reserved).ok_or_else(|| CallError::Refused {
         code: Code::ResourceExhausted,
         reason: Some(Reason::LimitReached.into()),
-        message: format!(
-            "the storage cluster has {} keyspaces and S3 stores, which is the maximum",
-            CLIENT_PORTS.len()
-        ),
+        message: format!("the storage cluster has {} keyspaces and stores, which is the maximum", CLIENT_PORTS.len()),
     })
 }
 

@@ -2,6 +2,7 @@
 //! production catalogue of the metadata plane, and simulated attachments, snapshots and servers.
 
 mod servers;
+mod tables;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -27,8 +28,13 @@ use crate::storage::{Present, Process, Storage};
 
 /// Rounds that a request may take until it is complete, such as until a volume has its replicas or is deleted.
 const ROUNDS: usize = 10;
-const SERVICES: [&str; 4] =
-    ["holdfast.v1.Cluster", "holdfast.v1.Node", "holdfast.v1.Keyspaces", "holdfast.v1.S3Stores"];
+const SERVICES: [&str; 5] = [
+    "holdfast.v1.Cluster",
+    "holdfast.v1.Node",
+    "holdfast.v1.Keyspaces",
+    "holdfast.v1.S3Stores",
+    "holdfast.v1.TableStores",
+];
 /// Half past an hour.
 const START_UNIX_MS: u64 = 1_800_001_800_000;
 
@@ -99,6 +105,7 @@ impl StorageCluster {
                 .add_service(Service::<1>(storage.clone()))
                 .add_service(Service::<2>(storage.clone()))
                 .add_service(Service::<3>(storage.clone()))
+                .add_service(Service::<4>(storage.clone()))
         });
         holdfast_wire_api::cluster_client::Client::over(channel)
     }

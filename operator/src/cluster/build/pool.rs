@@ -14,7 +14,7 @@ use crate::cluster::observed::{Demand, ServerHost};
 use crate::object::{Object, labels, selector};
 
 /// One may fail while another is updated.
-const SERVERS_DEFAULT: i32 = 3;
+pub const SERVERS_DEFAULT: i32 = 3;
 
 pub(super) struct Pool<'a> {
     pub inputs: &'a Inputs<'a>,

@@ -32,7 +32,12 @@ fn built(cluster: &ValidCluster, with_csi: bool) -> Vec<Object> {
     built_with(cluster, with_csi, Snapshots::Unknown, [Demand::None; 3])
 }
 
-fn built_with(cluster: &ValidCluster, with_csi: bool, snapshots: Snapshots, demands: [Demand; 3]) -> Vec<Object> {
+fn built_with<const KINDS: usize>(
+    cluster: &ValidCluster,
+    with_csi: bool,
+    snapshots: Snapshots,
+    demands: [Demand; KINDS],
+) -> Vec<Object> {
     let settings = settings();
     let replicas = BTreeMap::new();
     build(&Inputs {
@@ -108,6 +113,18 @@ fn the_servers_of_a_pool_run_only_while_it_has_a_volume() {
     golden("shares.yaml", &added([Demand::Some, Demand::None, Demand::None]));
     golden("keyspaces.yaml", &added([Demand::None, Demand::Some, Demand::None]));
     assert_eq!(added([Demand::NoneAnyMore, Demand::None, Demand::None]).last().unwrap().0["spec"]["replicas"], 0);
+}
+
+#[test]
+fn the_servers_of_tables_run_only_while_there_is_a_store() {
+    let deployment = |demand| {
+        let objects =
+            built_with(&three(), true, Snapshots::Unknown, [Demand::None, Demand::None, Demand::None, demand]);
+        objects.into_iter().find(|object| object.0["kind"] == "Deployment" && object.name().ends_with("-tables"))
+    };
+    assert_eq!(deployment(Demand::None), None);
+    assert_eq!(deployment(Demand::Some).unwrap().0["spec"]["replicas"], 3);
+    assert_eq!(deployment(Demand::NoneAnyMore).unwrap().0["spec"]["replicas"], 0);
 }
 
 fn with_groups() -> ValidCluster {

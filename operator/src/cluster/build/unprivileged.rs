@@ -1,4 +1,4 @@
-//! Builds the pools of the servers of keyspaces and of S3. A server has no privileges. It runs as root only to reach the socket
+//! Builds the pools of the servers of keyspaces, S3 and tables. A server has no privileges. It runs as root only to reach the socket
 //! of a KMS plugin.
 
 use holdfast_crds::names::{LABEL_S3_GATEWAY, S3_CACHE};

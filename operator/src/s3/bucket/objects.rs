@@ -1,21 +1,18 @@
 //! The bucket, the keys and the Secrets of a BucketClaim. Pure.
 
-use std::collections::BTreeMap;
-
 use holdfast_crds::names::LABEL_BUCKET_CLAIM;
 use holdfast_crds::{BucketAccess, BucketClaim, BucketKey, PublicAccess, S3Store, quantity};
 use holdfast_reasons::{Obstacle, Place, Reason};
-use holdfast_service_names::s3::REGION;
+use holdfast_service_names::Kind;
 use holdfast_wire_api::v1;
-use k8s_openapi::ByteString;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt as _;
 
 use crate::cluster::build::fingerprint;
 use crate::kind::Kind as _;
+use crate::service::credentials::{self, DEFAULT_KEY, key_prefix};
 use crate::service::owner::Owner;
 
-const DEFAULT_KEY: &str = "default";
 /// With a hyphen and the suffix, the name of a bucket has 63.
 const BUCKET_STEM_BYTES_MAX: usize = 54;
 
@@ -70,18 +67,6 @@ pub fn public_access(access: PublicAccess) -> v1::PublicAccess {
     }
 }
 
-/// Begins the names of its keys in the store.
-pub fn key_prefix(claim: &BucketClaim) -> String {
-    format!("{}/{}/", claim.namespace().unwrap_or_default(), claim.name_any())
-}
-
-/// The namespace and the name of the claim whose key has this name.
-pub fn claim_of_key(name: &str) -> Option<(&str, &str)> {
-    let (namespace, rest) = name.split_once('/')?;
-    let is_name = |name: &str| name.starts_with(|first: char| first.is_ascii_alphanumeric());
-    Some((namespace, rest.split_once('/')?.0)).filter(|(namespace, claim)| is_name(namespace) && is_name(claim))
-}
-
 pub fn keys(claim: &BucketClaim) -> Vec<Key> {
     let default = claim.spec.keys.is_empty().then(|| BucketKey {
         name: DEFAULT_KEY.into(),
@@ -94,8 +79,7 @@ pub fn keys(claim: &BucketClaim) -> Vec<Key> {
             BucketAccess::Write => v1::BucketAccess::Write,
             BucketAccess::Owner => v1::BucketAccess::Owner,
         };
-        let secret_name =
-            format!("{}-s3{}", claim.name_any(), if name == DEFAULT_KEY { String::new() } else { format!("-{name}") });
+        let secret_name = credentials::secret_name(claim, Kind::S3Store, &name);
         Key { secret_name, name: key_prefix(claim) + &name, access, other_claims, from_secret }
     };
     claim.spec.keys.iter().cloned().chain(default).map(key).collect()
@@ -107,18 +91,11 @@ pub fn names_claim(claim: &BucketClaim, other: &BucketClaim) -> bool {
         && claim.spec.keys.iter().any(|key| key.other_claims.contains(&other.name_any()))
 }
 
-pub fn secret_data(claim: &BucketClaim, store: &S3Store, key: &v1::AccessKey) -> BTreeMap<String, ByteString> {
+/// What its Secrets have beside a key.
+pub fn secret_entries(claim: &BucketClaim, store: &S3Store) -> Vec<(&'static str, String)> {
     let status = store.last_status();
-    let variables = [
-        ("AWS_ACCESS_KEY_ID", key.id.clone()),
-        ("AWS_SECRET_ACCESS_KEY", key.secret.clone()),
-        ("AWS_ENDPOINT_URL", status.endpoint.unwrap_or_default()),
-        ("AWS_REGION", REGION.into()),
-        ("AWS_DEFAULT_REGION", REGION.into()),
-        ("BUCKET_NAME", bucket_name(claim)),
-    ];
-    let all = variables.into_iter().chain(status.ca_certificate.map(|certificate| ("ca.crt", certificate)));
-    all.map(|(name, value)| (name.to_owned(), ByteString(value.into_bytes()))).collect()
+    let variables = [("AWS_ENDPOINT_URL", status.endpoint.unwrap_or_default()), ("BUCKET_NAME", bucket_name(claim))];
+    variables.into_iter().chain(status.ca_certificate.map(|certificate| ("ca.crt", certificate))).collect()
 }
 
 /// Two digits or more, so that the status of a busy bucket seldom changes.
@@ -132,7 +109,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::s3::parsed;
+    use crate::service::parsed;
 
     /// A retained bucket is found again by it, so it must never change.
     #[test]

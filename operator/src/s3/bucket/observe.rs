@@ -13,6 +13,7 @@ use tonic::{Code, Response, Status};
 use super::objects;
 use crate::context::{Context, cached};
 use crate::kind::Kind as _;
+use crate::service::credentials::key_prefix;
 use crate::service::owner::Owner as _;
 use crate::service::plan::Secrets;
 use crate::service::reconcile::read_secrets;
@@ -91,7 +92,7 @@ async fn read_store(
         }
         let mut keys = Vec::new();
         // Only a request for one key returns its secret.
-        for key in server.list_access_keys(request(objects::key_prefix(claim))).await?.into_inner().keys {
+        for key in server.list_access_keys(request(key_prefix(claim))).await?.into_inner().keys {
             keys.extend(server.list_access_keys(request(key.name)).await?.into_inner().keys);
         }
         Ok(Response::new(Served { bucket, keys, other_buckets }))

@@ -5,12 +5,12 @@ use holdfast_crds::{BucketClaim, DataPolicy, S3Store};
 use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::v1;
 use kube::ResourceExt as _;
-use serde_json::json;
 
 use super::objects::{self, Key};
 use super::observe::{Observed, Served, waiting};
 use crate::kind::Kind as _;
 use crate::service::change::Change;
+use crate::service::credentials::Credentials;
 use crate::service::owner::Owner as _;
 use crate::service::plan::{Plan, Planned, Secrets};
 use crate::{bugs, recorded};
@@ -157,9 +157,8 @@ fn keys(plan: &mut Plan<'_, BucketClaim>, store: &S3Store, served: &Served, secr
     put_keys(plan, desired.iter(), served, secrets)?;
     let mut changes = Vec::new();
     for (name, key) in desired.iter().filter_map(|key| Some((&key.secret_name, stored_key(key, served)?))) {
-        let data = objects::secret_data(claim, store, key);
-        let secret = claim.owned("Secret", &claim.namespace().unwrap_or_default(), name).with("data", json!(data));
-        changes.extend(Change::apply(secret, secrets.get(name).filter(|present| present.data.as_ref() == Some(&data))));
+        let credentials = Credentials { id: key.id.clone(), secret: key.secret.clone() };
+        changes.extend(credentials.write(claim, name, &objects::secret_entries(claim, store), secrets));
     }
     plan.change(changes)?;
     names.iter().try_for_each(|name| plan.check_secret(secrets, name))?;
@@ -188,36 +187,27 @@ fn stored_key<'a>(key: &Key, served: &'a Served) -> Option<&'a v1::AccessKey> {
 /// `None`: the store has it as it should be, or it cannot be created yet. Its rights also change while its source is missing.
 fn put_key(claim: &BucketClaim, key: &Key, served: &Served, secrets: &Secrets) -> Option<Call> {
     let stored = stored_key(key, served);
-    let credentials = imported_credentials(key, secrets);
+    let credentials = Credentials::import(key.from_secret.as_ref(), secrets).unwrap_or_default();
     if stored.is_none() && key.from_secret.is_some() && credentials.is_none() {
         return None;
     }
     let others = key.other_claims.iter().filter_map(|other| served.other_buckets.get(other).cloned());
     let buckets = others.chain([objects::bucket_name(claim)]).map(|bucket| (bucket, key.access.into())).collect();
     let has_rights = stored.is_some_and(|stored| stored.buckets == buckets && !stored.may_create_buckets);
-    let lacks = |[id, secret]: &[String; 2]| stored.is_none_or(|stored| stored.id != *id || stored.secret != *secret);
+    let lacks = |Credentials { id, secret }: &Credentials| {
+        stored.is_none_or(|stored| stored.id != *id || stored.secret != *secret)
+    };
     // The rights go first and alone, since the store may refuse the credentials.
     let credentials = credentials.filter(|credentials| (has_rights || stored.is_none()) && lacks(credentials));
     let imported = credentials.is_some();
-    let [id, secret] = credentials.unwrap_or_default();
+    let Credentials { id, secret } = credentials.unwrap_or_default();
     let key = v1::AccessKey { name: key.name.clone(), id, secret, buckets, ..v1::AccessKey::default() };
     (imported || !has_rights).then_some(Call::PutKey { key, imported })
 }
 
-fn imported_credentials(key: &Key, secrets: &Secrets) -> Option<[String; 2]> {
-    let entries = secrets.get(key.from_secret.as_ref()?)?.data.as_ref()?;
-    let text = |name| Some(str::from_utf8(&entries.get(name)?.0).ok()?.trim_end_matches(['\r', '\n']).to_owned());
-    Some([text("AWS_ACCESS_KEY_ID")?, text("AWS_SECRET_ACCESS_KEY")?])
-}
-
 /// Says why a key is not yet all that the claim asks for.
 fn check_key(claim: &BucketClaim, key: &Key, served: &Served, secrets: &Secrets) -> Result<(), Obstacle> {
-    if let Some(name) = key.from_secret.as_ref().filter(|_| imported_credentials(key, secrets).is_none()) {
-        let message = format!(
-            "spec.keys: fromSecret needs a Secret {name} with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY: create it"
-        );
-        return Err(Obstacle::new(Reason::InvalidSpec, message));
-    }
+    Credentials::import(key.from_secret.as_ref(), secrets)?;
     if let Some(other) =
         key.other_claims.iter().find(|other| **other != claim.name_any() && !served.other_buckets.contains_key(*other))
     {

@@ -1,10 +1,10 @@
 //! The names, settings and objects of an S3Store. Pure.
 
 use holdfast_crds::names::{LABEL_CLUSTER, LABEL_S3_GATEWAY, LABEL_S3_STORE, S3_PART};
-use holdfast_crds::{ClusterRef, PublicAccess, S3Store, quantity};
-use holdfast_reasons::{Obstacle, Place, Reason};
+use holdfast_crds::{ClusterRef, PublicAccess, S3Store};
+use holdfast_reasons::{Obstacle, Place};
+use holdfast_service_names::Kind;
 use holdfast_wire_api::v1;
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt as _;
 use serde_json::json;
 
@@ -12,6 +12,7 @@ use crate::object::Object;
 use crate::s3::bucket::objects::public_access;
 use crate::service::claim::Claim;
 use crate::service::owner::{Owner, host_names};
+use crate::service::parts::{self, bytes_or_zero};
 
 pub const PREFER_OWN_NODE: &str = "PreferSameNode";
 const CLIENT_PORT: u16 = 9000;
@@ -22,12 +23,7 @@ impl Owner for S3Store {
 }
 
 pub fn claim_name(store: &S3Store, part: usize) -> String {
-    format!("{}-{part}", service_name(store))
-}
-
-/// The name of the store and the number of the part.
-pub fn part_of_claim(claim: &str) -> Option<(&str, usize)> {
-    claim.rsplit_once("-s3-").and_then(|(store, part)| Some((store, part.parse().ok()?)))
+    parts::claim_name(Kind::S3Store, &store.name_any(), part)
 }
 
 pub fn service_name(store: &S3Store) -> String {
@@ -49,6 +45,7 @@ pub fn claim<'a>(store: &'a S3Store, namespace: &str, part: usize, bytes: u64) -
         bytes,
         source: None,
         former_disk: None,
+        is_used_unbound: false,
         had_volume: store.status.as_ref().is_some_and(|status| part < status.volumes.len()),
         finalizer: None,
     }
@@ -93,8 +90,4 @@ pub fn limits(store: &S3Store) -> Result<v1::S3Limits, Obstacle> {
         max_retention_days: store.spec.max_retention_days.map(i32::unsigned_abs),
         namespace_quota_bytes: bytes_or_zero(store.spec.namespace_quota.as_ref())?,
     })
-}
-
-pub fn bytes_or_zero(size: Option<&Quantity>) -> Result<u64, Obstacle> {
-    size.map_or(Ok(0), quantity::bytes).map_err(Obstacle::of(Reason::InvalidSpec))
 }

@@ -2,25 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_crds::names::{LABEL_DRILL_OF, SERVED};
-use holdfast_crds::{BucketClaim, ClusterRef, DataPolicy, S3Store, S3StoreSource};
+use holdfast_crds::names::SERVED;
+use holdfast_crds::{BucketClaim, ClusterRef, DataPolicy, S3Store};
 use holdfast_reasons::{Obstacle, Reason};
+use holdfast_service_names::Kind;
 use holdfast_wire_api::v1;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret, Service};
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
 
-use super::objects::{self, part_of_claim};
-use super::sources::{self, Source};
-use crate::claims::requested_bytes;
+use super::objects;
 use crate::cluster::observe::chosen;
 use crate::context::{Context, cached};
 use crate::kind::Kind as _;
 use crate::recorded;
-use crate::s3::bucket::objects::claim_of_key;
 use crate::service::claim::ObservedClaim;
+use crate::service::credentials::owner_of_key;
 use crate::service::owner::Owner as _;
+use crate::service::parts::read_parts;
 use crate::service::reconcile::unless_refused;
+use crate::service::sources::{Source, read};
 use crate::service::volume::ServiceVolume;
 
 pub struct Observed {
@@ -72,14 +73,7 @@ pub async fn observe(context: &Context, store: &S3Store) -> Result<Observed, kub
         .list(&ListParams::default())
         .await?
         .items;
-    for claim in &claims {
-        let name = claim.name_any();
-        if let Some((_, part)) = part_of_claim(&name).filter(|(_, part)| objects::claim_name(store, *part) == name) {
-            observed
-                .claims
-                .insert(part, ObservedClaim::read(context, claim.clone(), holdfast_crds::Service::S3).await?);
-        }
-    }
+    observed.claims = read_parts(context, Kind::S3Store, &store.name_any(), &claims).await?;
     if let Some(index) = observed.index() {
         observed.served = index.client.s3_store(&index.volume).await.map_err(|error| index.unserved(&error));
     }
@@ -103,7 +97,10 @@ pub async fn observe(context: &Context, store: &S3Store) -> Result<Observed, kub
         && status.size.is_none()
         && recorded::recover(store, SERVED).is_none()
     {
-        observed.sources = read_sources(context, namespace, source, &claims).await?;
+        observed.sources = match &source.drill {
+            Some(drill) => read::drill(context, Kind::S3Store, namespace, drill, &claims),
+            None => read::backups(context, Kind::S3Store, namespace, &source.volume_backups).await?,
+        };
     }
     if let Some(index) = observed.index().filter(|_| status.endpoint.is_none() && observed.served.is_ok()) {
         let request = v1::S3StoreRequest { volume_id: index.volume.volume_id.clone(), name: String::new() };
@@ -119,31 +116,6 @@ pub async fn observe(context: &Context, store: &S3Store) -> Result<Observed, kub
     Ok(observed)
 }
 
-async fn read_sources(
-    context: &Context,
-    namespace: &str,
-    source: &S3StoreSource,
-    claims: &[PersistentVolumeClaim],
-) -> Result<Result<Vec<Source>, Obstacle>, kube::Error> {
-    if let Some(named) = &source.drill {
-        let mirrors =
-            cached(&context.mirrors).into_iter().filter(|mirror| mirror.namespace().as_deref() == Some(namespace));
-        let drills: Vec<_> = mirrors.filter_map(|mirror| mirror.last_status().drill).collect();
-        let of_drills = claims.iter().filter(|claim| claim.labels().contains_key(LABEL_DRILL_OF));
-        let sizes = of_drills.filter_map(|claim| Some((claim.name_any(), requested_bytes(claim)?))).collect();
-        return Ok(sources::of_drill(named, &drills, &sizes));
-    }
-    let mut backups = Vec::new();
-    for name in &source.volume_backups {
-        let Some(backup) = context.get(namespace, name).await? else {
-            let message = format!("spec.source: the namespace {namespace} has no VolumeBackup {name}");
-            return Ok(Err(Obstacle::new(Reason::InvalidSpec, message)));
-        };
-        backups.push(backup);
-    }
-    Ok(sources::of_backups(&backups))
-}
-
 async fn without_claims(
     context: &Context,
     store: &S3Store,
@@ -151,7 +123,7 @@ async fn without_claims(
 ) -> Result<Vec<String>, kube::Error> {
     let mut names = Vec::new();
     for key in keys {
-        let Some((namespace, name)) = claim_of_key(&key.name) else { continue };
+        let Some((namespace, name)) = owner_of_key(&key.name) else { continue };
         if context.get::<BucketClaim>(namespace, name).await?.is_none_or(|claim| claim.spec.store != store.name_any()) {
             names.push(key.name);
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use holdfast_crds::names::SERVED;
 use holdfast_crds::{ClusterRef, DataPolicy, S3Store, Spread, quantity};
 use holdfast_reasons::{Obstacle, Reason};
+use holdfast_service_names::Kind;
 use holdfast_service_names::s3::{DATA_VOLUMES_MAX, size_of_store};
 use holdfast_service_names::s3_layout::{Layout, Volume};
 use holdfast_types::units::format_size;
@@ -16,13 +17,15 @@ use serde_json::json;
 use super::objects::{self, PREFER_OWN_NODE};
 use super::observe::Observed;
 use super::sizes::{ClaimSizes, claim_sizes};
-use super::sources::Source;
 use crate::claims::requested_bytes;
-use crate::persistent_volumes::freeing_patch;
+use crate::persistent_volumes::{capacity_bytes, freeing_patch};
 use crate::recorded;
+use crate::service::certificate::Certificate;
 use crate::service::change::Change;
 use crate::service::owner::Owner as _;
+use crate::service::parts::{part_of_claim, without_gaps};
 use crate::service::plan::{Plan, Planned, Stop};
+use crate::service::sources::Source;
 use crate::service::volume::ServiceVolume;
 
 #[derive(Clone, PartialEq)]
@@ -129,7 +132,7 @@ fn delete_former_disk(
     lacks_volume: impl Fn(usize) -> bool,
 ) -> Option<Change> {
     let claim = disk.spec.as_ref()?.claim_ref.as_ref()?;
-    let (_, part) = objects::part_of_claim(claim.name.as_deref()?)?;
+    let (_, part) = part_of_claim(Kind::S3Store, claim.name.as_deref()?)?;
     if claim.namespace.as_ref() != namespace || !lacks_volume(part) || !has_policy(disk, DataPolicy::Retain) {
         return None;
     }
@@ -252,20 +255,12 @@ fn present_sizes(
             .filter(|claim| store.check_label(*claim).is_ok())
             .and_then(requested_bytes)
     };
-    let of_former_disk = |part| {
-        let disk = former_disks.get(&*objects::claim_name(store, part))?;
-        quantity::bytes(disk.spec.as_ref()?.capacity.as_ref()?.get("storage")?).ok()
-    };
+    let of_former_disk = |part| capacity_bytes(former_disks.get(&*objects::claim_name(store, part))?);
     let size =
         |part: usize| of_claim(part).or(sources.get(part).map(|source| source.bytes)).or_else(|| of_former_disk(part));
-    let mut sizes: Vec<_> = (0..=DATA_VOLUMES_MAX).map(size).collect();
+    let sizes = (0..=DATA_VOLUMES_MAX).filter_map(|part| Some((part, size(part)?))).collect();
     let known_parts = plan.status.volumes.len().max(recorded::recover(store, SERVED).map_or(0, |_| 1));
-    while sizes.len() > known_parts && sizes.pop_if(|size| size.is_none()).is_some() {}
-    // Claims are created in the order of their numbers, so a gap is a loss, also in those of a former object.
-    let lost = |part| {
-        S3Store::obstacle(Reason::ClaimLost, format!("its claim {} was deleted", objects::claim_name(store, part)))
-    };
-    sizes.into_iter().enumerate().map(|(part, size)| size.ok_or_else(|| lost(part))).collect()
+    without_gaps(store, Kind::S3Store, &sizes, known_parts)
 }
 
 fn has_policy(disk: &PersistentVolume, policy: DataPolicy) -> bool {
@@ -305,27 +300,17 @@ fn settings(
         plan.call([Call::Configure(v1::S3Settings { limits, ..present.clone() })])?;
     }
     let secret = observed.tls_secret.as_ref()?;
-    let file = |key| secret.as_ref().and_then(|secret| secret.data.as_ref()?.get(key));
-    let text = |key| file(key).map(|file| String::from_utf8_lossy(&file.0).into_owned()).unwrap_or_default();
-    let [certificate, certificate_key, authority] = ["tls.crt", "tls.key", "ca.crt"].map(text);
-    if let Some(name) = &store.spec.tls_secret
-        && (certificate.is_empty() || certificate_key.is_empty())
-    {
-        let message =
-            format!("spec.tlsSecret: the namespace {namespace} has no Secret {name} with tls.crt and tls.key");
-        return Err(Obstacle::new(Reason::InvalidSpec, message).into());
-    }
+    let certificate = Certificate::read(namespace, store.spec.tls_secret.as_ref(), secret.as_ref())?;
     let address = observed.service.as_ref().and_then(|service| service.spec.as_ref()?.cluster_ip.clone());
     let settings = v1::S3Settings {
-        certificate,
+        certificate: certificate.chain.clone(),
         limits,
         ..objects::settings(store, namespace, &observed.cluster_domain, address)
     };
     if served.settings.as_ref() != Some(&settings) {
-        plan.call([Call::Configure(v1::S3Settings { certificate_key, ..settings })])?;
+        plan.call([Call::Configure(v1::S3Settings { certificate_key: certificate.key.clone(), ..settings })])?;
     }
-    let authority = if store.spec.tls_secret.is_some() { authority } else { served.authority.clone() };
-    plan.status.ca_certificate = Some(authority).filter(|authority| !authority.is_empty());
+    plan.status.ca_certificate = certificate.authority(&served.authority);
     Ok(())
 }
 

@@ -7,10 +7,9 @@ use holdfast_service_names::s3_layout::{Layout, TooLarge};
 use holdfast_types::units::{format_size, format_size_down};
 use holdfast_wire_api::v1;
 
-use super::objects::bytes_or_zero;
 use crate::kind::Kind as _;
+use crate::service::parts::{GROWS_FROM_PERCENT, bytes_or_zero};
 
-const GROWS_FROM_PERCENT: u64 = 80;
 /// A store that grows by itself leaves so many times the size of its index free, for that to grow too.
 const INDEX_GROWTH: u64 = 3;
 
@@ -80,7 +79,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::s3::parsed;
+    use crate::service::parsed;
 
     const GIB: u64 = 1 << 30;
     /// Those of a store of 4 GiB.

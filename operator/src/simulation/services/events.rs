@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::object::{BUCKET, KEYSPACE, KEYSPACE_CLAIM, MIRRORS, Object, STORE};
+use super::object::{BUCKET, MIRRORS, Object, STORE, TABLES};
 use super::{RESOURCES, Simulation};
 
 impl Simulation {
@@ -34,15 +34,19 @@ impl Simulation {
                 "statuses are lost".into()
             }
             8 => {
-                for name in ["shop/config-etcd", "shop/photos-s3", "storage/files-s3"] {
+                let endpoint = if self.database == TABLES { "shop/config-tables" } else { "shop/config-etcd" };
+                for name in [endpoint, "shop/photos-s3", "storage/files-s3"] {
                     site.api.delete(["secrets", "services"][self.dice.below(2) as usize], name);
                 }
                 "Secrets and Services are deleted".into()
             }
             9 => {
                 self.size_mib += 64;
-                for object in [KEYSPACE, STORE].into_iter().filter(|object| object.exists(site)) {
+                for object in [self.database, STORE].into_iter().filter(|object| object.exists(site)) {
                     object.apply(site, json!({ "size": format!("{}Mi", self.size_mib) }));
+                }
+                if TABLES.exists(site) {
+                    TABLES.apply(site, json!({ "parts": TABLES.claims().len().min(self.size_mib as usize / 64) }));
                 }
                 "the services grow".into()
             }
@@ -60,8 +64,9 @@ impl Simulation {
     }
 
     pub(super) fn apply_mirrors(&self) {
+        let database = if self.database == TABLES { "tables/config" } else { "keyspace/config" };
         for (site, role) in self.sites.iter().zip(["Primary", "Standby"]).filter(|_| self.is_mirrored()) {
-            for (mirror, service) in MIRRORS {
+            for (mirror, service) in MIRRORS.into_iter().zip([database, "s3/files"]) {
                 mirror.apply(site, json!({ "store": "store", "role": role, "service": service, "interval": "30m" }));
             }
         }
@@ -69,7 +74,7 @@ impl Simulation {
 
     pub(super) fn create_all(&mut self) {
         for number in 0..self.sites.len() {
-            for object in [KEYSPACE, STORE, BUCKET] {
+            for object in [self.database, STORE, BUCKET] {
                 self.create(number, object, false);
             }
         }
@@ -84,7 +89,7 @@ impl Simulation {
             STORE.apply(site, json!({ "deletionPolicy": "Retain" }));
         }
         // A site that has missed the whole term of the other one follows before it takes over.
-        for (mirror, _) in MIRRORS {
+        for mirror in MIRRORS {
             if mirror.get(site)["status"].to_string().contains("has released the mirror since") {
                 mirror.apply(site, json!({ "role": "Standby" }));
             } else if mirror.reason(site) == "Following" {
@@ -93,21 +98,19 @@ impl Simulation {
         }
         for user in self.users.iter().filter(|user| user.may_be_lost && user.object.reason(site).ends_with("Lost")) {
             user.object.delete(site);
-            if user.object == KEYSPACE {
-                KEYSPACE_CLAIM.delete(site);
-            }
+            user.object.claims().iter().for_each(|claim| claim.delete(site));
         }
     }
 
     fn happen_to_objects(&mut self) -> String {
-        let object = [KEYSPACE, STORE, BUCKET][self.dice.below(3) as usize];
+        let object = [self.database, STORE, BUCKET][self.dice.below(3) as usize];
         let site = &self.sites[0];
         match self.dice.below(10) {
             0..=2 => {
                 let mut deleted = object.get(site);
                 if let Some(user) = self.users.iter_mut().find(|user| user.object == object && object.exists(site)) {
                     user.may_be_lost |= deleted["spec"]["deletionPolicy"] == "Delete"
-                        || object == KEYSPACE && KEYSPACE_CLAIM.is_deleted(site);
+                        || object.claims().iter().any(|claim| claim.is_deleted(site));
                     user.saved_annotations = deleted["metadata"]["annotations"].take();
                 }
                 object.delete(site);
@@ -120,8 +123,10 @@ impl Simulation {
                     user.may_be_lost = true;
                     user.writes.clear();
                 }
-                KEYSPACE_CLAIM.delete(site);
-                "the claim of the keyspace is deleted".into()
+                let claims = self.database.claims();
+                let claim = claims[self.last_write as usize / 2 % claims.len()];
+                claim.delete(site);
+                format!("the claim {} is deleted", claim.name)
             }
             4 if STORE.reason(site) == "Serving" && !STORE.is_deleted(site) => {
                 let claim = format!("storage/files-s3-{}", self.dice.below(2));
@@ -130,7 +135,7 @@ impl Simulation {
             }
             kind => {
                 let is_restore = kind % 2 == 0;
-                for object in [KEYSPACE, STORE, BUCKET] {
+                for object in [self.database, STORE, BUCKET] {
                     self.create(0, object, is_restore);
                 }
                 format!("the missing objects are created, with their former annotations: {is_restore}")
@@ -147,7 +152,7 @@ impl Simulation {
             }
             3 | 4 => {
                 self.converge().await?;
-                let object = [KEYSPACE, STORE, BUCKET][self.dice.below(3) as usize];
+                let object = [self.database, STORE, BUCKET][self.dice.below(3) as usize];
                 object.delete(&self.sites[1]);
                 self.converge()
                     .await

@@ -6,12 +6,18 @@ use crate::simulation::controllers::World;
 
 pub const KEYSPACE: Object = Object { resource: "keyspaces", name: "shop/config" };
 pub const KEYSPACE_CLAIM: Object = Object { resource: "persistentvolumeclaims", name: "shop/config-etcd" };
+pub const TABLE_CLAIMS: [Object; 3] = [
+    Object { resource: "persistentvolumeclaims", name: "shop/config-tables-0" },
+    Object { resource: "persistentvolumeclaims", name: "shop/config-tables-1" },
+    Object { resource: "persistentvolumeclaims", name: "shop/config-tables-2" },
+];
 pub const STORE: Object = Object { resource: "s3stores", name: "files" };
 pub const BUCKET: Object = Object { resource: "bucketclaims", name: "shop/photos" };
-/// Each with the service that it mirrors.
-pub const MIRRORS: [(Object, &str); 2] = [
-    (Object { resource: "volumemirrors", name: "shop/config" }, "keyspace/config"),
-    (Object { resource: "volumemirrors", name: "storage/files" }, "s3/files"),
+pub const TABLES: Object = Object { resource: "tablestores", name: "shop/config" };
+/// That of the keyspace or the table store, and that of the S3 store.
+pub const MIRRORS: [Object; 2] = [
+    Object { resource: "volumemirrors", name: "shop/config" },
+    Object { resource: "volumemirrors", name: "storage/files" },
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +27,15 @@ pub struct Object {
 }
 
 impl Object {
+    /// Those that its finalizer keeps.
+    pub fn claims(self) -> &'static [Object] {
+        match self {
+            KEYSPACE => &[KEYSPACE_CLAIM],
+            TABLES => &TABLE_CLAIMS,
+            _ => &[],
+        }
+    }
+
     /// Null if it does not exist.
     pub fn get(self, site: &World) -> Value {
         site.api.get(self.resource, self.name).unwrap_or_default()

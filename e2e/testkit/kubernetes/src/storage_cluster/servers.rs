@@ -21,6 +21,19 @@ pub struct Content {
     buckets: BTreeMap<String, v1::Bucket>,
     keyspace: v1::KeyspaceSettings,
     store: v1::S3Settings,
+    pub tables: TablePart,
+}
+
+/// What a part of a table store keeps in its volume.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TablePart {
+    /// The identifier of the volume with which its store began. Empty: no store uses it yet.
+    pub store_id: String,
+    pub used_bytes: u64,
+    /// Only the first part has this and the following.
+    pub part_count: u8,
+    pub keys: BTreeMap<String, v1::TableKey>,
+    pub settings: v1::TableSettings,
 }
 
 impl StorageCluster {
@@ -64,6 +77,7 @@ impl StorageCluster {
                     .unwrap();
             }
         }
+        state.add_table_parts();
     }
 
     pub(super) async fn answer_as_server(&self, method: &str, request: Request<Body>) -> Response<Body> {
@@ -79,7 +93,11 @@ impl StorageCluster {
             "ListAccessKeys" => self.answer(request, State::list_access_keys).await,
             "PutAccessKey" => self.answer(request, State::put_access_key).await,
             "DeleteAccessKey" => self.answer(request, State::delete_access_key).await,
-
+            "GetTableStore" => self.answer(request, State::get_table_store).await,
+            "ConfigureTableStore" => self.answer(request, State::configure_table_store).await,
+            "ListTableKeys" => self.answer(request, State::list_table_keys).await,
+            "PutTableKey" => self.answer(request, State::put_table_key).await,
+            "DeleteTableKey" => self.answer(request, State::delete_table_key).await,
             method => panic!("the simulated storage cluster does not support {method}"),
         }
     }
@@ -90,12 +108,12 @@ impl State {
         self.contents.get(id).cloned().unwrap_or_default()
     }
 
-    fn served(&self, volume_id: &str) -> Result<(v1::Volume, Content), Status> {
+    pub(super) fn served(&self, volume_id: &str) -> Result<(v1::Volume, Content), Status> {
         let volume = self.find(volume_id).ok().filter(|volume| volume.server().is_ok());
         Ok((volume.ok_or_else(|| Status::unavailable("this server does not hold it"))?, self.content(volume_id)))
     }
 
-    fn changed(&mut self, volume_id: &str) -> Result<&mut Content, Status> {
+    pub(super) fn changed(&mut self, volume_id: &str) -> Result<&mut Content, Status> {
         self.served(volume_id)?;
         self.server_changes += 1;
         Ok(self.contents.entry(volume_id.to_owned()).or_default())
@@ -188,6 +206,6 @@ impl State {
     }
 }
 
-fn missing() -> Status {
+pub(super) fn missing() -> Status {
     Status::not_found("the store has nothing of this name")
 }

@@ -1,0 +1,109 @@
+//! Decides on the access keys of a TableStore, and on their Secrets. Pure.
+
+use holdfast_crds::{TableAccess, TableKey, TableStore};
+use holdfast_service_names::Kind;
+use holdfast_wire_api::v1;
+
+use super::call::Call;
+use super::objects;
+use crate::service::credentials::{Credentials, DEFAULT_KEY, key_prefix, secret_name};
+use crate::service::plan::{Plan, Planned, Secrets};
+
+/// One key of the spec.
+struct Key {
+    /// Its name in the store.
+    name: String,
+    access: v1::TableAccess,
+    secret_name: String,
+    from_secret: Option<String>,
+}
+
+impl Key {
+    fn among<'a>(&self, stored_keys: &'a [v1::TableKey]) -> Option<&'a v1::TableKey> {
+        stored_keys.iter().find(|stored| stored.name == self.name)
+    }
+
+    /// Without credentials it keeps those that it has, or gets random ones.
+    fn put(&self, credentials: Option<Credentials>) -> Call {
+        let imported = credentials.is_some();
+        let Credentials { id, secret } = credentials.unwrap_or_default();
+        Call::PutKey { key: v1::TableKey { name: self.name.clone(), id, secret, access: self.access.into() }, imported }
+    }
+}
+
+/// The names of the Secrets that the spec asks for or refers to.
+pub fn needed_secrets(store: &TableStore) -> Vec<String> {
+    let names = keys(store).into_iter().flat_map(|key| key.from_secret.into_iter().chain([key.secret_name]));
+    names.chain(store.spec.tls_secret.clone()).collect()
+}
+
+/// Deletes former keys, also those of the original of a restored store, and corrects the access of the others. It needs
+/// nothing from Kubernetes, so no missing or refused object delays it.
+pub fn revoke(plan: &Plan<'_, TableStore>, stored_keys: &[v1::TableKey]) -> Planned<TableStore> {
+    let keys = keys(plan.owner);
+    plan.call(stored_keys.iter().filter_map(|stored| match keys.iter().find(|key| key.name == stored.name) {
+        Some(key) => (key.access != stored.access()).then(|| key.put(None)),
+        None => Some(Call::DeleteKey(stored.name.clone())),
+    }))
+}
+
+/// Creates the missing keys, and follows the Secrets of imported ones.
+pub fn create(plan: &Plan<'_, TableStore>, stored_keys: &[v1::TableKey], secrets: &Secrets) -> Planned<TableStore> {
+    let mut keys = keys(plan.owner);
+    // Imports are last, since the store may refuse them.
+    keys.sort_by_key(|key| key.from_secret.is_some());
+    plan.call(keys.iter().filter_map(|key| {
+        let imported_credentials = Credentials::import(key.from_secret.as_ref(), secrets).ok()?;
+        let is_due = match key.among(stored_keys) {
+            Some(stored) => imported_credentials.as_ref().is_some_and(|imported| *imported != credentials_of(stored)),
+            None => true,
+        };
+        is_due.then(|| key.put(imported_credentials))
+    }))
+}
+
+/// Writes the Secrets of the keys, and deletes those of former ones.
+pub fn publish(
+    plan: &mut Plan<'_, TableStore>,
+    stored_keys: &[v1::TableKey],
+    secrets: &Secrets,
+    authority: Option<String>,
+) -> Planned<TableStore> {
+    let store = plan.owner;
+    let keys = keys(store);
+    let mut entries = vec![("AWS_ENDPOINT_URL_DYNAMODB", objects::url(store))];
+    entries.extend(authority.map(|authority| ("ca.crt", authority)));
+    let writable_keys = keys.iter().filter(|key| plan.check_secret(secrets, &key.secret_name).is_ok());
+    plan.change(
+        writable_keys.filter_map(|key| {
+            credentials_of(key.among(stored_keys)?).write(store, &key.secret_name, &entries, secrets)
+        }),
+    )?;
+    plan.keep_only(secrets, &needed_secrets(store))?;
+    plan.status.secrets = keys.iter().map(|key| key.secret_name.clone()).collect();
+    for key in &keys {
+        plan.check_secret(secrets, &key.secret_name)?;
+        Credentials::import(key.from_secret.as_ref(), secrets)?;
+    }
+    Ok(())
+}
+
+fn keys(store: &TableStore) -> Vec<Key> {
+    let default_keys = [TableKey { name: DEFAULT_KEY.into(), access: TableAccess::Owner, from_secret: None }];
+    let keys = if store.spec.keys.is_empty() { &default_keys[..] } else { &store.spec.keys };
+    let describe = |key: &TableKey| Key {
+        name: key_prefix(store) + &key.name,
+        access: match key.access {
+            TableAccess::Read => v1::TableAccess::Read,
+            TableAccess::Write => v1::TableAccess::Write,
+            TableAccess::Owner => v1::TableAccess::Owner,
+        },
+        secret_name: secret_name(store, Kind::TableStore, &key.name),
+        from_secret: key.from_secret.clone(),
+    };
+    keys.iter().map(describe).collect()
+}
+
+fn credentials_of(key: &v1::TableKey) -> Credentials {
+    Credentials { id: key.id.clone(), secret: key.secret.clone() }
+}

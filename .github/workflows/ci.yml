@@ -20,7 +20,7 @@ jobs:
         part:
           - ""
           - --long
-          - --suite smoke,kills,shares,keyspaces,buckets,mirrors,console
+          - --suite smoke,kills,shares,keyspaces,buckets,tables,mirrors,console
           - --suite kernels
           - --suite faults,backup
           - --suite upgrade,failover,recovery,snapshots,monitoring,strangers

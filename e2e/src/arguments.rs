@@ -71,6 +71,8 @@ pub enum Lane {
     Keyspaces,
     /// A pod uses a BucketClaim while the server of the index is deleted; the store grows, and keys and buckets end
     Buckets,
+    /// A pod uses a TableStore while a server is killed and a part is added; the store is restored and cloned
+    Tables,
     /// A claim and a Keyspace are mirrored to a cluster of `dev up`, which takes over by force and hands them back
     Mirrors,
     /// Users with all, some and no rights use the console in Chromium, through `kubectl holdfast ui`

@@ -16,9 +16,10 @@ const TAIL: &str = "--tail=4000";
 pub async fn collect(environment: &Environment<'_>, name: &str) -> Result<PathBuf> {
     let directory = environment.run.artifacts.join(name.replace([' ', '/'], "-"));
     fs::create_dir_all(&directory)?;
-    let questions: [(&str, &[&str]); 10] = [
+    let questions: [(&str, &[&str]); 11] = [
         ("buckets.yaml", &["get", "s3stores,bucketclaims", "-A", "-o", "yaml"]),
         ("keyspaces.yaml", &["get", "keyspaces", "-A", "-o", "yaml"]),
+        ("tables.yaml", &["get", "tablestores", "-A", "-o", "yaml"]),
         (
             "backups.yaml",
             &["get", "backupstores,volumebackups,volumebackupschedules,volumemirrors", "-A", "-o", "yaml"],

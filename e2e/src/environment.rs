@@ -195,6 +195,7 @@ impl<'a> Environment<'a> {
             "keyspaces.holdfast.dev",
             "s3stores.holdfast.dev",
             "bucketclaims.holdfast.dev",
+            "tablestores.holdfast.dev",
             "backupstores.holdfast.dev",
             "volumebackups.holdfast.dev",
             "volumebackupschedules.holdfast.dev",

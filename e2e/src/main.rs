@@ -21,6 +21,7 @@ mod released;
 mod s3_client;
 mod servers;
 mod strangers;
+mod table_client;
 mod wait;
 
 use anyhow::Result;
@@ -47,6 +48,8 @@ enum Verb {
     Etcd(etcd_client::Options),
     /// Use a bucket with the Secret of its claim
     Bucket(s3_client::Options),
+    /// Use a table store with the Secret of its clients
+    Tables(table_client::Options),
     /// Open connections and send nothing
     Strangers(strangers::Options),
     /// Run an S3 server behind a proxy that injects faults
@@ -69,6 +72,7 @@ fn main() -> Result<()> {
         Verb::Strangers(options) => runtime()?.block_on(strangers::run(&options)),
         Verb::Etcd(options) => runtime()?.block_on(etcd_client::run(&options)),
         Verb::Bucket(options) => runtime()?.block_on(s3_client::run(&options)),
+        Verb::Tables(options) => runtime()?.block_on(table_client::run(&options)),
         Verb::S3 => servers::s3(),
         Verb::Kms => servers::kms(),
         Verb::Dashboard(options) => runtime()?.block_on(dashboard::run(&options)),

@@ -3,6 +3,7 @@
 //! The case with a store that hangs waits for minutes of a schedule, so it runs beside others, in a [`World`] of its own.
 //! More cases at a time would overload two cores, because every writer writes as fast as it can.
 
+pub mod directory_store;
 mod disaster;
 mod encryption;
 pub mod mirrors;

@@ -26,6 +26,7 @@ mod smoke;
 mod snapshots;
 mod startup;
 mod strangers;
+mod tables;
 mod undo;
 mod upgrade;
 
@@ -63,6 +64,7 @@ pub async fn run(run: &Run) -> Result<()> {
                 Lane::Shares => shares::run(&cases).await,
                 Lane::Keyspaces => keyspaces::run(&cases).await,
                 Lane::Buckets => buckets::run(&cases).await,
+                Lane::Tables => tables::run(&cases).await,
                 Lane::Mirrors => backup::mirrors::run(&cases).await,
                 Lane::Console => console::run(&cases).await,
                 Lane::Faults => faults::run(&cases).await,

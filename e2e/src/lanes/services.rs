@@ -1,4 +1,4 @@
-//! What the lanes of keyspaces and buckets do alike: they change objects, and end the server that holds a volume.
+//! What the lanes of keyspaces, buckets and tables do alike: they change objects, and end the server that holds a volume.
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Pod;
@@ -44,11 +44,16 @@ where
 
 /// `server`: its address with a port, as the command line shows it.
 pub async fn delete_pod_of(environment: &Environment<'_>, component: &str, server: &Value) -> Result<()> {
+    let name = pod_of(environment, component, server).await?.name_any();
+    environment.system::<Pod>().delete(&name, &DeleteParams::default()).await?;
+    Ok(())
+}
+
+/// See [`delete_pod_of`].
+pub async fn pod_of(environment: &Environment<'_>, component: &str, server: &Value) -> Result<Pod> {
     let (host, _) = server.as_str().and_then(|server| server.rsplit_once(':')).context("the volume has no server")?;
     let pods: Api<Pod> = environment.system();
     let selection = ListParams::default().labels(&format!("app.kubernetes.io/component={component}"));
     let found = pods.list(&selection.fields(&format!("status.podIP={host}"))).await?;
-    let name = found.items.first().with_context(|| format!("no pod has the address {host}"))?.name_any();
-    pods.delete(&name, &DeleteParams::default()).await?;
-    Ok(())
+    found.items.into_iter().next().with_context(|| format!("no pod has the address {host}"))
 }

@@ -115,10 +115,7 @@ async fn group(environment: &Environment<'_>) -> Result<()> {
     for origin in ORIGINS {
         before.push(environment.written(origin, 100).await?.acknowledged());
     }
-    let spec =
-        json!({"volumeGroupSnapshotClassName": CLASS, "source": {"selector": {"matchLabels": {"grouped": "true"}}}});
-    take(environment, &of_groups(), "grouped", &spec).await?;
-    let taken = objects(environment, &of_volumes()).list(&ListParams::default()).await?;
+    let taken = take_group(environment, "grouped", &json!({"grouped": "true"})).await?;
     for (i, origin) in ORIGINS.into_iter().enumerate() {
         let after = environment.written(origin, 100).await?.acknowledged();
         let source = |found: &&DynamicObject| found.data["spec"]["source"]["persistentVolumeClaimName"] == origin;
@@ -131,12 +128,7 @@ async fn group(environment: &Environment<'_>) -> Result<()> {
             before[i]
         );
     }
-    objects(environment, &of_groups()).delete("grouped", &DeleteParams::default()).await?;
-    until("the snapshots of the group are deleted", STEP_TIMEOUT, async || {
-        let left = objects(environment, &of_volumes()).list(&ListParams::default()).await?.items;
-        Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Not(format!("{} are left", left.len())) })
-    })
-    .await?;
+    delete_group(environment, "grouped").await?;
     let claims = [ORIGINS, RESTORED].concat();
     for claim in &claims {
         environment.stop_writer(claim).await?;
@@ -186,6 +178,22 @@ async fn classes(environment: &Environment<'_>) -> Result<()> {
         classes.delete(&name(replicas), &DeleteParams::default()).await?;
     }
     Ok(())
+}
+
+/// Takes a VolumeGroupSnapshot of the claims with these labels. Returns all VolumeSnapshots of the namespace.
+pub async fn take_group(environment: &Environment<'_>, name: &str, labels: &Value) -> Result<Vec<DynamicObject>> {
+    let spec = json!({"volumeGroupSnapshotClassName": CLASS, "source": {"selector": {"matchLabels": labels}}});
+    take(environment, &of_groups(), name, &spec).await?;
+    Ok(objects(environment, &of_volumes()).list(&ListParams::default()).await?.items)
+}
+
+pub async fn delete_group(environment: &Environment<'_>, name: &str) -> Result<()> {
+    objects(environment, &of_groups()).delete(name, &DeleteParams::default()).await?;
+    until("the snapshots of the group are deleted", STEP_TIMEOUT, async || {
+        let left = objects(environment, &of_volumes()).list(&ListParams::default()).await?.items;
+        Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Not(format!("{} are left", left.len())) })
+    })
+    .await
 }
 
 fn of_volumes() -> ApiResource {

@@ -60,6 +60,7 @@ pub const SUITES: &[Suite] = &[
     suite("shares", Lane, 140, 0),
     suite("keyspaces", Lane, 80, 0),
     suite("buckets", Lane, 110, 0),
+    suite("tables", Lane, 170, 0),
     suite("mirrors", Lane, 100, 0),
     suite("undo", Lane, 150, 0),
     suite("console", Lane, 120, 0),

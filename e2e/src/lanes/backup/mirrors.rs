@@ -3,11 +3,12 @@
 
 use anyhow::{Context, Result, ensure};
 use holdfast_crds::{Keyspace, S3Store, VolumeMirror};
-use holdfast_e2e::command::{kubectl, on_node, run as command};
+use holdfast_e2e::command::{kubectl, run as command};
 use kube::api::Api;
 use serde_json::{Value, json};
 
-use super::objects::{apply, new_key, secret};
+use super::directory_store;
+use super::objects::apply;
 use super::world::{World, run_plugin};
 use crate::environment::{Environment, STEP_TIMEOUT};
 use crate::lanes::idle_pods::{in_pod, start_pod};
@@ -18,7 +19,6 @@ use crate::wait::{Seen, until};
 
 /// The name of the BackupStore, of its claim, its Secret and its PersistentVolume, and of the pod of the second site.
 const STORE: &str = "second-site";
-const DIRECTORY: &str = "/var/lib/e2e-mirrors";
 const MIRROR: &str = "volumemirror/db";
 const KEYSPACE: &str = "config";
 /// The name of the S3Store, and of its mirror.
@@ -149,24 +149,13 @@ async fn wait_for_bucket(environment: &Environment<'_>) -> Result<()> {
 async fn end(world: &World<'_>) -> Result<()> {
     let environment = &world.environment;
     world.delete(&["pod/data", "pod/data-try", "pod/config", MIRROR, "pvc/data", "keyspace/config"]).await?;
-    let objects = ["pod", "backupstore", "pvc", "pv", "secret"].map(|kind| format!("{kind}/{STORE}"));
-    let objects = objects.each_ref().map(String::as_str);
-    command("kubectl", &[&["delete", "--namespace", SYSTEM], &objects[..]].concat(), STEP_TIMEOUT).await?;
-    environment.on_workers(&format!("rm -rf {DIRECTORY}")).await?;
+    command("kubectl", &["delete", "pod", STORE, "--namespace", SYSTEM], STEP_TIMEOUT).await?;
+    directory_store::delete(environment, STORE).await?;
     environment.no_volume_is_left().await
 }
 
 async fn start_second_site(environment: &Environment<'_>) -> Result<()> {
-    let node = environment.workers().await?.pop().context("no worker")?;
-    on_node(&node, &format!("rm -rf {DIRECTORY} && install -d -o 65534 -g 65534 {DIRECTORY}")).await?;
-    let object = |kind: &str, spec: Value| json!({ "apiVersion": "v1", "kind": kind, "metadata": { "name": STORE, "namespace": SYSTEM }, "spec": spec });
-    let on_node =
-        json!({ "matchExpressions": [{ "key": "kubernetes.io/hostname", "operator": "In", "values": [node] }] });
-    let (modes, size) = (json!(["ReadWriteOnce"]), json!({ "storage": "1Gi" }));
-    let disk = json!({ "capacity": size, "accessModes": modes, "hostPath": { "path": DIRECTORY },
-        "nodeAffinity": { "required": { "nodeSelectorTerms": [on_node] } } });
-    let claim =
-        json!({ "accessModes": modes, "resources": { "requests": size }, "storageClassName": "", "volumeName": STORE });
+    directory_store::create(environment, STORE).await?;
     let variables = [("CLUSTER", "/site/cluster"), ("BACKUP_STORE", "/site/store"), ("BACKUP_KEY_FILE", "/key/key")];
     let container = json!({
         "name": "site", "image": environment.run.tests_image, "imagePullPolicy": "IfNotPresent",
@@ -179,16 +168,9 @@ async fn start_second_site(environment: &Environment<'_>) -> Result<()> {
         { "name": "site", "persistentVolumeClaim": { "claimName": STORE } },
         { "name": "key", "secret": { "secretName": STORE } },
     ]);
-    let store = json!({ "apiVersion": "holdfast.dev/v1alpha1", "kind": "BackupStore", "metadata": { "name": STORE },
-        "spec": { "claim": { "name": STORE, "prefix": "store" }, "keySecret": STORE } });
-    apply(&[
-        secret(STORE, &json!({ "key": new_key(environment).await? })),
-        object("PersistentVolume", disk),
-        object("PersistentVolumeClaim", claim),
-        object("Pod", json!({ "terminationGracePeriodSeconds": 1, "containers": [container], "volumes": volumes })),
-        store,
-    ])
-    .await?;
+    let spec = json!({ "terminationGracePeriodSeconds": 1, "containers": [container], "volumes": volumes });
+    let metadata = json!({ "name": STORE, "namespace": SYSTEM });
+    apply(&[json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec })]).await?;
     let ready = ["wait", "--namespace", SYSTEM, "--for=condition=Ready", &format!("pod/{STORE}"), "--timeout=300s"];
     command("kubectl", &ready, STEP_TIMEOUT).await.map(drop)
 }

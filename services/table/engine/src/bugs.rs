@@ -23,8 +23,6 @@ holdfast_testkit_planted::bugs! {
     TABLES_INDEX_LAST_WINS,
     /// A former owner applies the update of a global index itself.
     TABLES_INDEX_NOT_FORWARDED,
-    /// Expiry deletes an item that a transaction has locked.
-    TABLES_EXPIRY_IGNORES_LOCK,
     /// A transaction is carried out again although its token is known.
     TABLES_TOKEN_FORGOTTEN,
     /// Parts from snapshots of different times are served together.

@@ -3,7 +3,6 @@
 use holdfast_table_language::{Item, Value};
 use serde::{Deserialize, Serialize};
 
-use crate::bugs;
 use crate::calls::Run;
 use crate::error::{Refusal, Reply};
 use crate::part::Part;
@@ -59,7 +58,7 @@ impl Part<'_> {
             if !self.has_budget() || read_bytes >= STEP_READ_BYTES {
                 break;
             }
-            if self.lock_at(&table, position)?.is_some() && !bugs::TABLES_EXPIRY_IGNORES_LOCK.is_planted() {
+            if self.lock_at(&table, position)?.is_some() {
                 continue;
             }
             let place = self.place(&table, position)?;

@@ -1,0 +1,159 @@
+//! Full parts, long outboxes, and the limits of a store at their values.
+
+use holdfast_table_engine::catalogue::TABLES_MAX;
+use holdfast_table_engine::{AnyCall, Change, Error, Table, Write};
+use holdfast_table_language::Definition;
+use holdfast_table_parts::Client;
+use tokio::time::sleep;
+
+use crate::moves::give_all;
+use crate::run;
+use crate::tables::{
+    SERVER, all_ids, assert_at_rest, create, definition, delete, enable_expiry, global_index, key, local_index,
+    put_long,
+};
+use crate::world::{Map, QUOTA_BYTES, SECOND, World};
+
+/// Returns the number of items, and the refusal of the next one.
+async fn fill(client: &Client, table: &Table) -> (u64, Error) {
+    for id in 0..1000 {
+        if let Err(error) = client.write(SERVER, table, put_long(id, 100_000)).await {
+            return (id, error);
+        }
+    }
+    panic!("nothing is refused");
+}
+
+/// All items lie on part 0, and all rows of the index on part 1.
+async fn separate_index(world: &World) -> std::sync::Arc<Table> {
+    let table = create(&world.client(), "a", vec![global_index("g")]).await;
+    sleep(SECOND).await;
+    give_all(world, &table, None, 1, 0).await;
+    give_all(world, &table, Some(0), 0, 1).await;
+    sleep(SECOND).await;
+    table
+}
+
+#[test]
+fn a_full_part_reads_and_deletes_and_then_takes_items_again() {
+    run(async {
+        let world = World::start(1, 1).await;
+        let client = world.client();
+        let table = create(&client, "a", vec![global_index("g")]).await;
+        world.state().volumes[0].room.quota_bytes = 4_000_000;
+        assert!(matches!(fill(&client, &table).await, (20, Error::Full(_))));
+        assert!(matches!(
+            client.transact(SERVER, vec![(table.clone(), put_long(99, 1))], None).await,
+            Err(Error::Full(_))
+        ));
+        client.transact(SERVER, vec![(table.clone(), Write::new(key(0), Change::Get))], None).await.unwrap();
+        client.write(SERVER, &table, put_long(0, 99_999)).await.unwrap();
+        enable_expiry(&client, "a").await.unwrap();
+        client.transact(SERVER, vec![(table.clone(), delete(0))], Some("token")).await.unwrap();
+        client.write(SERVER, &table, put_long(99, 1)).await.unwrap();
+
+        world.state().volumes[0].room.quota_bytes = 1;
+        world.state().volumes[0].room.are_disks_full = true;
+        world.client().write(SERVER, &table, delete(1)).await.unwrap();
+        client.delete_table(SERVER, "a").await.unwrap();
+    });
+}
+
+#[test]
+fn a_part_whose_index_is_full_stops_the_writes_that_would_add_to_it() {
+    run(async {
+        let world = World::start(1, 2).await;
+        let client = world.client();
+        let table = separate_index(&world).await;
+        world.state().loses = |_, call| matches!(call, AnyCall::MoveStep(_));
+        world.state().volumes[1].room.quota_bytes = 2_000_000;
+        let (items, error) = fill(&client, &table).await;
+        assert!(
+            (20..30).contains(&items) && error.to_string().contains("part 1 of the table store is full"),
+            "{error}"
+        );
+        client.write(SERVER, &table, delete(0)).await.unwrap();
+        world.state().volumes[1].room.quota_bytes = QUOTA_BYTES;
+        sleep(SECOND).await;
+        client.write(SERVER, &table, put_long(99, 1)).await.unwrap();
+    });
+}
+
+#[test]
+fn an_outbox_of_8_mib_throttles_its_writers_until_it_is_delivered() {
+    run(async {
+        let world = World::start(1, 2).await;
+        let client = world.client();
+        let table = separate_index(&world).await;
+        world.state().loses = |part, _| part == 1;
+        assert!(matches!(fill(&client, &table).await, (84, Error::Throttled(_))));
+        world.state().loses = |_, _| false;
+        client.write(SERVER, &table, put_long(84, 1)).await.unwrap();
+        sleep(SECOND).await;
+        assert_eq!(all_ids(&client, &table, Some(0)).await, Vec::from_iter(0..85));
+    });
+}
+
+#[test]
+fn a_transaction_of_4_mb_reaches_twenty_global_indexes() {
+    for parts in [1, 2] {
+        run(async {
+            let world = World::start(1, parts).await;
+            let client = world.client();
+            let table = create(&client, "a", (0..20).map(|name| global_index(&name.to_string())).collect()).await;
+            let writes = |count| (0..count).map(|id| (table.clone(), put_long(id, 409_000))).collect();
+            assert!(matches!(client.transact(SERVER, writes(11), None).await, Err(Error::Invalid(_))));
+            client.transact(SERVER, writes(10), None).await.unwrap();
+            sleep(60 * SECOND).await;
+            assert_eq!(all_ids(&client, &table, Some(19)).await, Vec::from_iter(0..10));
+            assert_at_rest(&world).await;
+        });
+    }
+}
+
+#[test]
+fn a_new_part_gets_a_thousand_tables_with_their_tags() {
+    run(async {
+        let world = World::start(1, 1).await;
+        let client = world.client();
+        let with_tags =
+            |name: u64| Definition { notes: "x".repeat(25_000), ..definition(&name.to_string(), Vec::new()) };
+        for name in 0..TABLES_MAX {
+            client.create_table(SERVER, with_tags(name)).await.unwrap();
+        }
+        assert!(matches!(client.create_table(SERVER, with_tags(TABLES_MAX)).await, Err(Error::LimitExceeded(_))));
+        world.add_volume(Map::new()).await;
+        sleep(5 * SECOND).await;
+        assert_eq!(world.reports().await[1].catalogue.tables, TABLES_MAX);
+        client.delete_table(SERVER, "0").await.unwrap();
+        client.create_table(SERVER, with_tags(TABLES_MAX)).await.unwrap();
+    });
+}
+
+#[test]
+fn a_token_counts_for_ten_minutes_and_all_space_comes_back() {
+    run(async {
+        let world = World::start(1, 2).await;
+        let client = world.client();
+        let table = create(&client, "a", vec![global_index("g"), local_index()]).await;
+        let transact = async |bytes| {
+            let writes = (0..100).map(|id| (table.clone(), put_long(id, bytes))).collect();
+            client.transact(SERVER, writes, Some("token")).await.map(drop)
+        };
+        assert_eq!(transact(1).await, Ok(()));
+        sleep(599 * SECOND).await;
+        assert_eq!(transact(30_000).await, Err(Error::TokenMismatch));
+        sleep(4 * SECOND).await;
+        assert_eq!(transact(30_000).await, Ok(()));
+        client.delete_table(SERVER, "a").await.unwrap();
+        sleep(605 * SECOND).await;
+        for (report, rows) in world.reports().await.iter().zip(world.snapshot()) {
+            // The first row is the state, which does not count itself.
+            let row_bytes: usize = rows.iter().skip(1).map(|(key, value)| key.len() + value.len()).sum();
+            assert!(
+                report.used_bytes == row_bytes as u64 && rows.len() <= 8 && report.locks == 0,
+                "{report:?} {rows:?}"
+            );
+        }
+    });
+}

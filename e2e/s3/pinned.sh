@@ -111,7 +111,9 @@ use_mc() {
 }
 
 mount_bucket() {
-    "$CACHE/s3fs/bin/s3fs" "$BUCKET_NAME" mounted -f -o "url=$AWS_ENDPOINT_URL,region=$AWS_REGION,use_path_request_style" &
+    # By default it does not start on a host whose own disk is nine tenths full.
+    "$CACHE/s3fs/bin/s3fs" "$BUCKET_NAME" mounted -f -o free_space_ratio=0 \
+        -o "url=$AWS_ENDPOINT_URL,region=$AWS_REGION,use_path_request_style" &
     wait_for "the mount" mountpoint mounted
 }
 

@@ -15,6 +15,8 @@ holdfast_testkit_planted::bugs! {
     TABLES_STEP_FORGETS_VERSION,
     /// The receiver of items does not derive their rows for local indexes and expiry.
     TABLES_STEP_FORGETS_LOCAL_ROWS,
+    /// A part forgets to whom it has given a range, for an owner from before that.
+    TABLES_OUTDATED_OWNERS_LEARNT,
     /// A read does not wait for a transaction that may be committed.
     TABLES_READ_IGNORES_LOCK,
     /// A write changes an item that a transaction has locked.

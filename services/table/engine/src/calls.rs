@@ -20,7 +20,7 @@ use crate::keys::{Access, Caller, DeleteKey, GetKey, ListKeys, PutKey};
 use crate::moves::MoveStep;
 use crate::pages::ReadPage;
 use crate::part::{Context, Part};
-use crate::ranges::ListRanges;
+use crate::ranges::{LearnOwners, ListRanges};
 use crate::report::{GetReport, GetTallies};
 use crate::sessions::{EndSession, ListSessions, OpenSession, Turn};
 use crate::transactions::{CancelTransactions, Transact};
@@ -135,6 +135,7 @@ calls! {
     Deliver: Change,
     GetTallies: Read,
     ListRanges: Read,
+    LearnOwners: Change,
     MoveStep: Change,
     FillIndexes: Change,
     EmptyTrash: Change,
@@ -209,6 +210,6 @@ fn finish(mut part: Part<'_>, answer: Vec<u8>) -> Reply<(Outcome, Changes)> {
     Ok((Outcome { answer, receivers, decisions }, part.finish()))
 }
 
-fn encode_refusal(refusal: Refusal) -> Vec<u8> {
+pub(crate) fn encode_refusal(refusal: Refusal) -> Vec<u8> {
     encode(&Reply::<()>::Err(refusal))
 }

@@ -9,9 +9,10 @@ use crate::calls::Run;
 use crate::channels::{Channel, Message};
 use crate::encoding::{encode, hash};
 use crate::error::{Error, Refusal, Reply};
+use crate::expiry::Expiring;
 use crate::keys::AccessKey;
 use crate::part::Part;
-use crate::rows::{CHANNELS, EXPIRING, KEYS, RANGES, ROUTES, SETTINGS, TABLE_NAMES, TABLES, TALLIES, TRASH, UNFILLED};
+use crate::rows::{CHANNELS, EXPIRING, KEYS, RANGES, SETTINGS, TABLE_NAMES, TABLES, TALLIES, TRASH, UNFILLED};
 use crate::table::{Derivation, Space, Table, Target};
 use crate::tokens::TOKEN_TABLE;
 
@@ -122,7 +123,7 @@ impl Part<'_> {
         self.state.catalogue.tables += u64::from(table.definition.name != TOKEN_TABLE);
         self.state.catalogue.definitions_bytes += encode(&table.definition).len() as u64;
         if let Some(expiry) = table.expiry {
-            self.put(EXPIRING, &expiry.space.id, &id)?;
+            self.put(EXPIRING, &expiry.space.id, &Expiring { table_id: id, from: Vec::new() })?;
         }
         if table.filled_version() > 0 {
             self.put(UNFILLED, &id, &())?;
@@ -136,7 +137,7 @@ impl Part<'_> {
         self.state.catalogue.tables -= u64::from(table.definition.name != TOKEN_TABLE);
         self.state.catalogue.definitions_bytes -= encode(&table.definition).len() as u64;
         for space_id in table.space_ids().iter().filter(|space_id| !kept_space_ids.contains(space_id)) {
-            for family in [RANGES.keys(), ROUTES.keys(), TALLIES.keys(), EXPIRING.keys(), UNFILLED] {
+            for family in [RANGES.keys(), TALLIES.keys(), EXPIRING.keys(), UNFILLED] {
                 self.delete(family, space_id)?;
             }
             self.put(TRASH, space_id, &Vec::new())?;

@@ -14,7 +14,6 @@ use crate::global_index::IndexUpdate;
 use crate::locks::End;
 use crate::moves::Shipment;
 use crate::part::{Part, full_part};
-use crate::position::Interval;
 use crate::rows::{CHANNELS, DATA, OUTBOX};
 use crate::table::Target;
 use crate::transactions::{Action, Vote};
@@ -22,6 +21,7 @@ use crate::transactions::{Action, Vote};
 /// Within these, an outbox has an equal share of the quota. A part is sent at most about its quota after it has become full.
 const OUTBOX_BYTES_MIN: u64 = 1 << 20;
 const OUTBOX_BYTES_MAX: u64 = 8 << 20;
+const UPKEEP_BYTES_MAX: u64 = 256 << 10;
 const BATCH_BYTES: u64 = 1 << 20;
 /// What a short message counts in a batch.
 const MESSAGE_BYTES_MIN: u64 = BATCH_BYTES / 1000;
@@ -48,11 +48,6 @@ pub(crate) enum Message {
     },
     Shipment(Shipment),
     IndexUpdate(IndexUpdate),
-    /// The sender owns this interval of a global index.
-    Route {
-        target: Target,
-        interval: Interval,
-    },
     Prepare {
         transaction: u64,
         actions: Vec<Action>,
@@ -104,6 +99,19 @@ impl Part<'_> {
         Ok(self.get(CHANNELS, &other_part)?.unwrap_or_default())
     }
 
+    pub(crate) fn outbox_bytes_max(&self) -> u64 {
+        let share_bytes = self.context.room.quota_bytes / u64::from(self.state.catalogue.parts.max(1));
+        share_bytes.clamp(OUTBOX_BYTES_MIN, OUTBOX_BYTES_MAX)
+    }
+
+    /// For moves, expiry and the filling of indexes. The messages of transactions would wait behind theirs.
+    pub(crate) fn check_outbox_for_upkeep(&self, receiver: u8, receiver_grows: bool) -> Reply<()> {
+        if self.channel(receiver)?.outbox_bytes >= UPKEEP_BYTES_MAX {
+            return Err(Refusal::AwaitsPart(receiver));
+        }
+        self.check_outbox(receiver, receiver_grows)
+    }
+
     /// A message is never refused, so the request that would cause it is.
     pub(crate) fn check_outbox(&self, receiver: u8, receiver_grows: bool) -> Reply<()> {
         let channel = self.channel(receiver)?;
@@ -111,8 +119,7 @@ impl Part<'_> {
         if receiver_grows && is_receiver_full {
             return Err(full_part(receiver));
         }
-        let share_bytes = self.context.room.quota_bytes / u64::from(self.state.catalogue.parts.max(1));
-        if channel.outbox_bytes >= share_bytes.clamp(OUTBOX_BYTES_MIN, OUTBOX_BYTES_MAX) {
+        if channel.outbox_bytes >= self.outbox_bytes_max() {
             return Err(Refusal::AwaitsPart(receiver));
         }
         Ok(())
@@ -154,8 +161,7 @@ impl Part<'_> {
         match message {
             Message::Catalogue { version, entry } => self.on_entry(version, entry),
             Message::Shipment(shipment) => self.on_shipment(shipment),
-            Message::IndexUpdate(update) => self.on_index_update(sender, update),
-            Message::Route { target, interval } => self.on_route(sender, target, &interval),
+            Message::IndexUpdate(update) => self.on_index_update(update),
             Message::Prepare { transaction, actions } => self.on_prepare(sender, transaction, &actions),
             Message::Votes { transaction, votes } => self.on_votes(sender, transaction, votes),
             Message::End(end) => self.on_end(end),

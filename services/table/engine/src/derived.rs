@@ -6,7 +6,7 @@ use holdfast_table_language::{Item, item_bytes};
 
 use crate::channels::Message;
 use crate::encoding::PackedItem;
-use crate::error::Reply;
+use crate::error::{Error, Refusal, Reply};
 use crate::expiry;
 use crate::global_index::IndexUpdate;
 use crate::part::Part;
@@ -72,11 +72,18 @@ impl DerivedRows {
     }
 }
 
+impl DerivedChanges {
+    pub fn sent_bytes(&self) -> u64 {
+        self.updates.iter().map(|(_, update)| update.bytes()).sum()
+    }
+}
+
 impl Part<'_> {
     pub(crate) fn derive_changes(&self, former: DerivedRows, new: DerivedRows) -> Reply<DerivedChanges> {
         let without =
             |rows: &[LocalRow], others: &[LocalRow]| rows.iter().filter(|row| !others.contains(row)).cloned().collect();
-        let updates = IndexUpdate::between(self.context.part, former.global, new.global).into_iter();
+        self.count_work(former.global.iter().chain(&new.global).map(|row| row.projection.bytes).sum());
+        let updates = IndexUpdate::between(former.global, new.global).into_iter();
         Ok(DerivedChanges {
             removed_rows: without(&former.local, &new.local),
             added_rows: without(&new.local, &former.local),
@@ -87,6 +94,14 @@ impl Part<'_> {
     /// Refuses changes for whose messages there is no room.
     pub(crate) fn check_receivers(&self, changes: &DerivedChanges) -> Reply<()> {
         changes.updates.iter().try_for_each(|(receiver, update)| self.check_outbox(*receiver, update.grows))
+    }
+
+    pub(crate) fn has_room_for_upkeep(&self, changes: &DerivedChanges) -> Reply<bool> {
+        let mut updates = changes.updates.iter();
+        match updates.try_for_each(|(receiver, update)| self.check_outbox_for_upkeep(*receiver, update.grows)) {
+            Err(Refusal::AwaitsPart(_) | Refusal::Error(Error::Full(_))) => Ok(false),
+            checked => checked.map(|()| true),
+        }
     }
 
     pub(crate) fn apply_derived(&mut self, changes: DerivedChanges) -> Reply<()> {
@@ -104,7 +119,8 @@ impl Part<'_> {
     }
 
     pub(crate) fn add_local_rows(&mut self, rows: &[LocalRow]) -> Reply<()> {
-        for LocalRow { key: key @ (space_id, _), value, bytes } in rows {
+        for LocalRow { key: key @ (space_id, position), value, bytes } in rows {
+            self.maybe_rewind_expiry(*space_id, position)?;
             self.put(LOCAL_ROWS, key, value)?;
             self.tally(*space_id, None, Some(*bytes))?;
         }

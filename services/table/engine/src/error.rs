@@ -4,6 +4,7 @@ use holdfast_service_journal::ReadError;
 use holdfast_table_language::{Invalid, Item};
 use serde::{Deserialize, Serialize};
 
+use crate::encoding::PackedItem;
 use crate::position::Interval;
 
 pub type Result<T> = std::result::Result<T, Error>;
@@ -53,6 +54,8 @@ pub enum Error {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Refusal {
     Error(Error),
+    /// Only the gateway decodes the item, which may then take a hundred times its bytes.
+    ConditionFailed(Option<PackedItem>),
     /// With the last owner that this part knows.
     NotHere {
         interval: Interval,
@@ -74,6 +77,11 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// Otherwise the call may succeed when it is made anew.
+    pub fn is_final(&self) -> bool {
+        matches!(self, Refusal::Error(_) | Refusal::ConditionFailed(_))
+    }
+
     pub(crate) fn damaged(subject: &str) -> Refusal {
         Error::Unavailable(format!("{subject} of the store is damaged: run `holdfast tables check`")).into()
     }
@@ -88,6 +96,13 @@ impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Error {
         let cause = match refusal {
             Refusal::Error(error) => return error,
+            Refusal::ConditionFailed(item) => {
+                return item
+                    .as_ref()
+                    .map(PackedItem::unpack)
+                    .transpose()
+                    .map_or_else(Error::from, Error::ConditionFailed);
+            }
             Refusal::Locked(_) => return Error::Conflict,
             Refusal::AwaitsPart(part) => {
                 return Error::Throttled(format!(

@@ -11,10 +11,9 @@ use crate::derived::GlobalRow;
 use crate::encoding::PackedItem;
 use crate::error::Reply;
 use crate::part::Part;
-use crate::position::{Interval, Position};
-use crate::ranges::Ranges;
-use crate::rows::{INDEX_ROWS, ROUTES};
-use crate::table::{Space, Target};
+use crate::position::Position;
+use crate::rows::INDEX_ROWS;
+use crate::table::Target;
 
 /// In the order of their arrival. At rest it has one projection, with the count 1.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -32,11 +31,9 @@ pub(crate) struct CountedProjection {
 pub(crate) struct IndexUpdate {
     pub target: Target,
     pub position: Position,
-    /// The part that has changed the item.
-    origin: u8,
     removed_hash: Option<u64>,
     added: Option<PackedItem>,
-    /// Only the origin knows it.
+    /// Only the part of the item knows it.
     #[serde(skip)]
     pub grows: bool,
 }
@@ -65,7 +62,7 @@ impl IndexRow {
 
 impl IndexUpdate {
     /// The updates that make the new rows of an item out of its former ones.
-    pub fn between(origin: u8, mut former_rows: Vec<GlobalRow>, new_rows: Vec<GlobalRow>) -> Vec<IndexUpdate> {
+    pub fn between(mut former_rows: Vec<GlobalRow>, new_rows: Vec<GlobalRow>) -> Vec<IndexUpdate> {
         let hash = |row: &GlobalRow| row.projection.hash(row.target.space.seed);
         let mut updates = Vec::new();
         for GlobalRow { target, position, projection } in new_rows {
@@ -75,34 +72,35 @@ impl IndexUpdate {
             }
             let grows = former.as_ref().is_none_or(|former| former.projection.bytes < projection.bytes);
             let removed_hash = former.as_ref().map(hash);
-            updates.push(IndexUpdate { target, position, origin, removed_hash, added: Some(projection), grows });
+            updates.push(IndexUpdate { target, position, removed_hash, added: Some(projection), grows });
         }
         for former in former_rows {
             let removed_hash = Some(hash(&former));
             let GlobalRow { target, position, .. } = former;
-            updates.push(IndexUpdate { target, position, origin, removed_hash, added: None, grows: false });
+            updates.push(IndexUpdate { target, position, removed_hash, added: None, grows: false });
         }
         updates
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.position.len() as u64 + self.added.as_ref().map_or(0, PackedItem::stored_bytes)
     }
 }
 
 impl Part<'_> {
     pub(crate) fn route_of(&self, update: &IndexUpdate) -> Reply<u8> {
-        Ok(self.routes(update.target.space)?.at(&update.position).owner)
+        Ok(self.ranges(update.target.space)?.at(&update.position).owner)
     }
 
-    pub(crate) fn on_index_update(&mut self, sender: u8, update: IndexUpdate) -> Reply<()> {
+    pub(crate) fn on_index_update(&mut self, update: IndexUpdate) -> Reply<()> {
         let target = update.target;
         if self.resolve_if_present(target)?.is_none() {
             return Ok(());
         }
-        let (interval, owner) = self.ranges(target.space)?.owner_around(&update.position);
+        let owner = self.route_of(&update)?;
         if !self.is_own(owner) && !bugs::TABLES_INDEX_NOT_FORWARDED.is_planted() {
-            self.tally(target.space.id, None, None)?;
+            self.tally_forwarded_update(target.space.id)?;
             return self.send(owner, Message::IndexUpdate(update));
-        }
-        if sender != update.origin {
-            self.send(update.origin, Message::Route { target, interval })?;
         }
         let key = (target.space.id, update.position);
         let mut row = self.get(INDEX_ROWS, &key)?.unwrap_or_default();
@@ -121,18 +119,5 @@ impl Part<'_> {
         }
         self.tally(target.space.id, former_bytes, row.bytes())?;
         if row.0.is_empty() { self.delete(INDEX_ROWS, &key) } else { self.put(INDEX_ROWS, &key, &row) }
-    }
-
-    pub(crate) fn on_route(&mut self, owner: u8, target: Target, interval: &Interval) -> Reply<()> {
-        if self.resolve_if_present(target)?.is_none() {
-            return Ok(());
-        }
-        let mut routes = self.routes(target.space)?;
-        routes.set_owner(interval, owner);
-        self.put(ROUTES, &target.space.id, &routes)
-    }
-
-    fn routes(&self, space: Space) -> Reply<Ranges> {
-        Ok(self.get(ROUTES, &space.id)?.unwrap_or_else(|| Ranges::initial(space)))
     }
 }

@@ -7,7 +7,7 @@ use crate::bugs;
 use crate::calls::Run;
 use crate::derived::{DerivedChanges, DerivedRows};
 use crate::encoding::PackedItem;
-use crate::error::{Error, Reply};
+use crate::error::{Refusal, Reply};
 use crate::locks::KnownLocks;
 use crate::part::Part;
 use crate::position::Position;
@@ -36,10 +36,10 @@ pub enum Change {
     Get,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Written {
-    pub old: Option<Item>,
-    pub new: Option<Item>,
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Written<I = Item> {
+    pub old: Option<I>,
+    pub new: Option<I>,
     /// Of the larger of both, whether they are returned or not.
     pub bytes: usize,
 }
@@ -51,7 +51,7 @@ pub(crate) struct Place<'a> {
     /// That of its range.
     version: u64,
     pub item: Option<Item>,
-    pub bytes: Option<u64>,
+    bytes: Option<u64>,
 }
 
 /// The change of an item, before any row is written.
@@ -67,16 +67,37 @@ impl Write {
     }
 }
 
+impl<I> Default for Written<I> {
+    fn default() -> Written<I> {
+        Written { old: None, new: None, bytes: 0 }
+    }
+}
+
+impl Written<PackedItem> {
+    /// # Errors
+    /// An item is damaged.
+    pub fn unpack(self) -> Reply<Written> {
+        let unpack = |item: Option<PackedItem>| item.as_ref().map(PackedItem::unpack).transpose();
+        Ok(Written { old: unpack(self.old)?, new: unpack(self.new)?, bytes: self.bytes })
+    }
+}
+
 impl Part<'_> {
     pub(crate) fn place<'a>(&self, table: &'a Table, position: &'a Position) -> Reply<Place<'a>> {
         let version = self.own_range(table.space, position)?.version;
         let packed = self.get(ITEMS, &(table.space.id, position.clone()))?;
         let item = packed.as_ref().map(PackedItem::unpack).transpose()?;
-        Ok(Place { table, position, version, item, bytes: packed.map(|packed| packed.bytes) })
+        let bytes = packed.map(|packed| packed.bytes);
+        self.count_work(bytes.unwrap_or(0));
+        Ok(Place { table, position, version, item, bytes })
     }
 
     /// Checks all that can refuse the write, except for locks. There is no replacement if the item stays as it is.
-    pub(crate) fn evaluate(&self, place: &Place<'_>, write: &Write) -> Reply<(Written, Option<Replacement>)> {
+    pub(crate) fn evaluate(
+        &self,
+        place: &Place<'_>,
+        write: &Write,
+    ) -> Reply<(Written<PackedItem>, Option<Replacement>)> {
         let definition = &place.table.definition;
         let old = place.item.as_ref();
         if write.change == Change::Put {
@@ -85,7 +106,7 @@ impl Part<'_> {
         if let Some(condition) = &write.condition
             && !condition.holds(old.unwrap_or(&Item::new()))?
         {
-            return Err(Error::ConditionFailed(old.filter(|_| write.returns_old_on_failure).cloned()).into());
+            return Err(Refusal::ConditionFailed(old.filter(|_| write.returns_old_on_failure).map(PackedItem::new)));
         }
         let updated;
         let new = match &write.change {
@@ -100,8 +121,8 @@ impl Part<'_> {
         };
         let new_bytes = new.map(|item| item_bytes(item) as u64);
         let written = Written {
-            old: old.filter(|_| write.returns_old || write.change == Change::Get).cloned(),
-            new: new.filter(|_| write.returns_new).cloned(),
+            old: old.filter(|_| write.returns_old || write.change == Change::Get).map(PackedItem::new),
+            new: new.filter(|_| write.returns_new).map(PackedItem::new),
             bytes: new_bytes.max(place.bytes).unwrap_or(0) as usize,
         };
         if matches!(write.change, Change::Put | Change::Update(_)) {
@@ -160,9 +181,9 @@ pub struct WriteItem {
 }
 
 impl Run for WriteItem {
-    type Answer = Written;
+    type Answer = Written<PackedItem>;
 
-    fn run(&self, part: &mut Part<'_>) -> Reply<Written> {
+    fn run(&self, part: &mut Part<'_>) -> Reply<Self::Answer> {
         let (table, _) = part.resolve(self.target)?;
         let position = table.position(None, &self.write.item)?;
         let place = part.place(&table, &position)?;

@@ -8,13 +8,13 @@ use crate::bugs;
 use crate::channels::Message;
 use crate::encoding::PackedItem;
 use crate::error::{Refusal, Reply};
-use crate::items::{Place, Written};
+use crate::items::{Place, Replacement, Written};
 use crate::part::Part;
 use crate::position::{Interval, Position};
 use crate::rows::LOCKS;
 use crate::table::{Table, Target};
 use crate::tokens::TOKEN_TABLE;
-use crate::transactions::{Action, Vote, limit_vote};
+use crate::transactions::{Action, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, Vote, limit_vote};
 
 /// The number of the latest lock that this part had when a read first met one. The read precedes all later transactions, so a
 /// series of them cannot keep it waiting.
@@ -38,8 +38,11 @@ pub(crate) struct TransactionId {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Intent {
     Keep,
-    /// `None` deletes it.
-    Replace(Option<PackedItem>),
+    /// `None` deletes it. The bytes are those of its messages to global indexes, which cannot be refused later.
+    Replace {
+        item: Option<PackedItem>,
+        reserved_bytes: u64,
+    },
 }
 
 /// The decision, for one item.
@@ -53,7 +56,11 @@ pub(crate) struct End {
 
 impl Lock {
     pub fn item_bytes(&self) -> u64 {
-        if let Intent::Replace(Some(item)) = &self.intent { item.bytes } else { 0 }
+        if let Intent::Replace { item: Some(item), .. } = &self.intent { item.bytes } else { 0 }
+    }
+
+    fn reserved_bytes(&self) -> u64 {
+        if let Intent::Replace { reserved_bytes, .. } = self.intent { reserved_bytes } else { 0 }
     }
 }
 
@@ -93,8 +100,12 @@ impl Part<'_> {
         let transaction = TransactionId { coordinator, number };
         let mut votes: Vec<Vote> = Vec::new();
         let mut total_bytes = 0;
+        let mut admission = self.check_outbox(coordinator, false);
+        if self.state.reserved_bytes >= self.outbox_bytes_max() {
+            admission = Err(Refusal::AwaitsPart(self.context.part));
+        }
         for action in actions {
-            let (vote, intent) = match self.prepare(action) {
+            let (vote, intent) = match admission.clone().and_then(|()| self.prepare(action, total_bytes)) {
                 Ok((written, intent)) => (Ok(written), intent),
                 Err(refusal @ Refusal::Unreadable(_)) => return Err(refusal),
                 Err(refusal) => (Err(refusal), Intent::Keep),
@@ -118,7 +129,7 @@ impl Part<'_> {
         }
         let lock = self.lock_at(&table, &end.position)?;
         let Some(lock) = lock.filter(|lock| lock.transaction == end.transaction) else { return Ok(()) };
-        if let Intent::Replace(item) = lock.intent
+        if let Intent::Replace { item, .. } = lock.intent
             && end.commits
         {
             let place = self.place(&table, &end.position)?;
@@ -130,23 +141,33 @@ impl Part<'_> {
 
     pub(crate) fn add_lock(&mut self, key: &(u64, Position), lock: &Lock) -> Reply<()> {
         self.state.locks += 1;
+        self.state.reserved_bytes += lock.reserved_bytes();
         self.put(LOCKS, key, lock)
     }
 
     pub(crate) fn remove_lock(&mut self, key: &(u64, Position)) -> Reply<()> {
         self.state.locks -= 1;
+        self.state.reserved_bytes -= self.get(LOCKS, key)?.map_or(0, |lock| lock.reserved_bytes());
         self.delete(LOCKS, key)
     }
 
-    fn prepare(&self, action: &Action) -> Reply<(Written, Intent)> {
+    fn prepare(&self, action: &Action, former_bytes: usize) -> Reply<(Written<PackedItem>, Intent)> {
         let (table, _) = self.resolve(action.target)?;
+        let is_token = table.definition.name == TOKEN_TABLE;
+        if former_bytes > TRANSACTION_BYTES_MAX && !is_token {
+            return Err(Refusal::invalid(TRANSACTION_TOO_LARGE));
+        }
         let place = self.place(&table, &action.position)?;
         self.check_unlocked(&place)?;
-        if table.definition.name == TOKEN_TABLE {
+        if is_token {
             let token = self.new_token(place.item.as_ref(), &action.write.item)?;
-            return Ok((Written::default(), Intent::Replace(Some(PackedItem::new(&token)))));
+            return Ok((
+                Written::default(),
+                Intent::Replace { item: Some(PackedItem::new(&token)), reserved_bytes: 0 },
+            ));
         }
         let (written, replacement) = self.evaluate(&place, &action.write)?;
-        Ok((written, replacement.map_or(Intent::Keep, |replacement| Intent::Replace(replacement.item))))
+        let Some(Replacement { item, derived }) = replacement else { return Ok((written, Intent::Keep)) };
+        Ok((written, Intent::Replace { item, reserved_bytes: derived.sent_bytes() }))
     }
 }

@@ -58,12 +58,15 @@ pub struct MoveStep {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Moved {
-    pub weight: u64,
-    /// The step has met a row or a partition that is too heavy, and has moved nothing.
-    pub has_skipped: bool,
-    /// Where the next step can begin.
-    pub next: Position,
+pub enum Moved {
+    Range {
+        weight: u64,
+        end: Position,
+    },
+    /// The first row or partition is too heavy. A step that begins at `next` passes it.
+    Nothing {
+        next: Position,
+    },
 }
 
 /// Chooses the rows of a step while they are scanned.
@@ -132,25 +135,22 @@ impl Run for MoveStep {
         if table.is_local(index) || part.is_own(self.receiver) || self.receiver >= part.state.catalogue.parts {
             return Ok(None);
         }
-        // Requests for rows that are on their way have to wait, so those should be few.
-        if part.channel(self.receiver)?.outbox_bytes >= STEP_BYTES / 2 {
-            return Err(Refusal::AwaitsPart(self.receiver));
-        }
-        part.check_outbox(self.receiver, true)?;
+        part.check_outbox_for_upkeep(self.receiver, true)?;
         let ranges = part.ranges(self.target.space)?;
         let Some(mut interval) = self.choose_interval(&ranges, part.context.part) else { return Ok(None) };
         let selection = self.select_rows(part, &table, index, &interval)?;
         match (selection.rows.last(), &selection.first_left_out) {
             (None, Some(left_out)) => {
-                return Ok(Some(Moved { weight: 0, has_skipped: true, next: behind(selection.group_of(left_out)) }));
+                return Ok(Some(Moved::Nothing { next: behind(selection.group_of(left_out)) }));
             }
             (Some((last, _)), Some(left_out)) => interval.to = border_between(last, left_out),
             (_, None) => {}
         }
         let weight = selection.rows.iter().map(|(_, row)| row.weight()).sum();
+        part.state.steps += 1;
         part.state.moved_bytes += weight;
         self.ship(part, &table, ranges, &interval, selection.rows)?;
-        Ok(Some(Moved { weight, has_skipped: false, next: interval.to }))
+        Ok(Some(Moved::Range { weight, end: interval.to }))
     }
 }
 
@@ -216,9 +216,6 @@ impl MoveStep {
             Shipment { target, ranges: pieces.filter(|(piece, _)| !piece.is_empty()).collect(), rows, locks };
         ranges.set_owner(interval, receiver);
         part.set_ranges(target.space, &ranges)?;
-        if target.space != table.space {
-            part.on_route(receiver, target, interval)?;
-        }
         part.send(receiver, Message::Shipment(shipment))
     }
 }
@@ -232,9 +229,7 @@ impl Part<'_> {
         for (interval, version) in shipment.ranges {
             let version = if bugs::TABLES_STEP_FORGETS_VERSION.is_planted() { table.filled_version() } else { version };
             ranges.set(&interval, Range { owner, version });
-            if index.is_some() {
-                self.on_route(owner, shipment.target, &interval)?;
-            } else if version < table.filled_version() {
+            if index.is_none() && version < table.filled_version() {
                 self.put(UNFILLED, &space.id, &())?;
             }
         }

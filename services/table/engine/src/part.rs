@@ -1,5 +1,6 @@
 //! [`Part`]: the rows of a part during one call.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 
@@ -15,7 +16,9 @@ use crate::error::{Error, Refusal, Reply};
 use crate::rows::{Family, STATE};
 use crate::sessions::Turn;
 
-/// A call that can leave work for later does so once it has changed this much.
+/// A version that adds a field or a variant to what is stored has to raise it first, in all parts.
+const FORMAT: u8 = 1;
+/// A call that can leave work for later does so once it has changed this much, or handled four times as much.
 const BUDGET_BYTES: u64 = 2 << 20;
 const STEP_ROWS: usize = 1000;
 
@@ -24,6 +27,8 @@ pub struct Part<'a> {
     pub(crate) context: Context,
     pub(crate) state: State,
     stored_state: State,
+    /// Of the items that were decoded, and the projections that were made of them.
+    handled_bytes: Cell<u64>,
     pub(crate) turn: Option<Turn>,
     /// Messages to this part itself, which are applied at the end of the call.
     pub(crate) own_messages: VecDeque<Message>,
@@ -44,6 +49,8 @@ pub struct Context {
     /// See [`holdfast_service_journal::advance_date`].
     pub date_ms: u64,
     pub room: Room,
+    /// A bit for each part that has taken no message for seconds.
+    pub silent_parts: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +61,7 @@ pub struct Room {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
+    format: u8,
     /// `None`: the volume is empty.
     pub store_id: Option<u64>,
     pub part: u8,
@@ -63,22 +71,30 @@ pub(crate) struct State {
     pub date_ms: u64,
     /// The keys and values of all other rows.
     pub used_bytes: u64,
+    /// What the commits of the locks will send to global indexes.
+    pub reserved_bytes: u64,
     pub locks: u64,
     pub last_lock: u64,
     pub last_transaction: u64,
     pub last_session: u64,
+    /// How often it has given a range away.
+    pub steps: u64,
     pub moved_bytes: u64,
     pub expired_items: u64,
 }
 
 impl<'a> Part<'a> {
     pub(crate) fn open(rows: &'a dyn Rows, context: Context, turn: Option<Turn>) -> Reply<Part<'a>> {
-        let state = read(rows, STATE, &())?.unwrap_or_default();
+        let state: State = read(rows, STATE, &())?.unwrap_or(State { format: FORMAT, ..State::default() });
+        if state.format != FORMAT {
+            return Err(Refusal::Unreadable(format!("the part has the format {}: update this server", state.format)));
+        }
         Ok(Part {
             rows: Transaction::new(rows),
             context,
             state,
             stored_state: state,
+            handled_bytes: Cell::new(0),
             turn,
             own_messages: VecDeque::new(),
             receivers: BTreeSet::new(),
@@ -106,7 +122,7 @@ impl<'a> Part<'a> {
             return Err(Error::Full(message.into()).into());
         }
         let bytes_max = if grows { quota_bytes } else { quota_bytes + quota_bytes / 4 };
-        if self.state.used_bytes >= bytes_max {
+        if self.state.used_bytes + self.state.reserved_bytes >= bytes_max {
             return Err(full_part(self.context.part));
         }
         Ok(())
@@ -117,7 +133,11 @@ impl<'a> Part<'a> {
     }
 
     pub(crate) fn has_budget(&self) -> bool {
-        self.changed_bytes() < BUDGET_BYTES
+        self.changed_bytes() + self.handled_bytes.get() / 4 < BUDGET_BYTES
+    }
+
+    pub(crate) fn count_work(&self, bytes: u64) {
+        self.handled_bytes.update(|handled_bytes| handled_bytes + bytes);
     }
 
     pub(crate) fn get<K: Encode, V: DeserializeOwned>(&self, family: Family<K, V>, key: &K) -> Reply<Option<V>> {

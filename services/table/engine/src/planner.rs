@@ -10,8 +10,8 @@ const TOLERANCE_DIVISOR: i128 = 8;
 const TOLERANCE_BYTES: i128 = 64 << 10;
 /// More than any item, so that a part with little excess can still help one that lacks much.
 const MOVE_BYTES_MIN: i128 = 1 << 20;
-/// The parts are asked again after this much.
-const MOVE_BYTES_MAX: u64 = 32 << 20;
+/// A longer move is cut at half a share, so that other tables get their turn. Each cut may add a range.
+const UNCUT_BYTES: i128 = 128 << 20;
 /// Derived rows and keys make rows larger than their weight, and a move should not fill its receiver.
 const ROOM_PER_WEIGHT: u64 = 4;
 
@@ -51,13 +51,14 @@ pub fn plan_move(loads: &[Load], can_give: impl Fn(u8) -> bool) -> Option<Move> 
     let excess = |load: &&Load| i128::from(load.weight) - share(load);
     let room = |load: &Load| load.quota_bytes.saturating_sub(load.used_bytes) / ROOM_PER_WEIGHT;
     let source = loads.iter().filter(|load| can_give(load.part)).max_by_key(excess)?;
-    let receiver = loads.iter().filter(|load| i128::from(room(load)) >= TOLERANCE_BYTES).min_by_key(excess)?;
+    let receiver = loads.iter().filter(|load| i128::from(room(load)) >= MOVE_BYTES_MIN).min_by_key(excess)?;
     let difference = excess(&source) - excess(&receiver);
     if difference <= TOLERANCE_BYTES.max(share(source).min(share(receiver)) / TOLERANCE_DIVISOR) {
         return None;
     }
-    let weight = excess(&source).min(-excess(&receiver)).max(MOVE_BYTES_MIN).min(difference / 2) as u64;
-    Some(Move { source: source.part, receiver: receiver.part, weight: weight.min(room(receiver)).min(MOVE_BYTES_MAX) })
+    let weight = excess(&source).min(-excess(&receiver)).max(MOVE_BYTES_MIN).min(difference / 2);
+    let weight = weight.min(UNCUT_BYTES.max(share(receiver) / 2)) as u64;
+    Some(Move { source: source.part, receiver: receiver.part, weight: weight.min(room(receiver)) })
 }
 
 /// The lowest limit on the quotas with which they still add up to twice the used bytes.
@@ -85,7 +86,8 @@ mod tests {
     fn settle(parts: &[(u64, u64)]) -> (Vec<u64>, u64) {
         let mut weights: Vec<u64> = parts.iter().map(|(weight, _)| weight * MIB).collect();
         let mut moved = 0;
-        for _ in 0..10_000 {
+        // Each move may add a range, and every request reads all ranges of its table.
+        for _ in 0..10 * parts.len() {
             let load = |((part, weight), (_, quota)): ((u8, &u64), &(u64, u64))| Load {
                 part,
                 weight: *weight,
@@ -106,10 +108,11 @@ mod tests {
     #[test]
     fn new_parts_get_their_share_and_nothing_moves_twice() {
         for (former_parts, parts) in [(1, 8), (3, 5), (31, 32)] {
-            let before: Vec<_> = (0..parts).map(|part| (if part < former_parts { 800 } else { 0 }, 1000)).collect();
+            let before: Vec<_> =
+                (0..parts).map(|part| (if part < former_parts { 200_000 } else { 0 }, 256_000)).collect();
             let (weights, moved) = settle(&before);
             assert!(weights.iter().max().unwrap() * 5 <= weights.iter().min().unwrap() * 6, "{weights:?}");
-            assert!(moved <= 800 * former_parts * (parts - former_parts) / parts, "{moved}");
+            assert!(moved <= 200_000 * former_parts * (parts - former_parts) / parts, "{moved}");
         }
     }
 

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::bugs;
 use crate::calls::Run;
 use crate::error::{Refusal, Reply};
 use crate::part::Part;
@@ -113,5 +114,38 @@ impl Run for ListRanges {
         let (table, index) = part.resolve(self.0)?;
         let ranges = part.ranges(table.owned_space(index))?;
         Ok(ranges.iter().filter(|(_, range)| part.is_own(range.owner)).collect())
+    }
+}
+
+/// Replaces what the part has recorded about the ranges of others. That shortens the ways to them, and keeps the record short.
+///
+/// The owners were listed after the part had reported this opening and these steps. If it has given a range away since, its
+/// record is the later one, and the ways could form a circle.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LearnOwners {
+    pub target: Target,
+    pub opening: u64,
+    pub steps: u64,
+    pub ranges: Vec<(Interval, Range)>,
+}
+
+impl Run for LearnOwners {
+    type Answer = ();
+
+    fn run(&self, part: &mut Part<'_>) -> Reply<()> {
+        part.resolve(self.target)?;
+        let is_outdated = self.opening != part.context.opening || self.steps != part.state.steps;
+        if is_outdated && !bugs::TABLES_OUTDATED_OWNERS_LEARNT.is_planted() {
+            return Err(Refusal::Again);
+        }
+        let former = part.ranges(self.target.space)?;
+        let mut ranges = former.clone();
+        for (interval, range) in self.ranges.iter().filter(|(_, range)| !part.is_own(range.owner)) {
+            ranges.set_owner(interval, range.owner);
+        }
+        for (interval, range) in former.iter().filter(|(_, range)| part.is_own(range.owner)) {
+            ranges.set(&interval, range);
+        }
+        if ranges == former { Ok(()) } else { part.put(RANGES, &self.target.space.id, &ranges) }
     }
 }

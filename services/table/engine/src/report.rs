@@ -29,7 +29,8 @@ pub struct Report {
     pub are_disks_full: bool,
     pub locks: u64,
     pub last_transaction: u64,
-    /// What it has given to other parts.
+    /// In how many steps it has given how much to other parts.
+    pub steps: u64,
     pub moved_bytes: u64,
     pub expired_items: u64,
     /// By the other part.
@@ -49,6 +50,8 @@ pub struct Tally {
     pub size: Size,
     /// Shows a check whether the space was in use meanwhile.
     changes: u64,
+    /// Those of a global index that it has passed on to another owner.
+    pub forwarded_updates: u64,
 }
 
 impl Report {
@@ -81,6 +84,12 @@ impl std::ops::AddAssign for Size {
 }
 
 impl Part<'_> {
+    pub(crate) fn tally_forwarded_update(&mut self, space_id: u64) -> Reply<()> {
+        let mut tally = self.get(TALLIES, &space_id)?.unwrap_or_default();
+        tally.forwarded_updates += 1;
+        self.put(TALLIES, &space_id, &tally)
+    }
+
     /// Counts a change, by which a row with the former bytes has become one with the new bytes. `None` is no row.
     pub(crate) fn tally(&mut self, space_id: u64, former_bytes: Option<u64>, bytes: Option<u64>) -> Reply<()> {
         let mut tally = self.get(TALLIES, &space_id)?.unwrap_or_default();
@@ -115,6 +124,7 @@ impl Run for GetReport {
             are_disks_full: part.context.room.are_disks_full,
             locks: state.locks,
             last_transaction: state.last_transaction,
+            steps: state.steps,
             moved_bytes: state.moved_bytes,
             expired_items: state.expired_items,
             channels: part.all(CHANNELS)?.into_iter().collect(),

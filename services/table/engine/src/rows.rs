@@ -9,6 +9,7 @@ use holdfast_service_journal::row_key::{Encode, Span};
 
 use crate::channels::Channel;
 use crate::encoding::{Blob, PackedItem};
+use crate::expiry::Expiring;
 use crate::global_index::IndexRow;
 use crate::keys::AccessKey;
 use crate::locks::Lock;
@@ -34,15 +35,12 @@ pub(crate) const TABLE_NAMES: Family<String, u64> = family(5);
 
 /// Absent until they differ from those that the space began with.
 pub(crate) const RANGES: Family<u64, Ranges> = family(10);
-/// Where this part sends the updates of a global index first. Any part would pass them on to the owner.
-pub(crate) const ROUTES: Family<u64, Ranges> = family(11);
-pub(crate) const TALLIES: Family<u64, Tally> = family(12);
+pub(crate) const TALLIES: Family<u64, Tally> = family(11);
 /// What was removed from the catalogue, and the position from which it may still have rows.
-pub(crate) const TRASH: Family<u64, Position> = family(13);
+pub(crate) const TRASH: Family<u64, Position> = family(12);
 /// The tables of which this part may have a range with an outdated version.
-pub(crate) const UNFILLED: Family<u64, ()> = family(14);
-/// The table of each setting of expiry.
-pub(crate) const EXPIRING: Family<u64, u64> = family(15);
+pub(crate) const UNFILLED: Family<u64, ()> = family(13);
+pub(crate) const EXPIRING: Family<u64, Expiring> = family(14);
 
 /// The rows of any of the next three.
 pub(crate) const DATA: Family<(u64, Position), ()> = family(20);

@@ -22,13 +22,17 @@ const EXPIRY: &str = "e";
 impl Part<'_> {
     /// The item that a commit stores. Refuses a token that is known.
     pub(crate) fn new_token(&self, stored: Option<&Item>, requested: &Item) -> Reply<Item> {
-        match stored.filter(|_| !bugs::TABLES_TOKEN_FORGOTTEN.is_planted()) {
+        let now = Number::from(self.second_of_expiry() as i64);
+        let is_valid = |token: &Item| matches!(token.get(EXPIRY), Some(Value::Number(expiry)) if *expiry > now);
+        match stored.filter(|token| is_valid(token) && !bugs::TABLES_TOKEN_FORGOTTEN.is_planted()) {
             Some(stored) if stored.get(REQUEST_HASH) == requested.get(REQUEST_HASH) => return Err(Refusal::Committed),
             Some(_) => return Err(Error::TokenMismatch.into()),
             // SDKs also give a token to a transaction that only deletes.
             None => self.check_room(false)?,
         }
-        let expiry = self.context.now_ms.max(self.context.date_ms).div_ceil(1000) + TOKEN_SECONDS;
+        // A date that lags, as after a restore, advances twice as fast.
+        let expiry =
+            self.context.now_ms.min(self.context.date_ms + TOKEN_SECONDS * 1000).div_ceil(1000) + TOKEN_SECONDS;
         let mut item = requested.clone();
         item.insert(EXPIRY.into(), Value::Number(Number::from(expiry as i64)));
         Ok(item)

@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use holdfast_service_journal::row_key::{Encode, Span};
-use holdfast_table_language::item_bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::calls::Run;
+use crate::calls::{Run, encode_refusal};
 use crate::channels::Message;
-use crate::encoding::encode;
-use crate::error::{Error, Refusal, Reply};
+use crate::encoding::{PackedItem, encode};
+use crate::error::{Refusal, Reply};
 use crate::items::{Change, Write, Written};
 use crate::locks::{End, TransactionId};
 use crate::part::Part;
@@ -23,11 +22,11 @@ use crate::sessions::Turn;
 use crate::table::Target;
 
 /// Of all its items, as at Amazon.
-const TRANSACTION_BYTES_MAX: usize = 4 << 20;
+pub(crate) const TRANSACTION_BYTES_MAX: usize = 4 << 20;
 pub const TRANSACTION_TOO_LARGE: &str = "Transaction request cannot be larger than 4 MB";
 
 /// A transaction is committed exactly if all its votes are `Ok`.
-pub type Vote = Reply<Written>;
+pub type Vote = Reply<Written<PackedItem>>;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Action {
@@ -41,6 +40,7 @@ pub struct Action {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OpenTransaction {
     turn: Turn,
+    only_reads: bool,
     /// One for each action.
     participants: Vec<Participant>,
     /// Of the items in the votes so far.
@@ -68,7 +68,8 @@ impl Part<'_> {
         self.decide(number, transaction)
     }
 
-    fn decide(&mut self, number: u64, OpenTransaction { turn, participants, .. }: OpenTransaction) -> Reply<()> {
+    fn decide(&mut self, number: u64, open: OpenTransaction) -> Reply<()> {
+        let OpenTransaction { turn, only_reads, participants, .. } = open;
         let transaction = TransactionId { coordinator: self.context.part, number };
         let commits = participants.iter().all(|participant| matches!(participant.vote, Some(Ok(_))));
         let mut votes = Vec::new();
@@ -79,14 +80,16 @@ impl Part<'_> {
         // Otherwise the gateway has given up.
         if self.get(SLOTS, &(turn.session, turn.slot))?.is_some_and(|slot| slot.number == turn.number) {
             let answer = encode_answer(Some(votes));
-            self.store_answer(turn, answer.clone())?;
+            // Without an effect it can be made anew, and its answer may have megabytes.
+            let has_effect = commits && !only_reads;
+            self.store_answer(turn, if has_effect { answer.clone() } else { encode_refusal(Refusal::Again) })?;
             self.decisions.push((turn, answer));
         }
         self.delete(TRANSACTIONS, &number)
     }
 }
 
-/// Returns `None`. After the decision, a repetition of its turn gets a vote for each action.
+/// Returns `None`. Its decision has a vote for each action, and so has a repetition of its turn if it has changed items.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Transact(pub Vec<Action>);
 
@@ -105,13 +108,15 @@ impl Run for Transact {
 
     fn run(&self, part: &mut Part<'_>) -> Reply<Self::Answer> {
         let turn = part.turn.ok_or_else(|| Refusal::invalid("a transaction needs a turn"))?;
+        part.check_room(false)?;
         let mut actions_of_parts: BTreeMap<u8, Vec<Action>> = BTreeMap::new();
         let mut participants = Vec::new();
         for action @ Action { target, position, owner, .. } in &self.0 {
             // The other parts then have the table too, since a message waits for the catalogue of its sender.
             part.resolve(*target)?;
-            if *owner >= part.state.catalogue.parts {
-                return Err(Refusal::Again);
+            // It would only keep the items of the other parts locked until it is cancelled.
+            if *owner >= part.state.catalogue.parts || part.context.silent_parts & 1 << owner != 0 {
+                return Err(Refusal::AwaitsPart(*owner));
             }
             actions_of_parts.entry(*owner).or_default().push(action.clone());
             participants.push(Participant { part: *owner, target: *target, position: position.clone(), vote: None });
@@ -122,7 +127,11 @@ impl Run for Transact {
             part.check_outbox(receiver, false)?;
             part.send(receiver, Message::Prepare { transaction, actions })?;
         }
-        part.put(TRANSACTIONS, &transaction, &OpenTransaction { turn, participants, total_bytes: 0 })?;
+        part.put(
+            TRANSACTIONS,
+            &transaction,
+            &OpenTransaction { turn, only_reads: self.only_reads(), participants, total_bytes: 0 },
+        )?;
         part.store_answer(turn, encode_answer(None)).map(|()| None)
     }
 }
@@ -153,7 +162,7 @@ impl Run for CancelTransactions {
 pub(crate) fn limit_vote(vote: Vote, total_bytes: &mut usize) -> Vote {
     *total_bytes += match &vote {
         Ok(written) => written.bytes,
-        Err(Refusal::Error(Error::ConditionFailed(Some(item)))) => item_bytes(item),
+        Err(Refusal::ConditionFailed(Some(item))) => item.bytes as usize,
         Err(_) => return vote,
     };
     if *total_bytes > TRANSACTION_BYTES_MAX { Err(Refusal::invalid(TRANSACTION_TOO_LARGE)) } else { vote }

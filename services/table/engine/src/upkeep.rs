@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::calls::Run;
 use crate::derived::DerivedRows;
-use crate::error::{Error, Refusal, Reply};
+use crate::error::{Refusal, Reply};
 use crate::part::Part;
 use crate::position::{Interval, behind};
 use crate::ranges::Range;
@@ -53,14 +53,13 @@ impl Part<'_> {
         let rest = Interval { from: behind(last), to: interval.to.clone() };
         let next = self.list(DATA, &rest.span_in(table.space.id), 1)?.pop();
         for ((_, position), item) in items {
+            // Expiry is a way out of a full store, so its rows do not count as growth.
+            if !self.has_budget() || self.check_room(false).is_err() {
+                return Ok(Interval { to: position, ..interval });
+            }
             let rows = DerivedRows::of(table, former_version + 1..=u64::MAX, &position, Some(&item.unpack()?));
             let changes = self.derive_changes(DerivedRows::default(), rows)?;
-            // Expiry is a way out of a full store, so its rows do not count as growth.
-            let has_room = match self.check_room(false).and_then(|()| self.check_receivers(&changes)) {
-                Err(Refusal::AwaitsPart(_) | Refusal::Error(Error::Full(_))) => false,
-                checked => checked.map(|()| true)?,
-            };
-            if !has_room || !self.has_budget() {
+            if !self.has_room_for_upkeep(&changes)? {
                 return Ok(Interval { to: position, ..interval });
             }
             self.apply_derived(changes)?;

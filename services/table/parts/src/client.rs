@@ -98,7 +98,7 @@ impl Client {
             return self.repeat::<C>(part, request, attempts).await;
         }
         let session = &self.sessions[usize::from(part)];
-        let slot = session.take_slot().await;
+        let slot = session.take_slot(matches!(request.call, AnyCall::Transact(_))).await;
         let id = session.id(self.repeat::<OpenSession>(part, server_request(OpenSession), attempts)).await?;
         attempts.may_have_effect = false;
         request.turn = Some(slot.turn(id));
@@ -154,7 +154,7 @@ impl Client {
                 let latest = Box::pin(self.table(caller, &table.definition.name, Freshness::Latest)).await?;
                 if latest.has(table.target(index)) { Ok(Refusal::Again) } else { Err(error) }
             }
-            Refusal::Error(error) => Err(error),
+            _ if refusal.is_final() => Err(refusal.into()),
             _ => Ok(refusal),
         }
     }

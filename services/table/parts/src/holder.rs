@@ -9,6 +9,7 @@ mod upkeep;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,6 +39,8 @@ pub struct HeldPart<S> {
     date: Mutex<Date>,
     /// By the receiver.
     has_messages: [Notify; PARTS_MAX],
+    /// See [`Context::silent_parts`].
+    silent_parts: AtomicU32,
     /// When each session was last used.
     sessions: Mutex<BTreeMap<u64, Instant>>,
     /// Those who wait for the decision of a transaction.
@@ -69,6 +72,7 @@ impl<S: Storage> HeldPart<S> {
             options,
             date: Mutex::new(Date { ms: 0, instant: Instant::now() }),
             has_messages: std::array::from_fn(|_| Notify::new()),
+            silent_parts: AtomicU32::new(0),
             sessions: Mutex::default(),
             waiters: Mutex::default(),
         };
@@ -183,7 +187,9 @@ impl<S: Storage> HeldPart<S> {
         let Options { part, volume, .. } = self.options;
         let now_ms = self.storage.now_ms();
         let date_ms = self.date.lock().advance(now_ms);
-        let context = Context { part, volume, opening: self.opening, now_ms, date_ms, room: self.storage.room() };
+        let silent_parts = self.silent_parts.load(Ordering::Relaxed);
+        let context =
+            Context { part, volume, opening: self.opening, now_ms, date_ms, room: self.storage.room(), silent_parts };
         engine::execute(rows, context, request)
     }
 }

@@ -22,7 +22,7 @@ const PART_AWAITED_FOR: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// It may be outdated. The parts refuse a call that depends on that.
+    /// It may be outdated. A request then fails without an effect, and the caller has to repeat it with the latest.
     Cached,
     Latest,
 }

@@ -52,7 +52,7 @@ impl Client {
     pub async fn write(&self, caller: &Caller, table: &Table, write: Write) -> Result<Written> {
         let position = table.position(None, &write.item)?;
         let call = |_| WriteItem { target: table.target(None), write: write.clone() };
-        self.ask_owner(caller, table, None, |owners| owners.at(&position).owner, call).await
+        Ok(self.ask_owner(caller, table, None, |owners| owners.at(&position).owner, call).await?.unpack()?)
     }
 
     pub async fn page(&self, caller: &Caller, table: &Table, request: PageRequest) -> Result<Page> {

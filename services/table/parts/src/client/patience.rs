@@ -30,7 +30,7 @@ impl Patience {
 
     /// Fails if the refusal is final, or if there is no time for another attempt.
     pub async fn wait_after(&mut self, refusal: Refusal) -> Result<()> {
-        if matches!(refusal, Refusal::Error(_)) || Instant::now() + ATTEMPT_TIME_MIN >= self.deadline {
+        if refusal.is_final() || Instant::now() + ATTEMPT_TIME_MIN >= self.deadline {
             return Err(refusal.into());
         }
         self.pause().await;

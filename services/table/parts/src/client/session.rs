@@ -2,17 +2,27 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use futures::TryFutureExt as _;
 use holdfast_table_engine::Reply;
 use holdfast_table_engine::sessions::{SLOTS_MAX, Turn};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
+use tokio::time::Instant;
+
+/// It is then replaced, so that the part can forget the answers in slots that are seldom used. It is shorter than the
+/// silence after which a part ends a session.
+const USED_FOR: Duration = Duration::from_secs(45);
 
 pub(super) struct Session {
-    id: Mutex<Arc<OnceCell<u64>>>,
+    /// With the instant of its opening.
+    id: Mutex<Arc<OnceCell<(u64, Instant)>>>,
     /// The last one is used first, so that the part stores few answers.
     free_slots: Mutex<Vec<u16>>,
     permits: Semaphore,
+    /// Transactions may wait for another part, so they get only half of the slots.
+    transaction_permits: Semaphore,
     last_number: AtomicU64,
 }
 
@@ -21,6 +31,7 @@ pub(super) struct Slot<'a> {
     session: &'a Session,
     index: u16,
     _permit: SemaphorePermit<'a>,
+    _transaction_permit: Option<SemaphorePermit<'a>>,
 }
 
 impl Session {
@@ -29,27 +40,36 @@ impl Session {
             id: Mutex::default(),
             free_slots: Mutex::new((0..SLOTS_MAX).rev().collect()),
             permits: Semaphore::new(SLOTS_MAX.into()),
+            transaction_permits: Semaphore::new((SLOTS_MAX / 2).into()),
             last_number: AtomicU64::new(0),
         }
     }
 
     /// Runs `open` unless it is open.
     pub async fn id(&self, open: impl Future<Output = Reply<u64>>) -> Reply<u64> {
-        let id = Arc::clone(&self.id.lock());
-        id.get_or_try_init(|| Box::pin(open)).await.copied()
+        let cell = {
+            let mut cell = self.id.lock();
+            if cell.get().is_some_and(|(_, opened_at)| opened_at.elapsed() >= USED_FOR) {
+                *cell = Arc::default();
+            }
+            Arc::clone(&cell)
+        };
+        let (id, _) = *cell.get_or_try_init(|| Box::pin(open.map_ok(|id| (id, Instant::now())))).await?;
+        Ok(id)
     }
 
     pub fn forget(&self, ended_id: u64) {
         let mut id = self.id.lock();
-        if id.get() == Some(&ended_id) {
+        if id.get().is_some_and(|(id, _)| *id == ended_id) {
             *id = Arc::default();
         }
     }
 
-    pub async fn take_slot(&self) -> Slot<'_> {
+    pub async fn take_slot(&self, is_for_transaction: bool) -> Slot<'_> {
+        let transaction_permit = if is_for_transaction { self.transaction_permits.acquire().await.ok() } else { None };
         let permit = self.permits.acquire().await.expect("it is never closed");
         let index = self.free_slots.lock().pop().expect("there is a slot for each permit");
-        Slot { session: self, index, _permit: permit }
+        Slot { session: self, index, _permit: permit, _transaction_permit: transaction_permit }
     }
 }
 

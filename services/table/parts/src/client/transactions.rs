@@ -7,6 +7,7 @@ use std::time::Duration;
 use holdfast_table_engine::tokens::{TOKEN_TABLE, token_write};
 use holdfast_table_engine::transactions::{Action, TRANSACTION_TOO_LARGE, Transact, Vote};
 use holdfast_table_engine::{Caller, Error, Refusal, Result, Table, Write, Written};
+use holdfast_table_language::item_memory_bytes;
 use tokio::time::{Instant, sleep};
 
 use super::patience::Patience;
@@ -14,6 +15,8 @@ use super::{Client, Freshness};
 
 /// SDKs do not repeat a cancelled transaction, so this outlasts the take-over of a coordinator.
 const CONFLICTS_RETRIED_FOR: Duration = Duration::from_secs(3);
+/// Only transactions that have changed nothing return items.
+const RESULT_MEMORY_BYTES_MAX: usize = 64 << 20;
 
 impl Client {
     /// With a token, a repetition within ten minutes of the commit succeeds without an effect.
@@ -74,11 +77,9 @@ impl Client {
             Ok(votes) => Ok(votes.expect("a call is repeated until its transaction is decided")),
             Err(Refusal::Error(error)) if !matches!(error, Error::NoTable | Error::UnknownKey) => Err(error),
             Err(refusal) => {
-                // The coordinator may not have a part that the cache names.
-                if refusal == Refusal::Again {
-                    self.owners
-                        .lock()
-                        .retain(|space, _| writes.iter().all(|(table, _)| table.owned_space(None) != *space));
+                // The volumes may have been set back to a time without a part that the cache names.
+                if matches!(refusal, Refusal::AwaitsPart(part) if !self.holders.parts().contains(&part)) {
+                    self.owners.lock().clear();
                 }
                 Ok(vec![Err(refusal); writes.len()])
             }
@@ -98,8 +99,7 @@ impl Client {
             let Err(refusal) = vote else { continue };
             let is_news = match refusal {
                 Refusal::Error(Error::NoTable | Error::UnknownKey) => confirmed_tables.insert(table.target(None)),
-                Refusal::Error(_) | Refusal::Locked(_) => false,
-                _ => true,
+                _ => !refusal.is_final() && !is_locked(vote),
             };
             if is_news {
                 last_refusal = Some(self.learn_from(refusal.clone(), caller, table, None).await?);
@@ -114,10 +114,22 @@ fn is_locked(vote: &Vote) -> bool {
 }
 
 fn conclude(votes: Vec<Vote>) -> Result<Vec<Written>> {
-    if votes.iter().all(Vote::is_ok) {
-        return Ok(votes.into_iter().flatten().collect());
+    let mut results = Vec::new();
+    let mut memory_bytes = 0;
+    for vote in votes {
+        let result = vote.and_then(Written::unpack).map_err(Error::from);
+        if let Ok(Written { old: Some(item), .. }) | Err(Error::ConditionFailed(Some(item))) = &result {
+            memory_bytes += item_memory_bytes(item);
+        }
+        if memory_bytes > RESULT_MEMORY_BYTES_MAX {
+            return Err(Error::Invalid("the items have too many values for one response: ask for fewer".into()));
+        }
+        results.push(result);
     }
-    let reasons: Vec<Option<Error>> = votes.into_iter().map(|vote| vote.err().map(Error::from)).collect();
+    if results.iter().all(Result::is_ok) {
+        return results.into_iter().collect();
+    }
+    let reasons: Vec<Option<Error>> = results.into_iter().map(Result::err).collect();
     let concerns_all = |error: &&Error| match error {
         Error::Invalid(message) => message == TRANSACTION_TOO_LARGE,
         _ => matches!(error, Error::Full(_) | Error::Unavailable(_)),

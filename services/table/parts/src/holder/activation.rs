@@ -1,18 +1,21 @@
 //! Part 0 makes a new global index active once it has all items: every position of its table was seen in a range that is
-//! filled, and the messages from before that are applied. No part passes those on, since the index does not move until then.
+//! filled, and the messages from before that are applied.
+//! If a former owner has passed any on meanwhile, it has to wait once more.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use futures::future::try_join_all;
 use holdfast_table_engine::catalogue::ActivateIndex;
 use holdfast_table_engine::ranges::{ListRanges, Ranges};
-use holdfast_table_engine::report::GetReport;
+use holdfast_table_engine::report::{GetReport, GetTallies};
 use holdfast_table_engine::{Reply, Table, Target};
 
 use super::HeldPart;
 use super::membership::{Surveys, next_survey};
 use crate::bugs;
+use crate::holders::ask_once;
 use crate::storage::Storage;
 use crate::survey::{ask_each, wait_for_outboxes};
 
@@ -49,11 +52,21 @@ impl<S: Storage> HeldPart<S> {
         if seen.iter().any(|(_, range)| range.version < version) {
             return Ok(());
         }
+        let target = table.target(Some(index));
         if !bugs::TABLES_INDEX_ACTIVE_EARLY.is_planted() {
-            // A part that was added meanwhile may have filled a range too.
-            let parts = self.ask(GetReport).await?.catalogue.parts;
-            wait_for_outboxes(&*self.holders, parts).await?;
+            let forwarded_updates = self.forwarded_updates(target).await?;
+            wait_for_outboxes(&*self.holders, forwarded_updates.len() as u8).await?;
+            if self.forwarded_updates(target).await? != forwarded_updates {
+                return Ok(());
+            }
         }
-        self.ask(ActivateIndex(table.target(Some(index)))).await
+        self.ask(ActivateIndex(target)).await
+    }
+
+    /// For each part, also one that was added after the survey.
+    async fn forwarded_updates(&self, target: Target) -> Reply<Vec<u64>> {
+        let parts = self.ask(GetReport).await?.catalogue.parts;
+        let calls = (0..parts).map(|part| ask_once(&*self.holders, part, GetTallies(vec![target.space.id])));
+        Ok(try_join_all(calls).await?.iter().flatten().map(|tally| tally.forwarded_updates).collect())
     }
 }

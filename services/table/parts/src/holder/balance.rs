@@ -6,9 +6,11 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_table_engine::moves::MoveStep;
+use futures::future::join_all;
+use holdfast_table_engine::moves::{MoveStep, Moved};
 use holdfast_table_engine::planner::{Load, Move, plan_move};
 use holdfast_table_engine::position::{Interval, Position};
+use holdfast_table_engine::ranges::{LearnOwners, ListRanges};
 use holdfast_table_engine::report::{GetReport, GetTallies};
 use holdfast_table_engine::{Reply, Report, Table, Target};
 use holdfast_testkit_random::Prng;
@@ -22,6 +24,8 @@ use crate::survey::{ask_briefly, ask_each, wait_for_delivery};
 
 /// How long a part is not asked again for a space of which it could give nothing.
 const IMMOVABLE_FOR: Duration = Duration::from_secs(600);
+/// A move ends after so many steps in a row that have moved nothing.
+const FUTILE_STEPS_MAX: u32 = 32;
 const RANDOM_MOVES_EVERY: Duration = Duration::from_millis(25);
 const RANDOM_BORDERS: u32 = 16;
 
@@ -64,6 +68,7 @@ impl<S: Storage> HeldPart<S> {
             if self.carry_out(target, order).await == Ok(0) {
                 immovable.insert((target, order.source), Instant::now());
             }
+            self.announce_owners(target, survey.parts()).await;
             for part in [order.source, order.receiver] {
                 reports[usize::from(part)] = ask_briefly(&*self.holders, part, &GetReport).await;
             }
@@ -75,22 +80,23 @@ impl<S: Storage> HeldPart<S> {
     async fn carry_out(&self, target: Target, Move { source, receiver, weight }: Move) -> Reply<u64> {
         let mut moved_weight = 0;
         let mut from = None;
-        let mut has_wrapped = false;
-        while moved_weight < weight {
+        let mut futile_steps = 0;
+        while moved_weight < weight && futile_steps < FUTILE_STEPS_MAX {
             let began = Instant::now();
-            let step = MoveStep { target, receiver, from, weight_max: weight - moved_weight };
-            from = match ask_once(&*self.holders, source, step).await? {
-                None if has_wrapped => break,
-                None => {
-                    has_wrapped = true;
-                    Some(Position::new())
+            futile_steps += 1;
+            let step = MoveStep { target, receiver, from: from.clone(), weight_max: weight - moved_weight };
+            match ask_once(&*self.holders, source, step).await {
+                Ok(None) => from = Some(Position::new()),
+                Ok(Some(Moved::Range { weight, end })) => {
+                    moved_weight += weight;
+                    futile_steps = 0;
+                    from = Some(end);
                 }
-                Some(moved) if moved.has_skipped && moved_weight > 0 => break,
-                Some(moved) => {
-                    moved_weight += moved.weight;
-                    Some(moved.next)
-                }
-            };
+                Ok(Some(Moved::Nothing { .. })) if moved_weight > 0 => break,
+                Ok(Some(Moved::Nothing { next })) => from = Some(next),
+                Err(refusal) if refusal.is_final() || futile_steps == FUTILE_STEPS_MAX => return Err(refusal),
+                Err(_) => {}
+            }
             let report_of_source = || ask_once(&*self.holders, source, GetReport);
             wait_for_delivery(report_of_source, |part, channel| if part == receiver { channel.written } else { 0 })
                 .await?;
@@ -98,6 +104,19 @@ impl<S: Storage> HeldPart<S> {
             sleep(began.elapsed()).await;
         }
         Ok(moved_weight)
+    }
+
+    /// A part that misses it only keeps a longer way to them, until the next move.
+    async fn announce_owners(&self, target: Target, parts: u8) {
+        let reports = ask_each(&*self.holders, parts, &GetReport).await;
+        let answers = ask_each(&*self.holders, parts, &ListRanges(target)).await;
+        let ranges: Vec<_> = answers.into_iter().flatten().flatten().collect();
+        let mut announcements = Vec::new();
+        for Report { part, opening, steps, .. } in reports.into_iter().flatten() {
+            let call = LearnOwners { target, opening, steps, ranges: ranges.clone() };
+            announcements.push(async move { ask_briefly(&*self.holders, part, &call).await });
+        }
+        join_all(announcements).await;
     }
 
     async fn move_at_random(&self, surveys: Surveys) -> Infallible {
@@ -118,11 +137,13 @@ impl<S: Storage> HeldPart<S> {
                 weight_max: 1 << random.between(7, 20),
             };
             ask_briefly(&*self.holders, source, &step).await;
+            if random.percent(20) {
+                self.announce_owners(step.target, survey.parts()).await;
+            }
         }
     }
 }
 
 fn movable_targets(table: &Table) -> Vec<Target> {
-    let can_move = |index: &Option<usize>| !table.is_local(*index) && index.is_none_or(|it| table.is_index_active(it));
-    table.with_indexes().filter(can_move).map(|index| table.target(index)).collect()
+    table.with_indexes().filter(|index| !table.is_local(*index)).map(|index| table.target(index)).collect()
 }

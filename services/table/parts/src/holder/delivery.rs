@@ -3,12 +3,13 @@
 use std::convert::Infallible;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_table_engine::channels::{Batch, Deliver, ReadOutbox};
 use holdfast_table_engine::report::GetReport;
-use holdfast_table_engine::{Error, Refusal, Reply};
-use tokio::time::{Instant, sleep, timeout};
+use holdfast_table_engine::{Call, Error, Refusal, Reply};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::HeldPart;
 use crate::bugs;
@@ -18,6 +19,8 @@ use crate::storage::Storage;
 /// The pause after a failure is a tenth of the time since the last success, within these.
 const PAUSES: Range<Duration> = Duration::from_millis(10)..Duration::from_millis(500);
 const FULL_RECEIVER_ASKED_EVERY: Duration = Duration::from_millis(500);
+/// Longer than a take-over.
+const SILENT_AFTER: Duration = Duration::from_secs(2);
 const FAILURE_LOGGED_EVERY: Duration = Duration::from_secs(30);
 
 /// The way to one receiver.
@@ -50,12 +53,13 @@ impl<S: Storage> HeldPart<S> {
         let receiver = link.receiver;
         let opening = match link.opening {
             Some(opening) => opening,
-            None => *link.opening.insert(ask_once(&*self.holders, receiver, GetReport).await?.opening),
+            None => self.call_receiver(link, GetReport).await?.opening,
         };
+        link.opening = Some(opening);
         let mut batch = self.read_outbox(ReadOutbox { receiver, receipt: None }).await?;
         while !batch.channel.is_idle() {
             let channel = batch.channel;
-            let receipt = ask_once(&*self.holders, receiver, Deliver { opening, batch }).await?;
+            let receipt = self.call_receiver(link, Deliver { opening, batch }).await?;
             if channel.acknowledged == channel.written {
                 if receipt.is_full {
                     let _ =
@@ -65,10 +69,27 @@ impl<S: Storage> HeldPart<S> {
                 // The receiver waits for the catalogue.
                 return Err(Refusal::AwaitsPart(receiver));
             }
-            link.last_progress = Instant::now();
+            self.on_progress(link);
             batch = self.read_outbox(ReadOutbox { receiver, receipt: Some(receipt) }).await?;
         }
+        self.on_progress(link);
         Ok(())
+    }
+
+    async fn call_receiver<C: Call>(&self, link: &Link, call: C) -> Reply<C::Answer> {
+        let mut calling = std::pin::pin!(ask_once(&*self.holders, link.receiver, call));
+        tokio::select! {
+            biased;
+            () = sleep_until(link.last_progress + SILENT_AFTER) => {}
+            reply = &mut calling => return reply,
+        }
+        self.silent_parts.fetch_or(1 << link.receiver, Ordering::Relaxed);
+        calling.await
+    }
+
+    fn on_progress(&self, link: &mut Link) {
+        link.last_progress = Instant::now();
+        self.silent_parts.fetch_and(!(1 << link.receiver), Ordering::Relaxed);
     }
 
     async fn read_outbox(&self, call: ReadOutbox) -> Reply<Batch> {

@@ -16,6 +16,8 @@ use super::HeldPart;
 use crate::storage::Storage;
 
 const TICK: Duration = Duration::from_secs(1);
+/// After a step, the next one may only be waiting for its messages to be delivered.
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const VOTES_AWAITED_TICKS: usize = 5;
 const DATE_SAVED_EVERY: Duration = Duration::from_secs(60);
 /// Much longer than a gateway repeats a change.
@@ -24,6 +26,7 @@ const SESSION_SILENCE_MAX: Duration = Duration::from_secs(60);
 impl<S: Storage> HeldPart<S> {
     pub(super) async fn keep_up(self: Arc<Self>) -> Infallible {
         let mut from_space_id = 0;
+        let mut pause = TICK;
         let mut date_saved_at = Instant::now();
         loop {
             let filled = self.take_step(FillIndexes).await;
@@ -35,7 +38,10 @@ impl<S: Storage> HeldPart<S> {
                 self.take_step(SaveDate).await;
             }
             if filled.is_none() && emptied.is_none() && expired.is_none() {
-                sleep(TICK).await;
+                sleep(pause).await;
+                pause = TICK.min(2 * pause);
+            } else {
+                pause = FIRST_PAUSE;
             }
         }
     }

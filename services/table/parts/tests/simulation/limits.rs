@@ -1,16 +1,17 @@
 //! Full parts, long outboxes, and the limits of a store at their values.
 
+use futures::future::join_all;
 use holdfast_table_engine::catalogue::TABLES_MAX;
 use holdfast_table_engine::{AnyCall, Change, Error, Table, Write};
 use holdfast_table_language::Definition;
-use holdfast_table_parts::Client;
+use holdfast_table_parts::{Client, Freshness};
 use tokio::time::sleep;
 
 use crate::moves::give_all;
 use crate::run;
 use crate::tables::{
-    SERVER, all_ids, assert_at_rest, create, definition, delete, enable_expiry, global_index, key, local_index,
-    put_long,
+    SERVER, all_ids, assert_at_rest, create, definition, delete, enable_expiry, global_index, key, local_index, number,
+    put_long, set_indexes,
 };
 use crate::world::{Map, QUOTA_BYTES, SECOND, World};
 
@@ -85,8 +86,9 @@ fn an_outbox_of_8_mib_throttles_its_writers_until_it_is_delivered() {
         let world = World::start(1, 2).await;
         let client = world.client();
         let table = separate_index(&world).await;
-        world.state().loses = |part, _| part == 1;
-        assert!(matches!(fill(&client, &table).await, (84, Error::Throttled(_))));
+        world.state().loses = |_, call| matches!(call, AnyCall::Deliver(_) | AnyCall::MoveStep(_));
+        let (items, error) = fill(&client, &table).await;
+        assert!(items == 84 && matches!(error, Error::Throttled(_)), "{items}: {error}");
         world.state().loses = |_, _| false;
         client.write(SERVER, &table, put_long(84, 1)).await.unwrap();
         sleep(SECOND).await;
@@ -109,6 +111,60 @@ fn a_transaction_of_4_mb_reaches_twenty_global_indexes() {
             assert_at_rest(&world).await;
         });
     }
+}
+
+#[test]
+fn transactions_that_are_prepared_together_do_not_overrun_the_quota_with_their_indexes() {
+    run(async {
+        let world = World::start(1, 2).await;
+        let client = world.client();
+        let table = create(&client, "a", (0..20).map(|name| global_index(&name.to_string())).collect()).await;
+        world.state().volumes.iter_mut().for_each(|volume| volume.room.quota_bytes = 8 << 20);
+        let writes = |first: u64| (first..first + 10).map(|id| (table.clone(), put_long(3 * id, 20_000))).collect();
+        let results = join_all((0..30).map(|number| client.transact(SERVER, writes(10 * number), None))).await;
+        let commits = results.iter().flatten().count();
+        assert!((2..=8).contains(&commits), "{commits} commits of 4 MB each");
+    });
+}
+
+#[test]
+fn the_answers_to_a_busy_gateway_do_not_stay_in_the_part() {
+    run(async {
+        let world = World::start(1, 1).await;
+        let client = world.client();
+        let table = create(&client, "a", Vec::new()).await;
+        let used_bytes = async || world.reports().await[0].used_bytes;
+        client.write(SERVER, &table, put_long(1, 100_000)).await.unwrap();
+        let get = || vec![(table.clone(), Write::new(key(1), Change::Get))];
+        assert!(join_all((0..20).map(|_| client.transact(SERVER, get(), None))).await.iter().all(Result::is_ok));
+        assert!(used_bytes().await < 110_000);
+        join_all((0..20).map(|_| client.write(SERVER, &table, Write { returns_old: true, ..put_long(1, 100_000) })))
+            .await;
+        for _ in 0..15 {
+            client.write(SERVER, &table, delete(2)).await.unwrap();
+            sleep(10 * SECOND).await;
+        }
+        assert!(used_bytes().await < 110_000);
+    });
+}
+
+#[test]
+fn an_index_with_one_key_spreads_while_it_is_filled() {
+    run(async {
+        let world = World::start(1, 4).await;
+        let client = world.client();
+        let table = create(&client, "a", Vec::new()).await;
+        world.state().volumes.iter_mut().for_each(|volume| volume.room.quota_bytes = 20 << 20);
+        for id in 0..500 {
+            let mut write = put_long(id, 50_000);
+            write.item.insert("g".into(), number(0));
+            client.write(SERVER, &table, write).await.unwrap();
+        }
+        set_indexes(&client, "a", vec![global_index("g")]).await.unwrap();
+        sleep(60 * SECOND).await;
+        let table = client.table(SERVER, "a", Freshness::Latest).await.unwrap();
+        assert_eq!(all_ids(&client, &table, Some(0)).await.len(), 500);
+    });
 }
 
 #[test]
@@ -136,6 +192,8 @@ fn a_token_counts_for_ten_minutes_and_all_space_comes_back() {
         let world = World::start(1, 2).await;
         let client = world.client();
         let table = create(&client, "a", vec![global_index("g"), local_index()]).await;
+        // As after the restore of an old backup, the date lags by a month.
+        world.state().volumes.iter_mut().for_each(|volume| volume.clock_offset_ms = 30 * 86_400_000);
         let transact = async |bytes| {
             let writes = (0..100).map(|id| (table.clone(), put_long(id, bytes))).collect();
             client.transact(SERVER, writes, Some("token")).await.map(drop)

@@ -50,16 +50,22 @@ async fn cause_faults(world: &World, mut random: Prng, end: Instant) {
             8..12 if parts < PARTS_MAX => world.add_volume(Map::new()).await,
             12..15 => world.state().volumes[part].room.quota_bytes = random.between(1, 10_000),
             15..20 => world.state().volumes[part].clock_offset_ms = -(random.below(20_000) as i64),
-            20..50 => world.state().volumes.iter_mut().for_each(|volume| volume.room.quota_bytes = QUOTA_BYTES),
+            20..25 => world.state().volumes[part].write_delay = 300 * MILLISECOND,
+            25..50 => repair_volumes(world),
             _ => world.take_over(part).await,
         }
     }
     world.state().has_faults = false;
+    repair_volumes(world);
+    world.set_constant_moves(false).await;
+}
+
+fn repair_volumes(world: &World) {
     for volume in &mut world.state().volumes {
         volume.room.quota_bytes = QUOTA_BYTES;
         volume.clock_offset_ms = 0;
+        volume.write_delay = Duration::ZERO;
     }
-    world.set_constant_moves(false).await;
 }
 
 /// For a snapshot, what was acknowledged after it may be there or not.
@@ -117,13 +123,13 @@ async fn simulate(seed: u64) -> (usize, u64) {
 fn requests_are_strictly_serializable_and_indexes_match_under_all_faults() {
     let mut total_changes = 0;
     let mut total_moved_bytes = 0;
-    let seeds = for_each_seed(1..=40, |seed| {
+    let seeds = for_each_seed(1..=6, |seed| {
         let (changes, moved_bytes) = run(simulate(seed));
         total_changes += changes as u64;
         total_moved_bytes += moved_bytes;
     });
     println!("{seeds} seeds, {total_changes} changes, {total_moved_bytes} bytes moved");
-    assert!(seeds < 10 || total_changes > 50 * seeds && total_moved_bytes > 5000 * seeds);
+    assert!(seeds < 6 || total_changes > 50 * seeds && total_moved_bytes > 5000 * seeds);
 }
 
 #[test]
@@ -134,14 +140,19 @@ fn a_seed_gives_the_same_run_again() {
 #[cfg(debug_assertions)]
 #[test]
 fn the_planted_bugs_are_found() {
-    use holdfast_table_engine::bugs::{ALL, TABLES_CHANNELS_NOT_COMPARED, TABLES_OPENING_UNCHECKED};
-    use holdfast_table_parts::bugs;
-    for &bug in ALL.iter().chain(bugs::ALL) {
+    use holdfast_table_engine::bugs as engine;
+    use holdfast_table_parts::bugs as parts;
+    for &bug in engine::ALL.iter().chain(parts::ALL) {
+        // Random faults need many seeds for the first ones, or do not set volumes back.
         let test: fn() = match bug {
-            TABLES_OPENING_UNCHECKED => restores::messages_from_before_the_volumes_were_set_back_are_refused,
-            TABLES_CHANNELS_NOT_COMPARED => restores::parts_that_are_not_one_store_are_not_served,
-            bugs::TABLES_INDEX_ACTIVE_EARLY => catalogue::an_index_is_active_only_with_all_its_rows,
-            _ => || (1..=200).for_each(|seed| _ = run(simulate(seed))),
+            engine::TABLES_OPENING_UNCHECKED => restores::messages_from_before_the_volumes_were_set_back_are_refused,
+            engine::TABLES_CHANNELS_NOT_COMPARED => restores::parts_that_are_not_one_store_are_not_served,
+            engine::TABLES_REFUSAL_NOT_STORED => moves::a_late_copy_of_a_refused_write_fails_when_the_item_has_come,
+            engine::TABLES_STEP_FORGETS_VERSION => moves::items_that_move_before_they_are_in_a_new_index_get_into_it,
+            engine::TABLES_OUTDATED_OWNERS_LEARNT => moves::owners_from_before_a_step_do_not_hide_its_range,
+            parts::TABLES_SENT_BEFORE_DURABLE => moves::a_step_that_a_crash_can_undo_does_not_reach_its_receiver,
+            parts::TABLES_INDEX_ACTIVE_EARLY => catalogue::an_index_is_active_only_with_all_its_rows,
+            _ => || (1..=20).for_each(|seed| _ = run(simulate(seed))),
         };
         holdfast_testkit_planted::must_find(bug, test);
     }

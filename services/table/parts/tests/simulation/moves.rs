@@ -1,15 +1,18 @@
 //! Moves at chosen moments, and those of the planner.
 
+use futures::future::join_all;
 use holdfast_table_engine::moves::MoveStep;
-use holdfast_table_engine::ranges::{ListRanges, Ranges};
+use holdfast_table_engine::ranges::{LearnOwners, ListRanges, Ranges};
+use holdfast_table_engine::report::GetReport;
 use holdfast_table_engine::{AnyCall, Table};
 use holdfast_table_language::Value;
 use holdfast_table_parts::Holders as _;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::run;
 use crate::tables::{
-    SERVER, all_ids, assert_at_rest, create, delete, global_index, key, local_index, number, put, put_long, update,
+    SERVER, all_ids, assert_at_rest, create, delete, global_index, key, local_index, number, put, put_long,
+    set_indexes, update,
 };
 use crate::world::{MILLISECOND, Map, SECOND, World};
 
@@ -69,6 +72,80 @@ fn an_addition_whose_answer_is_lost_before_a_move_counts_once() {
 }
 
 #[test]
+pub fn a_late_copy_of_a_refused_write_fails_when_the_item_has_come() {
+    run(async {
+        let world = World::start(1, 2).await;
+        let client = world.client();
+        let table = create(&client, "a", Vec::new()).await;
+        let id = id_on(&table, 0);
+        give_all(&world, &table, None, 0, 1).await;
+        world.state().loses = |_, call| matches!(call, AnyCall::WriteItem(_));
+        let faults = async {
+            sleep(SECOND).await;
+            world.state().loses = |_, _| false;
+        };
+        let addition = update(id, "ADD n :n", &[(":n", number(1))]);
+        futures::join!(client.write(SERVER, &table, addition), faults).0.unwrap();
+        give_all(&world, &table, None, 1, 0).await;
+        sleep(SECOND).await;
+        let (part, request) = world.state().lost_calls.remove(0);
+        world.call(part, request).await.unwrap();
+        assert_eq!(client.get(SERVER, &table, &key(id)).await.unwrap().unwrap()["n"], number(1));
+    });
+}
+
+#[test]
+pub fn a_step_that_a_crash_can_undo_does_not_reach_its_receiver() {
+    run(async {
+        let world = World::start(1, 2).await;
+        let table = create(&world.client(), "a", Vec::new()).await;
+        sleep(SECOND).await;
+        world.state().volumes[0].write_delay = 10 * SECOND;
+        timeout(SECOND, give_all(&world, &table, None, 0, 1)).await.unwrap_err();
+        let after_crash = World::restore(2, world.snapshot()).await;
+        sleep(SECOND).await;
+        assert_at_rest(&after_crash).await;
+    });
+}
+
+#[test]
+pub fn items_that_move_before_they_are_in_a_new_index_get_into_it() {
+    run(async {
+        let world = World::start(1, 2).await;
+        let client = world.client();
+        let table = create(&client, "a", Vec::new()).await;
+        for id in 0..30 {
+            client.write(SERVER, &table, put_long(id, 1)).await.unwrap();
+        }
+        // A new holder has just taken its steps, and takes the next ones in a second.
+        world.take_over(1).await;
+        let table = set_indexes(&client, "a", vec![global_index("g")]).await.unwrap();
+        give_all(&world, &table, None, 1, 0).await;
+        sleep(5 * SECOND).await;
+        assert_eq!(client.sizes(&table).await[1].items, 30);
+        assert_at_rest(&world).await;
+    });
+}
+
+#[test]
+pub fn owners_from_before_a_step_do_not_hide_its_range() {
+    run(async {
+        let world = World::start(1, 3).await;
+        let table = create(&world.client(), "a", Vec::new()).await;
+        sleep(SECOND).await;
+        let target = table.target(None);
+        let report = world.ask(1, GetReport).await.unwrap();
+        let ranges = world.ask(0, ListRanges(target)).await.unwrap();
+        for source in [0, 1] {
+            give_all(&world, &table, None, source, source + 1).await;
+            sleep(SECOND).await;
+        }
+        let _ = world.ask(1, LearnOwners { target, opening: report.opening, steps: report.steps, ranges }).await;
+        assert_eq!(world.client().get(SERVER, &table, &key(id_on(&table, 0))).await, Ok(None));
+    });
+}
+
+#[test]
 fn a_transaction_follows_its_locked_item_and_its_late_messages_change_nothing() {
     run(async {
         let world = World::start(1, 3).await;
@@ -103,7 +180,14 @@ fn a_silent_part_keeps_the_items_of_others_locked_only_for_seconds() {
         let table = create(&client, "a", Vec::new()).await;
         world.state().volumes[1].unreachable_until = Instant::now() + 1000 * SECOND;
         let writes = [0, 1].map(|part| (table.clone(), put_long(id_on(&table, part), 1)));
-        client.transact(SERVER, writes.into(), None).await.unwrap_err();
+        let transactions = join_all((0..300).map(|_| client.transact(SERVER, writes.to_vec(), None)));
+        let other_write = async {
+            sleep(SECOND).await;
+            timeout(SECOND, client.write(SERVER, &table, put_long(id_on(&table, 0) + 1, 1))).await.unwrap().unwrap();
+            sleep(6 * SECOND).await;
+            assert_eq!(world.ask(0, GetReport).await.unwrap().locks, 0);
+        };
+        assert!(futures::join!(transactions, other_write).0.iter().all(Result::is_err));
         assert_eq!(client.get(SERVER, &table, &key(id_on(&table, 0))).await, Ok(None));
     });
 }
@@ -115,8 +199,8 @@ fn new_parts_get_equal_shares_in_few_ranges_and_no_item_is_counted_twice() {
             let world = World::start(1, former_parts).await;
             let client = world.client();
             let table = create(&client, "a", vec![global_index("g")]).await;
-            for id in 0..3000 {
-                client.write(SERVER, &table, put_long(id, 5000)).await.unwrap();
+            for id in 0..1500 {
+                client.write(SERVER, &table, put_long(id, 10_000)).await.unwrap();
             }
             for _ in former_parts..parts {
                 world.add_volume(Map::new()).await;
@@ -124,8 +208,8 @@ fn new_parts_get_equal_shares_in_few_ranges_and_no_item_is_counted_twice() {
             sleep(150 * SECOND).await;
             let used_bytes: Vec<_> = world.reports().await.iter().map(|report| report.used_bytes).collect();
             assert!(used_bytes.iter().max().unwrap() * 5 <= used_bytes.iter().min().unwrap() * 6, "{used_bytes:?}");
-            assert_eq!(client.sizes(&table).await.iter().map(|size| size.items).collect::<Vec<_>>(), [3000; 2]);
-            assert_eq!(all_ids(&client, &table, Some(0)).await, Vec::from_iter(0..3000));
+            assert_eq!(client.sizes(&table).await.iter().map(|size| size.items).collect::<Vec<_>>(), [1500; 2]);
+            assert_eq!(all_ids(&client, &table, Some(0)).await, Vec::from_iter(0..1500));
             for part in world.parts() {
                 assert!(world.ask(part, ListRanges(table.target(None))).await.unwrap().len() <= 8);
             }

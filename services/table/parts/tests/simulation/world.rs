@@ -49,6 +49,8 @@ pub struct Volume {
     task: Option<JoinHandle<Infallible>>,
     pub room: Room,
     pub clock_offset_ms: i64,
+    /// Beyond the usual one.
+    pub write_delay: Duration,
     pub unreachable_until: Instant,
 }
 
@@ -126,6 +128,7 @@ impl World {
             task: None,
             room: Room { quota_bytes: QUOTA_BYTES, are_disks_full: false },
             clock_offset_ms: 0,
+            write_delay: Duration::ZERO,
             unreachable_until: Instant::now(),
         };
         self.state().volumes.push(volume);
@@ -292,6 +295,7 @@ impl Storage for Opening {
             volume.sequence
         })?;
         self.world.delay().await;
+        sleep(self.with_volume(|volume| volume.write_delay)?).await;
         self.with_volume(|volume| volume.write_up_to(sequence)).map(|()| result)
     }
 

@@ -100,9 +100,12 @@ impl ClaimV2 {
     }
 }
 
-/// As at the gateway, the last one in the query replaces all others.
+/// As at the gateway, the last one in the query counts. A header that contradicts it is not what was signed.
 fn effective_header<'a>(head: &'a Head<'_>, name: &str) -> Result<Option<&'a str>> {
     match head.query.iter().rfind(|(key, _)| key.eq_ignore_ascii_case(name)) {
+        Some((_, value)) if head.values(name).any(|header| header != value.as_bytes()) => {
+            Err(Code::SignatureDoesNotMatch.with(format!("the header {name} must have the value that the URL has")))
+        }
         Some((_, value)) => Ok(Some(value)),
         None => header_of(head, name),
     }
@@ -182,7 +185,7 @@ mod tests {
         assert!(is_valid("PUT", PUT, &[], NOW) && is_valid("GET", GET, &[], NOW));
         assert!(is_valid("PUT", PUT, &[("content-type", "image/png"), ("x-amz-acl", "private")], NOW));
         assert!(!is_valid("PUT", PUT, &[], NOW + 60_000) && !is_valid("DELETE", PUT, &[], NOW));
-        for header in [("content-md5", "a"), ("x-amz-copy-source", "data/secret")] {
+        for header in [("content-md5", "a"), ("content-type", "text/html"), ("x-amz-copy-source", "data/secret")] {
             assert!(!is_valid("PUT", PUT, &[header], NOW), "{header:?}");
         }
         for parameter in

@@ -2,6 +2,8 @@
 //!
 //! The crate knows neither JSON nor rows. Its messages have Amazon's wording, since applications match on them.
 //! Conditions are flat lists, and no other tree is deeper than [`LEVELS_MAX`], which bounds the use of the stack.
+//!
+//! Every type that implements `Serialize` is stored in postcard's encoding: keep the order of its fields and variants.
 
 mod condition;
 mod key;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::parser::is_word_byte;
 use crate::{Invalid, Item, Value, check_attribute_name, item_bytes};
 
 const NAMES: &str = "ExpressionAttributeNames";
@@ -90,6 +89,10 @@ impl<T: Clone> Entry<T> {
         self.is_used = true;
         Ok(self.content.clone())
     }
+}
+
+pub(crate) fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
 fn check_placeholder(parameter: &str, sign: char, placeholder: &str) -> Result<(), Invalid> {

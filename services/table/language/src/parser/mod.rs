@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use crate::path::Step;
+use crate::substitutions::is_word_byte;
 use crate::{Invalid, LEVELS_MAX, Path, Projection, Substitutions, Value};
 
 pub const EXPRESSION_BYTES_MAX: usize = 4096;
@@ -240,10 +241,6 @@ impl Projection {
     pub fn parse(text: &str, substitutions: &mut Substitutions) -> Result<Self, Invalid> {
         Parser::run("ProjectionExpression", text, substitutions, |parser| Self::new(parser.list(Parser::path)?))
     }
-}
-
-pub(crate) fn is_word_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
 fn wrong_operand(operator: &str, type_name: &str) -> Invalid {

@@ -1,7 +1,8 @@
 //! The bytes that parts store. The golden ones must never change.
 
 use holdfast_table_language::{
-    Definition, IndexDefinition, Item, KeyAttribute, KeySchema, KeyType, Projected, Value, item_bytes,
+    Condition, Definition, IndexDefinition, Item, Junction, KeyAttribute, KeySchema, KeyType, Operand, Path, Projected,
+    Test, Update, Value, item_bytes,
 };
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::prelude::*;
@@ -90,4 +91,42 @@ fn a_definition_has_its_golden_bytes() {
     };
     let golden_bytes = "0174 017000 01017301 01 0169 01 01620200 02010178 010165 00 016e";
     assert_bytes(postcard::to_allocvec(&definition).unwrap(), golden_bytes);
+}
+
+#[test]
+fn conditions_have_their_golden_bytes() {
+    let cases = [
+        ("a.b[7] = :v", "01 0000 0001610200016201 07 00 01000153"),
+        ("NOT a <> b OR size(a) < b", "04 0000 00016100 01 00016200 01 0000 02016100 02 00016200 0201"),
+        ("a <= b AND a > b", "03 0000 00016100 03 00016200 0000 00016100 04 00016200 0200"),
+        ("a >= b", "01 0000 00016100 05 00016200"),
+        ("a BETWEEN b AND :v", "01 0001 00016100 00016200 01000153"),
+        ("a IN (b)", "01 0002 00016100 01 00016200"),
+        ("attribute_exists(a)", "01 0003 00016100"),
+        ("attribute_not_exists(a)", "01 0004 00016100"),
+        ("attribute_type(a, :v)", "01 0005 00016100 0153"),
+        ("begins_with(a, b)", "01 0006 00016100 00016200"),
+        ("contains(a, b)", "01 0007 00016100 00016200"),
+    ];
+    for (text, golden_bytes) in cases {
+        let condition = Condition::parse_with_values(text, &item([(":v", string("S"))])).unwrap();
+        assert_bytes(postcard::to_allocvec(&condition).unwrap(), golden_bytes);
+    }
+    let path = |name| Operand::Path(Path::of_attribute(name).unwrap());
+    let condition = Condition::joining(vec![Test::Lacks(path("a"), path("b"))], Junction::And).unwrap();
+    assert_bytes(postcard::to_allocvec(&condition).unwrap(), "01 0008 00016100 00016200");
+}
+
+#[test]
+fn updates_have_their_golden_bytes() {
+    let cases = [
+        ("SET a = if_not_exists(b, :v)", "01 016100 00 02 016200 01 07010153 00"),
+        ("SET a = list_append(a, b)", "01 016100 00 03 00016100 00016200 00"),
+        ("SET a = a + b, b = a - b", "02 016100 00 04 00016100 00016200 016200 00 05 00016100 00016200 00"),
+        ("DELETE c :v ADD b :v REMOVE a", "03 016100 01 016200 02 07010153 016300 03 07010153 00"),
+    ];
+    for (text, golden_bytes) in cases {
+        let update = Update::parse_with_values(text, &item([(":v", Value::StringSet(["S".into()].into()))])).unwrap();
+        assert_bytes(postcard::to_allocvec(&update).unwrap(), golden_bytes);
+    }
 }

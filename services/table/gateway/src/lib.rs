@@ -12,6 +12,7 @@ mod gateway;
 mod items;
 mod operation;
 mod refusal;
+mod reply;
 mod resources;
 mod tables;
 mod wire;

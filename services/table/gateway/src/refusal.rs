@@ -6,7 +6,7 @@ use holdfast_table_engine::Error;
 use holdfast_table_language::Invalid;
 use hyper::StatusCode;
 
-use crate::wire::reply::{List, Reply};
+use crate::reply::{List, Reply};
 
 /// Messages quote the request, which may be huge.
 const MESSAGE_BYTES_MAX: usize = 4096;

@@ -16,6 +16,8 @@ use crate::refusal::{Code, Result, invalid};
 const MEMORY_BYTES: usize = 256 << 20;
 /// A little less than a store gets on an idle server, so that a throttled request can succeed later.
 const LEASE_BYTES_MAX: usize = 112 << 20;
+/// A request up to this size needs only half the reserve, so that it passes while large ones fill its account.
+const SMALL_LEASE_BYTES_MAX: usize = 64 << 10;
 /// Work on this much takes up to about a millisecond.
 const SHORT_WORK_BYTES_MAX: usize = 128 << 10;
 const THREADS: usize = 8;
@@ -61,8 +63,12 @@ impl Account {
         Lease { account: Arc::clone(self), bytes: AtomicUsize::new(0) }
     }
 
-    fn is_overdrawn(&self) -> bool {
-        self.used_bytes.load(Relaxed) * self.reserve_factor + self.resources.used_bytes.load(Relaxed) > MEMORY_BYTES
+    fn is_overdrawn(&self, lease_bytes: usize) -> bool {
+        let mut reserve_bytes = self.used_bytes.load(Relaxed) * self.reserve_factor;
+        if lease_bytes <= SMALL_LEASE_BYTES_MAX {
+            reserve_bytes /= 2;
+        }
+        self.resources.used_bytes.load(Relaxed) + reserve_bytes > MEMORY_BYTES
     }
 }
 
@@ -76,7 +82,7 @@ impl Lease {
             )));
         }
         self.counters().for_each(|counter| _ = counter.fetch_add(bytes, Relaxed));
-        if self.account.is_overdrawn() {
+        if self.account.is_overdrawn(self.bytes.load(Relaxed)) {
             self.release(bytes);
             return Err(Code::Throttling
                 .with("The server has no memory for this request now: repeat it, and send fewer large ones at once"));
@@ -137,6 +143,14 @@ mod tests {
         leases[0][0].resize(7);
         drop(leases);
         assert_eq!(resources.used_bytes.load(Relaxed), 0);
+    }
+
+    #[test]
+    fn a_small_request_passes_while_large_ones_fill_its_store() {
+        let account = Account::new(&Arc::default(), 1);
+        let _leases = take_all_mebibytes(&account);
+        assert!(account.lease().charge(SMALL_LEASE_BYTES_MAX).is_ok());
+        assert!(account.lease().charge(SMALL_LEASE_BYTES_MAX + 1).is_err());
     }
 
     #[test]

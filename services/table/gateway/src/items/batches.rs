@@ -17,10 +17,10 @@ use super::usage::{Usage, read_units, write_units};
 use super::writes::{SeenKeys, check_write};
 use crate::context::Context;
 use crate::refusal::{Refusal, Result, invalid};
+use crate::reply::{List, Reply};
 use crate::tables::names::name_or_arn;
 use crate::wire::fields::{Fields, check_count};
 use crate::wire::json::Json;
-use crate::wire::reply::{List, Reply};
 use crate::wire::values::decode_item;
 
 const WRITES_MAX: usize = 25;

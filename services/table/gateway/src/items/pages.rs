@@ -12,10 +12,10 @@ use super::expressions::{Expressions, project};
 use super::usage::{Usage, read_units};
 use crate::context::Context;
 use crate::refusal::{Code, Result, invalid, invalid_parameter};
+use crate::reply::List;
 use crate::resources::Lease;
 use crate::tables::names::{index_name, table_name};
 use crate::wire::fields::Fields;
-use crate::wire::reply::List;
 
 const SELECTS: [&str; 4] = ["SPECIFIC_ATTRIBUTES", "COUNT", "ALL_ATTRIBUTES", "ALL_PROJECTED_ATTRIBUTES"];
 const SEGMENTS_MAX: i64 = 1_000_000;

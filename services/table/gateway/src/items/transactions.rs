@@ -8,11 +8,11 @@ use super::usage::{Usage, read_units, write_units};
 use super::writes::{SeenKeys, Verb, check_write, parse_write};
 use crate::context::Context;
 use crate::refusal::{Result, invalid};
+use crate::reply::{List, Reply};
 use crate::resources::Lease;
 use crate::tables::names::table_name;
 use crate::wire::fields::{Fields, check_length};
 use crate::wire::json::Json;
-use crate::wire::reply::{List, Reply};
 use crate::wire::values::decode_item;
 
 const ACTIONS_MAX: usize = 100;

@@ -6,9 +6,9 @@ use holdfast_table_language::{Definition, IndexDefinition, Item};
 use serde_json::{Value, json};
 
 use crate::refusal::Result;
+use crate::reply::{Reply, Typed};
+use crate::tables::names::index_list;
 use crate::wire::fields::Fields;
-use crate::wire::reply::Reply;
-use crate::wire::values::Typed;
 
 const READ_UNIT_BYTES: usize = 4096;
 const WRITE_UNIT_BYTES: usize = 1024;
@@ -82,8 +82,7 @@ impl Usage {
         if self.reports_indexes {
             capacity["Table"] = json!({"CapacityUnits": if index.is_some() { 0.0 } else { units }});
             if let Some(index) = index {
-                capacity[crate::tables::names::index_list(index.is_global)] =
-                    json!({&index.name: {"CapacityUnits": units}});
+                capacity[index_list(index.is_global)] = json!({&index.name: {"CapacityUnits": units}});
             }
         }
         capacity

@@ -8,7 +8,7 @@ use super::names::{arn, index_list};
 use super::notes::{Notes, ON_DEMAND_NAMES, PROVISIONED_NAMES, Throughput, Units, WARM_NAMES};
 use super::schema::key_types_of;
 use crate::refusal::Result;
-use crate::wire::reply::{List, Reply};
+use crate::reply::{List, Reply};
 
 const NO_UNITS: Units = Units { read: Some(0), write: Some(0) };
 /// What Amazon reports for a new table that is billed by request.

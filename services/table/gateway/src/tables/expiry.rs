@@ -7,8 +7,8 @@ use super::names::{NAME_LENGTH_MAX, table_name};
 use super::{edit, latest};
 use crate::context::Context;
 use crate::refusal::{Result, invalid};
+use crate::reply::Reply;
 use crate::wire::fields::Fields;
-use crate::wire::reply::Reply;
 
 pub async fn update(context: &Context<'_>, fields: Fields<'_>) -> Result<Vec<u8>> {
     let name = table_name(fields)?;

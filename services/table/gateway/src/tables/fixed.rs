@@ -6,8 +6,8 @@ use super::latest;
 use super::names::table_name;
 use crate::context::Context;
 use crate::refusal::{Code, Result};
+use crate::reply::Reply;
 use crate::wire::fields::Fields;
-use crate::wire::reply::Reply;
 
 pub async fn endpoints(context: &Context<'_>, _: Fields<'_>) -> Result<Vec<u8>> {
     Ok(Reply::default().with("Endpoints", json!([{"Address": context.host, "CachePeriodInMinutes": 1440}])).finish())

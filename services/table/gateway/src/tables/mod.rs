@@ -20,8 +20,8 @@ use self::description::Description;
 use self::names::{check_name, table_name};
 use crate::context::Context;
 use crate::refusal::{Code, Refusal, Result};
+use crate::reply::Reply;
 use crate::wire::fields::Fields;
-use crate::wire::reply::Reply;
 
 const LISTED_TABLES_MAX: i64 = 100;
 

@@ -8,9 +8,9 @@ use super::notes::Notes;
 use super::{edit, latest};
 use crate::context::Context;
 use crate::refusal::{Code, Result, invalid, invalid_parameter};
+use crate::reply::Reply;
 use crate::wire::fields::{Fields, check_count};
 use crate::wire::json::Json;
-use crate::wire::reply::Reply;
 
 const TAGS_MAX: usize = 50;
 const KEY_LENGTH_MAX: usize = 128;

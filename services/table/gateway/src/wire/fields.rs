@@ -13,7 +13,7 @@ use super::values::decode_item;
 use crate::refusal::{Refusal, Result, invalid};
 
 #[derive(Clone, Copy, Default)]
-pub struct Fields<'a>(pub(super) &'a [(Cow<'a, str>, Json<'a>)]);
+pub struct Fields<'a>(&'a [(Cow<'a, str>, Json<'a>)]);
 
 impl<'a> Fields<'a> {
     pub fn len(self) -> usize {
@@ -99,6 +99,12 @@ impl<'a> Fields<'a> {
             Some((name, member)) if members.next().is_none() => Ok(Some((name, member.fields()?))),
             _ => Ok(None),
         }
+    }
+}
+
+impl Json<'_> {
+    pub fn fields(&self) -> Result<Fields<'_>> {
+        self.members().map(Fields)
     }
 }
 

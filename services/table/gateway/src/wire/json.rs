@@ -9,7 +9,6 @@ use holdfast_table_language::Invalid;
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::{Serialize, Serializer};
 
-use super::fields::Fields;
 use crate::refusal::{Code, Refusal, Result};
 use crate::resources::Lease;
 
@@ -75,8 +74,8 @@ impl<'a> Json<'a> {
         if let Self::List(elements) = self { Ok(elements) } else { Err(self.mismatch("List")) }
     }
 
-    pub fn fields(&self) -> Result<Fields<'_>> {
-        if let Self::Object(members) = self { Ok(Fields(members)) } else { Err(self.mismatch("Map")) }
+    pub fn members(&self) -> Result<&[(Cow<'a, str>, Self)]> {
+        if let Self::Object(members) = self { Ok(members) } else { Err(self.mismatch("Map")) }
     }
 
     fn mismatch(&self, expected_type: &str) -> Refusal {
@@ -102,7 +101,7 @@ impl Serialize for Json<'_> {
             Self::Integer(integer) => serializer.serialize_i64(*integer),
             Self::Text(text) => serializer.serialize_str(text),
             Self::List(elements) => serializer.collect_seq(elements),
-            Self::Object(members) => serializer.collect_map(Fields(members).members()),
+            Self::Object(members) => serializer.collect_map(members.iter().map(|(name, value)| (name.as_ref(), value))),
         }
     }
 }

@@ -1,61 +1,13 @@
-//! Values in JSON, where each is an object whose one member names its type: `{"N": "1.5"}`.
+//! Reads values from JSON, where each is an object whose one member names its type: `{"N": "1.5"}`.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 
 use base64::Engine as _;
-use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
 use holdfast_table_language::{Invalid, Item, LEVELS_MAX, Value, check_attribute_name};
-use serde::ser::{Serialize, SerializeMap as _, Serializer};
 
 use super::json::Json;
 use crate::refusal::{Code, Result, invalid, invalid_parameter};
-
-/// Serializes an item or a value as the API has it.
-pub struct Typed<'a, T>(pub &'a T);
-
-struct AsText<T>(T);
-
-struct AsList<I>(I);
-
-impl Serialize for Typed<'_, Item> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().map(|(name, value)| (name, Typed(value))))
-    }
-}
-
-impl Serialize for Typed<'_, Value> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        let mut object = serializer.serialize_map(Some(1))?;
-        object.serialize_key(self.0.type_name())?;
-        match self.0 {
-            Value::String(text) => object.serialize_value(text),
-            Value::Number(number) => object.serialize_value(&AsText(number)),
-            Value::Binary(bytes) => object.serialize_value(&encode_binary(bytes)),
-            Value::Bool(flag) => object.serialize_value(flag),
-            Value::Null => object.serialize_value(&true),
-            Value::List(list) => object.serialize_value(&AsList(list.iter().map(Typed))),
-            Value::Map(map) => object.serialize_value(&Typed(map)),
-            Value::StringSet(set) => object.serialize_value(set),
-            Value::NumberSet(set) => object.serialize_value(&AsList(set.iter().map(AsText))),
-            Value::BinarySet(set) => object.serialize_value(&AsList(set.iter().map(|bytes| encode_binary(bytes)))),
-        }?;
-        object.end()
-    }
-}
-
-impl<T: Display> Serialize for AsText<T> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        serializer.collect_str(&self.0)
-    }
-}
-
-impl<I: Iterator<Item: Serialize> + Clone> Serialize for AsList<I> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.0.clone())
-    }
-}
 
 pub fn decode_item(json: &Json<'_>) -> Result<Item> {
     decode_map(json, 1)
@@ -67,9 +19,9 @@ pub fn decode_value(json: &Json<'_>) -> Result<Value> {
 
 fn decode_map(json: &Json<'_>, level: usize) -> Result<Item> {
     let mut map = Item::new();
-    for (name, value) in json.fields()?.members().filter(|(_, value)| !value.is_null()) {
+    for (name, value) in json.members()?.iter().filter(|(_, value)| !value.is_null()) {
         check_attribute_name(name)?;
-        map.insert(name.to_owned(), decode_at_level(value, level)?);
+        map.insert(name.to_string(), decode_at_level(value, level)?);
     }
     Ok(map)
 }
@@ -82,8 +34,8 @@ fn decode_at_level(json: &Json<'_>, level: usize) -> Result<Value> {
         invalid(format!("Supplied AttributeValue {cause}, must contain exactly one of the supported datatypes"))
     };
     let mut result = None;
-    for (type_name, content) in json.fields()?.members().filter(|(_, content)| !content.is_null()) {
-        let value = match type_name {
+    for (type_name, content) in json.members()?.iter().filter(|(_, content)| !content.is_null()) {
+        let value = match type_name.as_ref() {
             "L" => Value::List(decode_list(content.list()?, level + 1)?),
             "M" => Value::Map(decode_map(content, level + 1)?),
             "S" => Value::String(content.text()?.to_owned()),
@@ -128,8 +80,4 @@ fn decode_binary(text: &str) -> Result<Vec<u8>> {
     BASE64_STANDARD
         .decode(text)
         .map_err(|error| Code::Serialization.with(format!("A binary value must be Base64: {error}")))
-}
-
-fn encode_binary(bytes: &[u8]) -> impl Serialize {
-    AsText(Base64Display::new(bytes, &BASE64_STANDARD))
 }

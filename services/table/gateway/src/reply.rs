@@ -1,9 +1,11 @@
 //! [`Reply`]: writes the JSON of a response without building a tree, so that each item can be dropped once written.
 
-use holdfast_table_language::Item;
-use serde::Serialize;
+use std::fmt::Display;
 
-use super::values::Typed;
+use base64::display::Base64Display;
+use base64::prelude::BASE64_STANDARD;
+use holdfast_table_language::{Item, Value};
+use serde::ser::{Serialize, SerializeMap as _, Serializer};
 
 /// Room for a small item, which then needs one allocation.
 const USUAL_BYTES: usize = 512;
@@ -15,6 +17,13 @@ pub struct Reply(Vec<u8>);
 /// The elements of a list, with commas between them.
 #[derive(Default)]
 pub struct List(Vec<u8>);
+
+/// Serializes an item or a value as the API has it.
+pub struct Typed<'a, T>(pub &'a T);
+
+struct AsText<T>(T);
+
+struct AsList<I>(I);
 
 impl Reply {
     pub fn with(mut self, name: &str, value: impl Serialize) -> Self {
@@ -95,6 +104,48 @@ impl List {
             self.0.push(b',');
         }
     }
+}
+
+impl Serialize for Typed<'_, Item> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|(name, value)| (name, Typed(value))))
+    }
+}
+
+impl Serialize for Typed<'_, Value> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut object = serializer.serialize_map(Some(1))?;
+        object.serialize_key(self.0.type_name())?;
+        match self.0 {
+            Value::String(text) => object.serialize_value(text),
+            Value::Number(number) => object.serialize_value(&AsText(number)),
+            Value::Binary(bytes) => object.serialize_value(&encode_binary(bytes)),
+            Value::Bool(flag) => object.serialize_value(flag),
+            Value::Null => object.serialize_value(&true),
+            Value::List(list) => object.serialize_value(&AsList(list.iter().map(Typed))),
+            Value::Map(map) => object.serialize_value(&Typed(map)),
+            Value::StringSet(set) => object.serialize_value(set),
+            Value::NumberSet(set) => object.serialize_value(&AsList(set.iter().map(AsText))),
+            Value::BinarySet(set) => object.serialize_value(&AsList(set.iter().map(|bytes| encode_binary(bytes)))),
+        }?;
+        object.end()
+    }
+}
+
+impl<T: Display> Serialize for AsText<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.0)
+    }
+}
+
+impl<I: Iterator<Item: Serialize> + Clone> Serialize for AsList<I> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.clone())
+    }
+}
+
+fn encode_binary(bytes: &[u8]) -> impl Serialize {
+    AsText(Base64Display::new(bytes, &BASE64_STANDARD))
 }
 
 fn write(text: &mut Vec<u8>, value: impl Serialize) {

@@ -14,10 +14,10 @@ use holdfast_wire_transport::{Bearer, PeerRole};
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 
-use crate::parts::Volume;
+use crate::Service;
 use crate::process::Process;
-use crate::service::Service;
 use crate::settings::Settings as _;
+use crate::volume::Volume;
 
 /// Time for a part that is being opened.
 const OPEN_WITHIN: Duration = Duration::from_secs(3);

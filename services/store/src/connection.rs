@@ -18,8 +18,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ProtocolVersion;
 
-use crate::service::{Entrance, Peer, Service};
 use crate::settings::Settings as _;
+use crate::{Entrance, Peer, Service};
 
 /// For the first answer of part 0 and the handshake together.
 const OPENED_WITHIN: Duration = Duration::from_secs(10);

@@ -1,42 +1,20 @@
 //! The task of each volume of the pool, which lists and serves it as the part that its label names.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_service_names::part_in;
 use holdfast_service_server::Route;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
-use crate::connection::Entrances;
 use crate::process::Process;
-use crate::service::{Entrance, Service};
-use crate::site;
 use crate::store_routes::StoreRoutes;
-
-/// By the names of the stores, and in the order of the parts. Two volumes may have the same label.
-pub(crate) type Stores<S> = BTreeMap<String, Vec<Arc<Volume<S>>>>;
-
-/// A volume of the pool.
-pub struct Volume<S: Service> {
-    pub store: String,
-    pub part: u8,
-    pub route: Arc<Route<S::Held>>,
-    entrances: Entrances<S>,
-    /// Has the gateway of the store read the settings again. It drops what it gets once it has them.
-    pub(crate) readings: mpsc::UnboundedSender<oneshot::Sender<()>>,
-}
+use crate::volume::Volume;
+use crate::{Service, site};
 
 /// Takes a volume off the list, however its task ends.
 struct Listing<'a, S: Service> {
     process: &'a Process<S>,
     volume: Arc<Volume<S>>,
-}
-
-impl<S: Service> Volume<S> {
-    /// That of its store, if this is part 0 and the settings have been read.
-    pub fn entrance(&self) -> Option<Arc<Entrance<S>>> {
-        self.entrances.borrow().clone()
-    }
 }
 
 impl<S: Service> Process<S> {

@@ -13,9 +13,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::Service;
+use crate::message::{Message, Unanswered};
 use crate::peers::{MESSAGE_BYTES_MAX, VERSION};
 use crate::process::Process;
-use crate::service::{Message, Service, Unanswered};
 use crate::store_routes::serve_here;
 
 /// A caller that gives up does not say so. One that still waits sends its call again.

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::call_stream::CallStream;
-use crate::service::{Message, Unanswered};
+use crate::message::{Message, Unanswered};
 
 pub(crate) const VERSION: u32 = 1;
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;

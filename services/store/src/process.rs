@@ -1,26 +1,15 @@
-//! [`Process`]: what the tasks of this server have in common, and their start and end.
+//! [`Process`]: what the tasks of this server have in common.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::Result;
-use holdfast_service_server::{Listeners, Server};
+use holdfast_service_server::Server;
 use holdfast_types::id::VolumeId;
-use holdfast_wire_api::{channel, http};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
-use tonic::service::Routes;
 
-use crate::parts::{Stores, Volume};
-use crate::peer_service;
+use crate::Service;
 use crate::peers::Peers;
-use crate::service::Service;
-
-/// How long a server that ends goes on with the requests that it has.
-const DRAINED_WITHIN: Duration = Duration::from_secs(10);
-/// What a gateway may send ahead on a connection.
-const WINDOW_BYTES: u32 = 16 << 20;
-const FRAME_BYTES: u32 = 256 << 10;
+use crate::volume::{Stores, Volume};
 
 pub struct Process<S: Service> {
     pub server: Arc<Server<S::Held>>,
@@ -62,37 +51,6 @@ impl<S: Service> Process<S> {
         let no_volume = VolumeId::from_bytes([u8::MAX; 16]).expect("it is not zero");
         let answers = self.peers.announce(&self.server, no_volume).await;
         answers.iter().all(|answer| answer.as_ref().is_some_and(|answer| answer.store_format >= S::STORE_FORMAT))
-    }
-
-    /// Runs until SIGINT or SIGTERM, and hands its volumes over then. `admin`: the API that manages the stores.
-    ///
-    /// # Errors
-    /// The API has failed.
-    pub async fn serve(self: Arc<Self>, listeners: Listeners, admin: Routes, probes: impl http::Source) -> Result<()> {
-        let stop = holdfast_daemon_process::signals::termination()?;
-        let config = self.server.config.clone();
-        let api = tonic::transport::Server::builder()
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES)
-            .max_frame_size(FRAME_BYTES)
-            .add_routes(admin)
-            .add_service(peer_service::service(Arc::clone(&self)))
-            .serve_with_incoming(channel::incoming_of_admins_and_servers(listeners.api, move || config.tls().ok()));
-        let api = tokio::spawn(api);
-        if let Some(listener) = listeners.probes {
-            tokio::spawn(http::serve(listener, Arc::new(probes)));
-        }
-        let of_view = Arc::clone(&self);
-        tokio::spawn(Arc::clone(&self.server).follow_view(move |route| Arc::clone(&of_view).serve_volume(route)));
-        tokio::select! {
-            () = stop => {}
-            ended = api => anyhow::bail!("the API of this server has failed: {ended:?}"),
-        }
-        // The gateways repeat their calls at the successors, and so do the requests that this one still has.
-        self.server.begin_to_stop();
-        self.server.standby.leave().await;
-        let _ = tokio::time::timeout(DRAINED_WITHIN, self.connections.closed()).await;
-        Ok(())
     }
 
     pub(crate) fn first_part(&self, id: VolumeId) -> Option<Arc<Volume<S>>> {

@@ -8,10 +8,9 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tracing::Instrument as _;
 
-use crate::connection;
 use crate::process::Process;
-use crate::service::{Entrance, Service};
 use crate::store_routes::StoreRoutes;
+use crate::{Entrance, Service, connection};
 
 /// For a server that has missed the call after a change.
 const SETTINGS_READ_EVERY: Duration = Duration::from_secs(1);

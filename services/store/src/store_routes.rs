@@ -5,9 +5,10 @@ use std::sync::Arc;
 use holdfast_service_server::Route;
 use holdfast_types::id::VolumeId;
 
-use crate::parts::Volume;
+use crate::Service;
+use crate::message::{Message, Unanswered};
 use crate::process::Process;
-use crate::service::{Message, Service, Unanswered};
+use crate::volume::Volume;
 
 pub struct StoreRoutes<S: Service> {
     pub process: Arc<Process<S>>,

@@ -18,6 +18,8 @@ mod secrets;
 mod serve;
 mod service;
 mod share;
+mod store;
+mod tables;
 mod ui;
 mod volume;
 
@@ -36,12 +38,12 @@ pub use self::keys::WrappingKeys;
 pub use self::keyspace::{Keyspace, KeyspaceSettings, Tls};
 pub use self::mirror::{Mirror, MirrorVerb, Named as NamedMirror};
 pub use self::node::{Disk, Node};
-pub use self::s3::{
-    Access, BucketOptions, CreateStore, NewKey, PublicAccess, S3, S3Bucket, S3Key, StoreSettings, StoreTls,
-};
+pub use self::s3::{Access, BucketOptions, CreateStore, NewKey, PublicAccess, S3, S3Bucket, S3Key, StoreSettings};
 pub use self::salvage::{Export, Import, Salvage};
 pub use self::serve::{PoolServer, Serve};
 pub use self::share::Share;
+pub use self::store::{ImportedKey, StoreConnections};
+pub use self::tables::{CreateTableStore, TableAccess, TableKey, Tables};
 pub use self::ui::Ui;
 pub use self::volume::{Attach, AttachHow, Changes, Detach, Revert, Snapshot, Volume};
 
@@ -89,6 +91,9 @@ pub enum Verb {
     /// Create, change and check S3 stores, with their buckets and access keys
     #[command(subcommand)]
     S3(S3),
+    /// Create, change and check table stores, which have the API of DynamoDB, and their access keys
+    #[command(subcommand)]
+    Tables(Tables),
     /// Create, list, compare and delete snapshots
     #[command(subcommand)]
     Snapshot(Snapshot),

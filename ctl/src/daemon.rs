@@ -15,7 +15,7 @@ use holdfast_wire_api::channel;
 use crate::args::{Agent, Enrollment, Keeper, Mover, PoolServer, Serve, StorageNode};
 use crate::client::Cluster;
 use crate::volume::mount_notes;
-use crate::{keys, keyspace, s3};
+use crate::{keys, keyspace, s3, tables};
 
 pub fn storage_node(options: StorageNode) -> Result<()> {
     // Pods get an empty string if their Kubernetes node has no zone, or if Kubernetes does not give the zone to pods.
@@ -124,6 +124,11 @@ pub fn serve(verb: Serve) -> Result<()> {
             config.takes_volumes = !options.gateway_only;
             holdfast_s3_server::run(config, options.cache)
         }
+        Serve::Tables(options) => {
+            let mut config = pool_server(options.server, Kind::TableStore);
+            config.takes_volumes = !options.gateway_only;
+            holdfast_table_server::run(config, options.move_constantly)
+        }
         Serve::ShareFiles(options) => holdfast_share_pool::serve_files(&holdfast_share_pool::Files {
             volume: options.volume,
             name: options.name,
@@ -149,6 +154,7 @@ pub async fn provide_first(
         Kind::Share => None,
         Kind::Keyspace => Some(("etcdctl", keyspace::provide_first(cluster, dir, disk_bytes).await?)),
         Kind::S3Store => Some(("clients of S3", s3::provide_first(cluster, dir, disk_bytes).await?)),
+        Kind::TableStore => Some(("clients of DynamoDB", tables::provide_first(cluster, dir).await?)),
     })
 }
 

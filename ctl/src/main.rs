@@ -38,7 +38,9 @@ mod share;
 mod show;
 mod snapshot;
 mod status;
+mod store;
 mod support_bundle;
+mod tables;
 mod ui;
 mod volume;
 
@@ -68,7 +70,7 @@ fn main() -> ExitCode {
             "long buffers use small pages, which some disks write more slowly"
         );
     }
-    if matches!(arguments.verb, Verb::StorageNode(_) | Verb::Serve(Serve::Etcd(_) | Serve::S3(_))) {
+    if matches!(arguments.verb, Verb::StorageNode(_) | Verb::Serve(Serve::Etcd(_) | Serve::S3(_) | Serve::Tables(_))) {
         allocator::return_free_memory_when_idle();
     }
     if let Verb::Serve(Serve::Etcd(options)) = &arguments.verb {
@@ -90,6 +92,7 @@ fn main() -> ExitCode {
         Verb::Volume(verb) => volume::run(arguments.cluster, verb),
         Verb::Share(verb) => share::run(arguments.cluster, verb),
         Verb::Keyspace(verb) => keyspace::run(arguments.cluster, verb),
+        Verb::Tables(verb) => tables::run(arguments.cluster, verb),
         Verb::S3(verb) => s3::run(arguments.cluster, verb),
         Verb::Snapshot(verb) => snapshot::run(arguments.cluster, verb),
         Verb::Backup(backup) => backup::run(arguments.cluster, backup),

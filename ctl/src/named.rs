@@ -1,6 +1,6 @@
 //! [`Named`]: the volumes that a name on the command line stands for.
 //!
-//! `NAME` is a volume, which may be a share or a keyspace, or else an S3 store. `KIND/NAME` is only a service of that kind.
+//! `NAME` is a volume, which may be a share or a keyspace, or else a store. `KIND/NAME` is only a service of that kind.
 
 use anyhow::{Context, Result, bail};
 use holdfast_reasons::Reason;
@@ -10,6 +10,8 @@ use holdfast_wire_api::{calls, v1};
 
 use crate::client::Cluster;
 use crate::output::print_error;
+use crate::store::volumes::volume_counts;
+use crate::store::with_article;
 use crate::{service, show, volume};
 
 pub struct Named {
@@ -31,21 +33,9 @@ impl Named {
                 kind.with_context(|| format!("{text:?} must be NAME or KIND/NAME, where KIND is one of {kinds}"))?;
             return Named::service(cluster, kind, name).await;
         }
-        match volume::get(cluster, text).await {
-            Ok(volume) => {
-                warn_of_store_with_same_name(cluster, text).await;
-                Ok(Named::single(volume))
-            }
-            Err(error) if error.downcast_ref().and_then(CallError::reason) == Some(Reason::UnknownVolume) => {
-                for kind in Kind::ALL.into_iter().filter(|kind| kind.has_parts()) {
-                    if let Some(named) = Named::parts(cluster, kind, text).await? {
-                        return Ok(named);
-                    }
-                }
-                Err(error)
-            }
-            Err(error) => Err(error),
-        }
+        let named = Named::of_any_kind(cluster, text).await?;
+        named.warn_of_stores_with_same_name(cluster, text).await;
+        Ok(named)
     }
 
     pub async fn service(cluster: &Cluster, kind: Kind, name: &str) -> Result<Named> {
@@ -76,9 +66,9 @@ impl Named {
     pub fn warn_of_single_part(&self) {
         if let Some(part) = self.volumes[0].part().filter(|part| part.kind.has_parts() && !self.has_parts) {
             print_error(&format!(
-                "warning: {} is only a part of an {}; for all parts, name {}/{}",
+                "warning: {} is only a part of {}; for all parts, name {}/{}",
                 self.title,
-                part.kind.noun(),
+                with_article(part.kind),
                 part.kind.command(),
                 part.service
             ));
@@ -92,7 +82,7 @@ impl Named {
         Ok(snapshots)
     }
 
-    /// Deletes new snapshots again if a volume was added since the search, because the index could name data in that.
+    /// Deletes new snapshots again if a volume was added since the search, because the others could name data in that.
     pub async fn confirm_snapshots(&self, cluster: &Cluster, snapshots: &[v1::Snapshot]) -> Result<()> {
         let Some(first) = self.volumes[0].part().filter(|_| self.has_parts) else { return Ok(()) };
         let mut former = self.volumes.iter().flat_map(|volume| &volume.snapshots);
@@ -108,12 +98,42 @@ impl Named {
 
     /// Only its server knows of a missing last volume.
     pub async fn lacks_volume(&self, cluster: &Cluster) -> bool {
-        if !self.has_parts {
-            return false;
-        }
+        let Some(first) = self.volumes[0].part().filter(|_| self.has_parts) else { return false };
+        let has_too_few = self.volumes.len() < *volume_counts(first.kind).start();
         let has_gap = self.volumes.iter().filter_map(v1::Volume::part).zip(0..).any(|(part, due)| part.number != due);
         let problems = service::problems::of(cluster, &self.volumes).await;
-        has_gap || self.volumes.len() == 1 || problems.iter().any(|problem| problem.code == Reason::VolumeLost.code())
+        has_gap || has_too_few || problems.iter().any(|problem| problem.code == Reason::VolumeLost.code())
+    }
+
+    async fn of_any_kind(cluster: &Cluster, name: &str) -> Result<Named> {
+        let error = match volume::get(cluster, name).await {
+            Err(error) if error.downcast_ref().and_then(CallError::reason) == Some(Reason::UnknownVolume) => error,
+            volume => return volume.map(Named::single),
+        };
+        for kind in Kind::ALL.into_iter().filter(|kind| kind.has_parts()) {
+            if let Some(named) = Named::parts(cluster, kind, name).await? {
+                return Ok(named);
+            }
+        }
+        Err(error)
+    }
+
+    /// It asks only for the usual name of their part 0, because a list of all volumes would slow every command.
+    async fn warn_of_stores_with_same_name(&self, cluster: &Cluster, name: &str) {
+        for kind in Kind::ALL.into_iter().filter(|kind| kind.has_parts()) {
+            let first = Part { kind, service: name, number: 0 };
+            if self.volumes[0].part() != Some(first)
+                && let Ok(Some(volume)) = calls::volume(cluster.client(), &first.volume_name()).await
+                && volume.part() == Some(first)
+            {
+                print_error(&format!(
+                    "warning: this concerns the {}; for the {} of that name, write {}/{name}",
+                    self.title,
+                    kind.noun(),
+                    kind.command()
+                ));
+            }
+        }
     }
 
     fn single(volume: v1::Volume) -> Named {
@@ -140,16 +160,4 @@ pub fn siblings_among(mut volumes: Vec<v1::Volume>, part: Part<'_>) -> Vec<v1::V
     volumes.retain(|volume| volume.part().is_some_and(|other| part.is_sibling(other)));
     volumes.sort_by_key(|volume| volume.part().map(|part| part.number));
     volumes
-}
-
-/// It asks only for the usual name of the index, because a list of all volumes would slow every command.
-async fn warn_of_store_with_same_name(cluster: &Cluster, name: &str) {
-    let index = Part { kind: Kind::S3Store, service: name, number: 0 };
-    if let Ok(Some(volume)) = calls::volume(cluster.client(), &index.volume_name()).await
-        && volume.part() == Some(index)
-    {
-        print_error(&format!(
-            "warning: this concerns the volume {name}; for the S3 store of that name, write s3/{name}"
-        ));
-    }
 }

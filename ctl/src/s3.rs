@@ -10,24 +10,23 @@ mod volumes;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use holdfast_service_names::Kind;
 use holdfast_service_names::s3::STORE_BYTES;
 use holdfast_wire_api::v1;
 
 use self::store::Store;
-pub use self::volumes::check_name;
-use crate::args::{ClusterOptions, CreateStore, S3, StoreSettings, StoreTls};
+use crate::args::{ClusterOptions, CreateStore, S3, StoreConnections, StoreSettings};
 use crate::client::{self, Cluster, block_on};
 use crate::output::print_line;
-use crate::{service, show, snapshot, volume};
+use crate::store::exports::{Credentials, first_exports_path};
+use crate::store::{FIRST_KEY, FIRST_NAME, list};
+use crate::{service, snapshot, volume};
 
-const SIZE_DEFAULT: u64 = 1 << 30;
-const FIRST_NAME: &str = "default";
 const FIRST_PORT: u16 = 9000;
-const FIRST_KEY: &str = "admin";
 
 pub fn run(cluster: ClusterOptions, verb: S3) -> Result<()> {
     let cluster = &client::open(cluster)?;
-    let store = |name: &str| Store { cluster, name: name.to_owned() };
+    let store = |name: &str| Store::new(cluster, name);
     match verb {
         S3::Create(options) => {
             printing::print_store(&block_on(create(&store(&options.name), &options))?, options.format)
@@ -69,7 +68,8 @@ pub fn run(cluster: ClusterOptions, verb: S3) -> Result<()> {
 
 /// For `dev up`: creates a first store once, and returns the file with its exports. It takes about a third of a disk.
 pub async fn provide_first(cluster: &Cluster, dir: &Path, disk_bytes: u64) -> Result<PathBuf> {
-    let (path, store) = (dir.join("s3.env"), Store { cluster, name: FIRST_NAME.into() });
+    let path = first_exports_path(dir, Kind::S3Store);
+    let store = Store::new(cluster, FIRST_NAME);
     if !path.exists() {
         let options = CreateStore {
             name: FIRST_NAME.into(),
@@ -81,16 +81,18 @@ pub async fn provide_first(cluster: &Cluster, dir: &Path, disk_bytes: u64) -> Re
             index_replicas: None,
             port: Some(FIRST_PORT),
             // Its servers listen only on loopback.
-            settings: StoreSettings { plain_http: Some(true), ..StoreSettings::default() },
+            settings: StoreSettings { connections: StoreConnections::plain(), ..StoreSettings::default() },
             encrypt: false,
             keys: Default::default(),
             format: Default::default(),
         };
         create(&store, &options).await?;
-        let key = v1::AccessKey { name: FIRST_KEY.into(), may_create_buckets: true, ..Default::default() };
-        let exports =
-            keys::exports(&store, &keys::put(&store, key, false).await?, Some(&dir.join("s3-ca.crt"))).await?;
-        holdfast_wire_transport::pki::write(&path, &keys::for_shell(&exports), 0o600)?;
+        let shared = Credentials::of_first_store(dir, Kind::TableStore);
+        let is_imported = shared.is_some();
+        let Credentials { id, secret } = shared.unwrap_or_default();
+        let key = v1::AccessKey { name: FIRST_KEY.into(), id, secret, may_create_buckets: true, ..Default::default() };
+        let key = keys::put(&store, key, is_imported).await?;
+        keys::exports(&store, &key, Some(&dir.join("s3-ca.crt"))).await?.write(&path)?;
     }
     Ok(path)
 }
@@ -104,7 +106,7 @@ async fn create(store: &Store<'_>, options: &CreateStore) -> Result<store::Descr
         format!("the store {name} exists, but its settings are not confirmed; give them with `holdfast s3 set {name}`")
     })?;
     ensure!(
-        !description.lacks_data_volume(),
+        !description.lacks_volume(),
         "the store {name} was created, but its source lacks a data volume, so some objects cannot be read; \
          `holdfast s3 check {name} --data` names them"
     );
@@ -114,12 +116,8 @@ async fn create(store: &Store<'_>, options: &CreateStore) -> Result<store::Descr
 async fn configure(store: &Store<'_>, changes: &StoreSettings) -> Result<store::Description> {
     let former = store.status().await?.settings.unwrap_or_default();
     let settings = v1::S3Settings {
-        plain_http: changes
-            .tls
-            .map(|tls| tls == StoreTls::Optional)
-            .or(changes.plain_http)
-            .unwrap_or(former.plain_http),
-        names: changes.server_name.as_deref().map_or_else(|| former.names.clone(), service::server_names),
+        plain_http: changes.connections.is_tls_optional().unwrap_or(former.plain_http),
+        names: changes.connections.server_name.as_deref().map_or_else(|| former.names.clone(), service::server_names),
         domain: changes.domain.as_deref().unwrap_or(&former.domain).trim().to_owned(),
         day_seconds: changes.day_seconds.unwrap_or(former.day_seconds),
         limits: changed_limits(former.limits, changes)?,
@@ -147,14 +145,4 @@ fn changed_limits(former: Option<v1::S3Limits>, changes: &StoreSettings) -> Resu
         max_retention_days: changes.max_retention.map_or(former.max_retention_days, |limit| limit.days),
         namespace_quota_bytes: changes.namespace_quota.unwrap_or(former.namespace_quota_bytes),
     }))
-}
-
-async fn list(cluster: &Cluster) -> Result<Vec<store::Description>> {
-    let volumes = show::all_volumes(cluster).await?;
-    let mut names: Vec<_> = volumes.iter().filter_map(|volume| Some(volume.s3_part()?.0)).collect();
-    names.sort_unstable();
-    names.dedup();
-    let descriptions =
-        names.into_iter().map(|name| Store { cluster, name: name.to_owned() }.describe_at_once(volumes.clone()));
-    Ok(futures::future::join_all(descriptions).await)
 }

@@ -1,4 +1,4 @@
-//! What the commands on shares, keyspaces and S3 stores have in common.
+//! What the commands on shares, keyspaces and stores have in common.
 
 pub mod problems;
 

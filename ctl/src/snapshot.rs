@@ -120,7 +120,7 @@ pub fn delete(cluster: &Cluster, named: &Named, name: &str, format: Format) -> R
         "{} has no snapshot {name}; `holdfast snapshot list` shows those that exist",
         named.title
     );
-    // The index of an S3 store is first, so that no store can be created from a part of them.
+    // Part 0 of a store is first, so that no store can be created from a part of them.
     for snapshot in snapshots {
         block_on(delete_by_id(cluster, &snapshot.volume_id, snapshot.snapshot_id.clone()))?;
     }

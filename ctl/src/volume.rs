@@ -103,7 +103,10 @@ async fn delete_checked(cluster: &Cluster, name: &str, force: bool) -> Result<bo
             "volume {name} is a {}: delete it with: holdfast {command} delete {name}",
             kind.noun()
         );
-        bail!("volume {name} is a part of an {}: delete that with: holdfast {command} delete {service}", kind.noun());
+        bail!(
+            "volume {name} is a part of {}: delete that with: holdfast {command} delete {service}",
+            crate::store::with_article(kind)
+        );
     }
     if volume.is_held_by_mirror() {
         ensure!(force, "a mirror holds volume {name}: see `holdfast mirror status`, or delete it with --force");

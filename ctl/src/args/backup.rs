@@ -197,7 +197,7 @@ pub struct RestoreBackup {
     /// Name of the new volume; it exists only once it is complete
     #[arg(long, group = "target", value_name = "NAME")]
     pub volume: Option<String>,
-    /// Name of the new share, keyspace or S3 store, for the backup of one
+    /// Name of the new share, keyspace, S3 store or table store, for the backup of one
     #[arg(long, group = "target", value_name = "NAME")]
     pub service: Option<String>,
     /// Path of the new file, a sparse image of the volume; needs no cluster

@@ -9,6 +9,7 @@ use holdfast_wire_api::v1;
 use super::format::Format;
 use super::keys::WrappingKeys;
 use super::quantity::{DAY, new_path, time};
+use super::store::{ImportedKey, StoreConnections};
 
 #[derive(Subcommand)]
 pub enum S3 {
@@ -136,27 +137,10 @@ pub struct CreateStore {
     pub format: Format,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum StoreTls {
-    /// Only with TLS
-    #[value(alias = "server")]
-    Required,
-    /// Also without TLS
-    #[value(alias = "none")]
-    Optional,
-}
-
 #[derive(Args, Default)]
 pub struct StoreSettings {
-    /// How clients connect (default: required)
-    #[arg(long, ignore_case = true, conflicts_with = "plain_http")]
-    pub tls: Option<StoreTls>,
-    /// The same as --tls optional, or with =false as --tls required
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", ignore_case = true)]
-    pub plain_http: Option<bool>,
-    /// Further names or addresses under which clients reach the servers, for their certificate
-    #[arg(long, value_name = "HOST", value_delimiter = ',')]
-    pub server_name: Option<Vec<String>>,
+    #[command(flatten)]
+    pub connections: StoreConnections,
     /// A request for the host BUCKET.DOMAIN concerns that bucket
     #[arg(long)]
     pub domain: Option<String>,
@@ -324,12 +308,8 @@ pub struct NewKey {
     /// What it may give to everybody in those buckets (default: none)
     #[arg(long, value_name = "ACCESS", ignore_case = true, requires = "create_buckets")]
     pub allow_public: Option<PublicAccess>,
-    /// The AWS_ACCESS_KEY_ID that its clients have already (default: a new one)
-    #[arg(long, requires = "secret_file")]
-    pub id: Option<String>,
-    /// A file with their AWS_SECRET_ACCESS_KEY, or - for the standard input
-    #[arg(long, value_name = "FILE", requires = "id")]
-    pub secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub imported: ImportedKey,
 }
 
 #[derive(Clone, Copy, ValueEnum)]

@@ -26,6 +26,11 @@ pub enum Serve {
     /// The operator and `dev up --serve s3` start it. It also listens on the port of each store, so every server needs an
     /// address of its own.
     S3(S3Server),
+    /// Be a gateway of all table stores of a cluster, stand by for their parts, and serve those that this process gets
+    ///
+    /// The operator and `dev up --serve tables` start it. It also listens on the port of each store, so every server needs
+    /// an address of its own.
+    Tables(TableServer),
     /// Serve one share from its device, on the socket that is the standard input
     #[command(hide = true)]
     ShareFiles(ShareFiles),
@@ -39,13 +44,13 @@ pub struct PoolServer {
     /// Address of this host at which others reach the server
     #[arg(long, value_name = "IP")]
     pub address: IpAddr,
-    /// Port of its API (default: 7773 for shares, 7775 for keyspaces, 7777 for S3)
+    /// Port of its API (default: 7773 for shares, 7775 for keyspaces, 7777 for S3, 7781 for tables)
     #[arg(long)]
     pub port: Option<u16>,
     /// Control APIs of storage nodes, HOST:PORT; one that answers names the others
     #[arg(long, value_name = "ADDRESS", required = true, value_delimiter = ',')]
     pub api: Vec<String>,
-    /// Directory with ca.pem, and with agent-POOL.pem and agent-POOL.key of the role service; POOL is shares, keyspaces or s3
+    /// Directory with ca.pem, and with agent-POOL.pem and agent-POOL.key of the role service; POOL is shares, keyspaces, s3 or tables
     #[arg(long, value_name = "DIR")]
     pub pki: PathBuf,
     /// Serve /healthz, /readyz and /metrics here
@@ -86,6 +91,18 @@ pub struct S3Server {
     /// Hold no volume, and only be a gateway with a cache
     #[arg(long)]
     pub gateway_only: bool,
+}
+
+#[derive(Args)]
+pub struct TableServer {
+    #[command(flatten)]
+    pub server: PoolServer,
+    /// Hold no part, and only be a gateway
+    #[arg(long)]
+    pub gateway_only: bool,
+    /// Move items between the parts all the time, for tests
+    #[arg(long, hide = true, env = "HOLDFAST_TABLES_MOVE_CONSTANTLY", value_parser = clap::builder::FalseyValueParser::new())]
+    pub move_constantly: bool,
 }
 
 #[derive(Args)]

@@ -23,7 +23,7 @@ pub async fn run(store: &BackupStore, backup: BackupId, format: Format) -> Resul
     } else {
         ensure!(
             set.size == 1 || Set::of_complete(store, set.first).await?.is_none(),
-            "this is a part of the backup of an S3 store; delete all parts with: holdfast backup delete {}",
+            "this is a part of the backup of a store; delete all parts with: holdfast backup delete {}",
             set.first
         );
         backups.push((store.find(backup).await?, backup));

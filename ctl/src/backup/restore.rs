@@ -29,8 +29,10 @@ use crate::client::{self, Cluster};
 use crate::dev::bootstrap;
 use crate::filling::{ATTACH_TIMEOUT, IN_PLACE, create, create_file, create_in_place, is_incomplete, remove};
 use crate::output::{print_error, print_result};
+use crate::store::volumes::{check_name, volume_counts};
+use crate::store::{first_part_noun, with_article};
 use crate::volume::local_agent::nodes_of;
-use crate::{keys, named, progress, s3, service, show, volume};
+use crate::{keys, named, progress, service, show, volume};
 
 /// The label of a temporary volume. Its value is the name that was requested.
 const RESTORING_LABEL: &str = "holdfast.dev/restoring";
@@ -55,11 +57,18 @@ pub async fn run(cluster: ClusterOptions, store: &Arc<BackupStore>, options: &Re
     } else {
         let service = options.service.as_deref().expect("the command line requires one of the three");
         let summary = &job.manifest.summary;
-        let Part { kind, .. } =
+        let Part { kind, number, .. } =
             Part::of(&summary.labels).context("this is the backup of a plain volume; use --volume")?;
+        let set = Set::of(backup, summary);
+        ensure!(
+            !kind.has_parts() || number < set.size && volume_counts(kind).contains(&set.size.into()),
+            "this is the backup of one volume of {}; restore each with --volume, and give them to \
+             `holdfast {} create` with --from-volumes",
+            with_article(kind),
+            kind.command()
+        );
         let first = Part { kind, service, number: 0 };
-        let restored =
-            restore_service(&client::open(cluster)?, store, Set::of(backup, summary), first, options).await?;
+        let restored = restore_service(&client::open(cluster)?, store, set, first, options).await?;
         (restored, format!("{} {service}", kind.noun()))
     };
     let mut message = format!("restored {} to {target}", format_size(restored.written_bytes));
@@ -80,11 +89,6 @@ async fn restore_service(
     options: &RestoreBackup,
 ) -> Result<Restored> {
     if first.kind.has_parts() {
-        ensure!(
-            set.size > 1,
-            "this is the backup of one volume of an S3 store; restore each with --volume, and give them to \
-             `holdfast s3 create` with --from-volumes"
-        );
         check_new_store(cluster, first).await?;
     }
     let mut total = Restored::default();
@@ -109,15 +113,18 @@ async fn restore_service(
 
 async fn check_new_store(cluster: &Cluster, first: Part<'_>) -> Result<()> {
     let name = first.service;
-    s3::check_name(name)?;
+    let store = with_article(first.kind);
+    check_name(name)?;
     match named::siblings(cluster, first).await?.first() {
         None => Ok(()),
-        Some(index) if index.part() == Some(first) && !is_incomplete(index) => {
-            bail!("an S3 store {name} exists, and is not overwritten; name a new one")
+        Some(volume) if volume.part() == Some(first) && !is_incomplete(volume) => {
+            bail!("{store} {name} exists, and is not overwritten; name a new one")
         }
         Some(_) => bail!(
-            "an S3 store {name} exists without an index, as after an interrupted restore; name a new one, or remove it \
-             with: holdfast s3 delete {name} --force"
+            "{store} {name} exists without its {}, as after an interrupted restore; name a new one, or remove it \
+             with: holdfast {} delete {name} --force",
+            first_part_noun(first.kind),
+            first.kind.command()
         ),
     }
 }

@@ -96,7 +96,7 @@ impl ClusterFile {
         (0..).take(self.nodes.len().min(SERVERS_MAX)).map(move |number| (address, SHARES_API_PORT + 2 * number).into())
     }
 
-    /// The same for keyspaces or S3. Each server of a pool has an address of its own, since all use the same ports.
+    /// The same for keyspaces or stores. Each server of a pool has an address of its own, since all use the same ports.
     pub fn servers_with_ports(&self, api_port: u16) -> impl Iterator<Item = SocketAddr> + use<> {
         let [_, a, b, c] = address(self.cluster).octets();
         let address = move |number: u8| Ipv4Addr::new(127, a, b.wrapping_add(number), c);

@@ -121,7 +121,7 @@ impl Platform for Standalone<'_> {
         for name in volumes.iter().chain(&former_volumes) {
             found.insert(name.clone(), read(name).await?);
         }
-        if found.values().flatten().any(|volume| volume.s3_part().is_some()) {
+        if found.values().flatten().any(|volume| volume.part().is_some_and(|part| part.kind.has_parts())) {
             let all = show::volumes(self.cluster, false).await;
             let all = all.map_err(|error| Obstacle::new(Reason::SourceNotReady, error))?;
             let new_parts = other_parts(&volumes, &all);
@@ -240,11 +240,12 @@ impl Platform for Standalone<'_> {
     }
 }
 
-/// An S3 store adds volumes when it grows, and is useless without any of them.
+/// A store adds volumes when it grows, and is useless without any of them.
 fn other_parts(names: &[String], all: &[v1::Volume]) -> Vec<String> {
     let (named, others): (Vec<_>, Vec<_>) = all.iter().partition(|volume| names.contains(&volume.name));
-    let stores: BTreeSet<_> = named.iter().filter_map(|volume| Some(volume.s3_part()?.0)).collect();
-    let parts = others.iter().filter(|volume| volume.s3_part().is_some_and(|(store, _)| stores.contains(store)));
+    let named_parts: BTreeSet<_> = named.iter().filter_map(|volume| volume.part()).collect();
+    let is_of_named_store = |part: Part<'_>| named_parts.iter().any(|named| named.is_sibling(part));
+    let parts = others.iter().filter(|volume| volume.part().is_some_and(is_of_named_store));
     parts.map(|volume| volume.name.clone()).collect()
 }
 
@@ -256,7 +257,7 @@ pub fn failure(mover::Failure { reason, message }: mover::Failure) -> Obstacle {
     Obstacle { reason, message }
 }
 
-/// The labels that make a new volume with this name a service of the kind of the member. An S3 store keeps its name, with
+/// The labels that make a new volume with this name a service of the kind of the member. A store keeps its name, with
 /// the suffix.
 pub async fn service_labels(
     cluster: &Cluster,

@@ -11,7 +11,7 @@ use crate::client::{Cluster, block_on};
 use crate::output::print_result;
 
 pub fn run(cluster: &Cluster, verb: S3Bucket) -> Result<()> {
-    let store = |name| Store { cluster, name };
+    let store = |name: String| Store::new(cluster, name);
     match verb {
         S3Bucket::Create { store: of, name, options, namespace, format } => {
             let (store, settings) = (store(of), v1::BucketSettings { namespace, ..Default::default() });

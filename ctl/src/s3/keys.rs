@@ -1,43 +1,33 @@
 //! `holdfast s3 key …` and `holdfast s3 presign`.
 
-use std::fs::File;
-use std::io::{self, Read as _};
 use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_s3_signature::Claim;
-use holdfast_service_names::s3::REGION;
 use holdfast_service_signature::{Head, percent_encode};
 use holdfast_wire_api::v1;
-use holdfast_wire_transport::pki;
 use serde_json::json;
 
 use super::buckets;
 use super::printing::print_keys;
 use super::store::Store;
-use crate::args::{Access, Format, NewKey, S3Key};
+use crate::args::{Access, NewKey, S3Key};
 use crate::client::{Cluster, block_on};
-use crate::output::{print_json, print_result, print_text};
-use crate::service;
-
-/// More than a store accepts, so a secret is never cut.
-const SECRET_FILE_BYTES_MAX: u64 = 4096;
-
-/// Variables of the environment, with their values.
-type Exports = Vec<(&'static str, String)>;
+use crate::output::print_result;
+use crate::store::exports::{Credentials, Exports};
 
 pub fn run(cluster: &Cluster, verb: S3Key) -> Result<()> {
-    let store = |name| Store { cluster, name };
+    let store = |name: String| Store::new(cluster, name);
     match verb {
         S3Key::Create { store: of, key, ca_file, format } => {
             let store = store(of);
             let key = block_on(create(&store, key))?;
-            print_exports(&block_on(exports(&store, &key, ca_file.as_deref()))?, format)
+            block_on(exports(&store, &key, ca_file.as_deref()))?.print(format)
         }
         S3Key::Get { store: of, name, ca_file, format } => {
             let store = store(of);
-            print_exports(&block_on(exports(&store, &block_on(get(&store, &name))?, ca_file.as_deref()))?, format)
+            block_on(exports(&store, &block_on(get(&store, &name))?, ca_file.as_deref()))?.print(format)
         }
         S3Key::List { store: of, format } => print_keys(&block_on(list(&store(of), ""))?, format),
         S3Key::Allow { store: of, name, bucket, access, format } => {
@@ -81,23 +71,7 @@ pub async fn put(store: &Store<'_>, key: v1::AccessKey, imported: bool) -> Resul
 
 pub async fn exports(store: &Store<'_>, key: &v1::AccessKey, ca_file: Option<&Path>) -> Result<Exports> {
     let status = store.status().await?;
-    let mut exports = vec![
-        ("AWS_ACCESS_KEY_ID", key.id.clone()),
-        ("AWS_SECRET_ACCESS_KEY", key.secret.clone()),
-        ("AWS_ENDPOINT_URL", status.urls.first().cloned().unwrap_or_default()),
-        ("AWS_REGION", REGION.into()),
-        ("AWS_DEFAULT_REGION", REGION.into()),
-    ];
-    if let Some(path) = ca_file {
-        pki::write(path, &status.authority, 0o644)?;
-        exports
-            .push(("AWS_CA_BUNDLE", path.canonicalize()?.to_str().context("--ca-file: its path is not UTF-8")?.into()));
-    }
-    Ok(exports)
-}
-
-pub fn for_shell(exports: &Exports) -> String {
-    exports.iter().map(|(variable, value)| service::export(variable, value)).collect()
+    Exports::new(&key.id, &key.secret, "AWS_ENDPOINT_URL", &status.urls).with_authority(&status.authority, ca_file)
 }
 
 /// `object`: `BUCKET/KEY`.
@@ -127,32 +101,23 @@ pub async fn presign(
 
 async fn create(
     store: &Store<'_>,
-    NewKey { name, create_buckets, allow_public, id, secret_file }: NewKey,
+    NewKey { name, create_buckets, allow_public, imported }: NewKey,
 ) -> Result<v1::AccessKey> {
     let is_free = list(store, &name).await?.iter().all(|key| key.name != name);
     ensure!(is_free, "the key {name} exists already: `holdfast s3 key get` prints its exports");
-    if id.is_some() || allow_public.is_some() {
+    if imported.id.is_some() || allow_public.is_some() {
         store.require_updated_server().await?;
     }
+    let Credentials { id, secret } = Credentials::read(&imported)?.unwrap_or_default();
     let key = v1::AccessKey {
         name,
-        id: id.as_deref().unwrap_or_default().trim().to_owned(),
-        secret: secret_file.as_deref().map(read_secret).transpose()?.unwrap_or_default(),
+        id,
+        secret,
         may_create_buckets: create_buckets,
         allow_public: allow_public.map_or(0, |access| access as i32),
         ..Default::default()
     };
-    put(store, key, id.is_some()).await
-}
-
-fn read_secret(path: &Path) -> Result<String> {
-    let text = if path == "-" {
-        io::read_to_string(io::stdin().take(SECRET_FILE_BYTES_MAX))
-    } else {
-        File::open(path).and_then(|file| io::read_to_string(file.take(SECRET_FILE_BYTES_MAX)))
-    };
-    let text = text.with_context(|| format!("--secret-file: cannot read {} as UTF-8", path.display()))?;
-    Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+    put(store, key, imported.id.is_some()).await
 }
 
 async fn list(store: &Store<'_>, name: &str) -> Result<Vec<v1::AccessKey>> {
@@ -167,12 +132,4 @@ async fn get(store: &Store<'_>, name: &str) -> Result<v1::AccessKey> {
     key.with_context(|| {
         format!("the store has no key {name}; `holdfast s3 key list {}` shows those that exist", store.name)
     })
-}
-
-fn print_exports(exports: &Exports, format: Format) -> Result<()> {
-    if format.json {
-        return print_json(&exports.iter().map(|(variable, value)| (*variable, value.as_str())).collect());
-    }
-    print_text(format_args!("{}", for_shell(exports)));
-    Ok(())
 }

@@ -3,32 +3,21 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use holdfast_service_names::port_of;
 use holdfast_types::units::format_size;
-use holdfast_views::service::reason_of;
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
-use super::store::{Description, is_index};
+use super::store::Description;
 use crate::args::Format;
 use crate::output::{print_json, print_line, print_table};
 use crate::service;
+use crate::store::is_first_part;
 
 pub fn print_stores(stores: &[Description], format: Format) -> Result<()> {
     if format.json {
         return print_json(&stores.iter().map(store_json).collect());
     }
-    let row = |store: &Description| {
-        let known = |value: fn(&v1::S3StoreStatus) -> String| store.status.as_ref().map_or("-".to_owned(), value);
-        vec![
-            store.name.clone(),
-            known(|status| format_size(status.size_bytes)),
-            known(|status| format_size(status.used_bytes)),
-            known(|status| status.buckets.to_string()),
-            port(store).map_or("-".to_owned(), |port| port.to_string()),
-            state(store),
-        ]
-    };
+    let row = |store: &Description| store.row(|status| status.buckets, state(store));
     print_table(&["NAME", "SIZE", "USED", "BUCKETS", "PORT", "STATE"], &stores.iter().map(row).collect::<Vec<_>>());
     Ok(())
 }
@@ -56,7 +45,7 @@ pub fn print_store(store: &Description, format: Format) -> Result<()> {
     }
     print_line!("index:      {} of {}\n", format_size(status.index_bytes), format_size(status.index_quota_bytes));
     let row = |volume: &v1::Volume| {
-        let content = if is_index(volume) { "index" } else { "data" };
+        let content = if is_first_part(volume) { "index" } else { "data" };
         vec![
             volume.name.clone(),
             content.into(),
@@ -185,18 +174,7 @@ fn store_json(store: &Description) -> Value {
             "namespaceQuotaBytes": settings.limits.map(|limits| limits.namespace_quota_bytes),
         })
     });
-    let volume = |it: &v1::Volume| json!({ "name": it.name, "id": it.volume_id, "sizeBytes": it.size_bytes, "server": it.server().ok() });
-    let volumes: Vec<_> = store.volumes.iter().map(volume).collect();
-    json!({
-        "name": store.name,
-        "id": store.volumes.iter().find(|volume| is_index(volume)).map(|index| &index.volume_id),
-        "sizeBytes": store.status.as_ref().ok().map(|status| status.size_bytes),
-        "port": port(store),
-        "volumes": volumes,
-        "status": details,
-        "reason": reason_of(&store.volumes, store.status.as_ref()),
-        "error": store.status.as_ref().err(),
-    })
+    store.json(details)
 }
 
 fn public_access(access: v1::PublicAccess) -> String {
@@ -211,16 +189,6 @@ fn publicity(settings: &v1::BucketSettings) -> String {
     }
 }
 
-fn port(store: &Description) -> Option<u16> {
-    store.volumes.iter().find_map(|volume| port_of(&volume.labels))
-}
-
 fn state(store: &Description) -> String {
-    match (&store.status, store.volumes.iter().find_map(|volume| volume.server().err())) {
-        (Err(error), _) => error.clone(),
-        (_, Some(error)) => error.to_string(),
-        _ if store.lacks_data_volume() => "a data volume is missing".into(),
-        (Ok(status), _) if status.used_percent() == 100 => "full".into(),
-        _ => "ready".into(),
-    }
+    store.state(|_| store.lacks_volume().then_some("a data volume is missing"))
 }

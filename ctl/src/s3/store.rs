@@ -1,60 +1,37 @@
-//! [`Store`]: finds the volumes of a store, and calls the server of its index, also while that changes.
+//! [`Store`]: the calls to the server of an S3 store.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use holdfast_service_names::Kind;
 use holdfast_service_names::s3::{INDEX_QUOTA_BYTES, index_quota_bytes, size_of_store};
-use holdfast_service_names::{Kind, Part};
-use holdfast_wire_api::cluster_client::CallError;
+use holdfast_views::service::Report;
+use holdfast_wire_api::cluster_client::{CallError, Client};
 use holdfast_wire_api::v1;
 use holdfast_wire_api::v1::s3_stores_client::S3StoresClient;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::client::Cluster;
-use crate::{named, service, show, volume};
+use crate::service;
+use crate::store::{self, StoreStatus, is_first_part};
 
 pub const NOT_UPDATED: &str =
     "the server of the store has an earlier version, which lacks this option: update it first";
 
-pub struct Store<'a> {
-    pub cluster: &'a Cluster,
-    pub name: String,
-}
+pub type Store<'a> = store::Store<'a, v1::S3StoreStatus>;
+pub type Description = store::Description<v1::S3StoreStatus>;
 
-pub struct Description {
-    pub name: String,
-    /// In the order of their parts.
-    pub volumes: Vec<v1::Volume>,
-    /// Or why there is none.
-    pub status: Result<v1::S3StoreStatus, String>,
-}
+impl StoreStatus for v1::S3StoreStatus {
+    const KIND: Kind = Kind::S3Store;
 
-impl Description {
-    pub fn lacks_data_volume(&self) -> bool {
-        self.status.as_ref().is_ok_and(|status| status.lacks_volume(self.volumes.len()))
+    async fn read(client: &Client, index: &v1::Volume) -> Result<Self, CallError> {
+        client.s3_store(index).await
+    }
+
+    fn report(&self) -> Report {
+        self.into()
     }
 }
 
 impl Store<'_> {
-    /// In the order of their parts. Some may be missing.
-    pub fn own(&self, volumes: Vec<v1::Volume>) -> Vec<v1::Volume> {
-        named::siblings_among(volumes, Part { kind: Kind::S3Store, service: &self.name, number: 0 })
-    }
-
-    pub async fn volumes(&self) -> Result<Vec<v1::Volume>> {
-        let volumes = self.own(show::volumes(self.cluster, false).await?);
-        ensure!(!volumes.is_empty(), "there is no S3 store {}; `holdfast s3 list` shows those that exist", self.name);
-        Ok(volumes)
-    }
-
-    /// Repeats the call until the server of the index answers it.
-    pub async fn served<T>(&self, call: impl AsyncFn(&v1::Volume) -> Result<T, CallError>) -> Result<T> {
-        let index = self.volumes().await?.into_iter().find(is_index);
-        let index = index.with_context(|| {
-            format!("the store {0} has no index; unless it is being created or restored now, delete it with `holdfast s3 delete {0} --force`, and create or restore it again", self.name)
-        })?;
-        Ok(service::served("s3", async || volume::get(self.cluster, &index.volume_id).await, call).await?.1)
-    }
-
     /// `call` also gets the identifier of the volume with the index.
     pub async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
@@ -66,10 +43,6 @@ impl Store<'_> {
         .await
     }
 
-    pub async fn status(&self) -> Result<v1::S3StoreStatus> {
-        self.served(async |index| self.cluster.client().s3_store(index).await).await
-    }
-
     /// For an option that a server of an earlier version would ignore.
     pub async fn require_updated_server(&self) -> Result<()> {
         self.status().await?.settings.and_then(|settings| settings.limits).map(drop).context(NOT_UPDATED)
@@ -78,7 +51,8 @@ impl Store<'_> {
     /// Waits until the store uses all that its volumes have.
     pub async fn wait_for_volumes(&self) -> Result<()> {
         let volumes = self.volumes().await?;
-        let sizes: Vec<_> = volumes.iter().filter(|volume| !is_index(volume)).map(|volume| volume.size_bytes).collect();
+        let sizes: Vec<_> =
+            volumes.iter().filter(|volume| !is_first_part(volume)).map(|volume| volume.size_bytes).collect();
         self.served(async |index| {
             let status = self.cluster.client().s3_store(index).await?;
             // An index that lacks space for its checkpoints reports less than any volume gives.
@@ -93,21 +67,6 @@ impl Store<'_> {
     }
 
     pub async fn describe(&self) -> Result<Description> {
-        let status = Ok(self.status().await?);
-        Ok(Description { name: self.name.clone(), volumes: self.own(show::all_volumes(self.cluster).await?), status })
+        self.describe_with(self.status().await?).await
     }
-
-    /// Without waiting for a server. `volumes`: all of the cluster, with their holders.
-    pub async fn describe_at_once(self, volumes: Vec<v1::Volume>) -> Description {
-        let volumes = self.own(volumes);
-        let status = match volumes.iter().find(|volume| is_index(volume)) {
-            Some(index) => self.cluster.client().s3_store(index).await.map_err(|error| error.to_string()),
-            None => Err("the volume with its index is missing".into()),
-        };
-        Description { name: self.name, volumes, status }
-    }
-}
-
-pub fn is_index(volume: &v1::Volume) -> bool {
-    volume.s3_part().is_some_and(|(_, part)| part == 0)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use futures::future::join_all;
 use holdfast_reasons::Reason;
-use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SERVICE_LABEL, part_in};
+use holdfast_service_names::{KEYSPACE_POOL, S3_POOL, SERVICE_LABEL, TABLES_POOL, part_in};
 use holdfast_storage_node_metadata::spec::{Labels, Name, check_labels};
 use holdfast_storage_node_shard::survivor::Piece;
 use holdfast_wire_api::cluster_client::CallError;
@@ -85,8 +85,9 @@ async fn salvage(cluster: &Cluster, source: Source<'_>, options: &Salvage) -> Re
 fn next_steps(clone: &v1::Volume) -> String {
     let service_in = |pool| clone.labels.get(SERVICE_LABEL).and_then(|label| part_in(pool, label));
     let renewal = "it has a new certificate authority and default settings: set them, and get its credentials again";
-    if let Some((store, part)) = service_in(S3_POOL) {
-        let check = format!("after the last volume of the store, run: holdfast s3 check {store} --data");
+    for (pool, options) in [(S3_POOL, " --data"), (TABLES_POOL, "")] {
+        let Some((store, part)) = service_in(pool) else { continue };
+        let check = format!("after the last volume of the store, run: holdfast {pool} check {store}{options}");
         return if part == 0 { format!("{renewal}; {check}") } else { check };
     }
     if service_in(KEYSPACE_POOL).is_some() {

@@ -118,7 +118,7 @@ impl Platform for Standalone {
 
     async fn read_counters(&self, servers: &BTreeSet<String>) -> Readings {
         let Some(dir) = self.cluster.dir.clone() else { return Readings::default() };
-        // Every server of S3 is a gateway, also if it holds nothing.
+        // Every server of stores is a gateway, also if it holds nothing.
         let file = ClusterFile::load(&dir).ok();
         let ports: BTreeSet<u16> =
             servers.iter().filter_map(|it| Some(it.parse::<SocketAddr>().ok()?.port())).collect();

@@ -74,7 +74,7 @@ pub fn attach_here(dir: &Path, options: &Attach) -> Result<Value> {
     );
     ensure!(
         !volume.is_only_for_servers(),
-        "volume {} belongs to a keyspace or an S3 store, so only its servers attach it",
+        "volume {} belongs to a keyspace or a store, so only its servers attach it",
         volume.name
     );
     let is_own_shared =

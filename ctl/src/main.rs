@@ -39,6 +39,7 @@ mod show;
 mod snapshot;
 mod status;
 mod store;
+mod store_kinds;
 mod support_bundle;
 mod tables;
 mod ui;

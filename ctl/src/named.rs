@@ -10,8 +10,7 @@ use holdfast_wire_api::{calls, v1};
 
 use crate::client::Cluster;
 use crate::output::print_error;
-use crate::store::volumes::volume_counts;
-use crate::store::with_article;
+use crate::store_kinds::{volume_counts, with_article};
 use crate::{service, show, volume};
 
 pub struct Named {

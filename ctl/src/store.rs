@@ -16,6 +16,7 @@ use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
 use crate::client::Cluster;
+use crate::store_kinds::first_part_noun;
 use crate::{named, service, show, volume};
 
 /// The store that `dev up` creates, and its key.
@@ -167,14 +168,4 @@ pub async fn list<S: StoreStatus>(cluster: &Cluster) -> Result<Vec<Description<S
 
 pub fn is_first_part(volume: &v1::Volume) -> bool {
     volume.part().is_some_and(|part| part.number == 0)
-}
-
-/// For messages.
-pub fn first_part_noun(kind: Kind) -> &'static str {
-    if kind == Kind::S3Store { "index" } else { "first part" }
-}
-
-/// For messages.
-pub fn with_article(kind: Kind) -> String {
-    format!("{} {}", if kind == Kind::S3Store { "an" } else { "a" }, kind.noun())
 }

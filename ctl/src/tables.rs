@@ -39,7 +39,10 @@ pub fn run(cluster: ClusterOptions, verb: Tables) -> Result<()> {
         Tables::Check { store: name, format } => {
             let check = block_on(store(&name).check())?;
             printing::print_check(&check, format)?;
-            ensure!(check.problems.is_empty(), "the store {name} is damaged: restore it from a backup");
+            ensure!(
+                check.problems.is_empty(),
+                "the store {name} has the problems above: if a second check finds them too, restore it from a backup"
+            );
             Ok(())
         }
         Tables::Delete { store: name, force, format } => {

@@ -20,6 +20,7 @@ use crate::args::{Changes, ClusterOptions, Format, PolicyOptions, Volume, Wrappi
 use crate::client::{self, Cluster, block_on};
 use crate::mirror_spec::SpecFile;
 use crate::output::{print_error, print_json, print_result, print_table};
+use crate::store_kinds::with_article;
 use crate::{balance, keys, show};
 
 const RESIZE_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -105,7 +106,7 @@ async fn delete_checked(cluster: &Cluster, name: &str, force: bool) -> Result<bo
         );
         bail!(
             "volume {name} is a part of {}: delete that with: holdfast {command} delete {service}",
-            crate::store::with_article(kind)
+            with_article(kind)
         );
     }
     if volume.is_held_by_mirror() {

@@ -29,8 +29,8 @@ use crate::client::{self, Cluster};
 use crate::dev::bootstrap;
 use crate::filling::{ATTACH_TIMEOUT, IN_PLACE, create, create_file, create_in_place, is_incomplete, remove};
 use crate::output::{print_error, print_result};
-use crate::store::volumes::{check_name, volume_counts};
-use crate::store::{first_part_noun, with_article};
+use crate::store::volumes::check_name;
+use crate::store_kinds::{first_part_noun, volume_counts, with_article};
 use crate::volume::local_agent::nodes_of;
 use crate::{keys, named, progress, service, show, volume};
 

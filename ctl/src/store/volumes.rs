@@ -1,18 +1,16 @@
 //! Creates, grows and deletes the volumes of a store. Their sizes are the matter of its kind.
 
-use std::ops::RangeInclusive;
-
 use anyhow::{Context, Result, ensure};
 use holdfast_encryption_cipher::VolumeKey;
-use holdfast_service_names::s3::{DATA_VOLUMES_MAX, STORE_NAME_BYTES_MAX};
-use holdfast_service_names::tables::PARTS_MAX;
-use holdfast_service_names::{Kind, PORT_LABEL};
+use holdfast_service_names::PORT_LABEL;
+use holdfast_service_names::s3::STORE_NAME_BYTES_MAX;
 use holdfast_types::units::format_size;
 use holdfast_wire_api::v1;
 
 use super::{Store, StoreStatus, is_first_part};
 use crate::args::WrappingKeys;
 use crate::named::Named;
+use crate::store_kinds::volume_counts;
 use crate::{filling, keys, service, show, volume};
 
 pub const OVERCOMMIT: &str = "if space is lacking, add disks or allow more with `holdfast cluster set --overcommit`";
@@ -194,15 +192,6 @@ impl<S: StoreStatus> Store<'_, S> {
             return failure;
         }
         format!("{failure}; `holdfast {command} delete {name} --force` removes those that were created")
-    }
-}
-
-/// How many volumes a whole service has.
-pub fn volume_counts(kind: Kind) -> RangeInclusive<usize> {
-    match kind {
-        Kind::Share | Kind::Keyspace => 1..=1,
-        Kind::S3Store => 2..=1 + DATA_VOLUMES_MAX,
-        Kind::TableStore => 1..=PARTS_MAX,
     }
 }
 

@@ -48,6 +48,8 @@ impl Store<'_> {
     }
 
     pub async fn check(&self) -> Result<v1::TableCheck> {
+        // A part that is being taken over is no damage.
+        self.wait_until("a part does not answer", |status| status.parts.iter().all(|part| part.answered)).await?;
         self.served(async |first_part| self.cluster.client().check_table_store(first_part).await).await
     }
 
@@ -71,8 +73,8 @@ impl Store<'_> {
     ) -> Result<v1::TableStoreStatus> {
         self.served(async |first_part| {
             let status = self.cluster.client().table_store(first_part).await?;
-            let cause = status.problems.first().map_or(failure, String::as_str);
-            service::wait_unless(condition(&status), &format!("{cause}; run `holdfast explain tables {}`", self.name))?;
+            let advice = format!("{failure}; run `holdfast explain tables {}`", self.name);
+            service::wait_unless(condition(&status), status.problems.first().unwrap_or(&advice))?;
             Ok(status)
         })
         .await

@@ -3,10 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::bugs;
-use crate::calls::Run;
-use crate::catalogue::Entry;
 use crate::error::{Refusal, Reply};
-use crate::part::Part;
+use crate::messages::Entry;
+use crate::part::{Part, Run};
 use crate::report::Report;
 use crate::tokens::token_table;
 

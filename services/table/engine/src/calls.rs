@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use holdfast_service_journal::{Changes, ReadError, Rows};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::access::{Access, Caller};
 use crate::admission::{AddPart, Admit, Join};
 use crate::catalogue::{
     ActivateIndex, Configure, CreateTable, DeleteTable, GetSettings, GetTable, ListTableNames, ListTables, UpdateTable,
@@ -13,28 +13,23 @@ use crate::catalogue::{
 use crate::channels::{Deliver, ReadOutbox};
 use crate::check::CheckRows;
 use crate::encoding::{Blob, encode};
-use crate::error::{Refusal, Reply};
+use crate::error::{Refusal, Reply, encode_refusal};
 use crate::expiry::{Expire, SaveDate};
 use crate::items::{GetItem, WriteItem};
-use crate::keys::{Access, Caller, DeleteKey, GetKey, ListKeys, PutKey};
+use crate::keys::{DeleteKey, GetKey, ListKeys, PutKey};
 use crate::moves::MoveStep;
+use crate::owners::{LearnOwners, ListRanges};
 use crate::pages::ReadPage;
-use crate::part::{Context, Part};
-use crate::ranges::{LearnOwners, ListRanges};
+use crate::part::{Context, Part, Run};
 use crate::report::{GetReport, GetTallies};
-use crate::sessions::{EndSession, ListSessions, OpenSession, Turn};
+use crate::sessions::{EndSession, ListSessions, OpenSession};
+use crate::stored::Turn;
 use crate::transactions::{CancelTransactions, Transact};
 use crate::upkeep::{EmptyTrash, FillIndexes};
 use crate::{LIMITS, bugs};
 
 /// It leaves room for the stored answer and the state.
 const CALL_BYTES_MAX: u64 = LIMITS.transaction_bytes_max - (4 << 20);
-
-pub trait Run {
-    type Answer: Serialize + DeserializeOwned + Send;
-
-    fn run(&self, part: &mut Part<'_>) -> Reply<Self::Answer>;
-}
 
 pub trait Call: Run + Into<AnyCall> + Clone + Send + Sync {}
 
@@ -208,8 +203,4 @@ fn finish(mut part: Part<'_>, answer: Vec<u8>) -> Reply<(Outcome, Changes)> {
     let receivers = std::mem::take(&mut part.receivers);
     let decisions = std::mem::take(&mut part.decisions);
     Ok((Outcome { answer, receivers, decisions }, part.finish()))
-}
-
-pub(crate) fn encode_refusal(refusal: Refusal) -> Vec<u8> {
-    encode(&Reply::<()>::Err(refusal))
 }

@@ -5,42 +5,18 @@ use holdfast_service_journal::row_key::Span;
 use holdfast_table_language::Definition;
 use serde::{Deserialize, Serialize};
 
-use crate::calls::Run;
-use crate::channels::{Channel, Message};
 use crate::encoding::{encode, hash};
 use crate::error::{Error, Refusal, Reply};
-use crate::expiry::Expiring;
-use crate::keys::AccessKey;
-use crate::part::Part;
+use crate::messages::{Entry, Message};
+use crate::part::{Part, Run};
 use crate::rows::{CHANNELS, EXPIRING, KEYS, RANGES, SETTINGS, TABLE_NAMES, TABLES, TALLIES, TRASH, UNFILLED};
+use crate::stored::{Catalogue, Channel, Expiring};
 use crate::table::{Derivation, Space, Table, Target};
 use crate::tokens::TOKEN_TABLE;
 
 pub const TABLES_MAX: u64 = 1000;
 /// A new part gets all definitions in one transaction.
 const DEFINITIONS_BYTES_MAX: u64 = 24 << 20;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Catalogue {
-    /// Zero: this part does not have it yet.
-    pub version: u64,
-    pub parts: u8,
-    /// Without the table of tokens.
-    pub tables: u64,
-    definitions_bytes: u64,
-    /// Only in part 0.
-    last_space_id: u64,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Entry {
-    Parts(u8),
-    Settings(Vec<u8>),
-    Key(AccessKey),
-    KeyDeleted(String),
-    Table(Box<Table>),
-    TableDeleted(u64),
-}
 
 impl Part<'_> {
     /// The table, and which of its indexes the target names.

@@ -6,17 +6,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::bugs;
-use crate::calls::Run;
-use crate::catalogue::Entry;
 use crate::encoding::{Blob, decode, encode};
 use crate::error::{Error, Refusal, Reply};
-use crate::global_index::IndexUpdate;
-use crate::locks::End;
-use crate::moves::Shipment;
-use crate::part::{Part, full_part};
+use crate::messages::{Envelope, Message};
+use crate::part::{Part, Run, full_part};
 use crate::rows::{CHANNELS, DATA, OUTBOX};
+use crate::stored::Channel;
 use crate::table::Target;
-use crate::transactions::{Action, Vote};
 
 /// Within these, an outbox has an equal share of the quota. A part is sent at most about its quota after it has become full.
 const OUTBOX_BYTES_MIN: u64 = 1 << 20;
@@ -25,47 +21,6 @@ const UPKEEP_BYTES_MAX: u64 = 256 << 10;
 const BATCH_BYTES: u64 = 1 << 20;
 /// What a short message counts in a batch.
 const MESSAGE_BYTES_MIN: u64 = BATCH_BYTES / 1000;
-
-/// Both directions between this part and another one. Messages are numbered from 1.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Channel {
-    pub written: u64,
-    /// The messages up to this one are deleted.
-    pub acknowledged: u64,
-    pub outbox_bytes: u64,
-    /// The last message that has removed or replaced an entry of the catalogue.
-    pub last_withdrawal: u64,
-    pub is_receiver_full: bool,
-    /// The last message from the other part.
-    pub applied: u64,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Message {
-    Catalogue {
-        version: u64,
-        entry: Entry,
-    },
-    Shipment(Shipment),
-    IndexUpdate(IndexUpdate),
-    Prepare {
-        transaction: u64,
-        actions: Vec<Action>,
-    },
-    /// One for each action of the `Prepare`.
-    Votes {
-        transaction: u64,
-        votes: Vec<Vote>,
-    },
-    End(End),
-}
-
-#[derive(Serialize, Deserialize)]
-struct Envelope {
-    /// The message waits until its receiver has this version too.
-    catalogue_version: u64,
-    message: Message,
-}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Batch {
@@ -81,17 +36,6 @@ pub struct Batch {
 pub struct Receipt {
     pub applied: u64,
     pub is_full: bool,
-}
-
-impl Channel {
-    /// Otherwise the sender has to call: it has messages, or waits for the receiver to have room again.
-    pub fn is_idle(&self) -> bool {
-        self.acknowledged == self.written && !self.is_receiver_full
-    }
-
-    pub(crate) fn awaits_withdrawal(&self) -> bool {
-        self.acknowledged < self.last_withdrawal
-    }
 }
 
 impl Part<'_> {

@@ -8,15 +8,14 @@ use std::num::Wrapping;
 
 use serde::{Deserialize, Serialize};
 
-use crate::calls::Run;
 use crate::derived::DerivedRows;
 use crate::encoding::{PackedItem, hash};
 use crate::error::{Error, Reply};
-use crate::part::Part;
+use crate::part::{Part, Run};
 use crate::position::{Interval, Position, behind};
 use crate::ranges::Ranges;
-use crate::report::Size;
 use crate::rows::{DATA, INDEX_ROWS, ITEMS, LOCAL_ROWS, TABLES};
+use crate::stored::Size;
 use crate::table::Table;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

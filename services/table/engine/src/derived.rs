@@ -4,11 +4,10 @@ use std::ops::RangeInclusive;
 
 use holdfast_table_language::{Item, item_bytes};
 
-use crate::channels::Message;
 use crate::encoding::PackedItem;
 use crate::error::{Error, Refusal, Reply};
-use crate::expiry;
-use crate::global_index::IndexUpdate;
+use crate::expiry::{expiry_position, second_of};
+use crate::messages::{IndexUpdate, Message};
 use crate::part::Part;
 use crate::position::Position;
 use crate::rows::LOCAL_ROWS;
@@ -63,9 +62,9 @@ impl DerivedRows {
             }
         }
         if let Some(derivation) = table.expiry.filter(|derivation| versions.contains(&derivation.version))
-            && let Some(second) = expiry::second_of(table, item)
+            && let Some(second) = second_of(table, item)
         {
-            let key = (derivation.space.id, expiry::position(second, position));
+            let key = (derivation.space.id, expiry_position(second, position));
             rows.local.push(LocalRow { key, value: Position::new(), bytes: 0 });
         }
         rows
@@ -83,7 +82,7 @@ impl Part<'_> {
         let without =
             |rows: &[LocalRow], others: &[LocalRow]| rows.iter().filter(|row| !others.contains(row)).cloned().collect();
         self.count_work(former.global.iter().chain(&new.global).map(|row| row.projection.bytes).sum());
-        let updates = IndexUpdate::between(former.global, new.global).into_iter();
+        let updates = updates_between(former.global, new.global).into_iter();
         Ok(DerivedChanges {
             removed_rows: without(&former.local, &new.local),
             added_rows: without(&new.local, &former.local),
@@ -126,4 +125,25 @@ impl Part<'_> {
         }
         Ok(())
     }
+}
+
+/// The updates that make the new rows of an item out of its former ones.
+fn updates_between(mut former_rows: Vec<GlobalRow>, new_rows: Vec<GlobalRow>) -> Vec<IndexUpdate> {
+    let hash = |row: &GlobalRow| row.projection.hash(row.target.space.seed);
+    let mut updates = Vec::new();
+    for GlobalRow { target, position, projection } in new_rows {
+        let former = former_rows.extract_if(.., |row| row.target == target && row.position == position).next();
+        if former.as_ref().is_some_and(|former| former.projection == projection) {
+            continue;
+        }
+        let grows = former.as_ref().is_none_or(|former| former.projection.bytes < projection.bytes);
+        let removed_hash = former.as_ref().map(hash);
+        updates.push(IndexUpdate { target, position, removed_hash, added: Some(projection), grows });
+    }
+    for former in former_rows {
+        let removed_hash = Some(hash(&former));
+        let GlobalRow { target, position, .. } = former;
+        updates.push(IndexUpdate { target, position, removed_hash, added: None, grows: false });
+    }
+    updates
 }

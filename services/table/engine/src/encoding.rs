@@ -7,8 +7,6 @@ use holdfast_table_language::{Item, item_bytes};
 use serde::de::{DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::error::{Refusal, Reply};
-
 const TYPICAL_BYTES: usize = 128;
 
 /// An item that is stored and passed on without being decoded.
@@ -16,7 +14,7 @@ const TYPICAL_BYTES: usize = 128;
 pub struct PackedItem {
     /// As Amazon counts them.
     pub bytes: u64,
-    encoded: Blob,
+    pub(crate) encoded: Blob,
 }
 
 /// Bytes that are copied as a whole. Serde would handle those of a vector one by one.
@@ -28,12 +26,6 @@ struct BlobVisitor;
 impl PackedItem {
     pub(crate) fn new(item: &Item) -> PackedItem {
         PackedItem { bytes: item_bytes(item) as u64, encoded: Blob(encode(item)) }
-    }
-
-    /// # Errors
-    /// It is damaged.
-    pub fn unpack(&self) -> Reply<Item> {
-        decode(&self.encoded.0).ok_or_else(|| Refusal::damaged("an item"))
     }
 
     pub(crate) fn stored_bytes(&self) -> u64 {

@@ -4,7 +4,7 @@ use holdfast_service_journal::ReadError;
 use holdfast_table_language::{Invalid, Item};
 use serde::{Deserialize, Serialize};
 
-use crate::encoding::PackedItem;
+use crate::encoding::{PackedItem, decode, encode};
 use crate::position::Interval;
 
 pub type Result<T> = std::result::Result<T, Error>;
@@ -91,6 +91,14 @@ impl Refusal {
     }
 }
 
+impl PackedItem {
+    /// # Errors
+    /// It is damaged.
+    pub fn unpack(&self) -> Reply<Item> {
+        decode(&self.encoded.0).ok_or_else(|| Refusal::damaged("an item"))
+    }
+}
+
 /// For a gateway that gives up.
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Error {
@@ -142,4 +150,8 @@ impl From<ReadError> for Refusal {
     fn from(ReadError(cause): ReadError) -> Refusal {
         Refusal::Unreadable(cause)
     }
+}
+
+pub(crate) fn encode_refusal(refusal: Refusal) -> Vec<u8> {
+    encode(&Reply::<()>::Err(refusal))
 }

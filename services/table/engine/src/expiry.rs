@@ -3,11 +3,11 @@
 use holdfast_table_language::{Item, Value};
 use serde::{Deserialize, Serialize};
 
-use crate::calls::Run;
 use crate::error::{Refusal, Reply};
-use crate::part::Part;
+use crate::part::{Part, Run};
 use crate::position::{Interval, Position};
 use crate::rows::{DATA, EXPIRING, TABLES, TALLIES};
+use crate::stored::Expiring;
 use crate::table::Table;
 use crate::tokens::TOKEN_TABLE;
 
@@ -16,13 +16,6 @@ const SECOND_BYTES: usize = 8;
 const AGE_SECONDS_MAX: u64 = 5 * 365 * 24 * 60 * 60;
 const STEP_ITEMS: u64 = 250;
 const PREFETCHED_BYTES: u64 = 4 << 20;
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Expiring {
-    pub table_id: u64,
-    /// No row below it will become due. A scan from the beginning would pass all rows that were deleted lately.
-    pub from: Position,
-}
 
 /// Deletes some expired items of the first table that has any. Returns where the next call should go on, so that all tables get
 /// their turn.
@@ -36,8 +29,10 @@ impl Run for Expire {
 
     fn run(&self, part: &mut Part<'_>) -> Reply<u64> {
         let second = part.second_of_expiry();
-        let due =
-            Interval { from: position(second.saturating_sub(AGE_SECONDS_MAX), &[]), to: position(second + 1, &[]) };
+        let due = Interval {
+            from: expiry_position(second.saturating_sub(AGE_SECONDS_MAX), &[]),
+            to: expiry_position(second + 1, &[]),
+        };
         let mut spaces = part.all(EXPIRING)?;
         spaces.sort_by_key(|(space_id, _)| *space_id < self.from_space_id);
         for (space_id, Expiring { table_id, from }) in spaces {
@@ -121,6 +116,6 @@ pub(crate) fn second_of(table: &Table, item: &Item) -> Option<u64> {
     }
 }
 
-pub(crate) fn position(second: u64, in_table: &[u8]) -> Position {
+pub(crate) fn expiry_position(second: u64, in_table: &[u8]) -> Position {
     [&second.to_be_bytes(), in_table].concat()
 }

@@ -1,48 +1,18 @@
 //! Reading and changing one item.
 
-use holdfast_table_language::{Condition, Item, Update, item_bytes};
+use holdfast_table_language::{Item, item_bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::bugs;
-use crate::calls::Run;
 use crate::derived::{DerivedChanges, DerivedRows};
 use crate::encoding::PackedItem;
 use crate::error::{Refusal, Reply};
 use crate::locks::KnownLocks;
-use crate::part::Part;
+use crate::part::{Part, Run};
 use crate::position::Position;
 use crate::rows::ITEMS;
 use crate::table::{Table, Target};
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Write {
-    /// The whole item for [`Change::Put`], and otherwise its key.
-    pub item: Item,
-    pub change: Change,
-    pub condition: Option<Condition>,
-    pub returns_old: bool,
-    pub returns_new: bool,
-    pub returns_old_on_failure: bool,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Change {
-    Put,
-    Update(Update),
-    Delete,
-    /// Only the condition has to hold.
-    Check,
-    /// Returns the item as the old one.
-    Get,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Written<I = Item> {
-    pub old: Option<I>,
-    pub new: Option<I>,
-    /// Of the larger of both, whether they are returned or not.
-    pub bytes: usize,
-}
+use crate::write::{Change, Write, Written};
 
 /// A position that this part owns, with its item.
 pub(crate) struct Place<'a> {
@@ -59,27 +29,6 @@ pub(crate) struct Replacement {
     /// `None` deletes it.
     pub item: Option<PackedItem>,
     pub derived: DerivedChanges,
-}
-
-impl Write {
-    pub fn new(item: Item, change: Change) -> Write {
-        Write { item, change, condition: None, returns_old: false, returns_new: false, returns_old_on_failure: false }
-    }
-}
-
-impl<I> Default for Written<I> {
-    fn default() -> Written<I> {
-        Written { old: None, new: None, bytes: 0 }
-    }
-}
-
-impl Written<PackedItem> {
-    /// # Errors
-    /// An item is damaged.
-    pub fn unpack(self) -> Reply<Written> {
-        let unpack = |item: Option<PackedItem>| item.as_ref().map(PackedItem::unpack).transpose();
-        Ok(Written { old: unpack(self.old)?, new: unpack(self.new)?, bytes: self.bytes })
-    }
 }
 
 impl Part<'_> {

@@ -1,64 +1,16 @@
 //! Access keys. A gateway verifies the signature, and each part checks the key in the view that it answers from.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
-use crate::calls::Run;
-use crate::catalogue::Entry;
-use crate::encoding::hash;
+use crate::access::{Access, AccessKey, Caller};
 use crate::error::{Error, Refusal, Reply};
-use crate::part::Part;
+use crate::messages::Entry;
+use crate::part::{Part, Run};
 use crate::rows::KEYS;
 
 pub const KEYS_MAX: usize = 1000;
 /// Of its name, identifier and secret together.
 const KEY_BYTES_MAX: usize = 1024;
-
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessKey {
-    pub name: String,
-    pub id: String,
-    pub secret: String,
-    pub access: Access,
-}
-
-/// Each includes the former ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Access {
-    Read,
-    /// Changing items.
-    Write,
-    /// Creating, changing and deleting tables.
-    Owner,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Caller {
-    Server,
-    /// The hash shows whether the gateway has verified the signature with a secret that was replaced.
-    Key {
-        id: String,
-        secret_hash: u64,
-    },
-}
-
-impl AccessKey {
-    pub fn caller(&self) -> Caller {
-        Caller::Key { id: self.id.clone(), secret_hash: self.secret_hash() }
-    }
-
-    fn secret_hash(&self) -> u64 {
-        hash(0, self.secret.as_bytes())
-    }
-}
-
-/// Without the secret.
-impl fmt::Debug for AccessKey {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("AccessKey").field("name", &self.name).field("id", &self.id).finish_non_exhaustive()
-    }
-}
 
 impl Part<'_> {
     /// `None`: only servers may make the call.

@@ -12,6 +12,7 @@
 
 #![forbid(unsafe_code)]
 
+mod access;
 pub mod admission;
 pub mod bugs;
 mod calls;
@@ -26,7 +27,9 @@ mod global_index;
 pub mod items;
 pub mod keys;
 mod locks;
+mod messages;
 pub mod moves;
+pub mod owners;
 pub mod pages;
 mod part;
 pub mod planner;
@@ -35,22 +38,26 @@ pub mod ranges;
 pub mod report;
 mod rows;
 pub mod sessions;
+mod stored;
 mod table;
 pub mod tokens;
 pub mod transactions;
 pub mod upkeep;
+mod write;
 
 use holdfast_service_journal::{Kind, Limits};
 
+pub use access::{Access, AccessKey, Caller};
 pub use calls::{AnyCall, Call, Outcome, Request, execute};
 pub use encoding::{PackedItem, decode, encode};
 pub use error::{Error, Refusal, Reply, Result};
-pub use items::{Change, Write, Written};
-pub use keys::{Access, AccessKey, Caller};
 pub use locks::KnownLocks;
+pub use messages::Action;
 pub use part::{Context, Room};
-pub use report::{Report, Size};
+pub use report::Report;
+pub use stored::{Catalogue, Channel, Size, Tally, Turn};
 pub use table::{Space, Table, Target};
+pub use write::{Change, Vote, Write, Written};
 
 pub const KIND: Kind = *b"tables01";
 pub const RING_BYTES: u64 = 96 << 20;

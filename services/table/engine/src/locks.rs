@@ -2,67 +2,24 @@
 //! deadlock. Only the coordinator ends a lock. A lock moves with its item, and its end follows it.
 
 use holdfast_service_journal::Direction;
-use serde::{Deserialize, Serialize};
 
 use crate::bugs;
-use crate::channels::Message;
 use crate::encoding::PackedItem;
 use crate::error::{Refusal, Reply};
-use crate::items::{Place, Replacement, Written};
+use crate::items::{Place, Replacement};
+use crate::messages::{Action, End, Message};
 use crate::part::Part;
 use crate::position::{Interval, Position};
 use crate::rows::LOCKS;
-use crate::table::{Table, Target};
+use crate::stored::{Intent, Lock, TransactionId};
+use crate::table::Table;
 use crate::tokens::TOKEN_TABLE;
-use crate::transactions::{Action, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, Vote, limit_vote};
+use crate::transactions::{TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, limit_vote};
+use crate::write::{Vote, Written};
 
 /// The number of the latest lock that this part had when a read first met one. The read precedes all later transactions, so a
 /// series of them cannot keep it waiting.
 pub type KnownLocks = Option<u64>;
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Lock {
-    transaction: TransactionId,
-    /// Its place among the locks of this part. Zero: it has come from another one.
-    pub number: u64,
-    intent: Intent,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TransactionId {
-    pub coordinator: u8,
-    pub number: u64,
-}
-
-/// What a commit does to the item.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Intent {
-    Keep,
-    /// `None` deletes it. The bytes are those of its messages to global indexes, which cannot be refused later.
-    Replace {
-        item: Option<PackedItem>,
-        reserved_bytes: u64,
-    },
-}
-
-/// The decision, for one item.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct End {
-    pub transaction: TransactionId,
-    pub target: Target,
-    pub position: Position,
-    pub commits: bool,
-}
-
-impl Lock {
-    pub fn item_bytes(&self) -> u64 {
-        if let Intent::Replace { item: Some(item), .. } = &self.intent { item.bytes } else { 0 }
-    }
-
-    fn reserved_bytes(&self) -> u64 {
-        if let Intent::Replace { reserved_bytes, .. } = self.intent { reserved_bytes } else { 0 }
-    }
-}
 
 impl Part<'_> {
     pub(crate) fn lock_at(&self, table: &Table, position: &Position) -> Reply<Option<Lock>> {

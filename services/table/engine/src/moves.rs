@@ -7,18 +7,14 @@ use holdfast_service_journal::Direction;
 use serde::{Deserialize, Serialize};
 
 use crate::bugs;
-use crate::calls::Run;
-use crate::channels::Message;
 use crate::derived::{DerivedRows, LocalRow};
-use crate::encoding::PackedItem;
 use crate::error::{Refusal, Reply};
-use crate::global_index::IndexRow;
-use crate::locks::Lock;
-use crate::part::Part;
+use crate::messages::{Message, Row, Shipment};
+use crate::part::{Part, Run};
 use crate::position::{Interval, Position, behind, border_between, hash_of};
 use crate::ranges::{Range, Ranges};
-use crate::report::Size;
 use crate::rows::{INDEX_ROWS, ITEMS, LOCKS, UNFILLED};
+use crate::stored::Lock;
 use crate::table::{Table, Target};
 
 const STEP_BYTES: u64 = 1 << 20;
@@ -30,21 +26,6 @@ const SORT_KEY_BYTES_MAX: u64 = 2100;
 /// In the journal, with the change of its tally.
 const ROW_OVERHEAD_BYTES: u64 = 64;
 const LOCKS_BYTES_MAX: u64 = 4 << 20;
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Shipment {
-    target: Target,
-    /// Each with its version.
-    ranges: Vec<(Interval, u64)>,
-    rows: Vec<(Position, Row)>,
-    locks: Vec<(Position, Lock)>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-enum Row {
-    Item(PackedItem),
-    Index(IndexRow),
-}
 
 /// Gives the first rows of a range of a table or a global index to another part. Returns `None` if there is no such range.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -80,27 +61,6 @@ struct Selection {
     /// The number of rows before the last place at which a border may lie.
     separable_rows: usize,
     first_left_out: Option<Position>,
-}
-
-impl Row {
-    fn bytes(&self) -> Option<u64> {
-        match self {
-            Row::Item(item) => Some(item.bytes),
-            Row::Index(row) => row.bytes(),
-        }
-    }
-
-    fn weight(&self) -> u64 {
-        Size::of_item(self.bytes()).weight()
-    }
-
-    /// A row of an index may have several projections for a while.
-    fn stored_bytes(&self) -> u64 {
-        match self {
-            Row::Item(item) => item.stored_bytes(),
-            Row::Index(row) => row.0.iter().flat_map(|counted| &counted.projection).map(PackedItem::stored_bytes).sum(),
-        }
-    }
 }
 
 impl Selection {

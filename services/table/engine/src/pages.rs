@@ -4,11 +4,10 @@ use holdfast_service_journal::Direction;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::calls::Run;
 use crate::encoding::PackedItem;
 use crate::error::{Refusal, Reply};
 use crate::locks::KnownLocks;
-use crate::part::Part;
+use crate::part::{Part, Run};
 use crate::position::{Interval, Position, behind};
 use crate::rows::{Family, INDEX_ROWS, ITEMS, LOCAL_ROWS};
 use crate::table::Target;

@@ -6,15 +6,14 @@ use std::ops::ControlFlow;
 
 use holdfast_service_journal::row_key::{Decode, Encode, Span};
 use holdfast_service_journal::{Changes, Direction, Rows, Transaction};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
-use crate::catalogue::Catalogue;
-use crate::channels::Message;
 use crate::encoding::{decode, encode};
 use crate::error::{Error, Refusal, Reply};
+use crate::messages::Message;
 use crate::rows::{Family, STATE};
-use crate::sessions::Turn;
+use crate::stored::{State, Turn};
 
 /// A version that adds a field or a variant to what is stored has to raise it first, in all parts.
 const FORMAT: u8 = 1;
@@ -38,6 +37,13 @@ pub struct Part<'a> {
     pub(crate) decisions: Vec<(Turn, Vec<u8>)>,
 }
 
+/// A call.
+pub trait Run {
+    type Answer: Serialize + DeserializeOwned + Send;
+
+    fn run(&self, part: &mut Part<'_>) -> Reply<Self::Answer>;
+}
+
 /// What a call depends on beside the rows.
 #[derive(Clone, Copy, Debug)]
 pub struct Context {
@@ -57,30 +63,6 @@ pub struct Context {
 pub struct Room {
     pub quota_bytes: u64,
     pub are_disks_full: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct State {
-    format: u8,
-    /// `None`: the volume is empty.
-    pub store_id: Option<u64>,
-    pub part: u8,
-    /// In any other volume, the part is a clone or a restore.
-    pub volume: u128,
-    pub catalogue: Catalogue,
-    pub date_ms: u64,
-    /// The keys and values of all other rows.
-    pub used_bytes: u64,
-    /// What the commits of the locks will send to global indexes.
-    pub reserved_bytes: u64,
-    pub locks: u64,
-    pub last_lock: u64,
-    pub last_transaction: u64,
-    pub last_session: u64,
-    /// How often it has given a range away.
-    pub steps: u64,
-    pub moved_bytes: u64,
-    pub expired_items: u64,
 }
 
 impl<'a> Part<'a> {

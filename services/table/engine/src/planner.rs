@@ -3,7 +3,8 @@
 //! The shares are equal, until that would fill a smaller part beyond half; the larger ones then take the rest. Requests do not
 //! count, since hashes spread them like the bytes.
 
-use crate::report::{Report, Size};
+use crate::report::Report;
+use crate::stored::Size;
 
 /// Parts may differ by this fraction of their shares, and by the next number of bytes. Hashed keys differ by less.
 const TOLERANCE_DIVISOR: i128 = 8;
@@ -83,7 +84,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// Takes the weight and the quota of each part, and returns the weights at rest and the moved weight, all in MiB.
-    fn settle(parts: &[(u64, u64)]) -> (Vec<u64>, u64) {
+    fn converge(parts: &[(u64, u64)]) -> (Vec<u64>, u64) {
         let mut weights: Vec<u64> = parts.iter().map(|(weight, _)| weight * MIB).collect();
         let mut moved = 0;
         // Each move may add a range, and every request reads all ranges of its table.
@@ -110,7 +111,7 @@ mod tests {
         for (former_parts, parts) in [(1, 8), (3, 5), (31, 32)] {
             let before: Vec<_> =
                 (0..parts).map(|part| (if part < former_parts { 200_000 } else { 0 }, 256_000)).collect();
-            let (weights, moved) = settle(&before);
+            let (weights, moved) = converge(&before);
             assert!(weights.iter().max().unwrap() * 5 <= weights.iter().min().unwrap() * 6, "{weights:?}");
             assert!(moved <= 200_000 * former_parts * (parts - former_parts) / parts, "{moved}");
         }
@@ -118,14 +119,14 @@ mod tests {
 
     #[test]
     fn a_larger_part_gets_more_only_when_a_smaller_one_is_half_full() {
-        assert_eq!(settle(&[(128, 900), (0, 300)]), (vec![64, 64], 64));
-        assert_eq!(settle(&[(200, 900), (200, 300)]), (vec![250, 150], 50));
-        assert_eq!(settle(&[(520, 900), (280, 300)]), (vec![600, 200], 80));
+        assert_eq!(converge(&[(128, 900), (0, 300)]), (vec![64, 64], 64));
+        assert_eq!(converge(&[(200, 900), (200, 300)]), (vec![250, 150], 50));
+        assert_eq!(converge(&[(520, 900), (280, 300)]), (vec![600, 200], 80));
     }
 
     #[test]
     fn nothing_moves_for_a_small_difference_or_to_a_full_part() {
-        assert_eq!(settle(&[(105, 900), (95, 900)]), (vec![105, 95], 0));
-        assert_eq!(settle(&[(200, 100), (100, 100)]), (vec![200, 100], 0));
+        assert_eq!(converge(&[(105, 900), (95, 900)]), (vec![105, 95], 0));
+        assert_eq!(converge(&[(200, 100), (100, 100)]), (vec![200, 100], 0));
     }
 }

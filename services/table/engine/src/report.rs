@@ -4,15 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::calls::Run;
-use crate::catalogue::Catalogue;
-use crate::channels::Channel;
 use crate::error::Reply;
-use crate::part::Part;
+use crate::part::{Part, Run};
 use crate::rows::{CHANNELS, TALLIES};
-
-/// About what a row takes beyond its item.
-const ROW_BYTES: u64 = 48;
+use crate::stored::{Catalogue, Channel, Size, Tally};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
@@ -37,23 +32,6 @@ pub struct Report {
     pub channels: BTreeMap<u8, Channel>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Size {
-    pub items: u64,
-    /// As Amazon counts them.
-    pub bytes: u64,
-}
-
-/// What a part has of one space.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally {
-    pub size: Size,
-    /// Shows a check whether the space was in use meanwhile.
-    changes: u64,
-    /// Those of a global index that it has passed on to another owner.
-    pub forwarded_updates: u64,
-}
-
 impl Report {
     pub fn channel(&self, other_part: u8) -> Channel {
         self.channels.get(&other_part).copied().unwrap_or_default()
@@ -61,25 +39,6 @@ impl Report {
 
     pub fn outbox_bytes(&self) -> u64 {
         self.channels.values().map(|channel| channel.outbox_bytes).sum()
-    }
-}
-
-impl Size {
-    /// `None` is no item.
-    pub(crate) fn of_item(bytes: Option<u64>) -> Size {
-        Size { items: u64::from(bytes.is_some()), bytes: bytes.unwrap_or(0) }
-    }
-
-    /// What moves even out.
-    pub fn weight(self) -> u64 {
-        self.bytes + self.items * ROW_BYTES
-    }
-}
-
-impl std::ops::AddAssign for Size {
-    fn add_assign(&mut self, other: Size) {
-        self.items += other.items;
-        self.bytes += other.bytes;
     }
 }
 

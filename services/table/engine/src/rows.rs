@@ -7,19 +7,12 @@ use std::marker::PhantomData;
 
 use holdfast_service_journal::row_key::{Encode, Span};
 
-use crate::channels::Channel;
+use crate::access::AccessKey;
 use crate::encoding::{Blob, PackedItem};
-use crate::expiry::Expiring;
-use crate::global_index::IndexRow;
-use crate::keys::AccessKey;
-use crate::locks::Lock;
-use crate::part::State;
 use crate::position::Position;
 use crate::ranges::Ranges;
-use crate::report::Tally;
-use crate::sessions::Slot;
+use crate::stored::{Channel, Expiring, IndexRow, Lock, OpenTransaction, Slot, State, Tally};
 use crate::table::Table;
-use crate::transactions::OpenTransaction;
 
 /// Rows with one type of key and one type of value.
 pub(crate) struct Family<K, V>(pub u8, PhantomData<(K, V)>);

@@ -7,27 +7,14 @@ use holdfast_service_journal::row_key::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::bugs;
-use crate::calls::Run;
 use crate::encoding::{Blob, encode, hash};
 use crate::error::{Refusal, Reply};
-use crate::part::Part;
+use crate::part::{Part, Run};
 use crate::rows::{SESSIONS, SLOTS};
+use crate::stored::{Slot, Turn};
 
 /// In one session.
 pub const SLOTS_MAX: u16 = 256;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Turn {
-    pub session: u64,
-    pub slot: u16,
-    pub number: u64,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Slot {
-    pub number: u64,
-    answer: Blob,
-}
 
 impl Part<'_> {
     /// Returns the answer, if the change was made already.

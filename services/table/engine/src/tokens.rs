@@ -7,8 +7,8 @@ use serde::Serialize;
 use crate::bugs;
 use crate::encoding::{encode, hash};
 use crate::error::{Error, Refusal, Reply};
-use crate::items::{Change, Write};
 use crate::part::Part;
+use crate::write::{Change, Write};
 
 /// No client can give a table this name.
 pub const TOKEN_TABLE: &str = "";

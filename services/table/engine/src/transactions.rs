@@ -9,51 +9,17 @@ use std::ops::RangeInclusive;
 use holdfast_service_journal::row_key::{Encode, Span};
 use serde::{Deserialize, Serialize};
 
-use crate::calls::{Run, encode_refusal};
-use crate::channels::Message;
-use crate::encoding::{PackedItem, encode};
-use crate::error::{Refusal, Reply};
-use crate::items::{Change, Write, Written};
-use crate::locks::{End, TransactionId};
-use crate::part::Part;
-use crate::position::Position;
+use crate::encoding::encode;
+use crate::error::{Refusal, Reply, encode_refusal};
+use crate::messages::{Action, End, Message};
+use crate::part::{Part, Run};
 use crate::rows::{SLOTS, TRANSACTIONS};
-use crate::sessions::Turn;
-use crate::table::Target;
+use crate::stored::{OpenTransaction, Participant, TransactionId};
+use crate::write::{Change, Vote};
 
 /// Of all its items, as at Amazon.
 pub(crate) const TRANSACTION_BYTES_MAX: usize = 4 << 20;
 pub const TRANSACTION_TOO_LARGE: &str = "Transaction request cannot be larger than 4 MB";
-
-/// A transaction is committed exactly if all its votes are `Ok`.
-pub type Vote = Reply<Written<PackedItem>>;
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Action {
-    pub target: Target,
-    pub position: Position,
-    /// As far as the gateway knows.
-    pub owner: u8,
-    pub write: Write,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct OpenTransaction {
-    turn: Turn,
-    only_reads: bool,
-    /// One for each action.
-    participants: Vec<Participant>,
-    /// Of the items in the votes so far.
-    total_bytes: usize,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct Participant {
-    part: u8,
-    target: Target,
-    position: Position,
-    vote: Option<Vote>,
-}
 
 impl Part<'_> {
     pub(crate) fn on_votes(&mut self, sender: u8, number: u64, votes: Vec<Vote>) -> Reply<()> {

@@ -4,10 +4,9 @@
 use holdfast_service_journal::row_key::Span;
 use serde::{Deserialize, Serialize};
 
-use crate::calls::Run;
 use crate::derived::DerivedRows;
 use crate::error::{Refusal, Reply};
-use crate::part::Part;
+use crate::part::{Part, Run};
 use crate::position::{Interval, behind};
 use crate::ranges::Range;
 use crate::rows::{DATA, ITEMS, LOCKS, TABLES, TRASH, UNFILLED};

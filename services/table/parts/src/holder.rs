@@ -16,9 +16,10 @@ use bytes::Bytes;
 use holdfast_service_journal::{Changes, ReadError, Rows, advance_date};
 use holdfast_service_names::tables::PARTS_MAX;
 use holdfast_table_engine::report::GetReport;
-use holdfast_table_engine::sessions::Turn;
 use holdfast_table_engine::transactions::Transact;
-use holdfast_table_engine::{self as engine, AnyCall, Call, Context, Error, Outcome, Reply, Report, Request, decode};
+use holdfast_table_engine::{
+    self as engine, AnyCall, Call, Context, Error, Outcome, Reply, Report, Request, Turn, decode,
+};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;

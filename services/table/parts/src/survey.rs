@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use holdfast_table_engine::channels::Channel;
 use holdfast_table_engine::report::GetReport;
-use holdfast_table_engine::{Call, Refusal, Reply, Report};
+use holdfast_table_engine::{Call, Channel, Refusal, Reply, Report};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::holders::{Holders, ask_once};

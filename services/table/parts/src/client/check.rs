@@ -6,11 +6,11 @@ use std::num::Wrapping;
 use futures::future::try_join_all;
 use holdfast_table_engine::catalogue::ListTables;
 use holdfast_table_engine::check::CheckRows;
+use holdfast_table_engine::owners::ListRanges;
 use holdfast_table_engine::position::{Interval, Position};
-use holdfast_table_engine::ranges::ListRanges;
-use holdfast_table_engine::report::{GetReport, GetTallies, Tally};
+use holdfast_table_engine::report::{GetReport, GetTallies};
 use holdfast_table_engine::tokens::TOKEN_TABLE;
-use holdfast_table_engine::{Call, Caller, Error, Result, Size, Table};
+use holdfast_table_engine::{Call, Caller, Error, Result, Size, Table, Tally};
 
 use super::Client;
 use crate::survey::wait_for_outboxes;

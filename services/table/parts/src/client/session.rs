@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::TryFutureExt as _;
-use holdfast_table_engine::Reply;
-use holdfast_table_engine::sessions::{SLOTS_MAX, Turn};
+use holdfast_table_engine::sessions::SLOTS_MAX;
+use holdfast_table_engine::{Reply, Turn};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 use tokio::time::Instant;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_table_engine::tokens::{TOKEN_TABLE, token_write};
-use holdfast_table_engine::transactions::{Action, TRANSACTION_TOO_LARGE, Transact, Vote};
-use holdfast_table_engine::{Caller, Error, Refusal, Result, Table, Write, Written};
+use holdfast_table_engine::transactions::{TRANSACTION_TOO_LARGE, Transact};
+use holdfast_table_engine::{Action, Caller, Error, Refusal, Result, Table, Vote, Write, Written};
 use holdfast_table_language::item_memory_bytes;
 use tokio::time::{Instant, sleep};
 
@@ -97,11 +97,11 @@ impl Client {
         let mut confirmed_tables = BTreeSet::new();
         for ((table, _), vote) in writes.iter().zip(votes) {
             let Err(refusal) = vote else { continue };
-            let is_news = match refusal {
+            let needs_repetition = match refusal {
                 Refusal::Error(Error::NoTable | Error::UnknownKey) => confirmed_tables.insert(table.target(None)),
                 _ => !refusal.is_final() && !is_locked(vote),
             };
-            if is_news {
+            if needs_repetition {
                 last_refusal = Some(self.learn_from(refusal.clone(), caller, table, None).await?);
             }
         }

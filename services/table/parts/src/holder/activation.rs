@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use holdfast_table_engine::catalogue::ActivateIndex;
-use holdfast_table_engine::ranges::{ListRanges, Ranges};
+use holdfast_table_engine::owners::ListRanges;
+use holdfast_table_engine::ranges::Ranges;
 use holdfast_table_engine::report::{GetReport, GetTallies};
 use holdfast_table_engine::{Reply, Table, Target};
 

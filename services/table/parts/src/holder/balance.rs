@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_table_engine::moves::{MoveStep, Moved};
+use holdfast_table_engine::owners::{LearnOwners, ListRanges};
 use holdfast_table_engine::planner::{Load, Move, plan_move};
 use holdfast_table_engine::position::{Interval, Position};
-use holdfast_table_engine::ranges::{LearnOwners, ListRanges};
 use holdfast_table_engine::report::{GetReport, GetTallies};
 use holdfast_table_engine::{Reply, Report, Table, Target};
 use holdfast_testkit_random::Prng;

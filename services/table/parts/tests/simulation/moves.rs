@@ -2,7 +2,8 @@
 
 use futures::future::join_all;
 use holdfast_table_engine::moves::MoveStep;
-use holdfast_table_engine::ranges::{LearnOwners, ListRanges, Ranges};
+use holdfast_table_engine::owners::{LearnOwners, ListRanges};
+use holdfast_table_engine::ranges::Ranges;
 use holdfast_table_engine::report::GetReport;
 use holdfast_table_engine::{AnyCall, Table};
 use holdfast_table_language::Value;

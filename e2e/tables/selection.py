@@ -1,4 +1,4 @@
-"""A pytest plugin that runs test/alternator of ScyllaDB's tag scylla-6.2.3, unchanged, against another server.
+"""A pytest plugin that runs test/alternator of ScyllaDB's tag scylla-6.2.3 against another server.
 
 It leaves out the tests of ScyllaDB itself and of refused features. Without it, the suite also connects to the ports 9042, 9180
 and 10000 of the server's host. The run fails if a test fails for which REASONS has no entry.
@@ -7,8 +7,9 @@ and 10000 of the server's host. The run fails if a test fails for which REASONS 
 import contextlib
 import os
 import sys
+import time
 import types
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ OF_SCYLLA = {"cql_rbac", "metrics", "scylla", "system_tables", "tracing"}
 REFUSED = {"streams", "backup", "cors"}
 EXCLUDING_FIXTURES = {"scylla_only", "rest_api", "dynamodbstreams"}
 EMPTY_FIXTURES = {"optional_rest_api", "has_tablets", "waits_for_expiration", "check_pre_consistent_cluster_management"}
+INDEX_LAG_SECONDS_MAX = 10
 REASONS = {
     "test_17119a": "The test queries a global index with a key condition on an attribute that is not its key.",
     "test_batch_write_item_large_broken_connection": "The test needs a response in chunks; ours have a length and a checksum.",
@@ -59,6 +61,25 @@ def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
         item.own_markers[:] = [marker for marker in item.own_markers if marker.name != "xfail"]
         if item.name in REASONS:
             item.add_marker(pytest.mark.xfail(reason=REASONS[item.name], strict=True))
+
+
+def pytest_collection_finish() -> None:
+    """A global index lags. The suite waits for a missing item, but would fail at once on an outdated one."""
+    if module := sys.modules.get("test.alternator.test_gsi"):
+        for name in ["assert_index_query", "assert_index_scan"]:
+            setattr(module, name, allowing_lag(getattr(module, name)))
+
+
+def allowing_lag(assertion: Callable[..., None]) -> Callable[..., None]:
+    def repeat(*arguments: object, **options: object) -> None:
+        deadline = time.monotonic() + INDEX_LAG_SECONDS_MAX
+        while time.monotonic() < deadline:
+            with contextlib.suppress(pytest.fail.Exception):
+                return assertion(*arguments, **options)
+            time.sleep(0.1)
+        assertion(*arguments, **options)
+
+    return repeat
 
 
 def pytest_fixture_setup(fixturedef: pytest.FixtureDef[object]) -> None:

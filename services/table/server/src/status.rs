@@ -15,8 +15,9 @@ const TABLES_ASKED_AT_ONCE: usize = 32;
 /// Without its tables.
 pub(crate) async fn of_store(process: &Process, first_part: &Volume, client: &Client) -> Result<v1::TableStoreStatus> {
     let status = client.status().await?;
-    let has_catalogue = status.parts[0].as_ref().is_some_and(|report| report.catalogue.version > 0);
-    let stored = if has_catalogue { own_settings(client, first_part.route.id).await? } else { None };
+    // A part that is not admitted answers nothing but its report.
+    let has_settings = status.parts[0].as_ref().is_some_and(|report| report.is_served && report.catalogue.version > 0);
+    let stored = if has_settings { own_settings(client, first_part.route.id).await? } else { None };
     let settings = stored.as_ref().map(|stored| stored.public_values()).unwrap_or_default();
     let volumes = process.volumes_of(&first_part.store);
     let mut parts = Vec::new();

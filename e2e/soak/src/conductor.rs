@@ -46,7 +46,7 @@ impl Conductor {
 
     fn start_users(&mut self) -> Result<()> {
         self.world.home.save(ORDER, &Order::Audit(0))?;
-        for user in users::ALL {
+        for user in users::served_by(&self.world) {
             let home = self.world.home.clone();
             let volumes = (user.create)(&self.world)?;
             self.volumes.insert(user.name, volumes.clone());
@@ -98,7 +98,7 @@ impl Conductor {
     fn order(&mut self, order: Order) -> Result<()> {
         self.world.home.save(ORDER, &order)?;
         recovery::poll(&mut self.world, "all users are served and verify their data", |world| {
-            for user in users::ALL {
+            for user in users::served_by(world) {
                 let status = Status::load(&world.home, user.name)?;
                 ensure!(status.completed_order == Some(order), "user {}: {status:?}", user.name);
             }

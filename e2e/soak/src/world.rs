@@ -13,7 +13,8 @@ use crate::home::{Home, note};
 use crate::node::{DISK_BYTES, Node};
 use crate::options::Options;
 
-const SERVICES: &str = "share,etcd,s3";
+const SERVICES: &str = "share,etcd,s3,tables";
+const SERVICES_BEFORE_TABLES: &str = "share,etcd,s3";
 /// Then a process that has not followed SIGTERM is killed, as in Kubernetes.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// What a log has when a process has crashed.
@@ -26,6 +27,8 @@ pub struct World {
     pub nodes: Vec<Node>,
     /// The number of servers of each service.
     servers: usize,
+    /// An older program may not know them.
+    pub has_tables: bool,
     /// The program to test, while an older one runs.
     pub next_program: Option<PathBuf>,
     reported_crashes: BTreeSet<String>,
@@ -39,16 +42,29 @@ impl World {
         let mut arguments = vec!["--sparse", "--no-restart", "--disk-size", &size];
         let mut cluster = ManuallyDrop::new(Cluster::start_in(directory, home.path("holdfast"), &arguments, &[])?);
         home.holdfast("cluster set --overcommit 1000")?;
-        arguments.extend(["--serve", SERVICES]);
+        let has_tables = options.from.is_none() || home.holdfast("tables --help").is_ok();
+        if !has_tables {
+            note("the older program has no tables, so this run has no user of them");
+        }
+        let services = if has_tables { SERVICES } else { SERVICES_BEFORE_TABLES };
+        arguments.extend(["--serve", services]);
         cluster.restart(&arguments)?;
         let servers = usize::from(options.servers);
-        for service in SERVICES.split(',') {
+        for service in services.split(',') {
             let supervisors = cluster.processes("supervise").into_iter().filter(|it| it.has_option("serve", service));
             supervisors.skip(servers).try_for_each(|supervisor| signal(supervisor.pid, libc::SIGTERM))?;
         }
         let nodes = cluster.nodes()?.iter().map(|name| Node::adopt(home, name)).collect::<Result<_>>()?;
         let next_program = options.from.is_some().then(|| options.program.clone());
-        Ok(World { home: home.clone(), cluster, nodes, servers, next_program, reported_crashes: BTreeSet::new() })
+        Ok(World {
+            home: home.clone(),
+            cluster,
+            nodes,
+            servers,
+            has_tables,
+            next_program,
+            reported_crashes: BTreeSet::new(),
+        })
     }
 
     /// The names of the nodes that work and will stay.

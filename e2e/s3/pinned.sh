@@ -3,22 +3,13 @@
 
 # shellcheck disable=SC2034 # For clients.sh.
 readonly PINNED_CLIENTS=(java1 java2 js2 js3 go2 mc s3fs tofu chromium)
-readonly CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast-e2e/tools/s3-clients
-
-# run_java CLASS
-run_java() {
-    keytool -importcert -noprompt -file "$AWS_CA_BUNDLE" -keystore ca.p12 -storepass secret
-    # The frames of the SDK would push an error out of the end of the log.
-    java -Djavax.net.ssl.trustStore=ca.p12 -Djavax.net.ssl.trustStorePassword=secret \
-        --class-path "$CACHE/java:$CACHE/java/target/dependency/*" "$1" 2>&1 | sed "/at .*amazon/d"
-}
 
 use_java1() {
-    run_java UseSdk1
+    run_java "$CACHE/java" UseSdk1
 }
 
 use_java2() {
-    run_java UseSdk2
+    run_java "$CACHE/java" UseSdk2
 }
 
 use_js2() {
@@ -39,11 +30,6 @@ use_chromium() {
     certutil -d sql:.pki/nssdb -N --empty-password
     certutil -d sql:.pki/nssdb -A -n store -t C,, -i "$AWS_CA_BUNDLE"
     node "$CACHE/node/built/use-chromium.js" "$(command -v chromium)"
-}
-
-# expect_equal EXPECTED ACTUAL
-expect_equal() {
-    [[ $2 == "$1" ]] || fail "line ${BASH_LINENO[0]} of pinned.sh expected '$1', and got '$2'"
 }
 
 # status_of PATH [OPTION...]: prints the status of a request, and leaves the answer in the file `body`. Only a request without a whole

@@ -1,0 +1,22 @@
+<!-- Maven only fetches the libraries. ../install.sh runs javac. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>dev.holdfast</groupId>
+  <artifactId>use-tables</artifactId>
+  <version>0</version>
+  <dependencies>
+    <dependency>
+      <groupId>software.amazon.awssdk</groupId>
+      <artifactId>dynamodb</artifactId>
+      <version>2.59.7</version>
+    </dependency>
+  </dependencies>
+  <build>
+    <plugins>
+      <plugin>
+        <artifactId>maven-dependency-plugin</artifactId>
+        <version>3.8.1</version>
+      </plugin>
+    </plugins>
+  </build>
+</project>

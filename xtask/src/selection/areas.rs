@@ -20,9 +20,10 @@ const AREAS: &[Area] = &[
     area("docs/ LICENSE .github/", "guides rights", ""),
     area("services/s3/ ctl/src/s3 operator/src/s3 e2e/s3/", "buckets s3_store", "long-others s3-clients buckets"),
     area("services/keyspace/ ctl/src/keyspace operator/src/keyspace e2e/etcd/", "keyspace", "long-others etcd-clients keyspaces"),
-    area("services/table/ ctl/src/tables operator/src/tables e2e/tables/", "table", "long-others tables"),
+    area("services/table/ ctl/src/tables operator/src/tables e2e/tables/", "table", "long-others table-clients tables"),
+    area("e2e/aws-clients.sh e2e/installing.sh", "", "s3-clients table-clients"),
     area("services/share/ attach/share/ base/share-protocol/", "shares", "long-others file-systems shares"),
-    area("services/", "buckets keyspace shares table", "long-others s3-clients etcd-clients shares keyspaces buckets tables"),
+    area("services/", "buckets keyspace shares table", "long-others s3-clients table-clients etcd-clients shares keyspaces buckets tables"),
     area("backup/mirror/ backup/site/ ctl/src/mirror operator/src/mirror", "mirror guides", "long-others mirrors"),
     area("backup/ ctl/src/backup", "backups mirror guides", "long-others s3-server mirrors backup"),
     area("operator/src/backup operator/src/schedule", "", "long-others apiserver backup"),
@@ -80,6 +81,7 @@ mod tests {
     #[test]
     fn a_service_concerns_its_own_suites_a_page_none_and_an_unknown_path_all() {
         assert_eq!(suites_of("services/s3/data/src/lib.rs"), ["long-others", "buckets", "s3-clients", "rustdoc"]);
+        assert_eq!(suites_of("services/table/parts/src/lib.rs"), ["long-others", "tables", "table-clients", "rustdoc"]);
         assert_eq!(suites_of("e2e/etcd/cluster.py"), ["long-others", "keyspaces", "etcd-clients"]);
         assert_eq!(suites_of("e2e/s3/README.md"), [""; 0]);
         let left_out = SUITES.iter().filter(|suite| !concerns("new/src/lib.rs", suite.name));

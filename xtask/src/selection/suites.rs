@@ -1,7 +1,8 @@
 //! [`SUITES`]: all tests and checks that are too long to run for every change.
 
 use Work::{
-    Browser, ClientCrates, Demo, Documentation, EtcdClients, Features, Kernels, Lane, S3Clients, Simulator, Tests,
+    Browser, ClientCrates, Demo, Documentation, EtcdClients, Features, Kernels, Lane, S3Clients, Simulator,
+    TableClients, Tests,
 };
 
 /// Tests or checks that run, or wait for their turn, together.
@@ -21,6 +22,7 @@ pub enum Work {
     /// With these arguments.
     Simulator(&'static [&'static str]),
     S3Clients,
+    TableClients,
     EtcdClients,
     Browser,
     Features,
@@ -65,6 +67,7 @@ pub const SUITES: &[Suite] = &[
     suite("undo", Lane, 150, 0),
     suite("console", Lane, 120, 0),
     suite("s3-clients", S3Clients, 130, 30),
+    suite("table-clients", TableClients, 40, 60),
     suite("etcd-clients", EtcdClients, 120, 0),
     suite("browser", Browser, 90, 0),
     suite("features", Features, 120, 0),

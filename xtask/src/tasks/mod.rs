@@ -1,6 +1,7 @@
 //! The tasks, one file each. `run` does the work, and returns an error that names the step that failed.
 
 pub mod alerts;
+pub mod aws_clients;
 pub mod backup_tools;
 pub mod bench;
 pub mod build;
@@ -20,7 +21,6 @@ pub mod packages;
 pub mod prometheus;
 pub mod python;
 pub mod released;
-pub mod s3_clients;
 pub mod sim;
 pub mod soak;
 pub mod suites;

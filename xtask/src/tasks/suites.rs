@@ -12,7 +12,7 @@ use crate::selection::suites::{SUITES, Suite, Work};
 use crate::selection::{areas, changes};
 use crate::tasks::cluster::Options;
 use crate::tasks::lanes::{Lanes, UNINSTALLING_LANE, WITH_OWN_CLUSTER};
-use crate::tasks::{build, console, etcd_clients, features, kernels, s3_clients, test, tiers};
+use crate::tasks::{aws_clients, build, console, etcd_clients, features, kernels, test, tiers};
 use crate::workspace::Workspace;
 
 /// All suites, the most urgent first.
@@ -81,7 +81,10 @@ pub fn documentation(workspace: &Workspace) -> Result<()> {
 }
 
 fn run_one(workspace: &Workspace, lanes: &mut Lanes<'_>, suite: &Suite) -> Result<()> {
-    if matches!(suite.work, Work::Simulator(_) | Work::S3Clients | Work::EtcdClients | Work::Browser) {
+    if matches!(
+        suite.work,
+        Work::Simulator(_) | Work::S3Clients | Work::TableClients | Work::EtcdClients | Work::Browser
+    ) {
         build::programs_and_tests(workspace)?;
     }
     match suite.work {
@@ -91,7 +94,8 @@ fn run_one(workspace: &Workspace, lanes: &mut Lanes<'_>, suite: &Suite) -> Resul
         Work::Simulator(arguments) => {
             Step::program(workspace, suite.name, workspace.target.join("debug/holdfast-sim"), arguments).run()
         }
-        Work::S3Clients => s3_clients::run_short_ones(workspace),
+        Work::S3Clients => aws_clients::run_for_s3(workspace),
+        Work::TableClients => aws_clients::run_for_tables(workspace),
         Work::EtcdClients => etcd_clients::run_short_form(workspace),
         Work::Browser => console::verify(workspace),
         Work::Features => features::check(workspace),

@@ -13,12 +13,11 @@ use crate::run::{self, Step};
 use crate::selection::schedule::Candidate;
 use crate::selection::suites::{SUITES, Suite, TestGroup, Work, named};
 use crate::tasks::cluster::Options;
-use crate::tasks::{alerts, chart, console, etcd_clients, packages, s3_clients, suites, test, tiers, tools};
+use crate::tasks::{alerts, aws_clients, chart, console, etcd_clients, packages, suites, test, tiers, tools};
 use crate::workspace::Workspace;
 
 /// Checks the scripts that run the checks and tests.
-const SHELLCHECK: &str =
-    "shellcheck --external-sources test .ci/run e2e/apt-get e2e/*.sh e2e/s3/*.sh e2e/etcd/*.sh e2e/etcd/*/*.sh";
+const SHELLCHECK: &str = "shellcheck --external-sources test .ci/run e2e/apt-get e2e/*.sh e2e/*/*.sh e2e/etcd/*/*.sh";
 /// The other files are vetted when their suites are built.
 const GO_CHECKS: &str = "! gofmt -l e2e/etcd | grep . && go vet e2e/etcd/shim/main.go \
     && cd e2e/etcd/scale && export CGO_ENABLED=0 && go vet ./... && go test ./limits -count 1 -run Guide";
@@ -116,7 +115,8 @@ fn checks(workspace: &Workspace, report: &mut Report) {
         check_with(workspace, "shellcheck", SHELLCHECK)
     });
     report.run("Go", || check_with(workspace, "go", GO_CHECKS));
-    report.run("sources of the clients of S3", || s3_clients::check(workspace));
+    report.run("sources of the clients of S3", || aws_clients::check_s3(workspace));
+    report.run("sources of the clients of DynamoDB", || aws_clients::check_tables(workspace));
     report.run("TypeScript", || console::check(workspace));
     report.run("Python in e2e/etcd", || etcd_clients::check_python(workspace));
     report.run("TypeScript in e2e/etcd", || etcd_clients::check_typescript(workspace));

@@ -9,7 +9,7 @@ mod table;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::sleep;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -33,6 +33,8 @@ const VALUE_BYTES: usize = 256;
 const KEYS: usize = 2000;
 /// So many keys are in all three parts, but for one case in 5,000.
 const KEYS_OF_PAUSE: usize = 24;
+const ATTEMPTS_MAX: usize = 3;
+const PAUSE_BEFORE_REPETITION: Duration = Duration::from_millis(25);
 const DISK_MIB: u64 = 64 << 10;
 /// Before each run, the former system has this fraction of its length for the work that follows its answers.
 const REST_DIVISOR: u32 = 4;
@@ -209,6 +211,17 @@ fn start_servers(options: &Options<'_>, services: &str) -> Result<Cluster> {
 
 fn print_judged_row(name: &str, [own, other]: [f64; 2], must: Must) {
     print_row(name, [own, other], &must.judge(own / other));
+}
+
+/// Repeats a request whose connection breaks, as every SDK does. A server may have closed that between two runs.
+async fn reconnecting<T>(send: impl AsyncFn() -> Result<T>) -> Result<T> {
+    for _ in 1..ATTEMPTS_MAX {
+        match send().await {
+            Ok(reply) => return Ok(reply),
+            Err(_) => tokio::time::sleep(PAUSE_BEFORE_REPETITION).await,
+        }
+    }
+    send().await
 }
 
 /// Each result differs from all former ones, so that no system can skip a put.

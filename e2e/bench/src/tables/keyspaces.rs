@@ -9,7 +9,7 @@ use holdfast_testkit_s3::Client;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use super::{Items, SERVERS, VALUE_BYTES, new_text};
+use super::{Items, SERVERS, VALUE_BYTES, new_text, reconnecting};
 
 const NAMES: [&str; SERVERS] = ["first", "second", "third"];
 
@@ -50,7 +50,8 @@ impl Keyspaces {
     async fn call(&self, client: usize, item: usize, line: &str, mut request: Value) -> Result<Value> {
         request["key"] = BASE64_STANDARD.encode(item.to_string()).into();
         let endpoint = &self.endpoints[item % NAMES.len()][client % SERVERS];
-        let reply = endpoint.send(line, &[("content-type", "application/json")], serde_json::to_vec(&request)?).await?;
+        let headers = [("content-type", "application/json")];
+        let reply = reconnecting(async || endpoint.send(line, &headers, serde_json::to_vec(&request)?).await).await?;
         Ok(serde_json::from_slice(&reply.success()?.body)?)
     }
 }

@@ -1,14 +1,14 @@
 //! [`Table`]: the requests to a table, in DynamoDB's API.
 
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use holdfast_testkit_cluster::WAIT_TIMEOUT;
 use holdfast_testkit_tables::{Client, key};
 use serde_json::{Value, json};
 
-use super::{Items, SERVERS, VALUE_BYTES, new_text};
+use super::{Items, PAUSE_BEFORE_REPETITION, SERVERS, VALUE_BYTES, new_text, reconnecting};
 use crate::load;
 
 const PLAIN_TABLE: &str = "plain";
@@ -18,7 +18,6 @@ const FILLING_CLIENTS: usize = 12;
 const TOKEN_BYTES: usize = 36;
 /// A request is repeated after these, and counts once.
 const PASSING_REFUSALS: [&str; 2] = ["ThrottlingException", "TransactionCanceledException"];
-const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(25);
 
 pub struct Table {
     name: &'static str,
@@ -84,11 +83,11 @@ impl Table {
     async fn call(&self, client: usize, operation: &str, request: &Value) -> Result<Value> {
         let started = Instant::now();
         loop {
-            let reply = self.endpoints[client % SERVERS].send(operation, request).await?;
+            let reply = reconnecting(async || self.endpoints[client % SERVERS].send(operation, request).await).await?;
             if !PASSING_REFUSALS.contains(&reply.code()) || started.elapsed() > WAIT_TIMEOUT {
                 return reply.success();
             }
-            tokio::time::sleep(PAUSE_AFTER_REFUSAL).await;
+            tokio::time::sleep(PAUSE_BEFORE_REPETITION).await;
         }
     }
 }
@@ -99,8 +98,9 @@ impl Items for Table {
     }
 
     async fn get(&self, client: usize, item: usize) -> Result<()> {
-        let content = self.endpoints[client % SERVERS].get(self.name, &item.to_string()).await?;
-        ensure!(content.is_some(), "item {item} is missing");
+        let request = json!({ "TableName": self.name, "Key": key(item), "ConsistentRead": true });
+        let answer = self.call(client, "GetItem", &request).await?;
+        ensure!(answer["Item"]["content"]["S"].is_string(), "item {item} is missing");
         Ok(())
     }
 }

@@ -6,7 +6,8 @@ use holdfast_table_engine::Table;
 use holdfast_table_language::{
     Condition, Definition, IndexDefinition, Item, KeyCondition, KeySchema, Projected, Projection, item_bytes,
 };
-use holdfast_table_parts::{PageRequest, Selection};
+use holdfast_table_parts::{Page, PageRequest, Selection};
+use tokio::time::timeout;
 
 use super::expressions::{Expressions, project};
 use super::usage::{Usage, read_units};
@@ -20,6 +21,8 @@ use crate::wire::fields::Fields;
 const SELECTS: [&str; 4] = ["SPECIFIC_ATTRIBUTES", "COUNT", "ALL_ATTRIBUTES", "ALL_PROJECTED_ATTRIBUTES"];
 const SEGMENTS_MAX: i64 = 1_000_000;
 const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
+/// A page that takes longer waits for a silent part, and must not keep out those of the other parts.
+const TURN_TIME_MAX: Duration = Duration::from_millis(500);
 
 struct Listing<'a> {
     table_name: &'a str,
@@ -233,10 +236,7 @@ async fn list(context: &Context<'_>, fields: Fields<'_>, is_query: bool) -> Resu
     }
     let selection = listing.selection(source.keys())?;
     let request = PageRequest { index, selection, after: listing.start_key.take(), limit: listing.limit };
-    let Ok(_turn) = tokio::time::timeout(TURN_WAIT_MAX, context.pages.acquire()).await else {
-        return Err(Code::Throttling.with("Too many queries and scans are under way: repeat this one"));
-    };
-    let page = context.client.page(&context.caller, &table, request).await?;
+    let page = read_in_turn(context, &table, request).await?;
     let cursor = page.items.last().filter(|_| page.is_cut).map(|item| source.cursor_of(item));
     let passes = listing.filter.as_ref().map_or(1, |filter| filter.operands().count());
     let encode = |items: Vec<Item>| {
@@ -247,4 +247,16 @@ async fn list(context: &Context<'_>, fields: Fields<'_>, is_query: bool) -> Resu
         Ok(if listing.select == Select::Count { reply.finish() } else { reply.with_list("Items", list).finish() })
     };
     context.work_on_items(page.items, passes, encode).await
+}
+
+async fn read_in_turn(context: &Context<'_>, table: &Table, request: PageRequest) -> Result<Page> {
+    let Ok(turn) = timeout(TURN_WAIT_MAX, context.pages.acquire()).await else {
+        return Err(Code::Throttling.with("Too many queries and scans are under way: repeat this one"));
+    };
+    let mut reading = std::pin::pin!(context.client.page(&context.caller, table, request));
+    if let Ok(page) = timeout(TURN_TIME_MAX, &mut reading).await {
+        return Ok(page?);
+    }
+    drop(turn);
+    Ok(reading.await?)
 }

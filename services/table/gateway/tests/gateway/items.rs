@@ -1,7 +1,9 @@
 //! The operations on items.
 
+use futures::future::join_all;
 use holdfast_table_engine::Error;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::store::{Store, in_shop, index, item, key, length, list, merged, string_attributes, table};
 
@@ -185,4 +187,19 @@ async fn a_transaction_counts_once_or_gives_a_reason_for_each_action() {
     let answer = store.ok("TransactGetItems", json!({"TransactItems": gets, "ReturnConsumedCapacity": "TOTAL"})).await;
     assert_eq!(answer["Responses"], json!([{}, {"Item": {"v": number(1)}}]));
     assert_eq!(answer["ConsumedCapacity"][0]["ReadCapacityUnits"], 4.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn scans_that_wait_for_a_silent_part_do_not_keep_out_those_of_the_others() {
+    let store = Store::start().await;
+    *store.parts.silent_part.lock() = Some(2);
+    let segment = |number: u32| json!({"Segment": number, "TotalSegments": 3});
+    let began = Instant::now();
+    let healthy_scan = async {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        store.ok("Scan", segment(0)).await;
+        assert_eq!(began.elapsed().as_secs(), 0);
+    };
+    let (answers, ()) = futures::join!(join_all((0..100).map(|_| store.call("Scan", segment(2)))), healthy_scan);
+    assert!(answers.iter().all(|answer| answer.status == 500));
 }

@@ -16,6 +16,7 @@ pub struct Parts {
     holders: [OnceLock<Arc<HeldPart<Memory>>>; 3],
     /// By the part: its answer to all reads and writes of single items.
     pub errors: Mutex<BTreeMap<u8, Error>>,
+    pub silent_part: Mutex<Option<u8>>,
 }
 
 struct Memory {
@@ -39,6 +40,9 @@ impl Parts {
 impl Holders for Parts {
     fn call(&self, part: u8, request: Bytes) -> BoxFuture<'_, Result<Bytes, Unanswered>> {
         Box::pin(async move {
+            if *self.silent_part.lock() == Some(part) {
+                return std::future::pending().await;
+            }
             if let Some(error) = self.errors.lock().get(&part)
                 && matches!(decode::<Request>(&request).unwrap().call, AnyCall::GetItem(_) | AnyCall::WriteItem(_))
             {

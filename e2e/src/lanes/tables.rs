@@ -62,7 +62,11 @@ async fn transfer(environment: &Environment<'_>) -> Result<()> {
     };
     client(environment, NAME).check_during(changes).await?;
     print!("{}", kubectl(&["get", "tablestores", "--namespace", environment.namespace]).await?);
-    environment.holdfast(&["tables", "check", &service_name(environment)]).await.map(drop)
+    until("the store passes its check", STEP_TIMEOUT, async || {
+        let check = environment.holdfast(&["tables", "check", &service_name(environment)]).await;
+        Ok(check.map_or_else(|error| Seen::Not(format!("{error:#}")), |_| Seen::Done(())))
+    })
+    .await
 }
 
 async fn restore(environment: &Environment<'_>) -> Result<()> {
@@ -88,13 +92,17 @@ async fn retain(environment: &Environment<'_>) -> Result<()> {
     reader.succeeds(&["get", "colour"]).await?;
     let refusal = reader.run(&["put", "colour", "red"]).await.err().context("a reader has written")?;
     ensure!(format!("{refusal:#}").contains("AccessDenied"), "{refusal:#}");
-    ensure!(client(environment, NAME).run(&["get", "colour"]).await.is_err(), "the former key still works");
+    let refusal =
+        client(environment, NAME).run(&["get", "colour"]).await.err().context("the former key still works")?;
+    ensure!(format!("{refusal:#}").contains("UnrecognizedClient"), "{refusal:#}");
     Ok(())
 }
 
 async fn end(environment: &Environment<'_>) -> Result<()> {
     delete(environment, &["volumebackupschedule", NAME]).await?;
     delete(environment, &["volumebackups", "--selector", &format!("{LABEL_SCHEDULE}={NAME}")]).await?;
+    let policy = r#"--patch={"spec":{"deletionPolicy":"Delete"}}"#;
+    kubectl(&["patch", "tablestore", NAME, "--namespace", environment.namespace, "--type=merge", policy]).await?;
     delete_store(environment, NAME).await?;
     delete(environment, &["pods", NAME, "reader", "restored", "cloned"]).await?;
     directory_store::delete(environment, BACKUP_STORE).await

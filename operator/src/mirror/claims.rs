@@ -43,6 +43,7 @@ pub async fn is_awaited(context: &Context, claim: Option<(String, String)>) -> R
     }
     let claims = Api::<PersistentVolumeClaim>::namespaced(context.client.clone(), &namespace);
     let Some(claim) = claims.get_opt(&name).await.map_err(Obstacle::of(Reason::Standby))? else { return Ok(false) };
+    let siblings = siblings(&claims, &claim).await.map_err(Obstacle::of(Reason::Standby))?;
     Ok(mirrors.iter().any(|mirror| {
         let role = mirror.status.as_ref().and_then(|status| status.role);
         let expects_data = mirror.spec.role == MirrorRole::Standby || mirror.spec.take_over_after.is_some();
@@ -50,7 +51,7 @@ pub async fn is_awaited(context: &Context, claim: Option<(String, String)>) -> R
             || role == Some(MirrorStanding::Standby)
             || claim.annotations().get(CREATED_BY_MIRROR) == Some(&mirror.name_any());
         // An invalid selection may have meant this claim.
-        let is_selected = plan::selector(mirror).ok().is_none_or(|selector| selector.matches(claim.labels()));
+        let is_selected = plan::selector(mirror).ok().is_none_or(|selector| selects(&selector, &claim, &siblings));
         is_standby && is_selected && !is_ephemeral(&claim)
     }))
 }
@@ -75,19 +76,16 @@ impl Claims<'_> {
     pub async fn candidates(&self, names: &Names) -> Result<Vec<Result<Candidate, Obstacle>>, Obstacle> {
         let mut candidates = Vec::new();
         let claims = self.api().list(&ListParams::default()).await.map_err(not_ready)?.items;
-        if self.mirror.metadata.deletion_timestamp.is_none() {
-            candidates.extend(omitted_part(&claims, &self.selector).map(Err));
-        }
-        for claim in claims {
+        for claim in &claims {
             let name = claim.name_any();
-            let is_selected = self.selector.matches(claim.labels()) && !is_ephemeral(&claim);
-            let disk = bound_disk(&claim);
+            let is_selected = selects(&self.selector, claim, &claims) && !is_ephemeral(claim);
+            let disk = bound_disk(claim);
             // The provisioner names a volume before its claim is bound.
             let named = disk.clone().unwrap_or_else(|| format!("pvc-{}", claim.uid().unwrap_or_default()));
             let object = self.volume_object(&named);
             let has_traces = object.as_ref().is_some_and(|object| has_traces(names, object));
             // Kubernetes keeps a deleted claim for its pods, which go on writing.
-            if !(is_selected || has_traces) || is_ending(&claim) && self.sources.pods(&name).await?.is_empty() {
+            if !(is_selected || has_traces) || is_ending(claim) && self.sources.pods(&name).await?.is_empty() {
                 continue;
             }
             if object.as_ref().is_some_and(|object| object.spec.cluster_ref != self.sources.cluster) {
@@ -98,7 +96,7 @@ impl Claims<'_> {
             let Some(handle) = handle else { continue };
             match calls::volume(&self.sources.client, &handle).await.map_err(not_ready)? {
                 Some(volume) => {
-                    candidates.push(Ok(Candidate { name, volume, claim: Some(describe(claim)), is_selected }))
+                    candidates.push(Ok(Candidate { name, volume, claim: Some(describe(claim.clone())), is_selected }))
                 }
                 None if disk.is_some() => {
                     candidates.push(Err(not_ready(format!("the volume {handle} of the claim {name} is lost"))));
@@ -143,14 +141,21 @@ impl Claims<'_> {
     }
 }
 
-/// A TableStore gets further claims without the labels of its users, and a point without one of them cannot be served.
-fn omitted_part(claims: &[PersistentVolumeClaim], selector: &Selector) -> Option<Obstacle> {
-    let mut omitted_claims = select(claims, selector).into_iter().filter(|claim| !selector.matches(claim.labels()));
-    let store = omitted_claims.find_map(|claim| claim.labels().get(LABEL_TABLE_STORE))?;
-    let message = format!(
-        "spec.selector must select all claims of the TableStore {store}; label them, or set spec.service to tables/{store}"
-    );
-    Some(Obstacle::new(Reason::InvalidMirror, message))
+/// A TableStore gets further claims without the labels of its users, so one of its claims selects all. `claims`: those of the
+/// namespace.
+pub fn selects(selector: &Selector, claim: &PersistentVolumeClaim, claims: &[PersistentVolumeClaim]) -> bool {
+    selector.matches(claim.labels())
+        || claim.labels().contains_key(LABEL_TABLE_STORE)
+            && select(claims, selector).iter().any(|other| other.metadata.name == claim.metadata.name)
+}
+
+/// What [`selects`] needs of the namespace for this claim.
+pub async fn siblings(
+    api: &Api<PersistentVolumeClaim>,
+    claim: &PersistentVolumeClaim,
+) -> kube::Result<Vec<PersistentVolumeClaim>> {
+    let Some(store) = claim.labels().get(LABEL_TABLE_STORE) else { return Ok(Vec::new()) };
+    Ok(api.list(&ListParams::default().labels(&format!("{LABEL_TABLE_STORE}={store}"))).await?.items)
 }
 
 fn has_traces(names: &Names, object: &Volume) -> bool {

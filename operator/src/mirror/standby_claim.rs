@@ -12,7 +12,7 @@ use kube::api::{Api, ObjectMeta};
 use kube::core::{Selector, SelectorExt as _};
 use serde_json::json;
 
-use super::claims::{Claims, portable};
+use super::claims::{Claims, portable, selects, siblings};
 use crate::backup::source::Sources;
 use crate::claims::{bound_disk, requested_bytes};
 use crate::object::Object;
@@ -27,6 +27,7 @@ enum Observed {
     Present {
         claim: Box<PersistentVolumeClaim>,
         is_of_other_driver: bool,
+        is_selected: bool,
     },
     /// The member is a part of a store of this site, and `is_next` if the part before it is bound.
     MissingPart {
@@ -62,7 +63,8 @@ async fn observe(claims: &Claims<'_>, request: &Request<'_>) -> Result<Observed,
             Some(disk) => claims.handle(disk).await?.is_none(),
             None => false,
         };
-        return Ok(Observed::Present { claim: Box::new(claim), is_of_other_driver });
+        let is_selected = selects(request.selector, &claim, &siblings(&claims.api(), &claim).await?);
+        return Ok(Observed::Present { claim: Box::new(claim), is_of_other_driver, is_selected });
     }
     if let Some(kind) = request.kind()
         && let Some((store, part)) = part_of_claim(kind, name)
@@ -113,8 +115,8 @@ impl Request<'_> {
                 Ok((requested_bytes(claim) < Some(self.member.size_bytes)).then_some(growth))
             }
             Observed::Present { claim, .. } if claim.metadata.deletion_timestamp.is_some() => Ok(None),
-            Observed::Present { claim, is_of_other_driver } => {
-                if *is_of_other_driver || !self.selector.matches(claim.labels()) {
+            Observed::Present { claim, is_of_other_driver, is_selected } => {
+                if *is_of_other_driver || !is_selected {
                     let message = format!(
                         "the claim {} exists at this site, and is not selected or is no volume of Holdfast",
                         self.member.name

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use holdfast_crds::names::{LABEL_CLAIM_UID, LABEL_SNAPSHOT_SCHEDULE, condition};
+use holdfast_crds::names::{LABEL_CLAIM_UID, LABEL_SNAPSHOT_SCHEDULE, LABEL_TABLE_STORE, condition};
 use holdfast_crds::{VolumeRevert, VolumeSnapshotSchedule, VolumeSnapshotScheduleStatus};
 use holdfast_reasons::{Obstacle, Place, Reason};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -92,7 +92,14 @@ async fn reconcile(
     let now = context.now();
     status.next_time = times.after(now).map(Time);
     let namespace = schedule.namespace().unwrap_or_default();
-    let claims = selected_claims(context, &namespace, &selector).await.map_err(refused)?;
+    let mut claims = selected_claims(context, &namespace, &selector).await.map_err(refused)?;
+    if claims.extract_if(.., |claim| claim.labels().contains_key(LABEL_TABLE_STORE)).count() > 0 {
+        let message = "the claims of TableStores are skipped, since their VolumeSnapshots would not be of one instant; use a VolumeBackupSchedule";
+        if claims.is_empty() {
+            return Err(Obstacle::new(Reason::NoClaims, message));
+        }
+        context.warn(&kube::Resource::object_ref(schedule, &()), Reason::InvalidSchedule, "Snapshot", message).await;
+    }
     if claims.is_empty() {
         return Err(Obstacle::new(Reason::NoClaims, "spec.selector matches no bound claim of Holdfast"));
     }

@@ -42,17 +42,23 @@ pub fn needed_secrets(store: &TableStore) -> Vec<String> {
 pub fn revoke(plan: &Plan<'_, TableStore>, stored_keys: &[v1::TableKey]) -> Planned<TableStore> {
     let keys = keys(plan.owner);
     plan.call(stored_keys.iter().filter_map(|stored| match keys.iter().find(|key| key.name == stored.name) {
+        // The credentials of a removed key `default` must not become those of the owner, which has the same name.
+        Some(key) if plan.owner.spec.keys.is_empty() && key.access != stored.access() => {
+            Some(Call::DeleteKey(stored.name.clone()))
+        }
         Some(key) => (key.access != stored.access()).then(|| key.put(None)),
         None => Some(Call::DeleteKey(stored.name.clone())),
     }))
 }
 
 /// Creates the missing keys, and follows the Secrets of imported ones.
-pub fn create(plan: &Plan<'_, TableStore>, stored_keys: &[v1::TableKey], secrets: &Secrets) -> Planned<TableStore> {
-    let mut keys = keys(plan.owner);
-    // Imports are last, since the store may refuse them.
-    keys.sort_by_key(|key| key.from_secret.is_some());
-    plan.call(keys.iter().filter_map(|key| {
+fn create<'a>(
+    plan: &Plan<'_, TableStore>,
+    keys: impl Iterator<Item = &'a Key>,
+    stored_keys: &[v1::TableKey],
+    secrets: &Secrets,
+) -> Planned<TableStore> {
+    plan.call(keys.filter_map(|key| {
         let imported_credentials = Credentials::import(key.from_secret.as_ref(), secrets).ok()?;
         let is_due = match key.among(stored_keys) {
             Some(stored) => imported_credentials.as_ref().is_some_and(|imported| *imported != credentials_of(stored)),
@@ -62,7 +68,7 @@ pub fn create(plan: &Plan<'_, TableStore>, stored_keys: &[v1::TableKey], secrets
     }))
 }
 
-/// Writes the Secrets of the keys, and deletes those of former ones.
+/// Creates the keys, writes their Secrets, and deletes those of former ones.
 pub fn publish(
     plan: &mut Plan<'_, TableStore>,
     stored_keys: &[v1::TableKey],
@@ -71,6 +77,7 @@ pub fn publish(
 ) -> Planned<TableStore> {
     let store = plan.owner;
     let keys = keys(store);
+    create(plan, keys.iter().filter(|key| key.from_secret.is_none()), stored_keys, secrets)?;
     let mut entries = vec![("AWS_ENDPOINT_URL_DYNAMODB", objects::url(store))];
     entries.extend(authority.map(|authority| ("ca.crt", authority)));
     let writable_keys = keys.iter().filter(|key| plan.check_secret(secrets, &key.secret_name).is_ok());
@@ -81,6 +88,8 @@ pub fn publish(
     )?;
     plan.keep_only(secrets, &needed_secrets(store))?;
     plan.status.secrets = keys.iter().map(|key| key.secret_name.clone()).collect();
+    // Imports are last, since the store may refuse them.
+    create(plan, keys.iter().filter(|key| key.from_secret.is_some()), stored_keys, secrets)?;
     for key in &keys {
         plan.check_secret(secrets, &key.secret_name)?;
         Credentials::import(key.from_secret.as_ref(), secrets)?;

@@ -21,7 +21,14 @@ use crate::service::volume::ServiceVolume;
 
 pub fn serve(plan: &mut Plan<'_, TableStore>, observed: &Observed) -> Planned<TableStore> {
     let sources = observed.sources.as_ref()?;
-    let Parts { sizes, volumes, rest } = Parts::plan(plan, observed, sources)?;
+    let parts = Parts::plan(plan, observed, sources);
+    // No problem of a claim delays the end of a key.
+    if objects::known_parts(plan.owner) > 0
+        && let Ok(stored_keys) = &observed.keys
+    {
+        keys::revoke(plan, stored_keys)?;
+    }
+    let Parts { sizes, volumes, rest } = parts?;
     // A restore waits for all its volumes, since the sources are forgotten once the first is recorded.
     if volumes.len() < plan.status.volumes.len().max(sources.len()).max(1) {
         return Ok(rest?);
@@ -52,11 +59,16 @@ pub fn serve(plan: &mut Plan<'_, TableStore>, observed: &Observed) -> Planned<Ta
 pub fn delete(plan: &Plan<'_, TableStore>, observed: &Observed) -> Planned<TableStore> {
     let store = plan.owner;
     plan.change(observed.claims.values().filter_map(|claim| claim.release(TABLE_STORE_FINALIZER)))?;
-    // A store that never had a volume has not taken over the claims that it may have found.
-    if store.spec.deletion_policy == DataPolicy::Retain || objects::known_parts(store) == 0 {
+    if store.spec.deletion_policy == DataPolicy::Retain {
         return Ok(());
     }
     let claims = observed.claims.values().map(|claim| &claim.object);
+    // A store that was never served has not taken over the claims that it may have found. Those of its restore are its own.
+    let claims = claims.filter(|claim| {
+        let has_source =
+            store.spec.source.is_some() && claim.spec.as_ref().is_some_and(|spec| spec.data_source_ref.is_some());
+        objects::known_parts(store) > 0 || has_source && claim.creation_timestamp() >= store.creation_timestamp()
+    });
     plan.change(claims.filter(|claim| store.check_label(*claim).is_ok()).map(Change::delete))
 }
 
@@ -90,7 +102,6 @@ fn admit_clients(
     if served.settings.as_ref() != Some(&settings) {
         plan.call([Call::Configure(v1::TableSettings { certificate_key: certificate.key.clone(), ..settings })])?;
     }
-    keys::create(plan, stored_keys, secrets)?;
 
     let present_alias = observed.alias.as_ref()?;
     present_alias.iter().try_for_each(|present| store.check_label(present))?;
@@ -124,6 +135,9 @@ fn check_answers(served: &v1::TableStoreStatus) -> Result<(), Obstacle> {
 /// `sizes`: what its claims request.
 fn check_ready(served: &v1::TableStoreStatus, sizes: &[u64]) -> Result<(), Obstacle> {
     check_answers(served)?;
+    if !served.problems.is_empty() {
+        return Err(Obstacle::new(Reason::ServerFailed, served.problems.join("; ")));
+    }
     if served.parts.len() < sizes.len() || served.size_bytes < size_of_store(sizes) {
         let size = format_size(served.size_bytes);
         let message = format!("it serves with {size} while its claims begin or grow; their events say why if it stays");

@@ -42,7 +42,16 @@ pub fn serve(plan: &mut Plan<'_, BucketClaim>, observed: &Observed) -> Planned<B
     let served = observed.served.as_ref()?;
     // First, so that no key can keep itself by a change of the bucket that makes the next call fail.
     let desired = objects::keys(claim);
-    let former = served.keys.iter().filter(|key| desired.iter().all(|other| other.name != key.name));
+    // The credentials of a removed key `default` must not become those of the owner, which has the same name.
+    let would_become_owner = |key: &v1::AccessKey| {
+        claim.spec.keys.is_empty()
+            && key
+                .buckets
+                .get(&objects::bucket_name(claim))
+                .is_some_and(|access| *access != i32::from(v1::BucketAccess::Owner))
+    };
+    let former =
+        served.keys.iter().filter(|key| would_become_owner(key) || desired.iter().all(|other| other.name != key.name));
     plan.call(former.map(|key| Call::DeleteKey(key.name.clone())))?;
     if own_settings(plan, served).is_some()
         && let Ok(secrets) = &observed.secrets

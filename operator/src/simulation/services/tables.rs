@@ -6,7 +6,7 @@ use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
 use super::Simulation;
-use super::object::{MIRRORS, Object, TABLE_CLAIMS, TABLES};
+use super::object::{BUCKET, MIRRORS, Object, TABLE_CLAIMS, TABLES};
 use crate::simulation::controllers::World;
 use crate::simulation::{ROUNDS_MAX, with_simulated_clock};
 
@@ -180,25 +180,61 @@ fn a_store_grows_by_itself_until_its_fullest_part_has_room() {
 }
 
 #[test]
-fn a_standby_gets_the_parts_that_its_primary_adds() {
+fn a_standby_gets_the_parts_that_its_primary_adds_also_if_the_selector_names_only_the_first() {
     with_simulated_clock(async {
         let mut simulation = Simulation::with_tables(true).await;
+        let selector = json!({ "matchLabels": { "holdfast.dev/table-part": "0" } });
+        let select_first_part = |site: &World| MIRRORS[0].apply(site, json!({ "service": null, "selector": selector }));
+        simulation.sites.iter().for_each(select_first_part);
         simulation.change_tables(json!({ "parts": 3 }), "Serving").await;
         simulation.sites.swap(0, 1);
         simulation.apply_mirrors();
+        simulation.sites.iter().for_each(select_first_part);
         simulation.converge().await.unwrap();
         assert_eq!(TABLES.get(&simulation.sites[0])["status"]["parts"], 3);
     });
 }
 
 #[test]
-fn a_mirror_must_select_all_parts() {
+fn removing_a_weaker_default_key_ends_its_credentials() {
     with_simulated_clock(async {
-        let mut simulation = Simulation::with_tables(true).await;
-        let selector = json!({ "matchLabels": { "holdfast.dev/table-part": "0" } });
-        MIRRORS[0].apply(&simulation.sites[0], json!({ "service": null, "selector": selector }));
+        let mut simulation = Simulation::with_tables(false).await;
+        for (object, secret) in [(TABLES, "shop/config-tables"), (BUCKET, "shop/photos-s3")] {
+            let mut entries = Vec::new();
+            for keys in [json!([{ "name": "default", "access": "Read" }]), Value::Null] {
+                object.apply(&simulation.sites[0], json!({ "keys": keys }));
+                simulation.converge().await.unwrap();
+                entries.push(simulation.sites[0].api.get("secrets", secret).unwrap()["data"].take());
+            }
+            assert_ne!(entries[0], entries[1]);
+        }
+    });
+}
+
+#[test]
+fn a_key_ends_while_a_claim_is_lost() {
+    with_simulated_clock(async {
+        let mut simulation = Simulation::with_tables(false).await;
         simulation.change_tables(json!({ "parts": 2 }), "Serving").await;
-        assert_eq!(MIRRORS[0].reason(&simulation.sites[0]), "InvalidMirror");
+        let Object { resource, name } = TABLE_CLAIMS[1];
+        simulation.sites[0].api.apply(resource, name, json!({ "status": { "phase": "Lost" } }));
+        simulation.change_tables(json!({ "keys": [{ "name": "new" }] }), "ClaimLost").await;
+        assert!(!first_content(&simulation.sites[0]).tables.keys.contains_key("shop/config/default"));
+    });
+}
+
+#[test]
+fn an_aborted_restore_deletes_its_claims() {
+    with_simulated_clock(async {
+        let mut simulation = Simulation::new(1, TABLES);
+        let spec = json!({ "size": "64Mi", "deletionPolicy": "Delete", "source": { "volumeBackups": ["monday"] } });
+        simulation.change_tables(spec, "InvalidSpec").await;
+        let metadata = json!({ "labels": { "holdfast.dev/table-store": "config" } });
+        let spec = json!({ "dataSourceRef": { "kind": "VolumeBackup", "name": "monday" } });
+        let Object { resource, name } = TABLE_CLAIMS[0];
+        simulation.sites[0].api.apply(resource, name, json!({ "metadata": metadata, "spec": spec }));
+        simulation.delete_tables().await;
+        assert!(!TABLE_CLAIMS[0].exists(&simulation.sites[0]));
     });
 }
 

@@ -235,6 +235,16 @@ impl Cluster {
         (must(holdfast_testkit_s3::Client::new(urls, &id, &secret, &authority)), holders)
     }
 
+    /// A client with this key, once each node has its server, and the holders of the parts.
+    pub fn table_store(&self, name: &str, key: &str) -> (holdfast_testkit_tables::Client, Vec<testkit::Process>) {
+        let has_all = |urls: &[String]| urls.len() == self.nodes().len();
+        let (urls, holders) = wait_for("the store has its servers", || {
+            self.0.store("tables", name).ok().filter(|(urls, _)| has_all(urls))
+        });
+        let [id, secret, authority] = must(self.0.store_key("tables", name, key));
+        (must(holdfast_testkit_tables::Client::new(urls, &id, &secret, &authority)), holders)
+    }
+
     /// The processes of the servers of all pools.
     pub fn servers(&self) -> Vec<u32> {
         self.0.processes("serve").into_iter().map(|process| process.pid).collect()

@@ -43,4 +43,5 @@ mod sharing;
 mod slow_disks;
 mod snapshots;
 mod stored;
+mod tables;
 mod workload;

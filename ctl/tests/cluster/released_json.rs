@@ -109,10 +109,10 @@ fn of_backups_and_mirrors() -> Result<()> {
 }
 
 #[test]
-fn of_shares_keyspaces_and_buckets() -> Result<()> {
+fn of_shares_keyspaces_buckets_and_tables() -> Result<()> {
     check(
         "json-services",
-        &["--nodes=1", "--disk-size=8Gi", "--serve=etcd,s3"],
+        &["--nodes=1", "--disk-size=16Gi", "--serve=etcd,s3,tables"],
         include_str!("released_json/services.txt"),
     )
 }

@@ -27,6 +27,13 @@ fn fill_and_grow(site: &Site, size: &str, refusal: &str, advice_for: impl Fn(&st
     let advice = [&by_name, "explain cluster", "status"].map(|command| advice_for(command).unwrap());
     assert_eq!(site.json("KIND get app")["reason"]["code"], when_full(site.kind).0.code());
     assert_refusal_is_counted_and_logged(site);
+    if site.kind == Kind::TableStore {
+        user.assert_items(&Vec::from_iter(0..item));
+        user.delete_from_table(item - 1);
+        // Full again, so that only growth makes room for the next one.
+        user.put(item - 1);
+        user.try_put(item).unwrap_err();
+    }
     site.run(&advice[0].command(site.kind.command()).replace("SIZE", "256Mi"));
     site.cluster.wait_remedied(advice).unwrap();
     user.put(item);
@@ -38,6 +45,7 @@ fn assert_refusal_is_counted_and_logged(site: &Site) {
         Kind::Share => (&["Write", "Create"], "ENOSPC"),
         Kind::Keyspace => (&["Put"], "ResourceExhausted"),
         Kind::S3Store => (&["PutObject"], "InsufficientStorage"),
+        Kind::TableStore => (&["PutItem"], "TableStoreFull"),
     };
     let is_counted = || {
         let requests =
@@ -71,6 +79,14 @@ fn a_full_s3_store_is_explained_and_grows() {
     let site = Site::start(Kind::S3Store);
     let advice_for = |command: &str| site.cluster.advice_for(Reason::StoreFull, command, "grow it");
     fill_and_grow(&site, "64Mi", "InsufficientStorage", advice_for);
+}
+
+#[test]
+fn a_full_table_store_is_explained_and_grows() {
+    let site = Site::start(Kind::TableStore);
+    let advice_for = |command: &str| site.cluster.advice_for(Reason::TableStoreFull, command, "grow it");
+    // The refusal of a client has the same advice.
+    fill_and_grow(&site, "64Mi", "`holdfast tables set NAME --size SIZE`", advice_for);
 }
 
 #[test]

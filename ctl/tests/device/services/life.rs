@@ -90,6 +90,11 @@ fn of_an_s3_store() {
 }
 
 #[test]
+fn of_a_table_store() {
+    live(Kind::TableStore);
+}
+
+#[test]
 fn no_part_of_an_s3_store_is_taken_for_the_whole() {
     let site = Site::start(Kind::S3Store);
     site.create("app", "64Mi");

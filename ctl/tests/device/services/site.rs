@@ -16,6 +16,8 @@ use crate::world::HOLDFAST;
 
 /// Too long for an S3 store to keep it in its index.
 const ITEM_BYTES: usize = 512 << 10;
+/// An item of a table has at most 400 KB.
+const TABLE_ITEM_BYTES: usize = 384 << 10;
 
 pub struct Site {
     pub kind: Kind,
@@ -23,7 +25,7 @@ pub struct Site {
     runtime: Runtime,
 }
 
-/// Stores numbered items, as files, keys or objects.
+/// Stores numbered items, as files, keys, objects or items of a table.
 pub struct User<'a> {
     site: &'a Site,
     service: &'a str,
@@ -34,6 +36,7 @@ enum Client {
     Mount(PathBuf),
     Etcd(holdfast_testkit_etcd::Client),
     S3(holdfast_testkit_s3::Client),
+    Tables(holdfast_testkit_tables::Client),
 }
 
 impl Site {
@@ -105,6 +108,10 @@ impl Site {
             self.run(&format!("s3 key create {service} user"));
             self.run(&format!("s3 key allow {service} user data write"));
         }
+        if self.kind == Kind::TableStore {
+            self.run(&format!("tables key create {service} user"));
+            self.runtime.block_on(self.connect(service).tables().create_table("data")).unwrap();
+        }
     }
 
     pub fn connect<'a>(&'a self, service: &'a str) -> User<'a> {
@@ -130,6 +137,11 @@ impl Site {
                 let [id, secret, authority] = self.cluster.s3_key(service, "user")?;
                 Client::S3(holdfast_testkit_s3::Client::new(urls, &id, &secret, &authority)?)
             }
+            Kind::TableStore => {
+                let [id, secret, authority] = self.cluster.store_key("tables", service, "user")?;
+                let (urls, _) = self.cluster.store("tables", service)?;
+                Client::Tables(holdfast_testkit_tables::Client::new(urls, &id, &secret, &authority)?)
+            }
         })
     }
 }
@@ -145,6 +157,7 @@ impl User<'_> {
             }
             Client::Etcd(client) => Ok(runtime.block_on(client.put(&item.to_string(), content(item))).map(drop)?),
             Client::S3(client) => runtime.block_on(client.put(&format!("data/{item}"), content(item))).map(drop),
+            Client::Tables(client) => runtime.block_on(client.put("data", &item.to_string(), &text(item))),
         }
     }
 
@@ -157,8 +170,19 @@ impl User<'_> {
     pub fn assert_items(&self, items: &[u64]) {
         for item in 0..10 {
             let found = wait_for("a read is answered", || self.get(item)).unwrap();
-            assert!(found == items.contains(&item).then(|| content(item)), "{}: item {item} differs", self.service);
+            let expected = || if self.site.kind == Kind::TableStore { text(item).into_bytes() } else { content(item) };
+            assert!(found == items.contains(&item).then(expected), "{}: item {item} differs", self.service);
         }
+    }
+
+    pub fn delete_from_table(&self, item: u64) {
+        self.site.runtime.block_on(self.tables().delete("data", &item.to_string())).unwrap();
+        assert!(self.get(item).unwrap().is_none());
+    }
+
+    fn tables(&self) -> &holdfast_testkit_tables::Client {
+        let Client::Tables(client) = &self.client else { panic!("{} is no table store", self.service) };
+        client
     }
 
     fn get(&self, item: u64) -> Result<Option<Vec<u8>>> {
@@ -174,6 +198,9 @@ impl User<'_> {
                 let code = reply.code();
                 ensure!(code == "OK" || code == "NoSuchKey", "{code}");
                 Ok((code == "OK").then(|| reply.body.to_vec()))
+            }
+            Client::Tables(client) => {
+                Ok(runtime.block_on(client.get("data", &item.to_string()))?.map(String::into_bytes))
             }
         }
     }
@@ -191,4 +218,8 @@ fn content(item: u64) -> Vec<u8> {
     let mut content = vec![0; ITEM_BYTES];
     Prng::new(item).fill(&mut content);
     content
+}
+
+fn text(item: u64) -> String {
+    format!("{item:8}").repeat(TABLE_ITEM_BYTES / 8)
 }

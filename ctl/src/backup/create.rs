@@ -36,6 +36,8 @@ struct Job<'a> {
     /// Begins the names of the snapshots for this store.
     prefix: String,
     read_limit: Option<NonZeroU64>,
+    /// The volume is the only part of its store.
+    is_whole_store: bool,
 }
 
 pub async fn run(cluster: &Cluster, store: &Arc<BackupStore>, options: &CreateBackup) -> Result<()> {
@@ -50,7 +52,8 @@ pub async fn run(cluster: &Cluster, store: &Arc<BackupStore>, options: &CreateBa
     let mut newest = None;
     // The backup of the first volume stands for all, so it is made last.
     for volume in named.volumes.iter().rev() {
-        let job = Job::new(cluster, store, volume.clone(), options).await?;
+        let mut job = Job::new(cluster, store, volume.clone(), options).await?;
+        job.is_whole_store = named.has_parts && named.volumes.len() == 1;
         let parent = job.complete_interrupted_backups().await?;
         newest = newest.max(store.newest(job.line, None).await?).max(job.own_snapshots(volume).into_keys().last());
         jobs.push((job, parent));
@@ -113,7 +116,7 @@ impl<'a> Job<'a> {
         let key = keys::unwrap(&options.keys, &volume).await?;
         let prefix = format!("backup-{:.8}-", store.id().to_string());
         let read_limit = options.max_read_bps.and_then(NonZeroU64::new);
-        Ok(Job { cluster, store, volume, key, line, prefix, read_limit })
+        Ok(Job { cluster, store, volume, key, line, prefix, read_limit, is_whole_store: false })
     }
 
     /// Returns the last backup of the volume whose snapshot exists.
@@ -215,8 +218,10 @@ impl<'a> Job<'a> {
         mut is_resumed: bool,
     ) -> Result<(Manifest, Copied)> {
         let Job { store, volume, line, .. } = self;
-        let set_label =
-            self.set_of(snapshot).filter(|set| set.size > 1).map(|set| (SIZE_LABEL.into(), set.size.to_string()));
+        let set_label = self
+            .set_of(snapshot)
+            .filter(|set| set.size > 1 || self.is_whole_store)
+            .map(|set| (SIZE_LABEL.into(), set.size.to_string()));
         let summary = Summary {
             volume_id: volume.volume_id.parse()?,
             volume_name: volume.name.clone(),

@@ -23,14 +23,14 @@ use holdfast_wire_api::labels::{LINE_LABEL, RESTORE_LABEL};
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
-use super::set::{Set, Stored};
+use super::set::{SIZE_LABEL, Set, Stored};
 use crate::args::{ClusterOptions, RestoreBackup, WrappingKeys};
 use crate::client::{self, Cluster};
 use crate::dev::bootstrap;
 use crate::filling::{ATTACH_TIMEOUT, IN_PLACE, create, create_file, create_in_place, is_incomplete, remove};
 use crate::output::{print_error, print_result};
 use crate::store::volumes::check_name;
-use crate::store_kinds::{first_part_noun, volume_counts, with_article};
+use crate::store_kinds::{first_part_noun, with_article};
 use crate::volume::local_agent::nodes_of;
 use crate::{keys, named, progress, service, show, volume};
 
@@ -57,11 +57,11 @@ pub async fn run(cluster: ClusterOptions, store: &Arc<BackupStore>, options: &Re
     } else {
         let service = options.service.as_deref().expect("the command line requires one of the three");
         let summary = &job.manifest.summary;
-        let Part { kind, number, .. } =
+        let Part { kind, .. } =
             Part::of(&summary.labels).context("this is the backup of a plain volume; use --volume")?;
         let set = Set::of(backup, summary);
         ensure!(
-            !kind.has_parts() || number < set.size && volume_counts(kind).contains(&set.size.into()),
+            !kind.has_parts() || summary.labels.contains_key(SIZE_LABEL),
             "this is the backup of one volume of {}; restore each with --volume, and give them to \
              `holdfast {} create` with --from-volumes",
             with_article(kind),

@@ -95,6 +95,16 @@ fn of_a_table_store() {
 }
 
 #[test]
+fn the_first_part_of_a_table_store_is_not_taken_for_the_whole() {
+    let site = Site::start(Kind::TableStore);
+    site.run("tables create app --size 128Mi --parts 2 --replicas 1");
+    site.refused(
+        &format!("backup restore {} --service new", back_up(&site, "app-tables-0")),
+        "one volume of a table store",
+    );
+}
+
+#[test]
 fn no_part_of_an_s3_store_is_taken_for_the_whole() {
     let site = Site::start(Kind::S3Store);
     site.create("app", "64Mi");

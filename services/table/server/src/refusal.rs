@@ -10,7 +10,8 @@ pub(crate) fn refusal(error: Error) -> Status {
     match error {
         Error::Invalid(message) | Error::LimitExceeded(message) => invalid(&message),
         Error::Full(message) => refuse(Code::FailedPrecondition, Reason::InvalidArgument, &message),
-        Error::Unavailable(message) | Error::Throttled(message) | Error::InUse(message) => unavailable(message),
+        Error::Unavailable(message) | Error::Throttled(message) => unavailable(message),
+        Error::InUse(message) => refuse(Code::AlreadyExists, Reason::NameTaken, &message),
         // Only the requests of clients cause these.
         Error::NoTable
         | Error::NoIndex

@@ -25,6 +25,8 @@ const KEYS: usize = 100_000;
 const KEYS_PER_TRANSACTION: usize = 100;
 const CONNECTIONS: usize = 6;
 const WATCHERS: usize = 1000;
+/// During a fault, a client sends its put again after this time.
+const PUT_WITHIN: Duration = Duration::from_millis(100);
 const IDLE_KEYSPACES: u32 = 200;
 /// Time without requests, in which both systems give back the memory that only the writes needed.
 const REST: Duration = Duration::from_secs(30);
@@ -282,5 +284,5 @@ async fn event_ms(target: &Target) -> Result<f64> {
 /// The time from the fault to the next acknowledged put through another endpoint.
 async fn gap_ms(target: &Target, leader: u32, fault: libc::c_int) -> Result<f64> {
     let client = target.client(1)?;
-    load::pause_ms(leader, fault, 1, async |_| Ok(client.put("gap", "value").await.map(drop)?)).await
+    load::pause_ms(leader, fault, 1, PUT_WITHIN, async |_| Ok(client.put("gap", "value").await.map(drop)?)).await
 }

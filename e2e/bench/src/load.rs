@@ -8,9 +8,8 @@ use futures::future::try_join_all;
 use holdfast_testkit_cluster::signal;
 use tokio::time::{sleep, timeout};
 
-/// During a fault, a client sends its put again after this time.
-const PUT_WITHIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+pub const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Each client has one request under way, as long as `is_due` holds for the next serial number. `request` gets the number of
 /// its client and that serial number. Returns the number of requests.
@@ -37,22 +36,24 @@ pub async fn rate(clients: usize, length: Duration, request: impl AsyncFn(usize,
     Ok(requests as f64 / started.elapsed().as_secs_f64())
 }
 
-/// The time from a signal to the process until a put is acknowledged for each of so many keys.
+/// The time from a signal to the process until a put is acknowledged for each of so many keys. A put is sent again if
+/// it fails, or has no answer after `put_within`.
 pub async fn pause_ms(
     pid: u32,
     fault: libc::c_int,
     keys: usize,
+    put_within: Duration,
     put: impl AsyncFn(usize) -> Result<()>,
 ) -> Result<f64> {
     try_join_all((0..keys).map(async |key| put(key).await)).await?;
     let started = Instant::now();
     signal(pid, fault)?;
     // A signal takes effect a moment after it was sent.
-    sleep(PUT_WITHIN / 10).await;
+    sleep(2 * POLL_INTERVAL).await;
     let put_until_acknowledged = async |key| {
-        while !matches!(timeout(PUT_WITHIN, put(key)).await, Ok(Ok(()))) {
+        while !matches!(timeout(put_within, put(key)).await, Ok(Ok(()))) {
             ensure!(started.elapsed() < PAUSE_MAX, "no put was acknowledged for {PAUSE_MAX:?} after the fault");
-            sleep(PUT_WITHIN / 20).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     };

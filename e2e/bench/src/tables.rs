@@ -157,10 +157,10 @@ impl Bench<'_> {
         self.in_turn([&of_store, &of_keyspaces])
     }
 
-    /// `holder` has the endpoint of client 0.
+    /// `holder` has the endpoint of client 0. A put waits for its answer, as that of an SDK does.
     fn pause_ms(&self, items: &impl Items, holder: u32) -> Result<f64> {
         let put = async |item| items.put(1, item).await;
-        self.runtime.block_on(load::pause_ms(holder, libc::SIGKILL, KEYS_OF_PAUSE, put))
+        self.runtime.block_on(load::pause_ms(holder, libc::SIGKILL, KEYS_OF_PAUSE, load::PAUSE_MAX, put))
     }
 
     fn rate(&self, work: Work, clients: usize, items: &impl Items) -> Result<f64> {

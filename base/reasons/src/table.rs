@@ -1327,7 +1327,7 @@ reasons! {
             => "delete the TableStore and its claims, and create it again with the backups of one group as its `spec.source`";
         [Explain]
             "the volumes of a table store are not of one store and one instant, so it refuses its clients"
-            => "revert all its volumes to one snapshot of the store, or restore a backup of the whole store";
+            => "create another store from one snapshot or one backup of all its volumes";
     }
 
     // Conditions of a VolumeMirror.

@@ -68,7 +68,8 @@ pub fn create(name: &str, fields: Fields<'_>) -> Result<Definition> {
             table.indexes.push(index);
         }
     }
-    if key_types_of(&table) != types {
+    // With indexes, an unused definition is harmless, and applications that were tested against emulators send some.
+    if table.indexes.is_empty() && key_types_of(&table) != types {
         return Err(invalid_parameter(
             "Number of attributes in KeySchema does not exactly match number of attributes defined in \
              AttributeDefinitions",

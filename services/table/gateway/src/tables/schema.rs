@@ -31,7 +31,9 @@ pub fn parse_key_types(fields: Fields<'_>) -> Result<KeyTypes<'_>> {
             _ => KeyType::String,
         };
         if types.insert(name, kind).is_some() {
-            return Err(invalid_parameter(format!("Duplicate AttributeName in AttributeDefinitions: {name}")));
+            return Err(invalid_parameter(format!(
+                "Duplicate AttributeName in AttributeDefinitions: {name}. Cannot have two attributes with the same name"
+            )));
         }
     }
     Ok(types)

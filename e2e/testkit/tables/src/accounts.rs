@@ -1,15 +1,21 @@
 //! [`Accounts`]: clients that transfer amounts in transactions. Each repeats a transfer with its token until it succeeds, so
 //! every balance is known in the end. At any instant the sum of all is zero.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_testkit_random::Prng;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use crate::client::{Client, key, number};
 use crate::workload::{Summary, Worker, Workload};
 
 const CREATED_AT_ONCE: usize = 32;
+/// Backups and mirrors run with the lowest priority, so the clients have to leave them some processor time.
+const PAUSE_FACTOR: u32 = 8;
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Every fourth transfer comes from one of so many accounts, which causes conflicts.
 const BUSY_ACCOUNTS: usize = 4;
 const PASSING_REFUSALS: [&str; 3] =
@@ -74,7 +80,9 @@ impl Accounts {
                 "ClientRequestToken": format!("{}{:016x}", self.table, random.next_u64()),
                 "TransactItems": [self.addition(payer, -amount), self.addition(payee, amount)],
             });
+            let began = Instant::now();
             commit(&mut worker, &request).await?;
+            sleep(PAUSE_MAX.min(began.elapsed() * PAUSE_FACTOR)).await;
             changes[payer] -= amount;
             changes[payee] += amount;
         }

@@ -132,15 +132,15 @@ impl Guard<'_> {
     pub fn check_public_access(&self, needed: PublicAccess) -> Result<()> {
         let value = format!("{needed:?}").to_lowercase();
         let (who, kind, command) = if needed > self.allowed_by_store {
-            ("store", "S3Store", "set STORE".to_owned())
+            ("store", "S3Store", "holdfast s3 set STORE".to_owned())
         } else if needed > self.allowed_public_access() {
-            ("bucket", "BucketClaim", format!("bucket set STORE {}", self.name))
+            ("bucket", "BucketClaim", format!("holdfast s3 bucket set STORE {}", self.name))
         } else {
             return Ok(());
         };
         Err(Code::AccessDenied.with(format!(
             "the {who} does not allow this public access: give its {kind} `allowPublic: {needed:?}`, or run \
-             `holdfast s3 {command} --allow-public {value}`"
+             `{command} --allow-public {value}`"
         )))
     }
 

@@ -81,7 +81,7 @@ pub fn problems(reports: &[Option<Report>]) -> Vec<String> {
     for (part, report) in (0..).zip(reports) {
         problems.extend(match report {
             None => Some(format!(
-                "part {part} does not answer: run `holdfast explain`; if its volume is lost, {RESTORE_ALL}"
+                "part {part} does not answer: run `holdfast explain cluster`; if its volume is lost, {RESTORE_ALL}"
             )),
             Some(report) if report.store_id.is_none() => {
                 Some(format!("the volume of part {part} is empty: {RESTORE_ALL}"))

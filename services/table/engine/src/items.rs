@@ -7,12 +7,15 @@ use crate::bugs;
 use crate::derived::{DerivedChanges, DerivedRows};
 use crate::encoding::PackedItem;
 use crate::error::{Refusal, Reply};
-use crate::locks::KnownLocks;
 use crate::part::{Part, Run};
 use crate::position::Position;
 use crate::rows::ITEMS;
 use crate::table::{Table, Target};
 use crate::write::{Change, Write, Written};
+
+/// The number of the latest lock that this part had when a read first met one. The read precedes all later transactions, so a
+/// series of them cannot keep it waiting.
+pub type KnownLocks = Option<u64>;
 
 /// A position that this part owns, with its item.
 pub(crate) struct Place<'a> {

@@ -51,7 +51,7 @@ pub use access::{Access, AccessKey, Caller};
 pub use calls::{AnyCall, Call, Outcome, Request, execute};
 pub use encoding::{PackedItem, decode, encode};
 pub use error::{Error, Refusal, Reply, Result};
-pub use locks::KnownLocks;
+pub use items::KnownLocks;
 pub use messages::Action;
 pub use part::{Context, Room};
 pub use report::Report;

@@ -6,7 +6,7 @@ use holdfast_service_journal::Direction;
 use crate::bugs;
 use crate::encoding::PackedItem;
 use crate::error::{Refusal, Reply};
-use crate::items::{Place, Replacement};
+use crate::items::{KnownLocks, Place, Replacement};
 use crate::messages::{Action, End, Message};
 use crate::part::Part;
 use crate::position::{Interval, Position};
@@ -16,10 +16,6 @@ use crate::table::Table;
 use crate::tokens::TOKEN_TABLE;
 use crate::transactions::{TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, limit_vote};
 use crate::write::{Vote, Written};
-
-/// The number of the latest lock that this part had when a read first met one. The read precedes all later transactions, so a
-/// series of them cannot keep it waiting.
-pub type KnownLocks = Option<u64>;
 
 impl Part<'_> {
     pub(crate) fn lock_at(&self, table: &Table, position: &Position) -> Reply<Option<Lock>> {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::encoding::PackedItem;
 use crate::error::{Refusal, Reply};
-use crate::locks::KnownLocks;
+use crate::items::KnownLocks;
 use crate::part::{Part, Run};
 use crate::position::{Interval, Position, behind};
 use crate::rows::{Family, INDEX_ROWS, ITEMS, LOCAL_ROWS};

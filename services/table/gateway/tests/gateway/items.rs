@@ -201,5 +201,7 @@ async fn scans_that_wait_for_a_silent_part_do_not_keep_out_those_of_the_others()
         assert_eq!(began.elapsed().as_secs(), 0);
     };
     let (answers, ()) = futures::join!(join_all((0..100).map(|_| store.call("Scan", segment(2)))), healthy_scan);
-    assert!(answers.iter().all(|answer| answer.status == 500));
+    for answer in answers {
+        assert_eq!(answer.status, 500, "{}", answer.body);
+    }
 }

@@ -1,6 +1,7 @@
 //! A store as a client sees it. Its table `shop` has the string keys `p` and `s`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_service_signature::{ALGORITHM, Claim, Head, Secret};
@@ -38,6 +39,11 @@ impl Store {
     pub async fn start() -> Self {
         let store = Self::with_new_gateway(&Parts::start().await);
         store.set_key("secret", Access::Owner).await;
+        // A table begins on the parts that the store has at its creation.
+        let client = Client::new(store.parts.clone(), 2);
+        while !client.status().await.is_ok_and(|status| status.is_served && status.parts.len() == 3) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         store.ok("CreateTable", table("shop", json!({}))).await;
         store
     }

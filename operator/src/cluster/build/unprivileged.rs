@@ -13,24 +13,28 @@ use crate::object::{Object, labels, selector};
 
 const USER: u32 = 65_532;
 const CACHE_MEBIBYTES_DEFAULT: i32 = 256;
-/// With this much, a keyspace reaches each of its limits.
-const KEYSPACE_MEMORY_DEFAULT: &str = "1Gi";
+/// With this much, keyspaces and table stores reach each of their limits.
+const MEMORY_DEFAULT: &str = "1Gi";
 
 pub(super) fn build(pool: &Pool<'_>) -> Vec<Object> {
     let mut container = pool.container(&[], &[], Vec::new());
+    request_memory(pool, &mut container);
     if pool.name == KEYSPACE_POOL {
-        pass_memory_request(pool, &mut container);
+        pass_memory_request(&mut container);
     }
     pool.objects_with([pool.deployment(pod(pool, container, uses_kms(pool.inputs)))])
 }
 
-/// A server of keyspaces keeps within the memory that it requests.
-fn pass_memory_request(pool: &Pool<'_>, container: &mut Value) {
+fn request_memory(pool: &Pool<'_>, container: &mut Value) {
     // Without a request, Kubernetes takes the limit for it.
     let has_memory = ["requests", "limits"].iter().any(|kind| !container["resources"][kind]["memory"].is_null());
     if pool.spec.resources.is_none() || !has_memory {
-        container["resources"]["requests"]["memory"] = json!(KEYSPACE_MEMORY_DEFAULT);
+        container["resources"]["requests"]["memory"] = json!(MEMORY_DEFAULT);
     }
+}
+
+/// A server of keyspaces keeps within the memory that it requests.
+fn pass_memory_request(container: &mut Value) {
     if let Some(variables) = container["env"].as_array_mut() {
         let request = json!({ "resourceFieldRef": { "resource": "requests.memory", "divisor": "1" } });
         variables.push(json!({ "name": "HOLDFAST_KEYSPACE_MEMORY", "valueFrom": request }));

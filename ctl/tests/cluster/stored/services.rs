@@ -1,8 +1,9 @@
 //! Shares, keyspaces, S3 stores and mirrors of released versions have the same content, and go on working.
 
 use std::fs;
+use std::net::Ipv4Addr;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use holdfast_testkit_cluster::{Cluster, wait_for};
 use holdfast_testkit_etcd::{Method, pb};
 use holdfast_testkit_stored::{buckets, keyspace, mirror, share};
@@ -28,6 +29,21 @@ fn start(dir: TempDir, service: &str) -> Result<Cluster> {
         fs::write(dir.path().join(exports), "")?;
     }
     Cluster::start_in(dir, HOLDFAST, &["--nodes=1", "--disk-size=4Gi", "--sparse", "--serve", service], &[])
+}
+
+/// With fewer than three servers, a store waits for minutes before it changes its format. They end with the cluster.
+fn start_two_more_s3_servers(cluster: &Cluster) -> Result<()> {
+    let (_, servers) = cluster.s3_store("default")?;
+    let arguments = &servers[0].arguments;
+    let address = arguments.iter().skip_while(|word| *word != "--address").nth(1).context("find the address")?;
+    for number in 1..=2 {
+        let mut octets = address.parse::<Ipv4Addr>()?.octets();
+        octets[2] = octets[2].wrapping_add(number);
+        let new_address = Ipv4Addr::from(octets).to_string();
+        let with_new_address = |word: &String| word.replace(address, &new_address);
+        cluster.spawn_node(&format!("s3-{number}"), &arguments.iter().map(with_new_address).collect::<Vec<_>>())?;
+    }
+    Ok(())
 }
 
 async fn connect_to_keyspace(cluster: &Cluster) -> Result<holdfast_testkit_etcd::Client> {
@@ -66,6 +82,7 @@ async fn an_s3_store_has_its_versions_and_enforces_its_locks() -> Result<()> {
         let client = buckets::connect(cluster)?;
         until("the gateway answers", async || client.get("plain").await.is_ok()).await?;
         assert_eq!(buckets::read(cluster, &client).await?, expected["buckets"]);
+        start_two_more_s3_servers(cluster)?;
         let set_limit = ["s3", "set", "default", "--allow-public", "list"];
         until("the store has the latest format", async || cluster.run(&set_limit).is_ok()).await?;
         for key in buckets::LOCKED_KEYS {

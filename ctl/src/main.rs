@@ -63,7 +63,7 @@ fn main() -> ExitCode {
         _ => "warn",
     };
     logging::init(Format::Text, default_level, &[]);
-    if matches!(arguments.verb, Verb::StorageNode(_))
+    if matches!(&arguments.verb, Verb::StorageNode(options) if !options.no_huge_pages)
         && let Err(error) = allocator::huge_pages::prepare()
     {
         tracing::info!(

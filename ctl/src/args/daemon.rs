@@ -56,6 +56,9 @@ pub struct StorageNode {
     /// Each shard has an equal part of the device, and a replica has to fit into one part. A device keeps its number.
     #[arg(long, value_name = "NUMBER", env = "HOLDFAST_SHARDS")]
     pub shards: Option<NonZeroU8>,
+    /// Never ask the kernel for transparent huge pages
+    #[arg(long, env = "HOLDFAST_NO_HUGE_PAGES", value_parser = clap::builder::BoolishValueParser::new())]
+    pub no_huge_pages: bool,
     /// Address to listen on for other storage nodes and for agents
     #[arg(long)]
     pub listen: SocketAddr,

@@ -28,7 +28,15 @@ fn asks_for_huge_pages(pid: u32) -> bool {
 fn a_node_asks_for_huge_pages_during_long_writes_and_gives_their_memory_back() {
     let page_bytes = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size");
     let kernel_suits = page_bytes.is_ok_and(|bytes| bytes.trim() == "2097152");
-    let cluster = Cluster::start(&[]);
+    write_and_rest(&Cluster::start(&[]), kernel_suits);
+}
+
+#[test]
+fn a_node_asks_for_no_huge_pages_if_they_are_switched_off() {
+    write_and_rest(&Cluster::start_with_disks("512MiB", &[], &[("HOLDFAST_NO_HUGE_PAGES", "Yes")]), false);
+}
+
+fn write_and_rest(cluster: &Cluster, expects_huge_pages: bool) {
     cluster.must(&["volume", "create", "v", "--size", "32MiB"]);
     let (mut sender, mut receiver) = nbd::connect(&cluster.attach("v", "default", &[])).expect("the agent listens");
     let pids: Vec<u32> = cluster.nodes().iter().map(|node| cluster.pid(node)).collect();
@@ -46,9 +54,9 @@ fn a_node_asks_for_huge_pages_during_long_writes_and_gives_their_memory_back() {
         let state_of = |(pid, mib): &(u32, u64)| (anonymous_mib(*pid) > mib + GROWTH_MIB, asks_for_huge_pages(*pid));
         before.iter().all(|node| state_of(node) == (is_large, asks)).then_some(())
     };
-    wait_for("each node has grown, and asks for huge pages if the kernel suits them", || {
+    wait_for("each node has grown, and asks for huge pages as expected", || {
         write_all();
-        all_are(true, kernel_suits)
+        all_are(true, expects_huge_pages)
     });
     wait_for("the idle nodes give the memory back, and ask for no more huge pages", || all_are(false, false));
 }

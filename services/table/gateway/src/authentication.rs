@@ -56,12 +56,12 @@ impl Authenticator {
         head: &Head<'_>,
         body_hash: &str,
     ) -> Result<Arc<AccessKey>> {
-        if claim.verify(head, body_hash, &signatory.secret).is_ok() {
+        if verify_signature(claim, head, body_hash, &signatory.secret).is_ok() {
             return Ok(signatory.key);
         }
         // The key may have a new secret.
         let signatory = self.look_up(&claim.key_id).await?;
-        claim.verify(head, body_hash, &signatory.secret)?;
+        verify_signature(claim, head, body_hash, &signatory.secret)?;
         Ok(signatory.key)
     }
 
@@ -114,6 +114,17 @@ pub fn claim_of(head: &Head<'_>) -> Result<Claim> {
     let claim = Authorization::new(head, header, now_ms)?.claim(SERVICE)?;
     claim.check_coverage(head, |name| name == "x-amz-target")?;
     Ok(claim)
+}
+
+/// Amazon's endpoints have no port, so some clients, such as aiodynamo, sign the host without the port that they send.
+fn verify_signature(claim: &Claim, head: &Head<'_>, body_hash: &str, secret: &Secret) -> Result<()> {
+    let Err(error) = claim.verify(head, body_hash, secret) else { return Ok(()) };
+    let host_and_port = head.header("host")?.and_then(|host| host.rsplit_once(':'));
+    let (host, _) = host_and_port.filter(|(_, port)| port.parse::<u16>().is_ok()).ok_or(error)?;
+    let headers =
+        head.headers.iter().map(|&(name, value)| (name, if name == "host" { host.as_bytes() } else { value }));
+    claim.verify(&Head { headers: headers.collect(), ..*head }, body_hash, secret)?;
+    Ok(())
 }
 
 /// Some SDKs correct their clock by the time in the parentheses.

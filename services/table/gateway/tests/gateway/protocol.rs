@@ -57,6 +57,16 @@ async fn a_signature_covers_key_time_service_operation_and_body() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_signature_may_leave_out_the_port_but_not_the_host() {
+    let store = Store::start().await;
+    for (host, status) in [("store:8000", 200), ("other:8000", 400), ("store:other", 400)] {
+        let mut request = Signer::default().request("ListTables", "{}");
+        request.headers_mut().insert("host", host.parse().unwrap());
+        assert_eq!(store.send(request).await.status, status, "{host}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_change_of_a_key_counts_at_once() {
     let store = Store::start().await;
     let put = in_shop(json!({"Item": key(1, 1)}));

@@ -116,6 +116,7 @@ impl<S: Storage> HeldPart<S> {
             tasks.spawn(Arc::clone(&self).deliver_to(receiver).in_current_span());
         }
         tasks.spawn(Arc::clone(&self).keep_up().in_current_span());
+        tasks.spawn(Arc::clone(&self).fill_indexes().in_current_span());
         tasks.spawn(Arc::clone(&self).cancel_late_transactions().in_current_span());
         tasks.spawn(Arc::clone(&self).end_silent_sessions().in_current_span());
         if self.options.part == 0 {

@@ -6,14 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_table_engine::expiry::{Expire, SaveDate};
+use holdfast_table_engine::report::GetReport;
 use holdfast_table_engine::sessions::{EndSession, ListSessions};
 use holdfast_table_engine::transactions::CancelTransactions;
 use holdfast_table_engine::upkeep::{EmptyTrash, FillIndexes};
-use holdfast_table_engine::{Call, Refusal};
+use holdfast_table_engine::{Call, Refusal, Report};
 use tokio::time::{Instant, sleep};
 
 use super::HeldPart;
 use crate::storage::Storage;
+use crate::survey::ask_each;
 
 const TICK: Duration = Duration::from_secs(1);
 /// After a step, the next one may only be waiting for its messages to be delivered.
@@ -29,7 +31,6 @@ impl<S: Storage> HeldPart<S> {
         let mut pause = TICK;
         let mut date_saved_at = Instant::now();
         loop {
-            let filled = self.take_step(FillIndexes).await;
             let emptied = self.take_step(EmptyTrash).await;
             let expired = self.take_step(Expire { from_space_id }).await;
             from_space_id = expired.unwrap_or(0);
@@ -37,11 +38,24 @@ impl<S: Storage> HeldPart<S> {
                 date_saved_at = Instant::now();
                 self.take_step(SaveDate).await;
             }
-            if filled.is_none() && emptied.is_none() && expired.is_none() {
+            if emptied.is_none() && expired.is_none() {
                 sleep(pause).await;
                 pause = TICK.min(2 * pause);
             } else {
                 pause = FIRST_PAUSE;
+            }
+        }
+    }
+
+    pub(super) async fn fill_indexes(self: Arc<Self>) -> Infallible {
+        let mut pause = TICK;
+        loop {
+            if self.take_step(FillIndexes).await.is_some() {
+                self.wait_for_moves().await;
+                pause = FIRST_PAUSE;
+            } else {
+                sleep(pause).await;
+                pause = TICK.min(2 * pause);
             }
         }
     }
@@ -84,6 +98,19 @@ impl<S: Storage> HeldPart<S> {
         }
     }
 
+    /// The rows of an index with few keys reach one part faster than they move away from it. Some rows cannot move, so the
+    /// wait ends in any case, and all parts together still take one step in each tick.
+    async fn wait_for_moves(&self) {
+        let parts = self.report().await.map_or(0, |report| report.catalogue.parts);
+        for _ in 1..parts {
+            let reports: Vec<_> = ask_each(&*self.holders, parts, &GetReport).await.into_iter().flatten().collect();
+            if !has_crowded_part(&reports) {
+                return;
+            }
+            sleep(TICK).await;
+        }
+    }
+
     /// `None`: there was nothing to do, or it has failed.
     async fn take_step<C: Call>(&self, call: C) -> Option<C::Answer> {
         let result = self.maybe_change(call).await;
@@ -92,4 +119,13 @@ impl<S: Storage> HeldPart<S> {
         }
         result.ok().flatten()
     }
+}
+
+/// Whether one is more than half full, and a quarter fuller than the store.
+fn has_crowded_part(reports: &[Report]) -> bool {
+    let percent = |used_bytes: u64, quota_bytes: u64| 100 * used_bytes / quota_bytes.max(1);
+    let used_bytes = reports.iter().map(|report| report.used_bytes).sum();
+    let quota_bytes = reports.iter().map(|report| report.quota_bytes).sum();
+    let percent_max = (percent(used_bytes, quota_bytes) * 5 / 4).max(50);
+    reports.iter().any(|report| percent(report.used_bytes, report.quota_bytes) > percent_max)
 }

@@ -81,6 +81,26 @@ fn a_part_whose_index_is_full_stops_the_writes_that_would_add_to_it() {
 }
 
 #[test]
+fn a_new_index_with_one_key_fills_no_part_while_the_others_have_room() {
+    run(async {
+        let world = World::start(1, 8).await;
+        let client = world.client();
+        let table = create(&client, "a", Vec::new()).await;
+        world.state().volumes.iter_mut().for_each(|volume| volume.room.quota_bytes = 16 << 20);
+        for id in 0..300 {
+            let mut write = put_long(id, 100_000);
+            write.item.insert("g".into(), number(0));
+            client.write(SERVER, &table, write).await.unwrap();
+        }
+        set_indexes(&client, "a", vec![global_index("g")]).await.unwrap();
+        while !client.table(SERVER, "a", Freshness::Latest).await.unwrap().is_index_active(0) {
+            assert!(client.status().await.unwrap().parts.iter().flatten().all(|report| !report.is_full));
+            sleep(SECOND / 50).await;
+        }
+    });
+}
+
+#[test]
 fn an_outbox_of_8_mib_throttles_its_writers_until_it_is_delivered() {
     run(async {
         let world = World::start(1, 2).await;

@@ -1,11 +1,14 @@
 //! Creates, grows and deletes the volumes of a store. Their sizes are the matter of its kind.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, Result, ensure};
 use holdfast_encryption_cipher::VolumeKey;
+use holdfast_reasons::Reason;
 use holdfast_service_names::PORT_LABEL;
 use holdfast_service_names::s3::STORE_NAME_BYTES_MAX;
 use holdfast_types::units::format_size;
-use holdfast_wire_api::v1;
+use holdfast_wire_api::{calls, v1};
 
 use super::{Store, StoreStatus, is_first_part};
 use crate::args::WrappingKeys;
@@ -105,6 +108,7 @@ impl<S: StoreStatus> Store<'_, S> {
 
     /// Returns whether all are gone already.
     pub async fn delete_volumes(&self, volumes: Vec<v1::Volume>, force: bool) -> Result<bool> {
+        self.ensure_no_snapshots(&volumes).await?;
         let mut are_gone = true;
         for volume in volumes {
             // An interrupted restore has left it attached.
@@ -114,6 +118,25 @@ impl<S: StoreStatus> Store<'_, S> {
             are_gone &= volume::delete(self.cluster, &volume.volume_id, force).await?;
         }
         Ok(are_gone)
+    }
+
+    /// A volume with snapshots refuses its deletion, when those before it would be gone already.
+    async fn ensure_no_snapshots(&self, volumes: &[v1::Volume]) -> Result<()> {
+        let mut snapshots = BTreeSet::new();
+        for volume in volumes {
+            let volume = self.cluster.explained(calls::volume(self.cluster.client(), &volume.volume_id)).await?;
+            snapshots.extend(volume.into_iter().flat_map(|volume| volume.snapshots).map(|snapshot| snapshot.name));
+        }
+        ensure!(
+            snapshots.is_empty(),
+            "the store {name} has snapshots, which would be deleted too: {}; delete each with `holdfast snapshot delete \
+             {}/{name} SNAPSHOT` ({})",
+            Vec::from_iter(snapshots).join(", "),
+            S::KIND.command(),
+            Reason::HasSnapshots,
+            name = self.name,
+        );
+        Ok(())
     }
 
     async fn sources_in_snapshot(&self, text: &str) -> Result<Vec<Source>> {

@@ -10,7 +10,7 @@ use crate::refusals::refused;
 
 #[track_caller]
 fn assert_refused<T: std::fmt::Debug>(result: Result<T>, text: &str) {
-    let error = format!("{:#}", result.unwrap_err());
+    let error = format!("{:#}", result.expect_err("it is refused"));
     assert!(error.contains(text), "{error}");
 }
 
@@ -86,5 +86,12 @@ async fn a_copy_of_an_encrypted_store_has_new_settings_and_needs_all_its_parts()
     cluster.must(&words("volume delete copy-tables-1 --force"));
     cluster.wait_explained(["tables", "copy"], &["lacks one of its volumes"]);
     refused(&run("tables set copy --parts 2"), "is missing");
+
+    // Only the second part would refuse its deletion.
+    cluster.must(&words("snapshot delete app-tables-0 noon"));
+    refused(&run("tables delete app --force"), "noon; delete each with `holdfast snapshot delete tables/app SNAPSHOT`");
+    assert_eq!(client.get("notes", "a").await?.as_deref(), Some("text"));
+    cluster.must(&words("snapshot delete tables/app noon"));
+    cluster.must(&words("tables delete app --force"));
     Ok(())
 }

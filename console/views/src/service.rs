@@ -30,6 +30,8 @@ pub struct Report {
     pub silent_parts: Vec<u32>,
     /// The number of tables of a table store.
     pub table_count: u64,
+    /// A part refuses writes although it is far below its quota.
+    pub is_full_below_quota: bool,
 }
 
 /// A service that is judged.
@@ -97,6 +99,8 @@ impl From<&v1::TableStoreStatus> for Report {
     fn from(store: &v1::TableStoreStatus) -> Report {
         let silent_parts: Vec<_> = store.parts.iter().filter(|part| !part.answered).map(|part| part.number).collect();
         let is_refused = !store.served && silent_parts.is_empty() && !store.problems.is_empty();
+        let is_below_quota =
+            |part: &v1::TablePart| part.used_bytes * 100 < part.quota_bytes * u64::from(NEARLY_FULL_PERCENT);
         Report {
             used_bytes: store.used_bytes,
             size_bytes: store.size_bytes,
@@ -105,6 +109,7 @@ impl From<&v1::TableStoreStatus> for Report {
             mismatch: is_refused.then(|| store.problems.join("; ")),
             silent_parts,
             table_count: store.table_count,
+            is_full_below_quota: store.parts.iter().any(|part| part.full && is_below_quota(part)),
             ..Report::default()
         }
     }
@@ -164,6 +169,12 @@ impl<'a> Subject<'a> {
         }
         let (code, effect) = when_full(self.kind);
         match report.used_percent {
+            100.. if report.is_full_below_quota => {
+                let full = self.reason(code, &format!("lacks space below its quota, so {effect}"));
+                let for_disks =
+                    "if `holdfast node list` shows full disks, add a disk, or delete items, volumes or snapshots";
+                Some(Reason { action: format!("{for_disks}; otherwise {}", full.action), ..full })
+            }
             100.. => Some(self.reason(code, &format!("is full, so {effect}"))),
             percent @ NEARLY_FULL_PERCENT.. => {
                 let filling = self.reason(Code::ServiceFilling, &format!("uses {percent} % of its size"));
@@ -212,6 +223,17 @@ mod tests {
         );
         assert_eq!(problem(100, 3).message, "S3 store files lacks one of its volumes");
         assert!(problem(85, 2).action.contains("s3 set files --size"));
+    }
+
+    #[test]
+    fn a_table_store_that_is_full_below_its_quota_points_to_the_disks() {
+        let subject = Subject::new(Part::parse("tables/app/0").unwrap(), "pvc-1", 1);
+        let names_disks = |used_bytes| {
+            let part = v1::TablePart { answered: true, full: true, used_bytes, quota_bytes: 100, ..Default::default() };
+            let store = v1::TableStoreStatus { parts: vec![part], ..Default::default() };
+            subject.problem(&Report::from(&store)).unwrap().action.contains("add a disk")
+        };
+        assert_eq!([60, 100].map(names_disks), [true, false]);
     }
 
     #[test]

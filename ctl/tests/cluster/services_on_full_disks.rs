@@ -1,4 +1,4 @@
-//! S3 stores and keyspaces while the disks below them are full.
+//! S3 stores, table stores and keyspaces while the disks below them are full.
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -93,5 +93,40 @@ async fn small_objects_free_their_space_on_full_disks_although_their_segments_st
     for key in (0..objects).filter(|key| !is_deleted(key)) {
         assert!(store.get(&format!("data/{key}")).await? == body(key), "object {key} has changed");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn tables_read_and_delete_on_full_disks_which_ends_the_shortage() -> Result<()> {
+    let mut cluster = Cluster::start_with_disks("320MiB", &["--nodes=1"], &[]);
+    cluster.must(&["cluster", "set", "--overcommit", "1000"]);
+    // With this file, `dev up` creates no store.
+    std::fs::write(cluster.dir().join("tables.env"), "")?;
+    cluster.restart(&["--serve", "tables"], None);
+    cluster.must(&["tables", "create", "shop", "--size", "256Mi", "--parts", "2", "--replicas", "1"]);
+    cluster.must(&["tables", "key", "create", "shop", "owner"]);
+    let (store, holders) = cluster.table_store("shop", "owner");
+    store.create_table("data").await?;
+
+    let text = "x".repeat(300_000);
+    let mut items = 0;
+    let refusal = loop {
+        match store.put("data", &items.to_string(), &text).await {
+            Ok(()) => items += 1,
+            Err(refusal) => break refusal.to_string(),
+        }
+    };
+    assert!(refusal.contains("TableStoreFull") && refusal.contains("disks"), "after {items} items: {refusal}");
+
+    signal(holders[0].pid, libc::SIGKILL);
+    until("the next holder reads", async || store.scan("data", "id").await.is_ok_and(|ids| ids.len() == items)).await?;
+    for item in 1..items {
+        store.delete("data", &item.to_string()).await?;
+    }
+    for item in items..items + items / 4 {
+        until("an item fits again", async || store.put("data", &item.to_string(), &text).await.is_ok()).await?;
+    }
+    assert!(store.get("data", "0").await? == Some(text));
+    cluster.must(&["tables", "check", "shop"]);
     Ok(())
 }

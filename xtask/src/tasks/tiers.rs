@@ -55,8 +55,8 @@ const LONG_TESTS: &str = "(test(/planted|^chunk::tests::oracle::|the_largest_cat
                           | test(/^balancing::.*(five_hundred_nodes|for_a_day)|^moving::a_cancellation/) \
                           | test(/^(node::)?remedies::/) \
                           | (package(holdfast-ctl) \
-                          & (test(/^(stored|mixture|recover|killed_agents|addresses|salvage|services::life)::/) \
-                          | test(/::(small_objects_free|a_pool_spreads)/))))";
+                          & (test(/^(stored|mixture|recover|killed_agents|addresses|salvage|services::life|tables::growth)::/) \
+                          | test(/::(small_objects_free|tables_read_and_delete_on|a_pool_spreads)/))))";
 
 /// One program of each package that creates or inspects file systems.
 const FILE_SYSTEM_TOOLS: [&str; 3] = ["mkfs.ext4", "mkfs.xfs", "blkid"];

@@ -35,7 +35,7 @@ const KEYS: usize = 2000;
 const KEYS_OF_PAUSE: usize = 24;
 const ATTEMPTS_MAX: usize = 3;
 const PAUSE_BEFORE_REPETITION: Duration = Duration::from_millis(25);
-const DISK_MIB: u64 = 64 << 10;
+const DISK_MIB: u64 = 128 << 10;
 /// Before each run, the former system has this fraction of its length for the work that follows its answers.
 const REST_DIVISOR: u32 = 4;
 
@@ -76,6 +76,7 @@ const COMPARISONS: [Row; 9] = [
     Row { name: "ms of pause after SIGKILL, to keyspaces", must: Must::AtMost(2.0), measure: |bench| bench.pause() },
 ];
 const MOVE_ROW: &str = "puts/s during a move, to afterwards";
+const WORK_ROW: &str = "processor seconds of the busiest server, to the mean";
 const GROWTH_ROWS: &str = "million";
 
 struct Bench<'a> {
@@ -182,7 +183,7 @@ impl Bench<'_> {
 pub fn run(options: &Options<'_>, items: usize) -> Result<()> {
     let is_selected = |name: &str| name.contains(options.only);
     let rows: Vec<_> = COMPARISONS.iter().filter(|row| is_selected(row.name)).collect();
-    let has_work = !rows.is_empty() || is_selected(MOVE_ROW) || is_selected(GROWTH_ROWS);
+    let has_work = !rows.is_empty() || [MOVE_ROW, WORK_ROW, GROWTH_ROWS].into_iter().any(is_selected);
     ensure!(has_work, "no job's name contains {:?}", options.only);
     let runtime = &tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     println!("{:52}{:>10}{:>10}{:>7}  MUST", "WORK", "STORE", "OTHER", "RATIO");
@@ -198,6 +199,9 @@ pub fn run(options: &Options<'_>, items: usize) -> Result<()> {
     }
     if is_selected(MOVE_ROW) {
         print_judged_row(MOVE_ROW, growth::puts_during_move(options, runtime, 2 * items)?, Must::AtLeast(0.6));
+    }
+    if is_selected(WORK_ROW) {
+        print_judged_row(WORK_ROW, growth::work_of_servers(options, runtime, items)?, Must::AtMost(1.3));
     }
     if is_selected(GROWTH_ROWS) {
         growth::compare_sizes(options, runtime, items)?;

@@ -1,24 +1,26 @@
-//! A store that gets a further part, and one that gets ten times the items. Each has a new cluster.
+//! Stores that get further parts, and one that gets ten times the items. Each has a new cluster.
 
 use std::cell::RefCell;
+use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use holdfast_testkit_random::Prng;
 use tokio::runtime::Runtime;
 
 use super::store::{Part, Store, are_similar};
 use super::{CLIENTS, Items as _, SERVERS, Work, print_judged_row, start_servers};
 use crate::load;
-use crate::processes::{peak_mib, wait_until_quiet};
+use crate::processes::{peak_mib, seconds, wait_until_quiet};
 use crate::report::Must;
 use crate::turns::{Options, in_turn, median};
 
 /// Each sample starts a process, during the move and afterwards alike.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 const MOVED_WITHIN: Duration = Duration::from_secs(600);
+const GROWN_PARTS: usize = 8;
 /// The cache of its indexes, and the memory for requests.
 const SERVER_MIB_MAX: f64 = 512.0 + 256.0;
 
@@ -82,6 +84,28 @@ fn sample_move(store: &Store<'_>, puts: &AtomicUsize, length: Duration) -> Resul
     ensure!(!during.time.is_zero(), "the move was too short to measure; raise --items");
     eprintln!("{} KiB have moved in {:.1?}", moved_bytes(&parts) >> 10, during.time);
     Ok([during, afterwards].map(|tally| tally.puts as f64 / tally.time.as_secs_f64()))
+}
+
+/// The processor seconds of the busiest server and their mean, for puts and gets in a store that has grown from one part to eight.
+pub fn work_of_servers(options: &Options<'_>, runtime: &Runtime, items: usize) -> Result<[f64; 2]> {
+    let cluster = start_servers(options, "tables")?;
+    let store = Store::create(&cluster, 1)?;
+    let table = store.create_table(runtime, items)?;
+    store.grow_to(GROWN_PARTS)?;
+    store.wait_for_parts("eight parts have similar sizes", |parts| parts.len() == GROWN_PARTS && are_similar(parts))?;
+    wait_until_quiet()?;
+    let servers = cluster.processes("serve");
+    let seconds_of_servers = || {
+        let each = servers.iter().map(|server| seconds(Path::new(&format!("/proc/{}", server.pid))));
+        each.collect::<Option<Vec<f64>>>().context("a server has ended")
+    };
+    let before = seconds_of_servers()?;
+    for work in [Work::Put, Work::Get] {
+        let request = async |client, serial| table.request(work, client, serial % items).await;
+        runtime.block_on(load::rate(CLIENTS, options.length, request))?;
+    }
+    let used: Vec<f64> = seconds_of_servers()?.iter().zip(before).map(|(after, before)| after - before).collect();
+    Ok([used.iter().copied().fold(0.0, f64::max), used.iter().sum::<f64>() / used.len() as f64])
 }
 
 /// The mean time of a request for a random item, with one client and with all.

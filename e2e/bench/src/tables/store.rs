@@ -84,7 +84,7 @@ impl<'a> Store<'a> {
         self.wait_for_parts("the outboxes are empty", |parts| parts.iter().all(|part| part.outbox_bytes == 0))
     }
 
-    fn wait_for_parts(&self, what: &str, condition: fn(&[Part]) -> bool) -> Result<()> {
+    pub fn wait_for_parts(&self, what: &str, condition: fn(&[Part]) -> bool) -> Result<()> {
         wait_for(what, || {
             let parts = self.parts()?;
             ensure!(condition(&parts), "{parts:?}");

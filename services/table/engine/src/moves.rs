@@ -34,7 +34,7 @@ pub struct MoveStep {
     pub receiver: u8,
     /// Positions below it stay. `None`: the step begins at a border with the receiver if there is one, so that ranges stay few.
     pub from: Option<Position>,
-    /// See [`Size::weight`].
+    /// See [`crate::Size::weight`].
     pub weight_max: u64,
 }
 

@@ -63,7 +63,8 @@ fn a_requested_move_is_paced_and_can_be_cancelled_and_repeated() {
     let cluster = start("2", "off");
     run(&cluster, "balance set --bytes-per-second 1MiB/s");
     run(&cluster, "node cordon node-1");
-    run(&cluster, "cluster set --overcommit 200");
+    // The clone below must also fit once the disk has reported that the origin leaves 30 MiB free.
+    run(&cluster, "cluster set --overcommit 400");
     run(&cluster, "volume create origin --size 64Mi --replicas 1");
     let socket = cluster.attach("origin", "origin", &[]);
     let (mut sender, mut receiver) = nbd::connect(&socket).expect("the agent listens");

@@ -30,8 +30,8 @@ pub struct Report {
     pub silent_parts: Vec<u32>,
     /// The number of tables of a table store.
     pub table_count: u64,
-    /// A part refuses writes although it is far below its quota.
-    pub is_full_below_quota: bool,
+    /// A part of a table store refuses writes because its disks are full.
+    pub are_disks_full: bool,
 }
 
 /// A service that is judged.
@@ -99,8 +99,6 @@ impl From<&v1::TableStoreStatus> for Report {
     fn from(store: &v1::TableStoreStatus) -> Report {
         let silent_parts: Vec<_> = store.parts.iter().filter(|part| !part.answered).map(|part| part.number).collect();
         let is_refused = !store.served && silent_parts.is_empty() && !store.problems.is_empty();
-        let is_below_quota =
-            |part: &v1::TablePart| part.used_bytes * 100 < part.quota_bytes * u64::from(NEARLY_FULL_PERCENT);
         Report {
             used_bytes: store.used_bytes,
             size_bytes: store.size_bytes,
@@ -109,7 +107,7 @@ impl From<&v1::TableStoreStatus> for Report {
             mismatch: is_refused.then(|| store.problems.join("; ")),
             silent_parts,
             table_count: store.table_count,
-            is_full_below_quota: store.parts.iter().any(|part| part.full && is_below_quota(part)),
+            are_disks_full: store.parts.iter().any(|part| part.disks_full),
             ..Report::default()
         }
     }
@@ -169,11 +167,9 @@ impl<'a> Subject<'a> {
         }
         let (code, effect) = when_full(self.kind);
         match report.used_percent {
-            100.. if report.is_full_below_quota => {
-                let full = self.reason(code, &format!("lacks space below its quota, so {effect}"));
-                let for_disks =
-                    "if `holdfast node list` shows full disks, add a disk, or delete items, volumes or snapshots";
-                Some(Reason { action: format!("{for_disks}; otherwise {}", full.action), ..full })
+            _ if report.are_disks_full => {
+                let full = self.reason(code, &format!("is on full disks, so {effect}"));
+                Some(Reason { action: "add a disk, or delete items, volumes or snapshots".into(), ..full })
             }
             100.. => Some(self.reason(code, &format!("is full, so {effect}"))),
             percent @ NEARLY_FULL_PERCENT.. => {
@@ -226,14 +222,14 @@ mod tests {
     }
 
     #[test]
-    fn a_table_store_that_is_full_below_its_quota_points_to_the_disks() {
+    fn a_table_store_on_full_disks_points_to_the_disks() {
         let subject = Subject::new(Part::parse("tables/app/0").unwrap(), "pvc-1", 1);
-        let names_disks = |used_bytes| {
-            let part = v1::TablePart { answered: true, full: true, used_bytes, quota_bytes: 100, ..Default::default() };
+        let names_disks = |disks_full| {
+            let part = v1::TablePart { answered: true, full: true, disks_full, ..Default::default() };
             let store = v1::TableStoreStatus { parts: vec![part], ..Default::default() };
             subject.problem(&Report::from(&store)).unwrap().action.contains("add a disk")
         };
-        assert_eq!([60, 100].map(names_disks), [true, false]);
+        assert_eq!([true, false].map(names_disks), [true, false]);
     }
 
     #[test]

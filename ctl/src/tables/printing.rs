@@ -127,6 +127,7 @@ fn part_json(part: &v1::TablePart) -> Value {
         "quotaBytes": part.quota_bytes,
         "usedBytes": part.used_bytes,
         "full": part.full,
+        "disksFull": part.disks_full,
         "outboxBytes": part.outbox_bytes,
         "locks": part.locks,
         "movedBytes": part.moved_bytes,

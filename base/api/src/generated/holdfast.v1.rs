@@ -12046,6 +12046,9 @@ pub struct TablePart {
     /// Number of items that it has deleted because their time was over.
     #[prost(uint64, tag = "9")]
     pub expired_items: u64,
+    /// The disks of its volume are full, so a larger quota would not help.
+    #[prost(bool, tag = "10")]
+    pub disks_full: bool,
 }
 /// A table.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

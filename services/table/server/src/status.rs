@@ -53,6 +53,7 @@ pub(crate) fn of_part(number: u8, volume: Option<&Volume>, report: Option<&Repor
         quota_bytes: if has_own_quota { report.quota_bytes } else { quota_bytes },
         used_bytes: report.used_bytes,
         full: report.is_full,
+        disks_full: report.are_disks_full,
         outbox_bytes: report.outbox_bytes(),
         locks: report.locks,
         moved_bytes: report.moved_bytes,

@@ -62,6 +62,15 @@ pub fn plan_move(loads: &[Load], can_give: impl Fn(u8) -> bool) -> Option<Move> 
     Some(Move { source: source.part, receiver: receiver.part, weight: weight.min(room(receiver)) })
 }
 
+/// Whether a part is more than half full, and a quarter fuller than the store.
+pub fn has_crowded_part(reports: &[Report]) -> bool {
+    let percent = |used_bytes: u64, quota_bytes: u64| 100 * used_bytes / quota_bytes.max(1);
+    let used_bytes = reports.iter().map(|report| report.used_bytes).sum();
+    let quota_bytes = reports.iter().map(|report| report.quota_bytes).sum();
+    let percent_max = (percent(used_bytes, quota_bytes) * 5 / 4).max(50);
+    reports.iter().any(|report| percent(report.used_bytes, report.quota_bytes) > percent_max)
+}
+
 /// The lowest limit on the quotas with which they still add up to twice the used bytes.
 fn counted_quota_max(loads: &[Load]) -> u64 {
     let mut quotas: Vec<u64> = loads.iter().map(|load| load.quota_bytes).collect();

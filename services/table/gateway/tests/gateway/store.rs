@@ -41,7 +41,9 @@ impl Store {
         store.set_key("secret", Access::Owner).await;
         // A table begins on the parts that the store has at its creation.
         let client = Client::new(store.parts.clone(), 2);
+        let began = tokio::time::Instant::now();
         while !client.status().await.is_ok_and(|status| status.is_served && status.parts.len() == 3) {
+            assert!(began.elapsed() < Duration::from_secs(60), "the store does not get its three parts");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         store.ok("CreateTable", table("shop", json!({}))).await;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_table_engine::expiry::{Expire, SaveDate};
+use holdfast_table_engine::planner::has_crowded_part;
 use holdfast_table_engine::report::GetReport;
 use holdfast_table_engine::sessions::{EndSession, ListSessions};
 use holdfast_table_engine::transactions::CancelTransactions;
 use holdfast_table_engine::upkeep::{EmptyTrash, FillIndexes};
-use holdfast_table_engine::{Call, Refusal, Report};
+use holdfast_table_engine::{Call, Refusal};
 use tokio::time::{Instant, sleep};
 
 use super::HeldPart;
@@ -25,10 +26,13 @@ const DATE_SAVED_EVERY: Duration = Duration::from_secs(60);
 /// Much longer than a gateway repeats a change.
 const SESSION_SILENCE_MAX: Duration = Duration::from_secs(60);
 
+/// The length of the next pause of a task that finds no work.
+struct Pause(Duration);
+
 impl<S: Storage> HeldPart<S> {
     pub(super) async fn keep_up(self: Arc<Self>) -> Infallible {
         let mut from_space_id = 0;
-        let mut pause = TICK;
+        let mut pause = Pause(TICK);
         let mut date_saved_at = Instant::now();
         loop {
             let emptied = self.take_step(EmptyTrash).await;
@@ -38,25 +42,19 @@ impl<S: Storage> HeldPart<S> {
                 date_saved_at = Instant::now();
                 self.take_step(SaveDate).await;
             }
-            if emptied.is_none() && expired.is_none() {
-                sleep(pause).await;
-                pause = TICK.min(2 * pause);
-            } else {
-                pause = FIRST_PAUSE;
-            }
+            pause.take(emptied.is_some() || expired.is_some()).await;
         }
     }
 
     pub(super) async fn fill_indexes(self: Arc<Self>) -> Infallible {
-        let mut pause = TICK;
+        let mut pause = Pause(TICK);
+        let mut survey_due_at = Instant::now();
         loop {
-            if self.take_step(FillIndexes).await.is_some() {
-                self.wait_for_moves().await;
-                pause = FIRST_PAUSE;
-            } else {
-                sleep(pause).await;
-                pause = TICK.min(2 * pause);
+            let has_filled = self.take_step(FillIndexes).await.is_some();
+            if has_filled && survey_due_at <= Instant::now() {
+                survey_due_at = self.wait_for_moves().await;
             }
+            pause.take(has_filled).await;
         }
     }
 
@@ -100,15 +98,19 @@ impl<S: Storage> HeldPart<S> {
 
     /// The rows of an index with few keys reach one part faster than they move away from it. Some rows cannot move, so the
     /// wait ends in any case, and all parts together still take one step in each tick.
-    async fn wait_for_moves(&self) {
+    ///
+    /// Returns when to ask the parts again. A silent part makes that slow, so the steps then get a tick of their own.
+    async fn wait_for_moves(&self) -> Instant {
         let parts = self.report().await.map_or(0, |report| report.catalogue.parts);
         for _ in 1..parts {
             let reports: Vec<_> = ask_each(&*self.holders, parts, &GetReport).await.into_iter().flatten().collect();
             if !has_crowded_part(&reports) {
-                return;
+                let has_silent_part = reports.len() < usize::from(parts);
+                return Instant::now() + if has_silent_part { TICK } else { Duration::ZERO };
             }
             sleep(TICK).await;
         }
+        Instant::now()
     }
 
     /// `None`: there was nothing to do, or it has failed.
@@ -121,11 +123,14 @@ impl<S: Storage> HeldPart<S> {
     }
 }
 
-/// Whether one is more than half full, and a quarter fuller than the store.
-fn has_crowded_part(reports: &[Report]) -> bool {
-    let percent = |used_bytes: u64, quota_bytes: u64| 100 * used_bytes / quota_bytes.max(1);
-    let used_bytes = reports.iter().map(|report| report.used_bytes).sum();
-    let quota_bytes = reports.iter().map(|report| report.quota_bytes).sum();
-    let percent_max = (percent(used_bytes, quota_bytes) * 5 / 4).max(50);
-    reports.iter().any(|report| percent(report.used_bytes, report.quota_bytes) > percent_max)
+impl Pause {
+    /// After a step, the next one follows at once. Without work, the pauses grow to a tick.
+    async fn take(&mut self, had_work: bool) {
+        if had_work {
+            self.0 = FIRST_PAUSE;
+        } else {
+            sleep(self.0).await;
+            self.0 = TICK.min(2 * self.0);
+        }
+    }
 }

@@ -93,7 +93,9 @@ fn a_new_index_with_one_key_fills_no_part_while_the_others_have_room() {
             client.write(SERVER, &table, write).await.unwrap();
         }
         set_indexes(&client, "a", vec![global_index("g")]).await.unwrap();
+        let began = tokio::time::Instant::now();
         while !client.table(SERVER, "a", Freshness::Latest).await.unwrap().is_index_active(0) {
+            assert!(began.elapsed() < 600 * SECOND, "the index does not become active");
             assert!(client.status().await.unwrap().parts.iter().flatten().all(|report| !report.is_full));
             sleep(SECOND / 50).await;
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
 use holdfast_encryption_cipher::VolumeKey;
 use holdfast_reasons::Reason;
 use holdfast_service_names::PORT_LABEL;
@@ -122,11 +123,10 @@ impl<S: StoreStatus> Store<'_, S> {
 
     /// A volume with snapshots refuses its deletion, when those before it would be gone already.
     async fn ensure_no_snapshots(&self, volumes: &[v1::Volume]) -> Result<()> {
-        let mut snapshots = BTreeSet::new();
-        for volume in volumes {
-            let volume = self.cluster.explained(calls::volume(self.cluster.client(), &volume.volume_id)).await?;
-            snapshots.extend(volume.into_iter().flat_map(|volume| volume.snapshots).map(|snapshot| snapshot.name));
-        }
+        let reads = volumes.iter().map(|volume| calls::volume(self.cluster.client(), &volume.volume_id));
+        let existing_volumes = self.cluster.explained(try_join_all(reads)).await?.into_iter().flatten();
+        let snapshots: BTreeSet<_> =
+            existing_volumes.flat_map(|volume| volume.snapshots).map(|snapshot| snapshot.name).collect();
         ensure!(
             snapshots.is_empty(),
             "the store {name} has snapshots, which would be deleted too: {}; delete each with `holdfast snapshot delete \

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use holdfast_reasons::Reason;
-use holdfast_service_names::{pool_of, server_address};
+use holdfast_service_names::{Part, pool_of, server_address};
 use holdfast_storage_node_metadata::availability::lacks_quorum;
 use holdfast_storage_node_metadata::catalogue::{Catalogue, Volume, VolumeState};
 use holdfast_types::id::{DiskId, VolumeId};
@@ -73,9 +73,12 @@ fn check_unused(catalogue: &Catalogue, volume: &Volume, answers: &Answers, force
         return refuse(Reason::Attached, format!("volume {name} is attached to {holder}; detach it first"));
     }
     if count > 0 {
+        // The snapshot of a store is of no use once a part lacks it.
+        let store = Part::of(&volume.labels).filter(|part| part.kind.has_parts());
+        let owner = store.map_or_else(|| name.to_string(), |part| format!("{}/{}", part.kind.command(), part.service));
         let message = format!(
             "volume {name} has {count} snapshots, which would be deleted too; delete them first with: holdfast \
-             snapshot delete {name} SNAPSHOT"
+             snapshot delete {owner} SNAPSHOT"
         );
         return refuse(Reason::HasSnapshots, message);
     }

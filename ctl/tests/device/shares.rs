@@ -123,7 +123,7 @@ fn start_cluster(nodes: &str, environment: &[(&'static str, &'static str)]) -> C
 
 /// Each server has a directory of its own, which all its processes name.
 fn directory_of(process: &Process) -> PathBuf {
-    process.arguments.iter().skip_while(|argument| *argument != "--dir").nth(1).unwrap().into()
+    process.option("--dir").unwrap().into()
 }
 
 fn append_to(path: &Path) -> File {

@@ -202,7 +202,7 @@ fn pauses(cluster: &Cluster, [share, other_mount]: [&Path; 2]) -> Result<[f64; 2
         let server = <[_; 1]>::try_from(processes_of_shares(cluster)).ok().filter(|_| volume["health"] == "healthy");
         Ok((server.context("not yet")?, cluster.pid(volume["leader"].as_str().context("it has no leader")?)?))
     })?;
-    let dir = server[0].arguments.iter().skip_while(|argument| *argument != "--dir").nth(1).context("--dir")?;
+    let dir = server[0].option("--dir").context("--dir")?;
     let agents = cluster.processes("agent").into_iter().filter(|agent| agent.has_option("--holder", "b"));
     let frozen: Vec<u32> =
         processes_naming(Path::new(dir)).into_iter().chain(agents).map(|process| process.pid).chain([leader]).collect();

@@ -35,7 +35,7 @@ fn start(dir: TempDir, service: &str) -> Result<Cluster> {
 fn start_two_more_s3_servers(cluster: &Cluster) -> Result<()> {
     let (_, servers) = cluster.s3_store("default")?;
     let arguments = &servers[0].arguments;
-    let address = arguments.iter().skip_while(|word| *word != "--address").nth(1).context("find the address")?;
+    let address = servers[0].option("--address").context("find the address")?;
     for number in 1..=2 {
         let mut octets = address.parse::<Ipv4Addr>()?.octets();
         octets[2] = octets[2].wrapping_add(number);

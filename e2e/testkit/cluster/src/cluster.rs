@@ -90,9 +90,8 @@ impl Cluster {
 
     /// The pages of metrics of all servers of its pools, one after the other.
     pub fn metrics_of_servers(&self) -> Result<String> {
-        let address = |server: Process| server.arguments.into_iter().skip_while(|argument| argument != "--http").nth(1);
-        let urls =
-            self.processes("serve").into_iter().filter_map(address).map(|address| format!("http://{address}/metrics"));
+        let url = |server: Process| Some(format!("http://{}/metrics", server.option("--http")?));
+        let urls = self.processes("serve").into_iter().filter_map(url);
         let curl = Command::new("curl").args(["--silent", "--noproxy", "*"]).args(urls).output()?;
         Ok(String::from_utf8(curl.stdout)?)
     }

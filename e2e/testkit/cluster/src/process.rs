@@ -24,6 +24,11 @@ impl Process {
         self.arguments.first().map_or("", String::as_str)
     }
 
+    /// The value that follows the first option of this name.
+    pub fn option(&self, name: &str) -> Option<&str> {
+        self.arguments.iter().skip_while(|argument| *argument != name).nth(1).map(String::as_str)
+    }
+
     pub fn has_option(&self, name: &str, value: &str) -> bool {
         self.arguments.windows(2).any(|pair| pair == [name, value])
     }

@@ -156,8 +156,8 @@ mod tests {
         let target = tempfile::tempdir().unwrap();
         let changed = Changed { since_last_pass: SUITES.iter().take(24).collect(), ..Changed::default() };
         let mut waiting: BTreeSet<&str> = SUITES.iter().map(|suite| suite.name).collect();
-        // Once the others are overdue, each run takes at least the one that has waited longest.
-        for _ in 0..OVERDUE_RUNS as usize + SUITES.len() - changed.since_last_pass.len() {
+        // The others are overdue from the seventh run on, and together they fill seven runs.
+        for _ in 0..OVERDUE_RUNS + 7 {
             let mut history = History::open(target.path());
             for name in names(&plan(&candidates(&history, &changed, 0), 45 * 60, false)) {
                 history.record(name, "commit", true).unwrap();

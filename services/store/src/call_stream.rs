@@ -12,6 +12,8 @@ use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
+use crate::batching::in_batches;
+
 /// A call in this queue keeps its data even if its caller has given up.
 const QUEUED_CALLS_MAX: usize = 16;
 
@@ -33,7 +35,8 @@ struct Waiting<'a>(&'a Callers, u64);
 impl CallStream {
     pub async fn open(mut client: S3ServersClient<Channel>) -> Result<CallStream, Status> {
         let (calls, mut queue) = mpsc::channel(QUEUED_CALLS_MAX);
-        let answers = client.call(futures::stream::poll_fn(move |context| queue.poll_recv(context))).await?;
+        let requests = in_batches(futures::stream::poll_fn(move |context| queue.poll_recv(context)));
+        let answers = client.call(requests).await?;
         let callers = Arc::new(Mutex::new(Ok(HashMap::new())));
         let reader = tokio::spawn(hand_out(answers.into_inner(), Arc::clone(&callers)));
         Ok(CallStream { client, calls, callers, last_number: AtomicU64::new(0), reader })

@@ -31,7 +31,6 @@ const READ_WITHIN_MS: u32 = 60_000;
 const UNSENT_BYTES_MAX: u32 = 512 << 10;
 /// Also the longest head.
 const BUFFER_BYTES_MAX: usize = 128 << 10;
-const HEADERS_MAX: usize = 600;
 const TLS_HANDSHAKE: u8 = 22;
 
 /// `None` until part 0 has answered. It is closed when the store is gone.
@@ -80,7 +79,7 @@ async fn serve_http<S: Service>(
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_WITHIN)
         .max_buf_size(BUFFER_BYTES_MAX)
-        .max_headers(HEADERS_MAX);
+        .max_headers(S::HEADERS_MAX);
     let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         ended = &mut connection => return Ok(ended?),

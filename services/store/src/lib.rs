@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admin;
+mod batching;
 mod call_stream;
 mod connection;
 mod credentials;
@@ -47,6 +48,8 @@ pub trait Service: Sized + Send + Sync + 'static {
     const STORE_FORMAT: u32;
     /// What the answers to one other server may take while they wait to be sent.
     const UNSENT_BYTES_MAX: usize;
+    /// The most headers of a request. With more than 100, the parser allocates and fills a table for each request.
+    const HEADERS_MAX: usize = 100;
 
     /// A part that this server has open.
     type Held: Send + Sync;

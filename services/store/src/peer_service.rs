@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::Service;
+use crate::batching::in_batches;
 use crate::message::{Message, Unanswered};
 use crate::peers::{MESSAGE_BYTES_MAX, VERSION};
 use crate::process::Process;
@@ -42,7 +43,8 @@ impl<S: Service> S3Servers for PeerService<S> {
             answering.map_ok(|(answer, _room)| answer).map_err(|error| Status::unavailable(error.to_string()))
         };
         // With a limit on their number, the calls for a volume without a holder would keep out all others.
-        Ok(Response::new(request.into_inner().map_ok(begin).try_buffer_unordered(usize::MAX).boxed()))
+        let answers = request.into_inner().map_ok(begin).try_buffer_unordered(usize::MAX);
+        Ok(Response::new(in_batches(answers).boxed()))
     }
 
     async fn read_settings(&self, request: Request<v1::S3Message>) -> Result<Response<v1::S3Message>, Status> {

@@ -48,6 +48,8 @@ impl Service for S3 {
     const STORE_FORMAT: u32 = 2;
     /// It is what a gateway has for downloads, so only answers that nobody waits for can exceed it.
     const UNSENT_BYTES_MAX: usize = DOWNLOAD_BUFFER_BYTES;
+    /// Each entry of the metadata of an object is a header.
+    const HEADERS_MAX: usize = 600;
 
     type Held = Held;
     type Settings = v1::S3Settings;

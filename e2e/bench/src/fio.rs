@@ -26,6 +26,13 @@ pub struct Measurement {
     pub switches: u64,
 }
 
+pub struct LoggedRequest {
+    /// Since the start of the job.
+    pub ended_ms: u64,
+    pub latency_ns: u64,
+    pub bytes: u64,
+}
+
 /// # Errors
 /// A program is missing. The error names the packages to install.
 pub fn require(programs: &[&str]) -> Result<()> {
@@ -96,6 +103,19 @@ pub fn p99_of_writes(target: &dyn Target, dir: &Path, size_mib: u64, options: &s
     let report = fio(target, dir, size_mib, 1, &options.split(' ').map(str::to_owned).collect::<Vec<_>>())?;
     Ok(report["write"]["clat_ns"]["percentile"]["99.000000"].as_f64().context("fio's report has no latencies")?
         / 1000.0)
+}
+
+/// As [`rate`], and returns every request.
+pub fn log_requests(target: &dyn Target, dir: &Path, size_mib: u64, options: &str) -> Result<Vec<LoggedRequest>> {
+    let mut arguments: Vec<_> = options.split(' ').map(str::to_owned).collect();
+    arguments.push(format!("--write_lat_log={}", dir.join("requests").display()));
+    fio(target, dir, size_mib, 1, &arguments)?;
+    let log = std::fs::read_to_string(dir.join("requests_clat.1.log")).context("read fio's log")?;
+    let parse = |line: &str| match line.split(", ").map_while(|field| field.parse().ok()).collect::<Vec<u64>>()[..] {
+        [ended_ms, latency_ns, _direction, bytes, ..] => Ok(LoggedRequest { ended_ms, latency_ns, bytes }),
+        _ => bail!("fio's log has an unknown line: {line}"),
+    };
+    log.lines().map(parse).collect()
 }
 
 /// Runs one job and returns its report.

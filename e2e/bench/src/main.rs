@@ -10,6 +10,7 @@ mod backup;
 mod buckets;
 mod ceph;
 mod counts;
+mod endurance;
 mod etcd;
 mod failover;
 mod fio;
@@ -127,6 +128,10 @@ struct Arguments {
     /// Instead measure single requests while a replica of the volume moves
     #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"])]
     moves: bool,
+    /// Instead plot so many minutes of mixed writes to a volume with snapshots, on disks that are 80 % full
+    #[arg(long, group = "mode", conflicts_with_all = ["json", "peer"], value_name = "MINUTES")]
+    #[arg(num_args = 0..=1, default_missing_value = "10", value_parser = clap::value_parser!(u64).range(1..=120))]
+    endurance: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -172,6 +177,9 @@ fn main() -> Result<()> {
     if arguments.moves {
         return moves::run(&options, arguments.size_mib);
     }
+    if let Some(minutes) = arguments.endurance {
+        return endurance::run(&options, arguments.size_mib, minutes);
+    }
     if arguments.backup {
         let stores = builder.tempdir_in(arguments.stores.as_deref().unwrap_or(dir))?;
         return backup::run(dir, stores.path(), holdfast, arguments.size_mib, arguments.turns);
@@ -201,7 +209,8 @@ fn main() -> Result<()> {
 fn compare(dir: &Path, arguments: &Arguments) -> Result<Report> {
     let Arguments { holdfast, size_mib, turns, .. } = arguments;
     let jobs: Vec<_> = JOBS.iter().filter(|job| job.name.contains(&arguments.only)).collect();
-    ensure!(!jobs.is_empty(), "no job's name contains {:?}", arguments.only);
+    let has_pgbench = "pgbench".contains(&arguments.only);
+    ensure!(has_pgbench || !jobs.is_empty(), "no job's name contains {:?}", arguments.only);
     let start = |name, access, holdfast: &Path| Volume::start(name, access, dir, holdfast, *size_mib);
     let mut others: Vec<Box<dyn Target>> = vec![Box::new(Local::start(dir))];
     for peer in &arguments.peer {
@@ -232,8 +241,10 @@ fn compare(dir: &Path, arguments: &Arguments) -> Result<Report> {
         report.measured.extend(measured);
     }
     report.memory = volume.memory()?;
-    if let Some(mounted) = mounted.as_ref().filter(|_| arguments.only.is_empty()) {
-        report.transactions = transactions(dir, &mounted.path, arguments)?;
+    if let Some(mounted) = mounted.as_ref().filter(|_| has_pgbench) {
+        let baseline =
+            arguments.baseline.as_ref().map(|baseline| start(BASELINE, Access::Mounted, baseline)).transpose()?;
+        report.transactions = transactions(dir, mounted, baseline.as_ref(), arguments)?;
     }
     Ok(report)
 }
@@ -246,17 +257,23 @@ fn may_use_devices() -> bool {
     may
 }
 
-fn transactions(dir: &Path, mounted: &Path, arguments: &Arguments) -> Result<Vec<Transactions>> {
+fn transactions(
+    dir: &Path,
+    mounted: &Volume,
+    baseline: Option<&Volume>,
+    arguments: &Arguments,
+) -> Result<Vec<Transactions>> {
     let Some(programs) = pgbench::programs() else {
         eprintln!("skipped: pgbench; apt-get install postgresql");
         return Ok(Vec::new());
     };
     eprintln!("pgbench");
-    let servers = [Postgres::start(&programs, dir, dir)?, Postgres::start(&programs, dir, mounted)?];
+    let places = [dir, &mounted.path].into_iter().chain(baseline.map(|baseline| baseline.path.as_path()));
+    let servers = places.map(|place| Postgres::start(&programs, dir, place)).collect::<Result<Vec<_>>>()?;
     let measure = |clients| {
         let run = |server: &Postgres| server.transactions_per_second(clients, arguments.seconds);
         let rates = in_turn(&servers, arguments.turns, run, |rate| *rate)?;
-        Ok(Transactions { clients, local: rates[0], volume: rates[1] })
+        Ok(Transactions { clients, local: rates[0], volume: rates[1], baseline: rates.get(2).copied() })
     };
     pgbench::CLIENTS.into_iter().map(measure).collect()
 }

@@ -56,6 +56,8 @@ pub struct Transactions {
     pub clients: u32,
     pub local: f64,
     pub volume: f64,
+    /// On a volume of the build of `--baseline`.
+    pub baseline: Option<f64>,
 }
 
 /// All results, in the order of the jobs. For each job, the local disk comes first.
@@ -91,8 +93,7 @@ impl Report {
     pub fn json(&self) -> Value {
         let rows: Vec<Value> = self.measured.iter().map(|row| self.row_json(row)).collect();
         let memory: Vec<Value> = self.memory.iter().map(|(name, mib)| json!({"process": name, "mib": mib})).collect();
-        let pgbench =
-            |row: &Transactions| json!({"clients": row.clients, "localTps": row.local, "volumeTps": row.volume});
+        let pgbench = |row: &Transactions| json!({"clients": row.clients, "localTps": row.local, "volumeTps": row.volume, "baselineTps": row.baseline});
         json!({"rows": rows, "pgbench": self.transactions.iter().map(pgbench).collect::<Vec<_>>(), "memory": memory})
     }
 
@@ -197,12 +198,15 @@ impl fmt::Display for Report {
             f,
             "WAKE-UPS: of all threads of the host, per operation. A volume has three replicas on this one disk."
         )?;
-        for Transactions { clients, local, volume } in &self.transactions {
+        for Transactions { clients, local, volume, baseline } in &self.transactions {
             let ratio = volume / local;
             writeln!(
                 f,
                 "pgbench with {clients} at a time: {volume:.0} transactions per second, {ratio:.2} of the local disk"
             )?;
+            if let Some(baseline) = baseline {
+                writeln!(f, "  {:.2} of the baseline", volume / baseline)?;
+            }
         }
         writeln!(f, "Resident memory after the last job:")?;
         self.memory.iter().try_for_each(|(name, mib)| writeln!(f, "  {name:20} {mib:6.0} MiB"))

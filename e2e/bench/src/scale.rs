@@ -35,7 +35,7 @@ pub enum Scale {
     Catalogue,
     /// Backups of sparse volumes of 1 TiB and 10 TiB
     Backups,
-    /// Four volumes at the same time, on disks with 1, 2 and 4 shards
+    /// Eight volumes at the same time, with 1, 2 and 4 shards for each disk and threads of the agent
     Shards,
 }
 

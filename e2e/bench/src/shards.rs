@@ -1,8 +1,10 @@
-//! `--scale shards`: the same load on disks with one shard and with several.
+//! `--scale shards`: the same load on disks with one shard and with several, and with as many threads of the agent.
 //!
-//! More shards than cores cannot be faster. So this also reports the processor time of the busiest thread of a storage
-//! node for each operation: a host with a core for each thread can do as many operations per second as that thread.
+//! More threads than cores cannot be faster. So this also reports the processor time of the busiest thread for each
+//! operation: a host with a core for each thread can do as many operations per second as that thread.
 
+use std::collections::BTreeMap;
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -17,41 +19,75 @@ use crate::targets::over_nbd;
 use crate::turns::in_turn;
 use crate::volume::start_cluster;
 
-const SHARDS: [usize; 3] = [1, 2, 4];
-const VOLUMES: usize = 4;
-const VOLUME_MIB: u64 = 128;
+const SHARDS: [&str; 3] = ["1", "2", "4"];
+const VOLUMES: usize = 8;
+const VOLUME_MIB: u64 = 64;
 
 struct Sharded {
     cluster: Cluster,
     sockets: Vec<PathBuf>,
 }
 
-/// Processor times are in µs for each operation.
 struct Run {
     rate: f64,
-    nodes_us: f64,
-    busiest_us: f64,
+    /// The storage node that has the busiest thread.
+    node: Work,
+    agent: Work,
+}
+
+/// The processor time of a process, in µs for each operation.
+struct Work {
+    total_us: f64,
+    busiest_thread_us: f64,
+}
+
+/// The processor time that the threads of a process had used at some moment.
+struct Clocks {
+    pid: u32,
+    threads: BTreeMap<PathBuf, f64>,
 }
 
 pub fn run(dir: &Path, holdfast: &Path, length: Duration, turns: u32) -> Result<()> {
-    let clusters = SHARDS.iter().map(|shards| Sharded::start(dir, holdfast, *shards)).collect::<Result<Vec<_>>>()?;
-    for job in JOBS.iter().filter(|job| job.depth == 32) {
-        println!("{}, on each of {VOLUMES} volumes", job.name);
+    let clusters = SHARDS.iter().map(|shards| Sharded::start(dir, holdfast, shards)).collect::<Result<Vec<_>>>()?;
+    println!(
+        "Each job runs on {VOLUMES} volumes. For the busiest thread: µs for each operation, and the share of its process."
+    );
+    println!("{:26}{:>8}{:>9}{:>16}{:>16}", "JOB", "THREADS", "IOPS", "STORAGE NODE", "AGENT");
+    for job in JOBS.iter().filter(|job| job.depth > 1) {
         let runs = in_turn(&clusters, turns, |cluster| cluster.measure(job, length), |run| run.rate)?;
-        for (shards, Run { rate, nodes_us, busiest_us }) in SHARDS.iter().zip(runs) {
-            println!(
-                "  shards: {shards}; {rate:.0} per second; each takes {nodes_us:.1} µs of processor time in all storage \
-                 nodes, and {busiest_us:.1} µs in their busiest thread"
-            );
+        for (shards, Run { rate, node, agent }) in SHARDS.iter().zip(runs) {
+            println!("{:26}{shards:>8}{rate:9.0}{node}{agent}", job.name);
         }
     }
     Ok(())
 }
 
+impl fmt::Display for Work {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:10.1}{:6.2}", self.busiest_thread_us, self.busiest_thread_us / self.total_us)
+    }
+}
+
+impl Clocks {
+    fn of(cluster: &Cluster, subcommand: &str) -> Vec<Clocks> {
+        let read = |pid| Clocks { pid, threads: thread_seconds(&[pid]) };
+        cluster.processes(subcommand).iter().map(|process| read(process.pid)).collect()
+    }
+
+    fn work_since(&self, operations: f64) -> Work {
+        let used_us = |(thread, seconds): (PathBuf, f64)| {
+            (seconds - self.threads.get(&thread).unwrap_or(&0.0)) * 1e6 / operations
+        };
+        let times: Vec<f64> = thread_seconds(&[self.pid]).into_iter().map(used_us).collect();
+        Work { total_us: times.iter().sum(), busiest_thread_us: times.into_iter().fold(0.0, f64::max) }
+    }
+}
+
 impl Sharded {
-    fn start(dir: &Path, holdfast: &Path, shards: usize) -> Result<Sharded> {
-        let options = ["--shards", &shards.to_string()];
-        let cluster = start_cluster(dir, holdfast, 2048, &options)?;
+    fn start(dir: &Path, holdfast: &Path, shards: &'static str) -> Result<Sharded> {
+        let mut cluster = start_cluster(dir, holdfast, 2048, &["--shards", shards])?;
+        cluster.environment.push(("HOLDFAST_AGENT_THREADS", shards));
+        let shards: usize = shards.parse()?;
         let disks = || cluster.run(&["disk", "list"]).map_or(0, |list| list.matches(" active ").count());
         wait_for("each shard has its disk", || (disks() == 3 * shards).then_some(()).context("some are missing"))?;
         let mut sockets = Vec::new();
@@ -67,8 +103,8 @@ impl Sharded {
     }
 
     fn measure(&self, job: &Job, length: Duration) -> Result<Run> {
-        let pids = self.cluster.nodes()?.iter().map(|node| self.cluster.pid(node)).collect::<Result<Vec<u32>>>()?;
-        let before = thread_seconds(&pids);
+        let nodes = Clocks::of(&self.cluster, "storage-node");
+        let agents = Clocks::of(&self.cluster, "agent");
         let operations = self.fio(&[
             &format!("--rw={}", job.pattern),
             &format!("--bs={}k", job.block_kib),
@@ -76,11 +112,13 @@ impl Sharded {
             &format!("--runtime={}", length.as_secs()),
             "--time_based",
         ])?;
-        let used =
-            |(thread, seconds): (&PathBuf, &f64)| (seconds - before.get(thread).unwrap_or(&0.0)) * 1e6 / operations;
-        let used: Vec<f64> = thread_seconds(&pids).iter().map(used).collect();
-        let (nodes_us, busiest_us) = (used.iter().sum(), used.into_iter().fold(0.0, f64::max));
-        Ok(Run { rate: operations / length.as_secs_f64(), nodes_us, busiest_us })
+        let busiest = |processes: &[Clocks]| {
+            let works = processes.iter().map(|process| process.work_since(operations));
+            works
+                .max_by(|one, other| one.busiest_thread_us.total_cmp(&other.busiest_thread_us))
+                .context("a process has ended")
+        };
+        Ok(Run { rate: operations / length.as_secs_f64(), node: busiest(&nodes)?, agent: busiest(&agents)? })
     }
 
     /// Runs the job on all volumes at the same time, and returns the number of operations.

@@ -98,6 +98,10 @@ pub struct StorageClusterSpec {
     /// on. It needs no FUSE, but requests of an agent that has ended wait for a timer of one second.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prefer_nbd: bool,
+    /// Whether storage nodes never ask the kernel for transparent huge pages. They speed up long requests, but on a host with
+    /// fragmented memory a request may wait for one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_huge_pages: bool,
     /// Further labels and annotations of the pods of this cluster, such as those that switch a service mesh off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pods: Option<PodMetadata>,

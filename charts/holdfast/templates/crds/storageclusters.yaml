@@ -817,6 +817,11 @@ spec:
                 x-kubernetes-validations:
                 - message: give either hostNetwork or attachment, not both
                   rule: "!(has(self.attachment) && has(self.hostNetwork) && self.hostNetwork)"
+              noHugePages:
+                description: |-
+                  Whether storage nodes never ask the kernel for transparent huge pages. They speed up long requests, but on a host with
+                  fragmented memory a request may wait for one.
+                type: boolean
               nodeGroups:
                 description: "Further groups of storage nodes, on other Kubernetes nodes or with other disks. Allowed: at most 16 entries."
                 items:

@@ -173,6 +173,7 @@ fn container(inputs: &Inputs<'_>, group: &Group) -> Value {
     arguments.extend(device_arguments(&group.disk));
     arguments.extend(group.disk_class.as_ref().map(|class| format!("--disk-class={class}")));
     arguments.extend(group.shards.map(|shards| format!("--shards={shards}")));
+    arguments.extend(inputs.cluster.no_huge_pages.then(|| "--no-huge-pages".to_owned()));
     arguments.extend(size_arguments(inputs, group));
     arguments.extend(inputs.cluster.network.as_ref().map(|network| format!("--replication-subnet={}", network.subnet)));
     arguments.extend([

@@ -288,6 +288,17 @@ fn the_node_plugin_can_mount_volumes_with_selinux_labels() {
 }
 
 #[test]
+fn huge_pages_are_turned_off_only_on_request() {
+    for is_off in [false, true] {
+        let cluster = cluster(&format!("  storage: {{devices: [{{path: /dev/sdb}}]}}\n  noHugePages: {is_off}\n"));
+        let objects = built(&validate(&cluster).unwrap(), false);
+        let set = objects.iter().find(|object| object.kind() == "StatefulSet").unwrap();
+        let arguments = set.0["spec"]["template"]["spec"]["containers"][0]["args"].as_array().unwrap();
+        assert_eq!(arguments.contains(&"--no-huge-pages".into()), is_off);
+    }
+}
+
+#[test]
 fn a_pod_has_a_number_of_shards_only_if_one_is_given() {
     for (field, expected) in [("", None), (", shards: 4", Some("4"))] {
         let cluster = cluster(&format!("  storage: {{devices: [{{path: /dev/sdb}}]{field}}}\n"));

@@ -80,6 +80,7 @@ pub fn agent(options: Agent) -> Result<()> {
         state_directory: options.dir,
         volumes: Vec::new(),
         until_idle: options.until_idle,
+        threads: options.threads,
     };
     holdfast_attach_daemon::run_agent(config, enrolment, options.http)
 }

@@ -1,5 +1,6 @@
 //! The configuration of an agent.
 
+use std::num::NonZeroU8;
 use std::path::PathBuf;
 
 use holdfast_attach_control::VolumeSpec;
@@ -16,6 +17,8 @@ pub struct AgentConfig {
     pub volumes: Vec<VolumeSpec>,
     /// Shut down after a minute without volumes and control connections. `false`: only by command or signal.
     pub until_idle: bool,
+    /// The most threads that serve volumes. `None`: one for each core that the process may use, up to eight.
+    pub threads: Option<NonZeroU8>,
 }
 
 /// The process that keeps devices alive while no agent runs.

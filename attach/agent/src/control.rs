@@ -28,6 +28,13 @@ pub(crate) fn wait_until(now: Timestamp, wait_ms: u64) -> Timestamp {
     now + Duration::from_millis(wait_ms).min(WAIT_MAX)
 }
 
+/// The connection that has sent a command. It may have ended when the answer is known.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller {
+    pub slot: usize,
+    pub serial: u64,
+}
+
 pub(crate) struct ControlConnection {
     /// Distinguishes connections that used the same slot.
     pub serial: u64,

@@ -2,13 +2,14 @@
 //! threads that create, grow and remove the device.
 
 mod fuse;
+pub(crate) mod host;
 mod nbd;
 mod notes;
 mod when_full_notes;
 
 use std::collections::VecDeque;
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,23 +21,19 @@ use holdfast_attach_control::VolumeSpec;
 use holdfast_attach_fuse::{Session, request_bytes_max};
 use holdfast_attach_handover::KEEPER_RETRY;
 use holdfast_attach_kernel::loop_device::{self, DeviceError, Removal, step};
-use holdfast_attach_kernel::reclaim::{self, Unprotected};
-use holdfast_attach_kernel::{Recovery, check_host, nbd_device};
+use holdfast_attach_kernel::{Recovery, nbd_device};
 use holdfast_attach_peers::clock;
 use holdfast_types::block::{Completion, Geometry, Request};
 use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
-use mio::unix::SourceFd;
-use mio::{Interest, Registry, Token, Waker};
+use mio::{Registry, Token, Waker};
 
 use self::fuse::FuseChannel;
+use self::host::DeviceHost;
 use self::nbd::NbdChannel;
-use self::notes::Notes;
-use self::when_full_notes::WhenFullNotes;
-use crate::config::KeeperConfig;
-use crate::keeper_link::{KeeperLink, KeeperLinkError};
+use crate::keeper_link::KeeperLinkError;
 use crate::sys;
-use crate::tokens::KEEPER;
+use crate::tokens::wake;
 use crate::unanswered::{REQUEST_BYTES, Unanswered};
 
 /// Time for the kernel to notice the end of an nbd connection, before it is offered the next one.
@@ -68,18 +65,9 @@ pub(crate) struct Done {
     pub outcome: Outcome,
 }
 
-/// What all devices of the agent share.
+/// What all devices of a worker share.
 pub(crate) struct Devices {
-    pub keeper: KeeperLink,
-    /// Keep the unanswered requests of new devices in memory, whatever the kernel offers.
-    keeps_requests: bool,
-    prefers_nbd: bool,
-    pub notes: Notes,
-    pub when_full_notes: WhenFullNotes,
-    /// The answer of [`check_host`] once it was favourable; it holds as long as the kernel runs.
-    recovery: Option<Recovery>,
-    /// Set if the thread that serves the devices may wait for them when memory is short.
-    pub unprotected: Option<Unprotected>,
+    pub host: Arc<DeviceHost>,
     /// The kernel copies each request here. All of it is in memory and locked before the first read: if the process
     /// were killed in a page fault during the copy, the request would fail.
     buffer: Box<[u8]>,
@@ -89,61 +77,14 @@ pub(crate) struct Devices {
 }
 
 impl Devices {
-    pub fn new(config: KeeperConfig, state_directory: PathBuf, waker: Arc<Waker>) -> Devices {
+    pub fn new(host: Arc<DeviceHost>, waker: Arc<Waker>) -> Devices {
         let (sender, done) = channel();
         // Any byte but zero, so that the kernel allocates the pages now.
         let buffer = vec![0xFF; REQUEST_BYTES].into_boxed_slice();
         if let Err(error) = sys::lock_memory(&buffer) {
             tracing::info!(%error, "the agent cannot lock its request buffer in memory; continuing without");
         }
-        Devices {
-            keeps_requests: config.keeps_requests,
-            prefers_nbd: config.prefers_nbd,
-            keeper: KeeperLink::new(config),
-            notes: Notes::of_nbd(state_directory.clone()),
-            when_full_notes: WhenFullNotes::new(state_directory),
-            recovery: None,
-            unprotected: reclaim::protect().err(),
-            buffer,
-            sender,
-            done,
-            waker,
-        }
-    }
-
-    /// How the unanswered requests of a new device reach the next agent. Checks the host first, until it is suitable.
-    ///
-    /// An encrypted volume needs FUSE: the nbd driver has no keeper, and the key would have to be in a file.
-    pub fn recovery(&mut self, is_encrypted: bool) -> Result<Recovery, DeviceError> {
-        let mut offered = match self.recovery {
-            Some(recovery) => recovery,
-            None => {
-                let recovery = check_host(self.prefers_nbd).map_err(DeviceError::Unsupported)?;
-                // With the first device: an agent that serves only sockets is not in danger.
-                self.unprotected.iter().for_each(|unprotected| tracing::warn!("{unprotected}"));
-                *self.recovery.insert(recovery)
-            }
-        };
-        if is_encrypted && offered == Recovery::Nbd {
-            let needs_fuse = || DeviceError::Unsupported("encrypted volumes need /dev/fuse and loop devices".into());
-            offered = check_host(false).ok().filter(|way| *way != Recovery::Nbd).ok_or_else(needs_fuse)?;
-        }
-        Ok(if self.keeps_requests && offered == Recovery::Kernel { Recovery::Memory } else { offered })
-    }
-
-    /// Starts a keeper if none runs, and watches the connection to it.
-    pub fn ensure_keeper(&mut self, registry: &Registry) -> Result<(), KeeperLinkError> {
-        self.keeper.ensure()?;
-        self.watch_keeper(registry)
-    }
-
-    /// Watches the connection to the keeper, if there is one. Idempotent.
-    pub fn watch_keeper(&mut self, registry: &Registry) -> Result<(), KeeperLinkError> {
-        let Some(socket) = self.keeper.socket() else { return Ok(()) };
-        match registry.register(&mut SourceFd(&socket.as_raw_fd()), KEEPER, Interest::READABLE) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(KeeperLinkError::Watch(error)),
-            _ => Ok(()),
-        }
+        Devices { host, buffer, sender, done, waker }
     }
 
     pub fn poll(&self) -> Option<Done> {
@@ -154,10 +95,8 @@ impl Devices {
         let (volume, device) = (device.volume, device.serial);
         let (sender, waker) = (self.sender.clone(), self.waker.clone());
         std::thread::Builder::new().name("device".into()).spawn(move || {
-            if sender.send(Done { volume, device, outcome: work() }).is_ok()
-                && let Err(error) = waker.wake()
-            {
-                tracing::error!(%error, "failed to notify the agent's event loop");
+            if sender.send(Done { volume, device, outcome: work() }).is_ok() {
+                wake(&waker);
             }
         })?;
         Ok(())
@@ -230,13 +169,13 @@ impl Device {
         epoch: u64,
         geometry: Geometry,
         note: serde_json::Value,
-        devices: &mut Devices,
+        devices: &Devices,
         (registry, token): (&Registry, Token),
     ) -> Result<Device, OpenError> {
         let io = |step| move |source| OpenError::Io { step, source };
         let (volume, is_read_only) = (spec.volume, spec.read_only);
         let name = loop_device::name(volume, epoch);
-        let unanswered = match devices.recovery(spec.key.is_some())? {
+        let unanswered = match devices.host.recovery(spec.key.is_some())? {
             Recovery::Kernel => None,
             Recovery::Memory => Some(Unanswered::create().map_err(io("create a memory file for unanswered requests"))?),
             Recovery::Nbd => {
@@ -247,8 +186,8 @@ impl Device {
         let channel =
             FuseChannel::new(volume, Session::new(name.clone(), geometry), loop_device::open_fuse()?, unanswered);
         // First of all, since the file system must outlive this process from its first request on.
-        devices.ensure_keeper(registry)?;
-        devices.keeper.put(volume, note, &channel.descriptors())?;
+        devices.host.keeper.ensure()?;
+        devices.host.keeper.put(volume, note, &channel.descriptors())?;
         let mount = loop_device::mount(&channel.fuse, request_bytes_max(geometry))?;
         channel.register(registry, token).map_err(io("watch /dev/fuse"))?;
         let device = Device::new(volume, name.clone(), geometry, Channel::Fuse(channel.into()), Stage::Making);
@@ -271,7 +210,7 @@ impl Device {
         let (volume, is_read_only) = (spec.volume, spec.read_only);
         // A device that was removed by force keeps its name until its last user closes it.
         let name = format!("{name}-{}", clock::now().since(Timestamp::ZERO).as_micros());
-        let (mut channel, notes) = (NbdChannel::default(), devices.notes.clone());
+        let (mut channel, notes) = (NbdChannel::default(), devices.host.notes.clone());
         let socket = channel.connect(geometry, watch)?;
         let device = Device::new(volume, name.clone(), geometry, Channel::Nbd(channel.into()), Stage::Making);
         devices.start(&device, move || {
@@ -353,11 +292,11 @@ impl Device {
     }
 
     /// Replaces what the next agent will know about the device.
-    pub fn replace_note(&self, note: serde_json::Value, devices: &mut Devices) -> Result<(), OpenError> {
+    pub fn replace_note(&self, note: serde_json::Value, devices: &Devices) -> Result<(), OpenError> {
         match self.descriptors() {
-            Some(descriptors) => Ok(devices.keeper.put(self.volume, note, &descriptors)?),
+            Some(descriptors) => Ok(devices.host.keeper.put(self.volume, note, &descriptors)?),
             None => {
-                let written = devices.notes.write(&self.name, &note);
+                let written = devices.host.notes.write(&self.name, &note);
                 written.map_err(|source| OpenError::Io { step: "record the nbd device", source })
             }
         }
@@ -441,7 +380,7 @@ impl Device {
         if let Some(channel) = self.fuse() {
             return channel.deregister(registry);
         }
-        let (number, notes, name) = (self.number(), devices.notes.clone(), self.name);
+        let (number, notes, name) = (self.number(), devices.host.notes.clone(), self.name);
         spawn(self.volume, "disconnect the nbd device", move || {
             number.map_or(Ok(()), |number| nbd_device::remove(number, &name, Removal::Force))?;
             notes.remove(&name);

@@ -25,7 +25,6 @@ use holdfast_attach_control::VOLUMES_MAX;
 use holdfast_types::id::VolumeId;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketFlags, SocketType};
-use rustix::process::{Resource, Rlimit};
 
 use crate::packet::{self, KEEPER_VERSION, KEEPER_VERSION_MIN, Reply, Request};
 use crate::socket::with_owner_only_umask;
@@ -90,9 +89,7 @@ impl Keeper {
     /// # Errors
     /// Another keeper is running, or the socket cannot be used.
     pub fn run(path: &Path, until_idle: bool, published: &PublishedKeeperView) -> Result<(), KeeperError> {
-        // The keeper has one descriptor open per device; the default limit is too low for that.
-        let limit = rustix::process::getrlimit(Resource::Nofile);
-        let _ = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
+        crate::sys::raise_descriptor_limit();
         let mut keeper = Keeper::bind(path)?;
         keeper.allowed_user = until_idle.then(|| rustix::process::geteuid().as_raw());
         keeper.serve(until_idle, published)

@@ -3,9 +3,10 @@
 //! alive while no agent runs. The agent also mounts shares, each with a [`holdfast_attach_share::Client`] on a thread of its own.
 //!
 //! The agent combines parts that make their own decisions: a [`holdfast_attach_client::Client`] per volume, the
-//! [`holdfast_attach_peers::Peers`] to the nodes, a [`holdfast_attach_nbd::Session`] per NBD connection, all on one thread with one
-//! `mio::Poll`. What it leaves for the next agent is decided in [`holdfast_attach_handover`]. It decides only which
-//! clients to accept, and when to record an epoch.
+//! [`holdfast_attach_peers::Peers`] to the nodes, a [`holdfast_attach_nbd::Session`] per NBD connection. All parts of a
+//! volume are on the thread of one worker. What the agent leaves for the next one is decided in
+//! [`holdfast_attach_handover`]. It decides only which worker gets a volume, which clients to accept, and when to record
+//! an epoch.
 //! It is not a Kubernetes component: the CSI driver and administrators use its control socket.
 //!
 //! Invariants:
@@ -25,8 +26,10 @@ mod keeper;
 mod keeper_link;
 mod nbd;
 mod packet;
+mod placement;
 mod record;
 mod share;
+mod shared_keeper;
 mod socket;
 mod stall;
 mod sys;
@@ -34,6 +37,7 @@ mod throttle;
 mod tokens;
 mod unanswered;
 mod volume;
+mod worker;
 
 pub use agent::{Agent, AgentError};
 pub use config::{AgentConfig, KeeperConfig};

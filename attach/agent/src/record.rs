@@ -18,6 +18,8 @@ use holdfast_types::id::VolumeId;
 use mio::Waker;
 use serde::{Deserialize, Serialize};
 
+use crate::tokens::wake;
+
 const VERSION: u32 = 1;
 /// A record has about 120 bytes; a much longer file is not one.
 const RECORD_BYTES_MAX: u64 = 4096;
@@ -63,21 +65,30 @@ pub(crate) struct Recorded {
 struct Job {
     volume: VolumeId,
     record: Option<Record>,
+    results: Sender<Recorded>,
+    waker: Arc<Waker>,
 }
 
-/// Handle of the recording thread, which processes the jobs in order.
-pub(crate) struct Recorder {
+/// The state directory, with the thread that processes the jobs of all its recorders in order.
+pub(crate) struct RecordDirectory {
     jobs: Sender<Job>,
-    done: Receiver<Recorded>,
-    /// Jobs started whose result was not polled yet.
-    pending: Cell<usize>,
     /// Locked as long as the agent runs.
     _lock: File,
 }
 
-impl Recorder {
-    /// Locks the directory and reads every record in it. `waker` is triggered when a job is finished.
-    pub fn open(directory: &Path, waker: Arc<Waker>) -> Result<(Recorder, BTreeMap<VolumeId, Record>), RecordError> {
+/// Writes the records of one event loop.
+pub(crate) struct Recorder {
+    jobs: Sender<Job>,
+    results: Sender<Recorded>,
+    waker: Arc<Waker>,
+    done: Receiver<Recorded>,
+    /// Jobs started whose result was not polled yet.
+    pending: Cell<usize>,
+}
+
+impl RecordDirectory {
+    /// Locks the directory and reads every record in it.
+    pub fn open(directory: &Path) -> Result<(RecordDirectory, BTreeMap<VolumeId, Record>), RecordError> {
         let (lock_path, lock) = lock_of(directory)?;
         match lock.try_lock() {
             Ok(()) => {}
@@ -93,26 +104,36 @@ impl Recorder {
             }
         }
         let (jobs, todo) = channel::<Job>();
-        let (sender, done) = channel();
         let owned = directory.to_owned();
         std::thread::Builder::new()
             .name("records".into())
             .spawn(move || {
-                for Job { volume, record } in todo {
+                for Job { volume, record, results, waker } in todo {
                     let result = write(&owned, volume, record);
-                    if sender.send(Recorded { volume, record, result }).is_err() || waker.wake().is_err() {
+                    if results.send(Recorded { volume, record, result }).is_err() {
+                        // The agent is ending, and the directory may soon belong to the next one.
                         return;
                     }
+                    wake(&waker);
                 }
             })
             .map_err(RecordError::Thread)?;
-        Ok((Recorder { jobs, done, pending: Cell::new(0), _lock: lock }, records))
+        Ok((RecordDirectory { jobs, _lock: lock }, records))
     }
 
+    /// `waker` is triggered when a job is finished.
+    pub fn recorder(&self, waker: Arc<Waker>) -> Recorder {
+        let (results, done) = channel();
+        Recorder { jobs: self.jobs.clone(), results, waker, done, pending: Cell::new(0) }
+    }
+}
+
+impl Recorder {
     /// Stores the record, or removes it for `None`.
     pub fn start(&self, volume: VolumeId, record: Option<Record>) {
         self.pending.set(self.pending.get() + 1);
-        self.jobs.send(Job { volume, record }).expect("the thread runs as long as this handle exists");
+        // This fails only while the agent is ending. The job then has no result, as if the process had been killed.
+        let _ = self.jobs.send(Job { volume, record, results: self.results.clone(), waker: self.waker.clone() });
     }
 
     pub fn poll(&self) -> Option<Recorded> {
@@ -201,10 +222,12 @@ mod tests {
         VolumeId::from_bytes([n; 16]).unwrap()
     }
 
-    fn open(directory: &Path) -> Result<(mio::Poll, Recorder, BTreeMap<VolumeId, Record>), RecordError> {
+    fn open(directory: &Path) -> Result<(RecordDirectory, Recorder, BTreeMap<VolumeId, Record>), RecordError> {
         let poll = mio::Poll::new().unwrap();
         let waker = Arc::new(Waker::new(poll.registry(), mio::Token(0)).unwrap());
-        Recorder::open(directory, waker).map(|(recorder, records)| (poll, recorder, records))
+        let (directory, records) = RecordDirectory::open(directory)?;
+        let recorder = directory.recorder(waker);
+        Ok((directory, recorder, records))
     }
 
     fn finish(recorder: &Recorder) -> Recorded {
@@ -217,7 +240,7 @@ mod tests {
         let kept = Record { epoch: 4, fenced: false };
         let fenced = Record { epoch: 9, fenced: true };
         {
-            let (_poll, recorder, records) = open(directory.path()).unwrap();
+            let (_lock, recorder, records) = open(directory.path()).unwrap();
             assert_eq!(records, BTreeMap::new());
             for (n, record) in [(1, Some(kept)), (2, Some(kept)), (2, Some(fenced)), (3, Some(kept)), (3, None)] {
                 recorder.start(volume(n), record);
@@ -226,7 +249,7 @@ mod tests {
             recorder.start(volume(4), None);
             finish(&recorder).result.unwrap();
         }
-        let (_poll, _recorder, records) = open(directory.path()).unwrap();
+        let (_lock, _recorder, records) = open(directory.path()).unwrap();
         assert_eq!(records, BTreeMap::from([(volume(1), kept), (volume(2), fenced)]));
     }
 

@@ -1,4 +1,4 @@
-//! System calls for requests and notifications that have no safe wrapper.
+//! System calls of the agent and the keeper, most of which have no safe wrapper.
 
 #![allow(unsafe_code)]
 
@@ -8,6 +8,7 @@ use std::os::fd::{AsFd, AsRawFd as _};
 
 use memmap2::{MmapMut, MmapOptions};
 use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 fn checked(result: libc::c_int) -> io::Result<()> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
@@ -58,4 +59,10 @@ pub(crate) fn write_with_unreadable_end(
     // SAFETY: the kernel only reads the two parts, and fails the call at an address that is not mapped.
     let written = unsafe { libc::writev(file.as_fd().as_raw_fd(), parts.as_ptr(), 2) };
     checked(written as libc::c_int).map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
+}
+
+/// The default limit is too low for the devices and connections of many volumes. It stays if it cannot be raised.
+pub(crate) fn raise_descriptor_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }

@@ -1,8 +1,8 @@
-//! The `mio` tokens of the agent's event loop, so that no two sources share one.
+//! The `mio` tokens of the agent's event loops, so that no two sources share one.
 
 use std::ops::Range;
 
-use mio::Token;
+use mio::{Token, Waker};
 
 use crate::nbd::CONNECTIONS_MAX;
 
@@ -23,3 +23,10 @@ pub(crate) const VOLUME_FIRST: usize = 1 << 16;
 pub(crate) const VOLUME_TOKENS: usize = 1 + CONNECTIONS_MAX;
 
 const _: () = assert!(CONTROL_FIRST + CONTROL_CONNECTIONS_MAX <= TRANSPORT.start && TRANSPORT.end <= VOLUME_FIRST);
+
+/// Gives an event loop the token [`WAKER`].
+pub(crate) fn wake(waker: &Waker) {
+    if let Err(error) = waker.wake() {
+        tracing::error!(%error, "failed to notify an event loop of the agent");
+    }
+}

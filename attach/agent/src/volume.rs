@@ -162,7 +162,7 @@ impl Volume {
     /// Continues with what an earlier agent has noted for an adopted device.
     pub fn adopt_when_full(&mut self, devices: &Devices) {
         if let Some(path) = self.device.path() {
-            self.requests.space.set_when_full(devices.when_full_notes.read(self.attachment.spec.volume, &path));
+            self.requests.space.set_when_full(devices.host.when_full_notes.read(self.attachment.spec.volume, &path));
         }
     }
 
@@ -178,7 +178,7 @@ impl Volume {
 
     fn note_when_full(&self, context: &Context<'_>) {
         if let Some(devices) = context.devices.as_deref() {
-            devices.when_full_notes.write(self.attachment.spec.volume, self.requests.space.when_full());
+            devices.host.when_full_notes.write(self.attachment.spec.volume, self.requests.space.when_full());
         }
     }
 

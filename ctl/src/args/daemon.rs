@@ -161,6 +161,9 @@ pub struct Agent {
     /// Create new devices with the kernel's nbd driver if it is loaded, even if the host has FUSE
     #[arg(long, env = "HOLDFAST_PREFER_NBD")]
     pub prefer_nbd: bool,
+    /// Most threads that serve volumes, 1 to 255 (default: one for each core that the process may use, up to 8)
+    #[arg(long, value_name = "NUMBER", env = "HOLDFAST_AGENT_THREADS")]
+    pub threads: Option<NonZeroU8>,
     #[command(flatten)]
     pub enrollment: Enrollment,
     /// Plain HTTP for probes and scrapers: /healthz and /metrics

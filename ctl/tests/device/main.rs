@@ -18,6 +18,7 @@ mod services;
 mod shares;
 mod sharing;
 mod small_disk;
+mod threads;
 mod trims;
 mod ways;
 mod world;

@@ -110,7 +110,7 @@ impl Drop for World {
             let _ = Command::new("umount").args(["-l", "--"]).arg(&self.mount).stderr(Stdio::null()).status();
         }
         for agent in fs::read_dir(self.cluster.dir().join("agents")).into_iter().flatten().flatten() {
-            for volume in ["v", "w"] {
+            for volume in ["v", "w", "x", "y"] {
                 let _ =
                     self.cluster.output(&["detach", volume, "--force", "--agent", agent.file_name().to_str().unwrap()]);
             }

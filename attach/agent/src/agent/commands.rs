@@ -1,157 +1,84 @@
-//! Executes the commands of the control socket, and answers them once their volume has reached the requested state.
+//! Executes the commands of the control socket. Those for a volume go to its worker.
 
-use holdfast_attach_control::{Code, Command, Failure, VolumeState, VolumeStatus, WhenFull};
-use holdfast_types::id::VolumeId;
+use holdfast_attach_control::{Code, Command, Failure};
 use holdfast_types::time::Timestamp;
 use serde_json::{Value, json};
 
-use super::Agent;
-use super::controls::{Goal, Waiter};
-use crate::control::wait_until;
+use super::{Agent, AgentError};
+use crate::control::{Caller, wait_until};
 use crate::share::Share;
-use crate::volume::Volume;
+use crate::worker::Worker;
+use crate::worker::commands::{Goal, WaitingCommand};
+use crate::worker::thread::WorkerThread;
+
+/// `None`: a worker answers later.
+type Answer = Option<Result<Value, Failure>>;
 
 impl Agent {
-    pub(super) fn take_commands(&mut self, now: Timestamp) {
-        while let Some((slot, command)) = self.controls.next_command() {
-            self.on_command(now, slot, command);
+    pub(super) fn take_commands(&mut self, now: Timestamp) -> Result<(), AgentError> {
+        while let Some((caller, command)) = self.controls.next_command() {
+            if let Some(result) = self.execute(now, caller, command)? {
+                self.controls.answer(caller, result);
+            }
         }
-    }
-
-    fn on_command(&mut self, now: Timestamp, slot: usize, command: Command) {
-        let outcome = match command {
-            Command::Status {} => {
-                let status = self.status(now);
-                return self.controls.answer(slot, Ok(status));
-            }
-            Command::Shutdown {} => {
-                self.shut_down(now);
-                return self.controls.answer(slot, Ok(Value::Null));
-            }
-            _ if self.shutdown_deadline.is_some() => {
-                Err(Failure { code: Code::ShuttingDown, message: "the agent is shutting down".into() })
-            }
-            Command::MountShare { share } => {
-                let mounted = self.mount_share(share).map(|mount| self.controls.enclose(slot, mount));
-                return self.controls.answer(slot, mounted.map(|()| Value::Null));
-            }
-            Command::StopShare { volume } => {
-                let stopped = self.stop_share(volume);
-                return self.controls.answer(slot, stopped.map(|()| Value::Null));
-            }
-            Command::SetWhenFull { volume, when_full } => {
-                let set = self.set_when_full(now, volume, when_full);
-                return self.controls.answer(slot, set.map(|()| Value::Null));
-            }
-            Command::Attach { volume, wait_ms } => {
-                let id = volume.volume;
-                self.attach(now, volume).map(|()| (id, Goal::Attached, wait_ms))
-            }
-            Command::SetFormatted { volume, formatted, wait_ms } => {
-                let goal = Goal::Formatted(formatted.into());
-                self.attached(volume)
-                    .and_then(|attached| attached.attachment.set_formatted(now, formatted.into()))
-                    .map(|()| (volume, goal, wait_ms))
-            }
-            Command::Detach { volume, force, keep, wait_ms } => {
-                self.detach(now, volume, force, keep).map(|()| (volume, Goal::Released, wait_ms))
-            }
-        };
-        match outcome {
-            Ok((volume, goal, wait_ms)) => self.controls.wait(slot, volume, goal, wait_until(now, wait_ms)),
-            Err(failure) => self.controls.answer(slot, Err(failure)),
-        }
-    }
-
-    fn status(&self, now: Timestamp) -> Value {
-        let volumes: Vec<VolumeStatus> = self.volumes.values().map(|volume| volume.status(now, &self.peers)).collect();
-        let has_keeper = self.devices.as_ref().is_none_or(|devices| devices.keeper.state.has_keeper());
-        let mut status = json!({ "holder": self.holder, "has_keeper": has_keeper, "volumes": volumes });
-        if !self.shares.is_empty() {
-            status["shares"] = json!(self.shares.values().map(Share::status).collect::<Vec<_>>());
-        }
-        if let Some(unprotected) = self.devices.as_ref().and_then(|devices| devices.unprotected) {
-            status["device_warning"] = unprotected.to_string().into();
-        }
-        status
-    }
-
-    /// The volume that a command changes; the next turn processes its pending work.
-    fn attached(&mut self, volume: VolumeId) -> Result<&mut Volume, Failure> {
-        let attached = self.volumes.get_mut(&volume).ok_or_else(|| not_attached(volume))?;
-        self.dirty.insert(volume);
-        Ok(attached)
-    }
-
-    fn set_when_full(&mut self, now: Timestamp, volume: VolumeId, when_full: WhenFull) -> Result<(), Failure> {
-        let (volumes, context) = self.lend(now);
-        volumes.get_mut(&volume).ok_or_else(|| not_attached(volume))?.set_when_full(when_full, &context)?;
-        self.dirty.insert(volume);
         Ok(())
     }
 
-    fn detach(&mut self, now: Timestamp, volume: VolumeId, force: bool, keep: bool) -> Result<(), Failure> {
-        let (volumes, mut context) = self.lend(now);
-        let attached = volumes.get_mut(&volume).ok_or_else(|| not_attached(volume))?;
-        let outcome = attached.detach(force, keep, &mut context);
-        self.dirty.insert(volume);
-        outcome
+    fn execute(&mut self, now: Timestamp, caller: Caller, command: Command) -> Result<Answer, AgentError> {
+        let waiting = |volume, goal, wait_ms| WaitingCommand { caller, volume, goal, until: wait_until(now, wait_ms) };
+        let outcome = match command {
+            Command::Status {} => return Ok(Some(Ok(self.status()?))),
+            Command::Shutdown {} => Ok(self.shut_down(now)?),
+            _ if self.shutdown_deadline.is_some() => {
+                Err(Failure { code: Code::ShuttingDown, message: "the agent is shutting down".into() })
+            }
+            Command::MountShare { share } => self.mount_share(share).map(|mount| self.controls.enclose(caller, mount)),
+            Command::StopShare { volume } => self.stop_share(volume),
+            Command::SetWhenFull { volume, when_full } => {
+                self.workers.of(volume).call(move |worker, now| worker.set_when_full(now, volume, when_full))?
+            }
+            Command::Attach { volume: spec, wait_ms } => {
+                let command = waiting(spec.volume, Goal::Attached, wait_ms);
+                return begin(self.workers.choose(spec.volume), command, move |worker, now| worker.attach(now, spec));
+            }
+            Command::SetFormatted { volume, formatted, wait_ms } => {
+                let command = waiting(volume, Goal::Formatted(formatted.into()), wait_ms);
+                return begin(self.workers.of(volume), command, move |worker, now| {
+                    worker.set_formatted(now, volume, formatted.into())
+                });
+            }
+            Command::Detach { volume, force, keep, wait_ms } => {
+                let command = waiting(volume, Goal::Released, wait_ms);
+                return begin(self.workers.of(volume), command, move |worker, now| {
+                    worker.detach(now, volume, force, keep)
+                });
+            }
+        };
+        Ok(Some(outcome.map(|()| Value::Null)))
     }
 
-    /// Answers the commands whose volume has reached the requested state, or whose time is up. Returns whether there
-    /// were any.
-    pub(super) fn answer_waiters(&mut self, now: Timestamp) -> bool {
-        let mut any = false;
-        for waiter in self.controls.take_waiters() {
-            let outcome = self.outcome(now, &waiter);
-            match outcome.or_else(|| (now >= waiter.until).then(|| Err(self.still_in_progress(now, waiter.volume)))) {
-                Some(result) => {
-                    any = true;
-                    self.controls.answer(waiter.slot, result);
-                }
-                None => self.controls.keep_waiting(waiter),
-            }
+    fn status(&self) -> Result<Value, AgentError> {
+        let mut volumes: Vec<_> =
+            self.workers.call_each(|worker, now| worker.status(now))?.into_iter().flatten().collect();
+        volumes.sort_by_key(|status| status.volume);
+        let has_keeper = self.keeper().is_none_or(|keeper| keeper.link().state.has_keeper());
+        let mut status = json!({ "holder": self.shared.peers.holder, "has_keeper": has_keeper, "volumes": volumes });
+        if !self.shares.is_empty() {
+            status["shares"] = json!(self.shares.values().map(Share::status).collect::<Vec<_>>());
         }
-        any
-    }
-
-    /// The answer to a waiting command; `None` while the volume may still reach the requested state.
-    fn outcome(&self, now: Timestamp, waiter: &Waiter) -> Option<Result<Value, Failure>> {
-        let json = |value: serde_json::Result<Value>| value.expect("the value has text keys");
-        let volume = self.volumes.get(&waiter.volume);
-        match (waiter.goal, volume) {
-            (Goal::Attached, Some(volume)) => {
-                let outcome = volume.attach_outcome()?;
-                Some(outcome.map(|()| json(serde_json::to_value(volume.status(now, &self.peers)))))
-            }
-            (Goal::Formatted(goal), Some(volume)) => {
-                (volume.attachment.formatted() == Some(goal)).then_some(Ok(Value::Null))
-            }
-            (Goal::Attached | Goal::Formatted(_), None) => {
-                Some(Err(Failure { code: Code::Failed, message: "the volume was detached in the meantime".into() }))
-            }
-            (Goal::Released, Some(volume)) => match (volume.attachment.detach_refusal(), volume.attach_outcome()) {
-                (Some(refusal), _) => Some(Err(refusal.clone())),
-                (None, Some(Err(failure))) if volume.state() != VolumeState::Detaching => Some(Err(failure)),
-                (None, _) => None,
-            },
-            (Goal::Released, None) => {
-                let abandoned = self.abandoned.get(&waiter.volume);
-                Some(Ok(abandoned.map_or(Value::Null, |abandoned| json(serde_json::to_value(abandoned)))))
-            }
+        if let Some(unprotected) = self.shared.device_host.as_ref().and_then(|host| host.unprotected) {
+            status["device_warning"] = unprotected.to_string().into();
         }
-    }
-
-    fn still_in_progress(&self, now: Timestamp, volume: VolumeId) -> Failure {
-        let volume = self.volumes.get(&volume);
-        let reason = volume.and_then(|volume| volume.status(now, &self.peers).reason).unwrap_or_default();
-        Failure {
-            code: Code::Pending,
-            message: format!("still in progress, and continues in the background. {reason}"),
-        }
+        Ok(status)
     }
 }
 
-fn not_attached(volume: VolumeId) -> Failure {
-    Failure { code: Code::NotFound, message: format!("volume {volume} is not attached on this host") }
+/// Has the worker begin a change. Unless it refuses, it answers the command later.
+fn begin(
+    thread: &WorkerThread,
+    command: WaitingCommand,
+    change: impl FnOnce(&mut Worker, Timestamp) -> Result<(), Failure> + Send + 'static,
+) -> Result<Answer, AgentError> {
+    let outcome = thread.call(move |worker, now| change(worker, now).map(|()| worker.answer_later(command)))?;
+    Ok(outcome.err().map(Err))
 }

@@ -1,36 +1,16 @@
-//! [`Controls`]: the control socket, its connections, and the commands that wait for a volume.
+//! [`Controls`]: the control socket and its connections.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 
 use holdfast_attach_control::{Command, Failure};
-use holdfast_types::id::VolumeId;
-use holdfast_types::time::Timestamp;
-use holdfast_wire_protocol::session::Formatted;
 use mio::{Interest, Registry, Token};
 use serde_json::Value;
 
-use crate::control::ControlConnection;
+use crate::control::{Caller, ControlConnection};
 use crate::socket::ServerSocket;
 use crate::tokens::{CONTROL_CONNECTIONS_MAX, CONTROL_FIRST};
-
-/// The state of a volume that a control connection waits for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Goal {
-    Attached,
-    Formatted(Formatted),
-    Released,
-}
-
-/// A control connection whose command is answered once the volume reaches a state, or at `until`.
-pub(super) struct Waiter {
-    pub slot: usize,
-    serial: u64,
-    pub volume: VolumeId,
-    pub goal: Goal,
-    pub until: Timestamp,
-}
 
 pub(super) struct Controls {
     socket: ServerSocket,
@@ -41,23 +21,16 @@ pub(super) struct Controls {
     connections: BTreeMap<usize, ControlConnection>,
     /// Serial number of the connection accepted last; only rises.
     serial_last: u64,
-    /// Commands that are not answered yet, at most one per connection.
-    waiters: Vec<Waiter>,
 }
 
 impl Controls {
     pub fn new(socket: ServerSocket) -> Controls {
-        Controls { socket, may_accept: true, connections: BTreeMap::new(), serial_last: 0, waiters: Vec::new() }
+        Controls { socket, may_accept: true, connections: BTreeMap::new(), serial_last: 0 }
     }
 
     /// Whether nobody is connected.
     pub fn is_empty(&self) -> bool {
         self.connections.is_empty()
-    }
-
-    /// When the first waiting command has to be answered.
-    pub fn deadline(&self) -> Option<Timestamp> {
-        self.waiters.iter().map(|waiter| waiter.until).min()
     }
 
     /// An event of the socket.
@@ -102,12 +75,15 @@ impl Controls {
         }
     }
 
-    /// The next command that can be executed, with the slot of its connection. Closes connections that have ended.
-    pub fn next_command(&mut self) -> Option<(usize, Command)> {
+    /// The next command that can be executed; its connection waits for the answer. Closes connections that have ended.
+    pub fn next_command(&mut self) -> Option<(Caller, Command)> {
         for (slot, connection) in &mut self.connections {
             while let Some(line) = connection.next_line() {
                 match Command::parse(&line) {
-                    Ok(command) => return Some((*slot, command)),
+                    Ok(command) => {
+                        connection.waiting = true;
+                        return Some((Caller { slot: *slot, serial: connection.serial }, command));
+                    }
                     Err(failure) => connection.answer::<()>(Err(failure)),
                 }
             }
@@ -116,44 +92,26 @@ impl Controls {
         None
     }
 
-    pub fn answer(&mut self, slot: usize, result: Result<Value, Failure>) {
-        if let Some(connection) = self.connections.get_mut(&slot) {
+    pub fn answer(&mut self, caller: Caller, result: Result<Value, Failure>) {
+        if let Some(connection) = self.connection_of(caller) {
             connection.answer(result);
             connection.write();
         }
     }
 
     /// The next answer on this connection has the descriptor.
-    pub fn enclose(&mut self, slot: usize, descriptor: Option<OwnedFd>) {
-        if let Some(connection) = self.connections.get_mut(&slot) {
+    pub fn enclose(&mut self, caller: Caller, descriptor: Option<OwnedFd>) {
+        if let Some(connection) = self.connection_of(caller) {
             connection.descriptor = descriptor;
         }
-    }
-
-    /// The command that the connection has just sent is answered later: [`Controls::take_waiters`] returns it.
-    pub fn wait(&mut self, slot: usize, volume: VolumeId, goal: Goal, until: Timestamp) {
-        let connection = self.connections.get_mut(&slot).expect("the connection has just sent the command");
-        connection.waiting = true;
-        self.waiters.push(Waiter { slot, serial: connection.serial, volume, goal, until });
-    }
-
-    /// The waiting commands whose connections still exist. Those that have to wait longer are given back to
-    /// [`Controls::keep_waiting`].
-    pub fn take_waiters(&mut self) -> Vec<Waiter> {
-        let mut waiters = std::mem::take(&mut self.waiters);
-        let is_open = |waiter: &Waiter| {
-            self.connections.get(&waiter.slot).is_some_and(|connection| connection.serial == waiter.serial)
-        };
-        waiters.retain(is_open);
-        waiters
-    }
-
-    pub fn keep_waiting(&mut self, waiter: Waiter) {
-        self.waiters.push(waiter);
     }
 
     /// Writes pending answers, as far as the sockets accept them.
     pub fn write(&mut self) {
         self.connections.values_mut().for_each(ControlConnection::write);
+    }
+
+    fn connection_of(&mut self, caller: Caller) -> Option<&mut ControlConnection> {
+        self.connections.get_mut(&caller.slot).filter(|connection| connection.serial == caller.serial)
     }
 }

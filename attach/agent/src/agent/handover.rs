@@ -2,13 +2,11 @@
 
 use holdfast_attach_kernel::loop_device::{self, Removal};
 use holdfast_attach_kernel::nbd_device;
-use holdfast_attach_peers::clock;
 use holdfast_types::block::Geometry;
-use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
 
 use super::{Agent, AgentError};
-use crate::device::Device;
+use crate::device::host::DeviceHost;
 use crate::keeper_link::{KeeperLinkError, LeftDevice};
 use crate::share::{Share, ShareNote};
 use crate::volume::device_slot::DeviceNote;
@@ -17,10 +15,10 @@ impl Agent {
     /// Adopts the devices that the previous agent left with the keeper, and removes those that no process can serve any
     /// more.
     pub(super) fn adopt_devices(&mut self) -> Result<(), AgentError> {
-        let Some(devices) = &mut self.devices else { return Ok(()) };
-        let left = devices.keeper.take_left(!self.records.is_empty())?;
-        devices.watch_keeper(self.poll.registry())?;
-        for (volume, record) in &self.records {
+        let Some(host) = self.shared.device_host.clone() else { return Ok(()) };
+        let records = self.shared.records().clone();
+        let left = host.keeper.take_left(!records.is_empty())?;
+        for (volume, record) in &records {
             if left.iter().all(|left| left.volume != *volume)
                 && let Err(error) = loop_device::remove_leftover(&loop_device::name(*volume, record.epoch))
             {
@@ -33,19 +31,15 @@ impl Agent {
         for left in left {
             match serde_json::from_value(left.note.clone()) {
                 Ok(ShareNote { share }) => self.adopt_share(share, left),
-                Err(_) => self.adopt_device(left)?,
+                Err(_) => self.adopt_loop_device(&host, left)?,
             }
         }
-        self.adopt_nbd_devices()?;
-        if let Some(devices) = &self.devices {
-            self.volumes.values_mut().for_each(|volume| volume.adopt_when_full(devices));
-        }
-        Ok(())
+        self.adopt_nbd_devices(&host)
     }
 
-    fn adopt_nbd_devices(&mut self) -> Result<(), AgentError> {
-        let Some(notes) = self.devices.as_ref().map(|devices| devices.notes.clone()) else { return Ok(()) };
-        let failed = |source| AgentError::Setup { step: "adopt the nbd devices of the previous agent", source };
+    fn adopt_nbd_devices(&mut self, host: &DeviceHost) -> Result<(), AgentError> {
+        let notes = &host.notes;
+        let failed = AgentError::setup("adopt the nbd devices of the previous agent");
         for name in notes.names().map_err(failed)? {
             let Some(number) = nbd_device::find(&name) else {
                 notes.remove(&name);
@@ -60,13 +54,8 @@ impl Agent {
                 }
                 continue;
             };
-            let volume = note.spec.volume;
-            self.add_volume(clock::now(), note.spec)?;
-            let added = self.volumes.get_mut(&volume).expect("the volume was just added");
-            added
-                .adopt(Device::adopt_nbd(volume, name, number, geometry), geometry, self.poll.registry())
-                .map_err(failed)?;
-            tracing::info!(%volume, device = %nbd_device::path(number).display(), "adopted the previous agent's device");
+            let thread = self.workers.choose(note.spec.volume);
+            thread.call(move |worker, now| worker.adopt_nbd_device(now, note, geometry, name, number))??;
         }
         Ok(())
     }
@@ -74,68 +63,62 @@ impl Agent {
     /// The note with the geometry of its device, if it belongs to a recorded attachment.
     fn recorded(&self, note: DeviceNote) -> Option<(DeviceNote, Geometry)> {
         let geometry = Geometry::new(note.size_bytes, note.logical_block_bytes)?;
-        (self.records.get(&note.spec.volume)?.epoch == note.epoch).then_some((note, geometry))
+        (self.shared.records().get(&note.spec.volume)?.epoch == note.epoch).then_some((note, geometry))
     }
 
-    fn adopt_device(&mut self, left: LeftDevice) -> Result<(), AgentError> {
+    fn adopt_loop_device(&mut self, host: &DeviceHost, mut left: LeftDevice) -> Result<(), AgentError> {
         let volume = left.volume;
-        let note = serde_json::from_value::<DeviceNote>(left.note).ok().filter(|note| note.spec.volume == volume);
+        let note =
+            serde_json::from_value::<DeviceNote>(left.note.take()).ok().filter(|note| note.spec.volume == volume);
         let Some((note, geometry)) = note.and_then(|note| self.recorded(note)) else {
             tracing::error!(%volume, "the keeper has a device without a recorded attachment; dropping it");
-            return self.drop_from_keeper(volume);
+            return Ok(host.keeper.drop_entry(volume)?);
         };
-        let epoch = note.epoch;
-        let number = loop_device::find(&loop_device::name(volume, epoch));
-        self.add_volume(clock::now(), note.spec)?;
-        // Without a loop device, the previous agent was about to create or remove it: a new one is created.
-        let Some(number) = number else { return self.drop_from_keeper(volume) };
-        let adopted = Device::adopt(volume, epoch, number, geometry, (left.fuse, left.requests)).and_then(|device| {
-            let added = self.volumes.get_mut(&volume).expect("the volume was just added");
-            added.adopt(device, geometry, self.poll.registry())
-        });
-        if let Err(error) = adopted {
-            tracing::error!(%volume, %error, "failed to adopt the previous agent's device; creating a new one");
-            return self.drop_from_keeper(volume);
+        let thread = self.workers.choose(volume);
+        let is_adopted = thread.call(move |worker, now| worker.adopt_loop_device(now, note, geometry, left))??;
+        if !is_adopted {
+            host.keeper.drop_entry(volume)?;
         }
-        tracing::info!(%volume, device = %loop_device::path(number).display(), "adopted the previous agent's device");
         Ok(())
-    }
-
-    /// Has the keeper close the device's descriptor.
-    fn drop_from_keeper(&mut self, volume: VolumeId) -> Result<(), AgentError> {
-        let devices = self.devices.as_mut().expect("the device came from the keeper");
-        Ok(devices.keeper.drop_entry(volume)?)
     }
 
     /// When to call [`Agent::restore_keeper`].
     pub(super) fn keeper_due(&self) -> Option<Timestamp> {
-        self.devices.as_ref()?.keeper.state.deadline()
+        self.keeper()?.link().state.deadline()
     }
 
     /// Starts a new keeper if the last one died, and hands every device to it.
-    pub(super) fn restore_keeper(&mut self, now: Timestamp) {
-        let Some(devices) = &mut self.devices else { return };
-        let devices_served: Vec<_> =
-            self.volumes.values().filter_map(|volume| Some((volume, volume.device()?.descriptors()?))).collect();
-        if !devices.keeper.state.take_restore_due(now, !devices_served.is_empty() || !self.shares.is_empty()) {
-            return;
+    pub(super) fn restore_keeper(&self, now: Timestamp) -> Result<(), AgentError> {
+        let Some(keeper) = self.keeper() else { return Ok(()) };
+        let is_needed =
+            !self.shares.is_empty() || self.workers.call_each(|worker, _| worker.may_need_keeper())?.contains(&true);
+        if !keeper.link().state.take_restore_due(now, is_needed) {
+            return Ok(());
         }
-        let mut restore = || -> Result<(), KeeperLinkError> {
-            devices.ensure_keeper(self.poll.registry())?;
-            for (volume, descriptors) in &devices_served {
-                devices.keeper.put(volume.attachment.spec.volume, volume.note().to_json(), descriptors)?;
-            }
-            for (volume, share) in &self.shares {
-                devices.keeper.put(Share::keeper_id(*volume), Share::note(&share.spec), &share.descriptors())?;
-            }
-            Ok(())
+        let give_share = |(volume, share): (&_, &Share)| -> Result<(), KeeperLinkError> {
+            keeper.put(Share::keeper_id(*volume), Share::note(&share.spec), &share.descriptors())
         };
-        if let Err(error) = restore() {
-            match devices_served.len() + self.shares.len() {
-                0 => tracing::debug!(%error, "cannot reach the keeper yet"),
-                _ => tracing::error!(%error, "cannot reach the keeper: devices would fail if the agent stopped now"),
-            }
-            devices.keeper.state.on_restore_failed(now);
+        let mut outcome = keeper.ensure();
+        if outcome.is_ok() {
+            outcome = self.workers.call_each(|worker, _| worker.give_devices_to_keeper())?.into_iter().collect();
         }
+        if let Err(error) = outcome.and_then(|()| self.shares.iter().try_for_each(give_share)) {
+            if is_needed {
+                tracing::error!(%error, "cannot reach the keeper: devices would fail if the agent stopped now");
+            } else {
+                tracing::debug!(%error, "cannot reach the keeper yet");
+            }
+            keeper.link().state.on_restore_failed(now);
+        }
+        Ok(())
+    }
+
+    /// The agent ends. A keeper without devices would only wait for the next one.
+    pub(super) fn stop_unused_keeper(&self) -> Result<(), AgentError> {
+        let has_devices = self.workers.call_each(|worker, _| worker.needs_keeper())?.contains(&true);
+        if let Some(keeper) = self.keeper().filter(|_| !has_devices && self.shares.is_empty()) {
+            keeper.link().shut_down();
+        }
+        Ok(())
     }
 }

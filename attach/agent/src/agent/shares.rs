@@ -34,7 +34,7 @@ impl Agent {
         }
         let volume = spec.volume;
         self.start_share(spec).map_err(|error| {
-            let _ = self.devices.as_mut().map(|devices| devices.keeper.drop_entry(Share::keeper_id(volume)));
+            let _ = self.keeper().map(|keeper| keeper.drop_entry(Share::keeper_id(volume)));
             let causes = std::iter::successors(Some(&*error), |error| (*error).source());
             Failure { code: Code::Failed, message: causes.map(ToString::to_string).collect::<Vec<_>>().join(": ") }
         })
@@ -59,22 +59,21 @@ impl Agent {
     }
 
     pub(super) fn forget_ended_shares(&mut self) {
-        for (volume, _) in self.shares.extract_if(.., |_, share| share.has_ended()) {
-            if let Some(Err(error)) =
-                self.devices.as_mut().map(|devices| devices.keeper.drop_entry(Share::keeper_id(volume)))
-            {
+        let ended_shares = self.shares.extract_if(.., |_, share| share.has_ended());
+        for volume in ended_shares.map(|(volume, _)| volume).collect::<Vec<_>>() {
+            if let Some(Err(error)) = self.keeper().map(|keeper| keeper.drop_entry(Share::keeper_id(volume))) {
                 tracing::warn!(%volume, %error, "the keeper still has a share that has ended");
             }
         }
     }
 
     fn start_share(&mut self, spec: ShareSpec) -> Result<Option<OwnedFd>, Box<dyn Error>> {
-        let devices = self.devices.as_mut().ok_or("this agent runs without a keeper and cannot mount shares")?;
+        let keeper = self.keeper().ok_or("this agent runs without a keeper and cannot mount shares")?;
         let (fuse, memory) =
             (loop_device::open_fuse()?, Share::create_memory(SessionId(u128::from_le_bytes(random()?)))?);
         // First of all, since the file system must outlive this process from its first request on.
-        devices.ensure_keeper(self.poll.registry())?;
-        devices.keeper.put(Share::keeper_id(spec.volume), Share::note(&spec), &[fuse.as_fd(), memory.as_fd()])?;
+        keeper.ensure()?;
+        keeper.put(Share::keeper_id(spec.volume), Share::note(&spec), &[fuse.as_fd(), memory.as_fd()])?;
         let mount = share_mount::create(&fuse, DATA_BYTES_MAX as u32, spec.selinux_context.as_deref())?;
         let share = Share::start(spec.clone(), fuse, memory, self.share_host.clone())?;
         // If this fails, the file system ends with `mount`, and so does the thread.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use serde_json::json;
 
 use super::*;
-use crate::device::Devices;
 use crate::keeper::{Keeper, PublishedKeeperView};
+use crate::shared_keeper::SharedKeeper;
 
 fn link(socket: &Path) -> KeeperLink {
     KeeperLink::new(KeeperConfig {
@@ -54,9 +54,7 @@ fn a_connection_that_cannot_be_watched_is_reported_as_such() {
     let mut keeper = link(&directory.path().join("keeper.sock"));
     // epoll refuses regular files.
     keeper.socket = Some(File::create_new(directory.path().join("file")).unwrap().into());
-    let mut devices = Devices::new(keeper.config.clone(), directory.path().into(), waker);
-    devices.keeper = keeper;
-    let error = devices.watch_keeper(poll.registry()).unwrap_err();
+    let error = SharedKeeper::new(keeper, poll.registry().try_clone().unwrap(), waker).ensure().unwrap_err();
     assert_eq!(error.to_string(), "cannot watch the connection to the keeper");
 }
 

@@ -7,7 +7,7 @@ use mio::Registry;
 use crate::device::Devices;
 use crate::record::Recorder;
 
-/// The parts of the agent that all volumes use, for one call.
+/// The parts of a worker that all its volumes use, for one call.
 pub(crate) struct Context<'a> {
     pub now: Timestamp,
     /// The name under which this host attaches volumes.

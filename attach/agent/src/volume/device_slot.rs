@@ -112,7 +112,7 @@ impl DeviceSlot {
         match Device::start(&note.spec, note.epoch, geometry, note.to_json(), devices, watch) {
             Ok(device) => self.device = Some(device),
             // Kubernetes restarts the keeper's pod.
-            Err(error @ OpenError::Keeper(_)) if devices.keeper.state.is_external() => {
+            Err(error @ OpenError::Keeper(_)) if devices.host.keeper.link().state.is_external() => {
                 tracing::warn!(
                     volume = %self.volume, error = error.text(),
                     "cannot create the device yet: the keeper cannot be reached; trying again"
@@ -244,7 +244,7 @@ impl DeviceSlot {
 
     fn drop_from_keeper(&self, context: &mut Context<'_>) {
         if let Some(devices) = context.devices.as_deref_mut()
-            && let Err(error) = devices.keeper.drop_entry(self.volume)
+            && let Err(error) = devices.host.keeper.drop_entry(self.volume)
         {
             tracing::warn!(volume = %self.volume, %error, "the keeper failed to release a device");
         }

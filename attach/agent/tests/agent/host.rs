@@ -42,6 +42,7 @@ impl Host {
             keeper: None,
             volumes: Vec::new(),
             until_idle: false,
+            threads: std::num::NonZeroU8::new(2),
         }
     }
 

@@ -102,6 +102,29 @@ fn requests_survive_the_death_of_the_leader() {
 }
 
 #[test]
+fn the_address_at_which_one_thread_has_reached_a_node_helps_the_others() {
+    let cluster = Cluster::start();
+    cluster.lead(None, false);
+    let mut host = Host::new();
+    host.start(&cluster, false);
+    let mut outdated = host.spec(&cluster, "attach");
+    outdated["volume"] = json!(holdfast_types::id::VolumeId::from_bytes([0xEE; 16]));
+    outdated["nbd_socket"] = json!(host.path("other.sock"));
+    for entry in outdated["nodes"].as_array_mut().unwrap() {
+        entry["address"] = json!(format!("unix:{}", host.path("former.sock").display()));
+    }
+    let mut control = host.control();
+    for spec in [outdated, host.spec(&cluster, "attach")] {
+        let answer = control.command(json!({ "command": "attach", "volume": spec, "wait_ms": 0 }));
+        assert_eq!(answer.unwrap_err().0, "pending");
+    }
+    let start = Instant::now();
+    while !control.status().iter().all(|volume| volume.nodes.iter().all(|node| node.connected)) {
+        assert!(start.elapsed() < HANG, "the first volume does not find its nodes");
+    }
+}
+
+#[test]
 fn a_node_on_this_host_is_used_by_its_socket_as_soon_as_that_answers() {
     let (cluster, mut host) = (Cluster::start(), Host::new());
     let sockets = host.path("sockets");

@@ -1,4 +1,4 @@
-//! Adds volumes to the agent and removes them, and decides what an attach command does to a volume that is already
+//! Adds volumes to a worker and removes them, and decides what an attach command does to a volume that is already
 //! there.
 
 use std::collections::BTreeSet;
@@ -9,36 +9,38 @@ use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::session::Instance;
 
-use super::{Agent, AgentError, random};
+use super::Worker;
+use crate::agent::{AgentError, random};
 use crate::tokens::VOLUME_TOKENS;
 use crate::volume::Volume;
 
-impl Agent {
-    pub(super) fn add_volume(&mut self, now: Timestamp, mut spec: VolumeSpec) -> Result<(), AgentError> {
+impl Worker {
+    pub fn add_volume(&mut self, now: Timestamp, mut spec: VolumeSpec) -> Result<(), AgentError> {
         let id = spec.volume;
         // A node that lost its replica is listed twice while a new replica is created on it.
         let mut named = BTreeSet::new();
         spec.nodes.retain(|entry| named.insert(entry.node));
         spec.check().map_err(|detail| AgentError::Volume { volume: id, detail })?;
         if spec.device {
-            let detail = match &mut self.devices {
-                Some(devices) => devices.recovery(spec.key.is_some()).err().map(|error| error.text()),
+            let detail = match &self.devices {
+                Some(devices) => devices.host.recovery(spec.key.is_some()).err().map(|error| error.text()),
                 None => Some("this agent runs without a keeper and cannot serve loop devices".into()),
             };
             if let Some(detail) = detail {
                 return Err(AgentError::Volume { volume: id, detail });
             }
         }
-        if self.volumes.contains_key(&id) || self.volumes.len() >= VOLUMES_MAX {
+        if self.volumes.contains_key(&id) || self.shared.placement().volume_count() >= VOLUMES_MAX {
             let detail = format!("already attached, or this host has the maximum of {VOLUMES_MAX} volumes");
             return Err(AgentError::Volume { volume: id, detail });
         }
         let instance = Instance(u128::from_le_bytes(random()?));
         let token = self.token_next;
-        let record = self.records.get(&id).copied();
+        let record = self.shared.records().get(&id).copied();
         let (volumes, mut context) = self.lend(now);
         volumes.insert(id, Volume::start(spec, record, instance, token, &mut context)?);
-        self.records.remove(&id);
+        self.shared.records().remove(&id);
+        self.shared.placement().insert(id, self.number);
         self.token_next += VOLUME_TOKENS;
         self.by_token.insert(token, id);
         self.dirty.insert(id);
@@ -50,14 +52,15 @@ impl Agent {
             volume.attachment.release_nodes(&mut self.peers);
         }
         if let Some(devices) = &self.devices {
-            devices.when_full_notes.remove(id);
+            devices.host.when_full_notes.remove(id);
         }
         self.by_token.retain(|_, volume| *volume != id);
+        self.shared.placement().remove(id);
     }
 
     /// Idempotent: a volume that is attached or being attached as requested stays as it is; a refused one is tried
     /// again.
-    pub(super) fn attach(&mut self, now: Timestamp, spec: VolumeSpec) -> Result<(), Failure> {
+    pub fn attach(&mut self, now: Timestamp, spec: VolumeSpec) -> Result<(), Failure> {
         let Some(volume) = self.volumes.get(&spec.volume) else { return self.attach_anew(now, spec) };
         if let (AttachMode::Resume { epoch }, Some(other)) = (spec.mode, volume.attachment.epoch())
             && epoch != other
@@ -77,7 +80,7 @@ impl Agent {
             let message = format!("the volume is {:?}: detach it first", volume.state());
             return Err(Failure { code: Code::Exists, message });
         }
-        self.records.extend(volume.attachment.record().map(|record| (spec.volume, record)));
+        self.shared.records().extend(volume.attachment.record().map(|record| (spec.volume, record)));
         self.remove_volume(spec.volume);
         self.attach_anew(now, spec)
     }

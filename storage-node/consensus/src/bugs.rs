@@ -31,6 +31,8 @@ holdfast_testkit_planted::bugs! {
     SILENCE_REPEATS_ENTRIES,
     /// A leader steps down while the answers that would renew its lease wait behind its entries.
     BUSY_LINK_ENDS_LEADERSHIP,
+    /// Heartbeats that always wait behind data end leaderships again and again.
+    CONGESTION_TAKEN_FOR_FAILURE,
     /// A doubtful vote counts like any other.
     DOUBTFUL_VOTE_COUNTS,
     /// A candidate waits for doubtful entries although all voters have answered that they lack them.

@@ -25,6 +25,8 @@ use holdfast_types::support::SupportEpoch;
 
 use holdfast_types::time::{Timestamp, without_drift};
 
+use crate::bugs;
+use crate::liveness::congestion::{self, Congestion};
 use crate::liveness::disk_times::DiskTimes;
 
 /// The largest number of unanswered heartbeats to one node; older ones are dropped.
@@ -99,6 +101,8 @@ struct Pair {
     suspected: bool,
     /// The other node's disk, as of its newest heartbeat.
     disk: DiskTimes,
+    /// Its times are those of `beat_at`, which is exact enough.
+    congestion: Congestion,
 }
 
 impl Pairs {
@@ -154,6 +158,11 @@ impl Pairs {
         self.pairs.get(&node).is_some_and(|pair| pair.suspected)
     }
 
+    /// See `Liveness`.
+    pub fn is_congested(&self, node: NodeId) -> bool {
+        self.pairs.get(&node).is_some_and(|pair| pair.congestion.lasts(pair.beat_at))
+    }
+
     pub fn own_disk(&self) -> DiskTimes {
         self.own_disk
     }
@@ -203,7 +212,7 @@ impl Pairs {
         if pair.beat_at + heartbeat / 2 <= now {
             pair.next_heartbeat = pair.next_heartbeat.min(now);
         }
-        pair.suspect_at = Some(now + lease);
+        pair.suspect_at = Some(now + if pair.congestion.lasts(now) { congestion::PATIENCE } else { lease });
         if !disk_stalled && std::mem::take(&mut pair.suspected) {
             self.events.push(PairEvent::SupportChanged(from));
         }
@@ -221,7 +230,15 @@ impl Pairs {
     pub fn on_reply(&mut self, from: NodeId, sequence: u64, support: SupportEpoch) {
         let counted = without_drift(self.options.lease, self.options.drift_ppm);
         let Some(pair) = self.pairs.get_mut(&from) else { return };
-        let Some(place) = pair.outstanding.iter().position(|(sent, _)| *sent == sequence) else { return };
+        let place = pair.outstanding.iter().position(|(sent, _)| *sent == sequence);
+        let is_late = match place {
+            Some(place) => pair.outstanding[place].1 + counted <= pair.beat_at + self.options.heartbeat,
+            None => pair.outstanding.len() == OUTSTANDING_MAX,
+        };
+        if is_late && !bugs::CONGESTION_TAKEN_FOR_FAILURE.is_planted() {
+            pair.congestion.on_late_answer(pair.beat_at);
+        }
+        let Some(place) = place else { return };
         let (_, sent_at) = pair.outstanding[place];
         pair.outstanding.drain(..=place);
         let before = pair.supported.map(|(epoch, _)| epoch);
@@ -254,6 +271,7 @@ impl Pairs {
             suspect_at: Some(now + lease),
             suspected: false,
             disk: DiskTimes::default(),
+            congestion: Congestion::default(),
         });
     }
 

@@ -298,6 +298,7 @@ impl<C: Command> Raft<C> {
         let lease = self.lease_holds(liveness);
         let next_check_at = now + self.quorum_patience();
         let is_delayed = !lease && self.is_quorum_behind_entries(liveness);
+        let is_congested = !lease && self.is_quorum_congested(liveness);
         self.maybe_extend_transfer(liveness);
         let State::Leader(leading) = &mut self.state else { return };
         for progress in leading.peers.values_mut() {
@@ -321,6 +322,7 @@ impl<C: Command> Raft<C> {
             }
             Some(false) => leading.transfer = None,
             None if check && !lease && leading.is_healing_voter() => leading.check_quorum_at = Some(next_check_at),
+            None if check && is_congested => leading.check_quorum_at = Some(next_check_at),
             None if check && is_delayed && leading.quorum_extensions < QUORUM_EXTENSIONS_MAX => {
                 leading.quorum_extensions += 1;
                 leading.check_quorum_at = Some(next_check_at);
@@ -341,6 +343,12 @@ impl<C: Command> Raft<C> {
             until > self.now && progress.reachable && (progress.epoch == Some(epoch) || progress.has_in_flight())
         };
         self.configuration().agreed(will_support) && !bugs::BUSY_LINK_ENDS_LEADERSHIP.is_planted()
+    }
+
+    /// Whether the nodes of a quorum answer late. Without a lease this leader admits no writes, which empties its links.
+    fn is_quorum_congested(&self, liveness: &dyn Liveness) -> bool {
+        let answers_late = |voter| liveness.is_congested(voter) && !liveness.is_suspected(voter);
+        self.configuration().agreed(|voter| voter == self.options.id || answers_late(voter))
     }
 
     /// The target of a transfer asks for votes when its own is durable. This leader does not compete with it before

@@ -76,6 +76,9 @@ impl Liveness for View<'_> {
     fn is_suspected(&self, peer: ReplicaId) -> bool {
         self.0.is_reported(node(number(peer)))
     }
+    fn is_congested(&self, peer: ReplicaId) -> bool {
+        self.0.is_congested(node(number(peer)))
+    }
     fn write_time(&self, replica: ReplicaId) -> Option<Duration> {
         self.0.disk(node(number(replica))).map(|disk| disk.write)
     }

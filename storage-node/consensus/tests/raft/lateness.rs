@@ -128,3 +128,48 @@ fn planted_busy_link_ends_leadership() {
         a_leader_waits_ten_seconds_for_a_new_support_epoch_behind_its_entries,
     );
 }
+
+/// For one second nothing of node 2 arrives, and then a heartbeat and an old answer do. Returns whether it was suspected.
+fn pass_congested_second(bench: &mut Bench) -> bool {
+    let mut heartbeats = Vec::new();
+    for _ in 0..10 {
+        bench.wait(LEASE / 3);
+        heartbeats.extend(bench.node.pairs.on_deadline(bench.now).into_iter().filter(|due| due.to == node(2)));
+    }
+    let was_suspected = bench.node.pairs.is_reported(node(2));
+    bench.node.pairs.on_reply(node(2), heartbeats[0].sequence, SUPPORT);
+    bench.promise(2);
+    was_suspected
+}
+
+#[test]
+fn a_leader_outlasts_congestion_and_still_notices_silence() {
+    let mut bench = leader_with_entries_in_flight();
+    // Until the congestion is known, the leader is idle and so does not need its lease.
+    for _ in 0..20 {
+        bench.wait(LEASE / 3);
+        bench.promised_by(&[2], SUPPORT);
+    }
+    for _ in 0..5 {
+        assert!(pass_congested_second(&mut bench));
+    }
+    for _ in 0..60 {
+        assert!(!pass_congested_second(&mut bench));
+        assert_eq!(bench.propose(5), Err(Refusal::NoLease));
+    }
+    for _ in 0..45 {
+        bench.wait(LEASE / 3);
+        bench.node.pairs.on_deadline(bench.now);
+    }
+    assert!(bench.node.pairs.is_reported(node(2)));
+    assert_ne!(bench.standing(), Standing::Leader);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn planted_congestion_taken_for_failure() {
+    holdfast_testkit_planted::must_find(
+        holdfast_storage_node_consensus::bugs::CONGESTION_TAKEN_FOR_FAILURE,
+        a_leader_outlasts_congestion_and_still_notices_silence,
+    );
+}

@@ -107,6 +107,10 @@ impl Liveness for View<'_> {
         self.directory.get(&peer).is_some_and(|node| self.pairs.is_reported(*node))
     }
 
+    fn is_congested(&self, peer: ReplicaId) -> bool {
+        self.directory.get(&peer).is_some_and(|node| self.pairs.is_congested(*node))
+    }
+
     fn write_time(&self, replica: ReplicaId) -> Option<Duration> {
         self.pairs.disk(*self.directory.get(&replica)?).map(|disk| disk.write)
     }

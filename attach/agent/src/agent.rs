@@ -14,7 +14,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use holdfast_attach_peers::{PeersError, clock};
+use holdfast_attach_peers::clock;
 use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
@@ -23,11 +23,11 @@ use self::controls::Controls;
 use self::workers::Workers;
 use crate::config::AgentConfig;
 use crate::device::host::DeviceHost;
-use crate::keeper_link::KeeperLinkError;
-use crate::record::{RecordDirectory, RecordError};
+use crate::error::AgentError;
+use crate::record::RecordDirectory;
 use crate::share::{Host, Share};
 use crate::shared_keeper::SharedKeeper;
-use crate::socket::{ServerSocket, SocketError};
+use crate::socket::ServerSocket;
 use crate::sys;
 use crate::tokens::{CONTROL, CONTROL_FIRST, KEEPER, SHUTDOWN, WAKER};
 use crate::worker::Stage;
@@ -38,28 +38,6 @@ const EVENTS: usize = 32;
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// How long an agent with `until_idle` waits for the next volume before it shuts down.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-
-#[derive(Debug, thiserror::Error)]
-pub enum AgentError {
-    #[error("volume {volume}: {detail}")]
-    Volume { volume: VolumeId, detail: String },
-    #[error(transparent)]
-    Socket(#[from] SocketError),
-    #[error(transparent)]
-    Record(#[from] RecordError),
-    #[error(transparent)]
-    Peers(#[from] PeersError),
-    #[error(transparent)]
-    Keeper(#[from] KeeperLinkError),
-    #[error("cannot {step}")]
-    Setup { step: &'static str, source: io::Error },
-    #[error("the event loop failed")]
-    Loop(#[source] io::Error),
-    #[error("a thread that serves volumes has ended; the lines above say why")]
-    WorkerEnded,
-    #[error("cannot get random numbers from the kernel: {0}")]
-    Random(getrandom::Error),
-}
 
 /// The agent of one host.
 pub struct Agent {
@@ -81,12 +59,6 @@ pub struct Agent {
     shutdown_deadline: Option<Timestamp>,
     /// Dropped last: the next agent starts when this one releases the lock.
     shared: Arc<Shared>,
-}
-
-impl AgentError {
-    pub(crate) fn setup(step: &'static str) -> impl Fn(io::Error) -> AgentError + Copy {
-        move |source| AgentError::Setup { step, source }
-    }
 }
 
 impl Agent {
@@ -237,10 +209,4 @@ fn watch_shutdown(socket: StdUnixStream, registry: &Registry) -> io::Result<mio:
     let mut socket = mio::net::UnixStream::from_std(socket);
     registry.register(&mut socket, SHUTDOWN, Interest::READABLE)?;
     Ok(socket)
-}
-
-pub(crate) fn random<const N: usize>() -> Result<[u8; N], AgentError> {
-    let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).map_err(AgentError::Random)?;
-    Ok(bytes)
 }

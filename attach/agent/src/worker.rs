@@ -22,8 +22,8 @@ use mio::{Events, Poll, Token, Waker};
 
 use self::commands::WaitingCommand;
 use self::shared::{Notice, Shared};
-use crate::agent::AgentError;
 use crate::device::Devices;
+use crate::error::AgentError;
 use crate::record::Recorder;
 use crate::tokens::{TRANSPORT, VOLUME_FIRST, VOLUME_TOKENS, WAKER};
 use crate::volume::Volume;

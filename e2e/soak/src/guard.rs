@@ -63,7 +63,7 @@ async fn supervise(home: &Home) -> Result<()> {
     command.env_clear().envs(env::var_os("PATH").map(|path| ("PATH", path)));
     // Otherwise backups would stall on a busy host, as they are meant to.
     command.env("HOLDFAST_BACKUP_KEEP_PRIORITY", "true");
-    // A thread that starts for a passing volume would look like a leak of descriptors.
+    // A thread that starts for a passing volume would count as a leak of descriptors.
     command.env("HOLDFAST_AGENT_THREADS", "2");
     let mut conductor = command.stdin(Stdio::null()).process_group(0).kill_on_drop(true).spawn()?;
     loop {

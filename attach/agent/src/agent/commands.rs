@@ -4,8 +4,9 @@ use holdfast_attach_control::{Code, Command, Failure};
 use holdfast_types::time::Timestamp;
 use serde_json::{Value, json};
 
-use super::{Agent, AgentError};
+use super::Agent;
 use crate::control::{Caller, wait_until};
+use crate::error::AgentError;
 use crate::share::Share;
 use crate::worker::Worker;
 use crate::worker::commands::{Goal, WaitingCommand};

@@ -5,8 +5,9 @@ use holdfast_attach_kernel::nbd_device;
 use holdfast_types::block::Geometry;
 use holdfast_types::time::Timestamp;
 
-use super::{Agent, AgentError};
+use super::Agent;
 use crate::device::host::DeviceHost;
+use crate::error::AgentError;
 use crate::keeper_link::{KeeperLinkError, LeftDevice};
 use crate::share::{Share, ShareNote};
 use crate::volume::device_slot::DeviceNote;

@@ -9,8 +9,9 @@ use holdfast_types::id::VolumeId;
 use holdfast_wire_share::file::DATA_BYTES_MAX;
 use holdfast_wire_share::message::SessionId;
 
-use super::{Agent, random};
+use super::Agent;
 use crate::keeper_link::LeftDevice;
+use crate::random::random;
 use crate::share::Share;
 
 impl Agent {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
 
-use super::AgentError;
+use crate::error::AgentError;
 use crate::worker::shared::Shared;
 use crate::worker::thread::WorkerThread;
 use crate::worker::{Stage, Worker};
@@ -41,9 +41,9 @@ impl Workers {
 
     /// The worker that has the volume, or that is to get it.
     pub fn choose(&mut self, volume: VolumeId) -> &WorkerThread {
-        let wanted_number = self.shared.placement().choose(volume, self.threads_max);
-        if wanted_number == self.count() {
-            match WorkerThread::start(wanted_number, Arc::clone(&self.shared), self.stage) {
+        let desired_number = self.shared.placement().choose(volume, self.threads_max);
+        if desired_number == self.count() {
+            match WorkerThread::start(desired_number, Arc::clone(&self.shared), self.stage) {
                 Ok(thread) => self.threads.push(thread),
                 Err(error) => tracing::warn!(%volume, %error, "cannot start another thread; the volume shares one"),
             }

@@ -10,7 +10,8 @@ use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::session::Instance;
 
 use super::Worker;
-use crate::agent::{AgentError, random};
+use crate::error::AgentError;
+use crate::random::random;
 use crate::tokens::VOLUME_TOKENS;
 use crate::volume::Volume;
 

@@ -8,8 +8,8 @@ use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
 
 use super::Worker;
-use crate::agent::AgentError;
 use crate::device::Device;
+use crate::error::AgentError;
 use crate::keeper_link::{KeeperLinkError, LeftDevice};
 use crate::volume::device_slot::DeviceNote;
 

@@ -31,12 +31,12 @@ pub(crate) struct Shared {
     pub record_directory: RecordDirectory,
 }
 
-/// What a worker tells the main thread.
+/// What a worker reports to the main thread.
 pub(crate) enum Notice {
     Answer(Caller, Result<Value, Failure>),
     /// The worker has connected to a storage node at this address.
     Reached(NodeAddress),
-    /// The worker was told to shut down, has answered every request, and has written every record. Sent once.
+    /// The worker was asked to shut down, has answered every request, and has written every record. Sent once.
     Drained,
     /// The thread of the worker has ended.
     Ended,

@@ -10,7 +10,7 @@ use mio::Waker;
 
 use super::shared::{Notice, Shared};
 use super::{Call, Stage, Worker};
-use crate::agent::AgentError;
+use crate::error::AgentError;
 use crate::tokens::wake;
 
 /// The thread ends when this is dropped.
@@ -65,7 +65,7 @@ impl WorkerThread {
 
 impl Drop for WorkerThread {
     fn drop(&mut self) {
-        // These fail only if the thread has ended already, and has said why.
+        // These fail only if the thread has ended already, and has logged why.
         let _ = self.call(|worker, _| worker.set_stage(Stage::Ended));
         let _ = self.thread.take().map(JoinHandle::join);
     }

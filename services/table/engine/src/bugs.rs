@@ -27,6 +27,8 @@ holdfast_testkit_planted::bugs! {
     TABLES_INDEX_NOT_FORWARDED,
     /// A transaction is carried out again although its token is known.
     TABLES_TOKEN_FORGOTTEN,
+    /// A restored store commits a transaction that its origin has cancelled.
+    TABLES_INHERITED_TRANSACTION_COMMITS,
     /// Parts from snapshots of different times are served together.
     TABLES_CHANNELS_NOT_COMPARED,
 }

@@ -57,6 +57,8 @@ pub struct Context {
     pub room: Room,
     /// A bit for each part that has taken no message for seconds.
     pub silent_parts: u32,
+    /// The number of the last transaction that an earlier opening has begun.
+    pub last_inherited_transaction: u64,
 }
 
 #[derive(Clone, Copy, Debug)]

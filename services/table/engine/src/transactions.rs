@@ -2,6 +2,9 @@
 //!
 //! It records the transaction and sends `Prepare`. With all votes, or when its holder finds them late, it decides: it sends `End`
 //! for each item, and stores the votes as the answer of the turn. A transaction within one part does all that in one call.
+//!
+//! Only the opening that has begun a transaction commits it. A later one may be that of a snapshot, whose origin has cancelled
+//! the transaction meanwhile and has reported that to the client.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -9,6 +12,7 @@ use std::ops::RangeInclusive;
 use holdfast_service_journal::row_key::{Encode, Span};
 use serde::{Deserialize, Serialize};
 
+use crate::bugs;
 use crate::encoding::encode;
 use crate::error::{Refusal, Reply, encode_refusal};
 use crate::messages::{Action, End, Message};
@@ -37,7 +41,9 @@ impl Part<'_> {
     fn decide(&mut self, number: u64, open: OpenTransaction) -> Reply<()> {
         let OpenTransaction { turn, only_reads, participants, .. } = open;
         let transaction = TransactionId { coordinator: self.context.part, number };
-        let commits = participants.iter().all(|participant| matches!(participant.vote, Some(Ok(_))));
+        let is_inherited = number <= self.context.last_inherited_transaction
+            && !bugs::TABLES_INHERITED_TRANSACTION_COMMITS.is_planted();
+        let commits = !is_inherited && participants.iter().all(|participant| matches!(participant.vote, Some(Ok(_))));
         let mut votes = Vec::new();
         for Participant { part, target, position, vote } in participants {
             self.send(part, Message::End(End { transaction, target, position, commits }))?;
@@ -45,7 +51,7 @@ impl Part<'_> {
         }
         // Otherwise the gateway has given up.
         if self.get(SLOTS, &(turn.session, turn.slot))?.is_some_and(|slot| slot.number == turn.number) {
-            let answer = encode_answer(Some(votes));
+            let answer = if is_inherited { encode_refusal(Refusal::Again) } else { encode_answer(Some(votes)) };
             // Without an effect it can be made anew, and its answer may have megabytes.
             let has_effect = commits && !only_reads;
             self.store_answer(turn, if has_effect { answer.clone() } else { encode_refusal(Refusal::Again) })?;

@@ -37,6 +37,8 @@ pub struct HeldPart<S> {
     holders: Arc<dyn Holders>,
     options: Options,
     opening: u64,
+    /// See [`Context::last_inherited_transaction`].
+    last_inherited_transaction: u64,
     date: Mutex<Date>,
     /// By the receiver.
     has_messages: [Notify; PARTS_MAX],
@@ -66,7 +68,8 @@ impl<S: Storage> HeldPart<S> {
     /// # Errors
     /// Its rows cannot be read.
     pub async fn open(storage: S, holders: Arc<dyn Holders>, options: Options) -> Result<Arc<Self>, Unanswered> {
-        let part = HeldPart {
+        let mut part = HeldPart {
+            last_inherited_transaction: 0,
             opening: storage.random(),
             storage,
             holders,
@@ -79,6 +82,7 @@ impl<S: Storage> HeldPart<S> {
         };
         let report = part.report().await.map_err(|error| Unanswered(error.to_string()))?;
         part.date.lock().ms = report.date_ms;
+        part.last_inherited_transaction = report.last_transaction;
         let busy_channels = report.channels.iter().filter(|(_, channel)| !channel.is_idle());
         busy_channels.for_each(|(receiver, _)| part.has_messages[usize::from(*receiver)].notify_one());
         Ok(Arc::new(part))
@@ -190,8 +194,16 @@ impl<S: Storage> HeldPart<S> {
         let now_ms = self.storage.now_ms();
         let date_ms = self.date.lock().advance(now_ms);
         let silent_parts = self.silent_parts.load(Ordering::Relaxed);
-        let context =
-            Context { part, volume, opening: self.opening, now_ms, date_ms, room: self.storage.room(), silent_parts };
+        let context = Context {
+            part,
+            volume,
+            opening: self.opening,
+            now_ms,
+            date_ms,
+            room: self.storage.room(),
+            silent_parts,
+            last_inherited_transaction: self.last_inherited_transaction,
+        };
         engine::execute(rows, context, request)
     }
 }

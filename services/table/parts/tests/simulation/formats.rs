@@ -33,8 +33,13 @@ fn a_store_of_the_format_1_opens_and_finishes_what_it_has_begun() {
             assert_eq!(all_ids(&client, &table, index).await, Vec::from_iter(1..15));
         }
         let items = read_pages(&client, &table, None, SCAN, 100).await.unwrap();
-        for attribute in ["first_sum", "second_sum"] {
-            assert_eq!(items.iter().filter(|item| item.get(attribute) == Some(&number(1))).count(), 2, "{attribute}");
+        // The undecided transaction is cancelled.
+        for (attribute, count) in [("first_sum", 2), ("second_sum", 0)] {
+            assert_eq!(
+                items.iter().filter(|item| item.get(attribute) == Some(&number(1))).count(),
+                count,
+                "{attribute}"
+            );
         }
         for item in items {
             assert_eq!(client.get(SERVER, &table, &key(id_of(&item))).await, Ok(Some(item)));

@@ -147,6 +147,7 @@ fn the_planted_bugs_are_found() {
         let test: fn() = match bug {
             engine::TABLES_OPENING_UNCHECKED => restores::messages_from_before_the_volumes_were_set_back_are_refused,
             engine::TABLES_CHANNELS_NOT_COMPARED => restores::parts_that_are_not_one_store_are_not_served,
+            engine::TABLES_INHERITED_TRANSACTION_COMMITS => restores::a_cancelled_transaction_is_in_no_snapshot,
             engine::TABLES_REFUSAL_NOT_STORED => moves::a_late_copy_of_a_refused_write_fails_when_the_item_has_come,
             engine::TABLES_STEP_FORGETS_VERSION => moves::items_that_move_before_they_are_in_a_new_index_get_into_it,
             engine::TABLES_OUTDATED_OWNERS_LEARNT => moves::owners_from_before_a_step_do_not_hide_its_range,

@@ -1,5 +1,7 @@
 //! Volumes from snapshots.
 
+use std::sync::Arc;
+
 use holdfast_table_engine::{AnyCall, Error};
 use holdfast_table_parts::{Freshness, Holders as _};
 use tokio::time::sleep;
@@ -64,6 +66,30 @@ pub fn messages_from_before_the_volumes_were_set_back_are_refused() {
         }
         assert_eq!(all_ids(&client, &table, Some(0)).await, [0; 0]);
         assert_at_rest(&world).await;
+    });
+}
+
+#[test]
+pub fn a_cancelled_transaction_is_in_no_snapshot() {
+    run(async {
+        let world = World::start(1, 2).await;
+        let client = world.client();
+        let table = create(&client, "a", Vec::new()).await;
+        sleep(SECOND).await;
+        // From this the client learns the owners.
+        assert_eq!(all_ids(&client, &table, None).await, [0; 0]);
+        world.state().loses = |_, call| matches!(call, AnyCall::Deliver(_));
+        let writes = (0..30).map(|id| (Arc::clone(&table), put_long(id, 1))).collect();
+        let (result, snapshot) = futures::join!(client.transact(SERVER, writes, None), async {
+            sleep(SECOND).await;
+            world.snapshot()
+        });
+        assert!(matches!(result, Err(Error::Throttled(_))), "{result:?}");
+
+        let restored = World::restore(2, snapshot).await;
+        sleep(20 * SECOND).await;
+        assert_eq!(all_ids(&restored.client(), &table, None).await, [0; 0]);
+        assert_at_rest(&restored).await;
     });
 }
 

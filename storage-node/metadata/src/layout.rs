@@ -4,6 +4,7 @@
 //! cost of a replica is what it adds to the cost of the whole layout, so a move to a cheaper disk lowers that, and moves
 //! come to an end. Only the leader uses this; nothing that is applied depends on it.
 
+mod partners;
 mod space;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,6 +53,7 @@ pub(crate) struct Subject<'a> {
     pub volume: Option<VolumeId>,
     pub weight: Weight,
     pub policy: &'a Policy,
+    catalogue: &'a Catalogue,
     spread: Spread,
     /// The disk that it is on.
     home: Option<DiskId>,
@@ -157,6 +159,7 @@ impl<'a> Layout<'a> {
             weight: Weight::of_promise(spec.size_bytes),
             policy,
             spread: spec.spread,
+            catalogue: self.catalogue,
             home: None,
             others: Vec::new(),
             rivals: self.rivals(None, policy),
@@ -172,6 +175,7 @@ impl<'a> Layout<'a> {
             weight: self.weight(placement),
             policy: placement.policy,
             spread: placement.spread,
+            catalogue: self.catalogue,
             home: placement.members.iter().find(is_subject).and_then(|member| member.disk),
             others: others.map(|member| (member.node, self.catalogue.nodes()[&member.node].zone.as_deref())).collect(),
             rivals: self.rivals(Some(placement.volume), placement.policy),
@@ -286,7 +290,8 @@ impl<'a> Subject<'a> {
     /// Orders the disks for a replica that needs one. The fill of a disk with much data does not rise by a promise, so
     /// this compares the fill itself.
     pub fn rank_of(&self, disk: &LaidDisk<'_>) -> (Cost, u32) {
-        (Cost { fill: disk.space.with(self.weight).fill(), ..self.cost_on(disk) }, disk.replicas)
+        let surcharge = partners::surcharge(self.catalogue, disk.node, self.others.iter().map(|(node, _)| *node));
+        (Cost { fill: disk.space.with(self.weight).fill() + surcharge, ..self.cost_on(disk) }, disk.replicas)
     }
 
     /// The other replicas in this zone.

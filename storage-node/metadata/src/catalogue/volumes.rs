@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
-use holdfast_types::id::{DiskId, ReplicaId, VolumeId};
+use holdfast_types::id::{DiskId, NodeId, ReplicaId, VolumeId};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{Member, Placed, Volume, VolumeState};
@@ -38,6 +38,8 @@ struct Sums {
     extra_bytes: usize,
     /// The number of clones of each volume that has some.
     clones: BTreeMap<VolumeId, u32>,
+    /// How many volumes a node shares with each other node; without zeroes.
+    partners: BTreeMap<NodeId, BTreeMap<NodeId, u32>>,
 }
 
 impl Volumes {
@@ -111,6 +113,13 @@ impl Volumes {
             || self.lent().and_then(|lent| lent.origin).is_some_and(|origin| origin.volume == id)
     }
 
+    /// The other nodes with which this one shares a volume.
+    pub fn partners(&self, node: NodeId) -> BTreeSet<NodeId> {
+        let of_lent =
+            self.lent().into_iter().flat_map(node_pairs).filter(|(one, _)| *one == node).map(|(_, other)| other);
+        self.sums.partners.get(&node).into_iter().flat_map(BTreeMap::keys).copied().chain(of_lent).collect()
+    }
+
     /// The encoded size of all keys, policies and counts of updates.
     pub fn extra_bytes(&self) -> usize {
         self.sums.extra_bytes + self.lent().map_or(0, extra_bytes)
@@ -141,6 +150,9 @@ impl Sums {
             *bytes += u128::from(volume.spec.size_bytes);
             *replicas += 1;
         }
+        for (one, other) in node_pairs(volume) {
+            *self.partners.entry(one).or_default().entry(other).or_default() += 1;
+        }
         self.extra_bytes += extra_bytes(volume);
         if let Some(origin) = volume.origin {
             *self.clones.entry(origin.volume).or_default() += 1;
@@ -157,14 +169,25 @@ impl Sums {
                 self.placed.remove(&disk);
             }
         }
-        self.extra_bytes -= extra_bytes(volume);
-        if let Some(origin) = volume.origin {
-            let clones = self.clones.get_mut(&origin.volume).expect("the volume was added");
-            *clones -= 1;
-            if *clones == 0 {
-                self.clones.remove(&origin.volume);
+        for (one, other) in node_pairs(volume) {
+            let partners = self.partners.get_mut(&one).expect("the volume was added");
+            count_down(partners, &other);
+            if partners.is_empty() {
+                self.partners.remove(&one);
             }
         }
+        self.extra_bytes -= extra_bytes(volume);
+        if let Some(origin) = volume.origin {
+            count_down(&mut self.clones, &origin.volume);
+        }
+    }
+}
+
+fn count_down<K: Ord>(counts: &mut BTreeMap<K, u32>, key: &K) {
+    let count = counts.get_mut(key).expect("the volume was added");
+    *count -= 1;
+    if *count == 0 {
+        counts.remove(key);
     }
 }
 
@@ -177,6 +200,12 @@ fn is_steady(volume: &Volume) -> bool {
 
 fn members(volume: &Volume) -> impl Iterator<Item = Member> {
     volume.members.iter().chain(volume.incoming()).map(|entry| entry.member)
+}
+
+/// Each in both orders.
+fn node_pairs(volume: &Volume) -> impl Iterator<Item = (NodeId, NodeId)> {
+    let pairs = members(volume).flat_map(move |one| members(volume).map(move |other| (one.node, other.node)));
+    pairs.filter(|(one, other)| one != other)
 }
 
 fn extra_bytes(volume: &Volume) -> usize {

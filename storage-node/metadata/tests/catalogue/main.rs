@@ -7,5 +7,6 @@ mod disks;
 mod events;
 mod formats;
 mod ids;
+mod partners;
 mod properties;
 mod scripts;

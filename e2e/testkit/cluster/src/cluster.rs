@@ -103,7 +103,9 @@ impl Cluster {
             status["server"].as_str().and_then(|server| server.rsplit_once(':')).context("it has no server")?;
         let mut urls: Vec<String> = serde_json::from_value(status["endpoints"].clone())?;
         urls.sort_by_key(|url| !url.contains(&format!("/{host}:")));
-        let holder = self.processes("serve").into_iter().find(|process| process.has_option("--address", host));
+        let is_holder =
+            |process: &Process| process.has_option("serve", "etcd") && process.has_option("--address", host);
+        let holder = self.processes("serve").into_iter().find(is_holder);
         Ok((urls, holder.context("its server has ended")?.pid))
     }
 

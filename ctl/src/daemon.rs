@@ -40,6 +40,7 @@ pub fn storage_node(options: StorageNode) -> Result<()> {
         device_classes: options.device_class,
         disk_class: options.disk_class.map(|class| class.trim().to_ascii_lowercase()),
         shards: options.shards,
+        network_threads: options.network_threads,
         listen: options.listen,
         api: options.api,
         advertise: options.advertise,

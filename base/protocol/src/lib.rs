@@ -11,7 +11,7 @@ pub mod wire;
 
 /// The newest protocol version of this build. In the transport's hello, both ends agree on the highest version that
 /// both support. A node that supports a version can read the log entries of that version and of all former ones.
-pub const PROTOCOL_VERSION: u16 = 10;
+pub const PROTOCOL_VERSION: u16 = 11;
 /// The oldest version that this build still supports.
 pub const PROTOCOL_VERSION_MIN: u16 = 1;
 

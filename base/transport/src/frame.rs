@@ -45,9 +45,10 @@ pub enum Class {
 
 impl Class {
     /// Most urgent first.
-    pub(crate) const ALL: [Class; 3] = [Class::Control, Class::Data, Class::Bulk];
+    pub const ALL: [Class; 3] = [Class::Control, Class::Data, Class::Bulk];
 
-    pub(crate) const fn index(self) -> usize {
+    /// Its place in [`Class::ALL`].
+    pub const fn index(self) -> usize {
         match self {
             Class::Control => 0,
             Class::Data => 1,
@@ -66,6 +67,11 @@ pub struct Frame {
 }
 
 impl Frame {
+    /// Whether no connection can carry it.
+    pub fn is_too_long(&self) -> bool {
+        self.meta.len() > META_BYTES_MAX || self.payload.len() > PAYLOAD_BYTES_MAX
+    }
+
     /// Bytes on the wire before encryption.
     pub fn wire_bytes(&self) -> usize {
         HEADER_BYTES + self.meta.len() + self.payload.len()

@@ -2,14 +2,16 @@
 //!
 //! Meta of a hello, little-endian, identifiers as their 16 bytes:
 //! ```text
-//!  0             2             4      5          8            24          40      48       49
-//!  +-------------+-------------+------+----------+------------+-----------+-------+--------+--------+
-//!  | version min | version max | role | features | cluster    | id        | boot  | length | holder |
-//!  +-------------+-------------+------+----------+------------+-----------+-------+--------+--------+
+//!  0             2             4      5          6      7   8         24   40     48       49
+//!  +-------------+-------------+------+----------+------+---+---------+----+------+--------+--------+
+//!  | version min | version max | role | features | side | 0 | cluster | id | boot | length | holder |
+//!  +-------------+-------------+------+----------+------+---+---------+----+------+--------+--------+
 //! ```
 //! A longer hello is accepted and its rest ignored, so that later versions can add fields. Cluster is zero if the
 //! sender does not know it. The holder is UTF-8, 1 to 253 bytes for a `node-agent` or a `service`, and empty for any other
 //! role. Like the role and the identifier, it must match the certificate.
+
+use std::num::NonZeroU8;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_types::id::ClusterId;
@@ -20,7 +22,7 @@ use crate::identity::{Bearer, HOLDER_BYTES_MAX, PeerIdentity, PeerRole};
 use crate::versions::Versions;
 
 const HELLO_BYTES: usize = 49;
-/// A bit of the first byte of the features. Receivers ignore the bits that they do not know.
+/// A bit of the features. Receivers ignore the bits that they do not know.
 const FEATURE_PIECES: u8 = 1;
 /// Several packets of the usual size, and almost a jumbo frame.
 const PROBE_BYTES: usize = 8 << 10;
@@ -35,6 +37,8 @@ pub(crate) struct Hello {
     pub boot: u64,
     /// The sender can receive frames in pieces.
     pub accepts_pieces: bool,
+    /// The sender opens a side connection with this number, beside one that it has already.
+    pub side: Option<NonZeroU8>,
 }
 
 impl Hello {
@@ -45,7 +49,8 @@ impl Hello {
         meta.put_u16_le(self.versions.max);
         meta.put_u8(self.bearer.peer.role.code());
         meta.put_u8(if self.accepts_pieces { FEATURE_PIECES } else { 0 });
-        meta.put_bytes(0, 2);
+        meta.put_u8(self.side.map_or(0, NonZeroU8::get));
+        meta.put_u8(0);
         meta.put_slice(&self.cluster.map_or([0; 16], ClusterId::to_bytes));
         meta.put_slice(&self.bearer.peer.id.to_be_bytes());
         meta.put_u64_le(self.boot);
@@ -60,7 +65,7 @@ impl Hello {
             meta.get(at..).and_then(<[u8]>::first_chunk::<N>).copied().ok_or(FrameError::Malformed)
         }
         let versions = Versions { min: u16::from_le_bytes(field(meta, 0)?), max: u16::from_le_bytes(field(meta, 2)?) };
-        let [role, features] = field(meta, 4)?;
+        let [role, features, side] = field(meta, 4)?;
         let role = PeerRole::from_code(role).ok_or(FrameError::Malformed)?;
         let cluster = ClusterId::from_bytes(field(meta, 8)?);
         let id = u128::from_be_bytes(field(meta, 24)?);
@@ -73,7 +78,14 @@ impl Hello {
             return Err(FrameError::Malformed);
         }
         let bearer = Bearer { peer: PeerIdentity { role, id }, holder: named.then(|| holder.into()) };
-        Ok(Hello { versions, bearer, cluster, boot, accepts_pieces: features & FEATURE_PIECES != 0 })
+        Ok(Hello {
+            versions,
+            bearer,
+            cluster,
+            boot,
+            accepts_pieces: features & FEATURE_PIECES != 0,
+            side: NonZeroU8::new(side),
+        })
     }
 }
 
@@ -147,6 +159,7 @@ mod tests {
             cluster: ClusterId::from_bytes([0xcc; 16]),
             boot: 0x0405,
             accepts_pieces: false,
+            side: None,
         }
     }
 
@@ -158,6 +171,7 @@ mod tests {
         assert_eq!(Hello::decode(&frame.meta), Ok(hello(PeerRole::Agent, 0x0a0b)));
         let with_pieces = Hello { accepts_pieces: true, ..hello(PeerRole::Agent, 0x0a0b) };
         assert_eq!(with_pieces.encode().meta[5..8], [1, 0, 0]);
+        assert_eq!(Hello { side: NonZeroU8::new(3), ..with_pieces }.encode().meta[5..8], [1, 3, 0]);
         let longer = [&frame.meta[..], b"later"].concat();
         assert_eq!(Hello::decode(&longer), Ok(hello(PeerRole::Agent, 0x0a0b)));
         let holder = hello(PeerRole::NodeAgent, 0x0a0b);

@@ -46,7 +46,8 @@ pub use memory::{RINGS_FROM, SHARED_MEMORY_FROM, SharedPayloads};
 pub use outbox::QueueBytes;
 pub use tls::TlsConfigs;
 pub use transport::{
-    ConnectionId, LARGE_LOST, Options, PROBES_FROM, SendError, Transport, TransportError, TransportEvent,
+    ConnectionId, LARGE_LOST, MovedConnection, Options, PROBES_FROM, SendError, Transport, TransportError,
+    TransportEvent,
 };
 pub use versions::Versions;
 pub use waiter::Waiter;

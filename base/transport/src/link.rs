@@ -6,6 +6,7 @@
 //! ignored, the rest of the queue and the farewell are sent).
 
 use std::io::IoSlice;
+use std::num::NonZeroU8;
 use std::os::fd::OwnedFd;
 use std::time::SystemTime;
 
@@ -43,6 +44,7 @@ pub(crate) struct Peer {
     pub version: u16,
     pub boot: u64,
     pub cluster: Option<ClusterId>,
+    pub side: Option<NonZeroU8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -275,6 +277,16 @@ impl Link {
         self.tls.is_none()
     }
 
+    /// The number of a side connection. The end that has accepted it knows that after the greeting.
+    pub fn side(&self) -> Option<NonZeroU8> {
+        self.hello.side
+    }
+
+    /// Only before the greeting.
+    pub fn set_side(&mut self, side: Option<NonZeroU8>) {
+        self.hello.side = side;
+    }
+
     /// Sends our hello once TLS is established. A peer that is not the expected one gets none: it must not believe that
     /// we are connected.
     fn greet_if_secure(&mut self) -> Result<(), CloseReason> {
@@ -313,8 +325,9 @@ impl Link {
                 if self.shares.is_some() && version >= SHARED_MEMORY_FROM {
                     (self.own_region, self.descriptor) = Region::create(version >= RINGS_FROM).ok().unzip();
                 }
+                self.hello.side = self.hello.side.or(theirs.side);
                 let Hello { bearer, boot, cluster, .. } = theirs;
-                on_event(LinkEvent::Connected(Peer { bearer, version, boot, cluster }));
+                on_event(LinkEvent::Connected(Peer { bearer, version, boot, cluster, side: self.side() }));
                 Ok(())
             }
             (Stage::Open, KIND_PROBE) => {

@@ -25,6 +25,12 @@ pub struct QueueBytes {
     pub bulk: usize,
 }
 
+impl QueueBytes {
+    pub fn of(self, class: Class) -> usize {
+        [self.control, self.data, self.bulk][class.index()]
+    }
+}
+
 impl Default for QueueBytes {
     /// Enough for a second of heartbeats and votes, sixteen of the longest requests, and two of the longest frames.
     fn default() -> QueueBytes {

@@ -11,15 +11,17 @@
 
 mod connection;
 mod operations;
+mod siblings;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::num::NonZeroU8;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
 use holdfast_types::id::ClusterId;
@@ -27,9 +29,10 @@ use mio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use mio::{Interest, Registry, Token};
 
 use self::connection::{Connection, Phase, Progress, Shared};
+pub use self::siblings::MovedConnection;
 use crate::bugs;
 use crate::close::CloseReason;
-use crate::frame::{Class, Frame, KIND_MIN, META_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use crate::frame::{Class, Frame, KIND_MIN};
 use crate::hello::{Demands, Hello};
 use crate::identity::PeerIdentity;
 use crate::link::Link;
@@ -130,6 +133,8 @@ pub enum TransportEvent {
         cluster: Option<ClusterId>,
         /// Large packets got lost on the way there, so that both ends send small ones only.
         is_narrow: bool,
+        /// The number that either end has passed to [`Transport::connect_side`].
+        side: Option<NonZeroU8>,
     },
     Frame {
         connection: ConnectionId,
@@ -206,8 +211,8 @@ pub struct Transport {
     greetings: BTreeSet<(u64, usize)>,
     /// Slots that need a turn without an event, such as those with more input than one turn reads; each at most once.
     unread: VecDeque<usize>,
-    /// For each address, the successive connections on which greetings passed and larger packets did not.
-    lost_large: BTreeMap<SocketAddr, u32>,
+    /// For each address, the successive connections on which greetings passed and larger packets did not. Siblings share it.
+    lost_large: Arc<Mutex<BTreeMap<SocketAddr, u32>>>,
     /// Connections with frames queued since the last flush.
     unflushed: BTreeSet<usize>,
     /// Connections whose input arrives in shared memory.
@@ -230,7 +235,7 @@ impl Transport {
             timers: BTreeSet::new(),
             greetings: BTreeSet::new(),
             unread: VecDeque::new(),
-            lost_large: BTreeMap::new(),
+            lost_large: Arc::default(),
             unflushed: BTreeSet::new(),
             in_rings: BTreeSet::new(),
             shared: Shared::new(),
@@ -305,11 +310,34 @@ impl Transport {
 
     /// Leads to `Connected` or `Closed`. With `expected`, any other peer that answers there is refused.
     pub fn connect(&mut self, address: SocketAddr, expected: Option<PeerIdentity>, now: Duration) -> ConnectionId {
-        let is_narrow = self.lost_large.get(&address).is_some_and(|count| *count >= LOST_LARGE_MAX);
+        self.connect_tcp(address, expected, None, now)
+    }
+
+    /// Like `connect`, for a further connection to a peer. Both owners get its number; a peer of a version without side
+    /// connections would not.
+    pub fn connect_side(
+        &mut self,
+        address: SocketAddr,
+        expected: PeerIdentity,
+        side: NonZeroU8,
+        now: Duration,
+    ) -> ConnectionId {
+        self.connect_tcp(address, Some(expected), Some(side), now)
+    }
+
+    fn connect_tcp(
+        &mut self,
+        address: SocketAddr,
+        expected: Option<PeerIdentity>,
+        side: Option<NonZeroU8>,
+        now: Duration,
+    ) -> ConnectionId {
+        let is_narrow = self.lost_large().get(&address).is_some_and(|count| *count >= LOST_LARGE_MAX);
         let stream = if is_narrow { connect_narrow(address) } else { TcpStream::connect(address) };
         let id = self.connect_stream(stream.map(Stream::Tcp), Some(address), expected, now);
         if let Some(Slot::Connection(connection)) = self.slots.get_mut(id.slot) {
             connection.is_narrow = is_narrow;
+            connection.link.set_side(side);
         }
         id
     }
@@ -383,6 +411,7 @@ impl Transport {
             cluster: self.options.cluster,
             boot: self.options.boot,
             accepts_pieces: true,
+            side: None,
         };
         let session = match (&stream, connecting) {
             (Stream::Unix(_), _) => None,
@@ -497,7 +526,7 @@ impl Transport {
     /// If the kind is below [`KIND_MIN`]: those are the transport's own.
     pub fn send(&mut self, connection: ConnectionId, class: Class, frame: Frame) -> Result<(), SendError> {
         assert!(frame.kind >= KIND_MIN, "frame kind {} is the transport's own", frame.kind);
-        if frame.meta.len() > META_BYTES_MAX || frame.payload.len() > PAYLOAD_BYTES_MAX {
+        if frame.is_too_long() {
             return Err(SendError::TooLong);
         }
         let Some(Slot::Connection(open)) = self.slots.get_mut(connection.slot) else { return Err(SendError::Closed) };
@@ -626,16 +655,22 @@ impl Transport {
     /// Records whether large packets reach the address of a connection that this end opened: an overlay network with a
     /// wrong MTU carries greetings and heartbeats, and drops the rest.
     fn note_large_packets(&mut self, connection: &Connection, reason: &CloseReason) {
-        let Some(address) = connection.address.filter(|_| connection.connects && !connection.is_narrow) else { return };
+        // Side connections end together, so a single dead host would count several times.
+        let counts = connection.connects && !connection.is_narrow && connection.link.side().is_none();
+        let Some(address) = connection.address.filter(|_| counts) else { return };
         let lasted = connection.opened_at.map(|at| self.now.saturating_sub(at));
         let unheard = connection.link.lacks_probe() && lasted.is_some_and(|lasted| lasted >= PROBE_WITHIN);
         let unacknowledged = matches!(reason, CloseReason::Lost { kind: io::ErrorKind::TimedOut });
         if lasted.is_some() && (unheard || unacknowledged) {
-            *self.lost_large.entry(address).or_default() += 1;
+            *self.lost_large().entry(address).or_default() += 1;
         } else {
             // The peer does not answer at all, or large packets pass.
-            self.lost_large.remove(&address);
+            self.lost_large().remove(&address);
         }
+    }
+
+    fn lost_large(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, u32>> {
+        self.lost_large.lock().expect("no holder panics")
     }
 
     /// Keeps the connection until the peer has read the close frame, if there is one to send and a peer to read it.
@@ -653,17 +688,21 @@ impl Transport {
     }
 
     fn release(&mut self, slot: usize, mut connection: Box<Connection>) {
-        self.set_timer(slot, &mut connection, None);
-        self.greetings.remove(&(connection.id.serial, slot));
-        self.unread.retain(|unread| *unread != slot);
-        self.unflushed.remove(&slot);
-        self.in_rings.remove(&slot);
+        self.vacate(slot, &mut connection);
         // Fails only for a socket that was never registered; closing it removes it in any case.
         let _ = self.registry.deregister(connection.stream.source());
         self.shared.reclaim(&mut connection);
         if let Some(operations) = &mut self.shared.operations {
             operations.cancel(connection.id, connection.stream);
         }
+    }
+
+    fn vacate(&mut self, slot: usize, connection: &mut Connection) {
+        self.set_timer(slot, connection, None);
+        self.greetings.remove(&(connection.id.serial, slot));
+        self.unread.retain(|unread| *unread != slot);
+        self.unflushed.remove(&slot);
+        self.in_rings.remove(&slot);
         self.slots[slot] = Slot::Free;
         self.free.insert(slot);
     }

@@ -56,6 +56,11 @@ pub struct StorageNode {
     /// Each shard has an equal part of the device, and a replica has to fit into one part. A device keeps its number.
     #[arg(long, value_name = "NUMBER", env = "HOLDFAST_SHARDS")]
     pub shards: Option<NonZeroU8>,
+    /// Threads that encrypt, send and receive; with 0, one thread does that beside its other work
+    ///
+    /// The default is one for each disk or shard, and at most half of the cores; 0 if that is fewer than two.
+    #[arg(long, value_name = "NUMBER", env = "HOLDFAST_NETWORK_THREADS")]
+    pub network_threads: Option<u8>,
     /// Never ask the kernel for transparent huge pages
     #[arg(long, env = "HOLDFAST_NO_HUGE_PAGES", value_parser = clap::builder::BoolishValueParser::new())]
     pub no_huge_pages: bool,

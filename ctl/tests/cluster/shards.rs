@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, holdfast, wait_for};
+use crate::harness::{Cluster, holdfast, signal, temporary_directory, wait_for};
 use crate::model::Model;
 use crate::rot::{dev, disk};
 use crate::workload::{End, Workload, verify};
@@ -25,7 +25,12 @@ fn three(cluster: &Cluster, node: &str, state: &str) -> Vec<Value> {
 }
 
 pub fn start(options: &[&str]) -> Cluster {
-    let cluster = Cluster::start(&[&["--shards", "3"], options].concat());
+    start_with_network_threads("0", options)
+}
+
+fn start_with_network_threads(count: &'static str, options: &[&str]) -> Cluster {
+    let options = [&["--shards", "3"], options].concat();
+    let cluster = Cluster::start_in(temporary_directory(), &options, &[("HOLDFAST_NETWORK_THREADS", count)]);
     cluster.nodes().iter().for_each(|node| drop(three(&cluster, node, "active")));
     cluster
 }
@@ -85,6 +90,28 @@ fn the_volumes_of_all_shards_survive_a_power_failure_and_an_erased_device() {
         let output = holdfast().args(["disk", verb]).arg(disk(&cluster, NODE)).output().expect("holdfast runs");
         assert_eq!(String::from_utf8_lossy(&output.stdout).matches(expected).count(), count, "{output:?}");
     }
+}
+
+#[test]
+fn busy_shards_get_side_connections_again_after_a_node_was_stopped_and_killed() {
+    let cluster = start_with_network_threads("2", &[]);
+    create_volumes(&cluster, "3");
+    let workloads = VOLUMES.map(|volume| write(&cluster, volume));
+    let side_connections = || -> usize {
+        cluster.nodes().iter().map(|node| cluster.log(node).matches("has a side connection").count()).sum()
+    };
+    for node in cluster.nodes() {
+        let pid = cluster.pid(&node);
+        signal(pid, libc::SIGSTOP);
+        workloads.iter().for_each(|workload| workload.wait_completed(300));
+        let former_count = side_connections();
+        cluster.wait_restart(&node, cluster.kill(&node));
+        VOLUMES.iter().for_each(|volume| cluster.wait_healthy(volume, &node));
+        wait_for("a side connection opens", || (side_connections() > former_count).then_some(()));
+    }
+    VOLUMES.iter().zip(workloads).for_each(|(volume, workload)| finish(&cluster, volume, workload));
+    dev(&cluster, "stop", NODE);
+    assert!(!cluster.log(NODE).contains("network thread"), "{}", cluster.log(NODE));
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! `--scale shards`: the same load on disks with one shard and with several, and with as many threads of the agent.
+//! `--scale shards`: the same load on disks with one shard and with several, and with as many network threads and threads
+//! of the agent.
 //!
 //! More threads than cores cannot be faster. So this also reports the processor time of the busiest thread for each
 //! operation: a host with a core for each thread can do as many operations per second as that thread.
@@ -17,7 +18,6 @@ use crate::jobs::{JOBS, Job};
 use crate::processes::{output, thread_seconds};
 use crate::targets::over_nbd;
 use crate::turns::in_turn;
-use crate::volume::start_cluster;
 
 const SHARDS: [&str; 3] = ["1", "2", "4"];
 const VOLUMES: usize = 8;
@@ -85,8 +85,10 @@ impl Clocks {
 
 impl Sharded {
     fn start(dir: &Path, holdfast: &Path, shards: &'static str) -> Result<Sharded> {
-        let mut cluster = start_cluster(dir, holdfast, 2048, &["--shards", shards])?;
-        cluster.environment.push(("HOLDFAST_AGENT_THREADS", shards));
+        let network_threads = if shards == "1" { "0" } else { shards };
+        let environment = [("HOLDFAST_AGENT_THREADS", shards), ("HOLDFAST_NETWORK_THREADS", network_threads)];
+        let options = ["--disk-size", "2GiB", "--shards", shards];
+        let cluster = Cluster::start_in(tempfile::tempdir_in(dir)?, holdfast, &options, &environment)?;
         let shards: usize = shards.parse()?;
         let disks = || cluster.run(&["disk", "list"]).map_or(0, |list| list.matches(" active ").count());
         wait_for("each shard has its disk", || (disks() == 3 * shards).then_some(()).context("some are missing"))?;

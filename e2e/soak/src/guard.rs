@@ -60,7 +60,7 @@ async fn supervise(home: &Home) -> Result<()> {
     let mut command = Command::new(env::current_exe()?);
     command.args(env::args_os().skip(1)).arg("--home").arg(&home.directory);
     // No variable of the caller leads a command to another cluster or backup store.
-    command.env_clear().envs(env::var_os("PATH").map(|path| ("PATH", path)));
+    command.env_clear().envs(env::vars_os().filter(|(name, _)| name == "PATH" || name == "HOLDFAST_NETWORK_THREADS"));
     // Otherwise backups would stall on a busy host, as they are meant to.
     command.env("HOLDFAST_BACKUP_KEEP_PRIORITY", "true");
     // A thread that starts for a passing volume would count as a leak of descriptors.

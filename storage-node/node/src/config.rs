@@ -55,6 +55,8 @@ pub struct Config {
     pub disk_class: Option<String>,
     /// Most shards for which an empty device is formatted; `None`: one.
     pub shards: Option<NonZeroU8>,
+    /// Threads that serve the open connections; `None`: as many as suit the disks and the cores.
+    pub network_threads: Option<u8>,
     /// Where other nodes and the hosts that attach volumes connect.
     pub listen: SocketAddr,
     /// Where the control API listens.
@@ -272,6 +274,7 @@ pub(crate) mod tests {
             reserved_devices: None,
             disk_bytes: DISK_BYTES_MIN,
             shards: None,
+            network_threads: None,
             listen: ([127, 0, 0, 1], 1).into(),
             api: ([127, 0, 0, 1], 2).into(),
             advertise: None,

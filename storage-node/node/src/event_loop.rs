@@ -5,6 +5,7 @@
 //! of further disks (a waker). That is the disk's io_uring if it has one, and otherwise an `epoll`. After each wake-up the loop
 //! collects the events, steps the shard, and carries out the effects.
 
+use std::num::NonZeroUsize;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
@@ -23,6 +24,7 @@ use tokio::sync::oneshot;
 
 use crate::change_feed::{self, ChangeFeed, ChangePublisher};
 use crate::config::Config;
+use crate::connections::Connections;
 use crate::control::{Answer, Call, DiskState};
 use crate::disk_thread::{self, DiskThread};
 use crate::disks::Disks;
@@ -30,7 +32,7 @@ use crate::live::Live;
 use crate::peers::Peers;
 use crate::served::HAND_OVER_WITHIN;
 use crate::sockets::Sockets;
-use crate::{clock, random_bytes};
+use crate::{clock, network_thread, random_bytes};
 
 const WAKER: Token = Token(0);
 const DISK: Token = Token(1);
@@ -166,8 +168,11 @@ impl EventLoop {
         for shard in [&first].into_iter().chain(&others).filter_map(|served| served.shard()) {
             tracing::info!(node = %self.node, %cluster, disk = %shard.superblock().disk, %listen, "serving");
         }
-        // With several shards for a device, the sockets are the limit: they get a thread of their own.
-        let first = if first.disk.place().part == Part::WHOLE {
+        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let network_threads =
+            self.config.network_threads.map_or(network_thread::default_count(1 + others.len(), cores), usize::from);
+        // With several shards for a device or with network threads, this thread is the limit, and gets no disk.
+        let first = if first.disk.place().part == Part::WHOLE && network_threads == 0 {
             let registry = self.poll.registry();
             registry.register(&mut SourceFd(&first.disk.fd()), DISK, Interest::READABLE).context("watch the disk")?;
             if let Some(uring) = first.disk.share_uring() {
@@ -182,7 +187,8 @@ impl EventLoop {
         let others =
             others.into_iter().map(|served| DiskThread::start(served, sender.clone(), Arc::clone(&self.waker)));
         let others = others.collect::<Result<Vec<DiskThread>>>()?;
-        let sockets = Sockets { transport, peers, metadata_leader: None };
+        let connections = Connections::start(transport, network_threads, &self.waker)?;
+        let sockets = Sockets { connections, peers, metadata_leader: None };
         self.live = Some(Live::new(self.node, cluster, first, others, results, sockets));
         Ok(())
     }
@@ -197,7 +203,7 @@ impl EventLoop {
         while !self.is_done() {
             let deadline = [self.live.as_ref().and_then(Live::deadline), self.stop_at].into_iter().flatten().min();
             let timeout = deadline.map(|at| at.since(clock::now()));
-            let transport = self.live.as_mut().map(|live| &mut live.sockets.transport);
+            let transport = self.live.as_mut().map(|live| &mut live.sockets.connections.transport);
             match self.waiter.wait(&mut self.poll, &mut readiness, transport, timeout) {
                 Err(error) if error.kind() != std::io::ErrorKind::Interrupted => return Err(error).context("epoll"),
                 _ => {}
@@ -234,7 +240,7 @@ impl EventLoop {
                     Answer::Done
                 }
                 (Call::Credentials(credentials), Some(live)) => {
-                    match live.sockets.transport.set_identity(credentials.0, credentials.1) {
+                    match live.sockets.connections.set_identity(&credentials.0, &credentials.1) {
                         Ok(()) => Answer::Done,
                         Err(error) => Answer::Refused(error.to_string()),
                     }

@@ -1,6 +1,6 @@
 //! The storage node: one data thread (sockets, the first disk and its shard), one more for each further disk, and one
-//! control thread (gRPC). A device is one disk, or several if it was formatted for several shards. This crate connects the
-//! parts and makes no decisions.
+//! control thread (gRPC). With several disks and enough cores, network threads serve the open connections. A device is one disk,
+//! or several if it was formatted for several shards. This crate connects the parts and makes no decisions.
 
 mod addresses;
 mod api;
@@ -8,6 +8,7 @@ mod change_feed;
 mod claims;
 mod clock;
 mod config;
+mod connections;
 mod control;
 mod devices;
 mod disk;
@@ -17,6 +18,7 @@ mod disks;
 mod event_loop;
 mod live;
 mod medium;
+mod network_thread;
 mod peers;
 mod records;
 pub mod recover;

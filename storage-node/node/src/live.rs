@@ -1,10 +1,12 @@
 //! [`Live`]: what a node has once it belongs to a cluster. It moves messages between the sockets, the router and the
 //! shards of the node's disks.
 //!
-//! The shard of the first disk is on this thread, unless its device has several. All others have threads of their own.
+//! The shard of the first disk is on this thread, unless its device has several or the node has network threads. All others
+//! have threads of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
 use anyhow::{Context, Result, bail};
@@ -83,10 +85,10 @@ impl Live {
     }
 
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
-        let transport = self.sockets.transport.deadline().map(|since_boot| Timestamp::ZERO + since_boot);
+        let transport = self.sockets.connections.transport.deadline().map(|since_boot| Timestamp::ZERO + since_boot);
         let shard = self.shard().and_then(Shard::deadline);
         let backlog = (!self.events.is_empty()).then_some(Timestamp::ZERO);
-        [backlog, shard, transport, self.sockets.peers.deadline()].into_iter().flatten().min()
+        [backlog, shard, transport, self.router.deadline(), self.sockets.peers.deadline()].into_iter().flatten().min()
     }
 
     /// The hosts whose agents are connected.
@@ -112,9 +114,9 @@ impl Live {
     /// Handles what has happened since the last turn. `disk_ready`: the first disk has completed operations.
     ///
     /// # Errors
-    /// The address book cannot be written, or the thread of a disk has ended.
+    /// The address book cannot be written, or a network thread has ended.
     pub(crate) fn turn(&mut self, readiness: &Events, disk_ready: bool, publisher: &ChangePublisher) -> Result<()> {
-        self.receive_frames(readiness);
+        self.receive_frames(readiness)?;
         self.take_results(publisher)?;
         let mut effects = std::mem::take(&mut self.effects);
         for round in 1..=ROUNDS_MAX {
@@ -123,7 +125,7 @@ impl Live {
             if let Some(number) = self.first.as_ref().map(|first| first.number) {
                 self.carry_out(number, &mut effects, publisher)?;
             }
-            self.sockets.peers.connect_due(&mut self.sockets.transport, now);
+            self.sockets.peers.connect_due(&mut self.sockets.connections.transport, now);
             self.flush(now);
             self.deliver();
             let Some(first) = &mut self.first else { break };
@@ -131,7 +133,7 @@ impl Live {
             first.disk.submit(&mut effects.device);
             // After the other nodes were notified that this node leads no more: a broken disk may take long.
             if let Some(reason) = effects.failed.take() {
-                self.sockets.transport.send_now().context("io_uring")?;
+                self.sockets.connections.transport.send_now().context("io_uring")?;
                 first.disk.fail(reason);
             }
             if !first.disk.is_ready() {
@@ -169,15 +171,15 @@ impl Live {
             return Ok(());
         };
         first.disk.submit(&mut effects.device);
-        self.sockets.transport.submit().context("io_uring")
+        self.sockets.connections.transport.submit().context("io_uring")
     }
 
     /// Writes to the sockets as long as they take more, and starts the reads for which that makes space.
     fn flush(&mut self, now: Timestamp) {
         self.router.fill_connections(&mut self.sockets, now);
-        self.sockets.transport.flush();
+        self.sockets.connections.flush();
         while self.router.fill_connections(&mut self.sockets, now) {
-            self.sockets.transport.flush();
+            self.sockets.connections.flush();
         }
     }
 
@@ -223,7 +225,7 @@ impl Live {
     /// Records the clean shutdown on all disks.
     pub(crate) fn close(mut self) -> Result<()> {
         // The last messages leave before the disks are waited for. If that fails, the other nodes notice the end anyway.
-        let _ = self.sockets.transport.send_now();
+        let _ = self.sockets.connections.transport.send_now();
         // Otherwise a thread would wait for this one to take its effects.
         drop(self.results);
         let first = self.first.map_or(Ok(()), Served::close);
@@ -231,42 +233,37 @@ impl Live {
         others.into_iter().fold(first, Result::and)
     }
 
-    fn receive_frames(&mut self, readiness: &Events) {
+    fn receive_frames(&mut self, readiness: &Events) -> Result<()> {
         let now = clock::now();
-        for event in readiness {
-            if self.sockets.transport.owns(event.token()) {
-                self.sockets.transport.on_ready(event, clock::since_boot(now));
-            }
-        }
-        self.sockets.transport.on_deadline(clock::since_boot(now));
-        while let Some(event) = self.sockets.transport.poll() {
-            if !self.sockets.peers.maybe_refuse(&event, &mut self.sockets.transport, now) {
+        self.sockets.connections.receive(readiness, clock::since_boot(now))?;
+        while let Some(event) = self.sockets.connections.poll() {
+            if !self.sockets.peers.maybe_refuse(&event, &mut self.sockets.connections, now) {
                 self.on_transport_event(now, event);
             }
         }
+        Ok(())
     }
 
     fn on_transport_event(&mut self, now: Timestamp, event: TransportEvent) {
         match event {
-            TransportEvent::Connected { connection, identity, holder, version, is_narrow, .. } => {
-                match (identity.role, NodeId::from_bytes(identity.id.to_be_bytes()), holder) {
-                    (PeerRole::Node, Some(node), _) => {
-                        self.sockets.peers.on_connected(node, connection);
-                        self.sockets.peers.note_width(node, is_narrow);
-                        self.router.on_node_connected(&mut self.sockets, connection, node, version);
+            TransportEvent::Connected { connection, identity, holder, version, is_narrow, side, .. } => {
+                let node = NodeId::from_bytes(identity.id.to_be_bytes()).filter(|_| identity.role == PeerRole::Node);
+                if let Some(node) = node {
+                    self.sockets.connections.move_to_thread(connection, Some(node), clock::since_boot(now));
+                    if let Some(side) = side {
+                        return self.router.on_side_connected(&mut self.sockets, connection, node, side);
                     }
-                    (PeerRole::Agent | PeerRole::Admin, ..) => {
-                        self.router.on_client_connected(connection, ClientRole::Agent)
-                    }
-                    (PeerRole::NodeAgent, _, Some(holder)) => {
-                        self.router.on_client_connected(connection, ClientRole::NodeAgent(holder));
-                    }
-                    (PeerRole::Service, _, Some(pool)) => {
-                        self.router.on_client_connected(connection, ClientRole::Service(pool));
-                    }
-                    (role @ (PeerRole::Node | PeerRole::NodeAgent | PeerRole::Mover | PeerRole::Service), ..) => {
-                        self.sockets.transport.refuse(connection, &CloseReason::RoleNotAllowed { role });
-                    }
+                    self.sockets.peers.on_connected(node, connection);
+                    self.sockets.peers.note_width(node, is_narrow);
+                    self.router.on_node_connected(&mut self.sockets, connection, node, version);
+                } else if let Some(role) = client_role(identity.role, holder) {
+                    self.sockets.connections.move_to_thread(connection, None, clock::since_boot(now));
+                    self.router.on_client_connected(connection, role);
+                } else {
+                    self.sockets
+                        .connections
+                        .transport
+                        .refuse(connection, &CloseReason::RoleNotAllowed { role: identity.role });
                 }
             }
             TransportEvent::Frame { connection, frame: Frame { kind, meta, payload } } => {
@@ -274,7 +271,7 @@ impl Live {
             }
             TransportEvent::Closed { connection, reason, .. } => {
                 self.sockets.peers.on_closed(connection, &reason, now);
-                self.router.on_closed(connection);
+                self.router.on_closed(&mut self.sockets, connection);
             }
             // Every turn fills the connections that have space.
             TransportEvent::Writable { .. } => {}
@@ -284,8 +281,8 @@ impl Live {
     /// The present connection ends first, or the peer would take a second host for a copy of this node.
     pub(crate) fn reconnect(&mut self, node: NodeId, address: SocketAddr) {
         if let Some(connection) = self.sockets.peers.redirect(node, address, clock::now()) {
-            self.sockets.transport.close(connection);
-            self.router.on_closed(connection);
+            self.sockets.connections.close(connection);
+            self.router.on_closed(&mut self.sockets, connection);
         }
     }
 
@@ -330,5 +327,14 @@ impl Live {
             self.learn(&effects.addresses)?;
         }
         Ok(())
+    }
+}
+
+fn client_role(role: PeerRole, holder: Option<Arc<str>>) -> Option<ClientRole> {
+    match role {
+        PeerRole::Agent | PeerRole::Admin => Some(ClientRole::Agent),
+        PeerRole::NodeAgent => holder.map(ClientRole::NodeAgent),
+        PeerRole::Service => holder.map(ClientRole::Service),
+        PeerRole::Node | PeerRole::Mover => None,
     }
 }

@@ -1,11 +1,12 @@
-//! [`Peers`]: one connection to every known node, opened again when it is lost.
+//! [`Peers`]: one main connection to every known node, opened again when it is lost.
 //!
 //! Of each pair, the node with the lower identifier connects and the other one waits. If both know each other, there is
-//! therefore exactly one connection. When a peer restarts before this node notices, the peer's new connection replaces
+//! therefore exactly one. When a peer restarts before this node notices, the peer's new connection replaces
 //! the first. A copy of the peer is refused; [`Claims`] decides which is which.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU8;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use holdfast_wire_transport::{
 use crate::addresses::{Address, AddressBook};
 use crate::claims::{Claims, Duplicate, Process, REMEMBERED_FOR};
 use crate::clock;
+use crate::connections::Connections;
 
 /// Wait after a connection was lost or an attempt failed; doubled each time, up to the maximum.
 const RETRY_MIN: Duration = Duration::from_millis(20);
@@ -58,6 +60,8 @@ struct Peer {
     next_address: Option<SocketAddr>,
     /// Of the last connection.
     host: Option<IpAddr>,
+    /// Identifies the process at the other end of that connection.
+    boot: u64,
     /// The address with which the node last tried to register here while it was not connected, and when.
     registration: Option<(String, Timestamp)>,
     /// The last list of the metadata leader did not have the node.
@@ -68,6 +72,8 @@ struct Peer {
     is_narrow: bool,
     /// The connection that is in use; its greeting is complete.
     connection: Option<ConnectionId>,
+    /// Those beside it.
+    side_connections: Vec<ConnectionId>,
     /// A connection that is being opened.
     connecting: Option<ConnectionId>,
     retry_at: Timestamp,
@@ -89,12 +95,14 @@ impl Peer {
             reported_address: None,
             next_address: None,
             host: None,
+            boot: 0,
             registration: None,
             is_unlisted: false,
             changed_at: clock::now(),
             trouble: None,
             is_narrow: false,
             connection: None,
+            side_connections: Vec::new(),
             connecting: None,
             retry_at: Timestamp::ZERO,
             retry_after: RETRY_MIN,
@@ -309,17 +317,49 @@ impl Peers {
         peer.connecting = Some(transport.connect(address, Some(expected), clock::since_boot(now)));
     }
 
+    /// Only the end that has opened the main connection does. If the attempt fails, that one goes on carrying everything.
+    pub(crate) fn connect_side(&self, connections: &mut Connections, node: NodeId, side: NonZeroU8, now: Timestamp) {
+        let main_connection = self.peers.get(&node).and_then(|peer| peer.connection).filter(|_| self.node < node);
+        if let Some(address) = main_connection.and_then(|connection| connections.address(connection)) {
+            let expected = PeerIdentity { role: PeerRole::Node, id: node.as_u128() };
+            connections.transport.connect_side(address, expected, side, clock::since_boot(now));
+        }
+    }
+
+    /// Admits a side connection only from the process that has the main one.
+    fn admit_side(&mut self, node: NodeId, connection: ConnectionId, boot: u64) -> bool {
+        let is_connected = |peer: &&mut Peer| peer.connection.is_some() && peer.boot == boot;
+        let Some(peer) = self.peers.get_mut(&node).filter(is_connected) else { return false };
+        tracing::info!(%node, %connection, "peer has a side connection");
+        peer.side_connections.push(connection);
+        true
+    }
+
     /// Closes a new connection of a node if another process has its place. Returns whether it did; the event is void then.
-    pub(crate) fn maybe_refuse(&mut self, event: &TransportEvent, transport: &mut Transport, now: Timestamp) -> bool {
-        let TransportEvent::Connected { connection, identity, boot, .. } = *event else { return false };
+    pub(crate) fn maybe_refuse(
+        &mut self,
+        event: &TransportEvent,
+        connections: &mut Connections,
+        now: Timestamp,
+    ) -> bool {
+        let TransportEvent::Connected { connection, identity, boot, side, .. } = *event else { return false };
         let node = NodeId::from_bytes(identity.id.to_be_bytes()).filter(|_| identity.role == PeerRole::Node);
         let Some(node) = node else { return false };
+        if side.is_some() {
+            let is_admitted = self.admit_side(node, connection, boot);
+            if !is_admitted {
+                connections.close(connection);
+            }
+            return !is_admitted;
+        }
         let peer = self.peers.entry(node).or_insert_with(Peer::new);
-        let process = Process { boot, host: transport.address(connection).map(|address| address.ip().to_canonical()) };
-        let heard_at = peer.connection.and_then(|present| transport.heard_at(present));
+        let process =
+            Process { boot, host: connections.address(connection).map(|address| address.ip().to_canonical()) };
+        let heard_at = peer.connection.and_then(|present| connections.heard_at(present));
         let was_reported = peer.claims.duplicate(now).is_some();
         if peer.claims.on_connected(now, process, heard_at.map(|since_boot| Timestamp::ZERO + since_boot)) {
             peer.host = process.host;
+            peer.boot = boot;
             return false;
         }
         if let Some(Duplicate { admitted, refused }) = peer.claims.duplicate(now).filter(|_| !was_reported) {
@@ -328,7 +368,7 @@ impl Peers {
                 "two processes have the identity of this peer; refusing the second"
             );
         }
-        transport.refuse(connection, &CloseReason::DuplicateIdentity);
+        connections.transport.refuse(connection, &CloseReason::DuplicateIdentity);
         self.on_closed(connection, &CloseReason::DuplicateIdentity, now);
         true
     }
@@ -342,11 +382,13 @@ impl Peers {
         peer.reported_address = None;
         tracing::info!(%node, %connection, "peer connected");
         peer.connection = Some(connection);
+        peer.side_connections.clear();
     }
 
     pub(crate) fn on_closed(&mut self, connection: ConnectionId, reason: &CloseReason, now: Timestamp) {
         for (node, peer) in &mut self.peers {
-            if peer.connection == Some(connection) {
+            // The end of a side connection ends the main one too, and has the reason for that.
+            if peer.connection.is_some_and(|main| main == connection || peer.side_connections.contains(&connection)) {
                 tracing::info!(%node, %connection, %reason, "peer disconnected");
                 peer.connection = None;
                 peer.claims.on_closed(now);

@@ -1,15 +1,18 @@
 //! [`Sockets`]: the connections of this process, as the router uses them.
 
+use std::num::NonZeroU8;
+
 use holdfast_storage_node_router::{Class, CloseCause, Network, SendError};
 use holdfast_types::id::NodeId;
 use holdfast_wire_protocol::wire::Encoded;
-use holdfast_wire_transport::{self as transport, CloseReason, ConnectionId, Frame, Transport};
+use holdfast_wire_transport::{self as transport, CloseReason, ConnectionId, Frame};
 
 use crate::clock;
+use crate::connections::Connections;
 use crate::peers::Peers;
 
 pub(crate) struct Sockets {
-    pub(crate) transport: Transport,
+    pub(crate) connections: Connections,
     pub(crate) peers: Peers,
     /// The other node at which this one last registered.
     pub(crate) metadata_leader: Option<NodeId>,
@@ -31,12 +34,12 @@ impl Network for Sockets {
     }
 
     fn queued_bytes(&self, connection: ConnectionId, class: Class) -> Option<usize> {
-        self.transport.queued_bytes(connection, transport_class(class))
+        self.connections.queued_bytes(connection, transport_class(class))
     }
 
     fn send(&mut self, connection: ConnectionId, class: Class, message: Encoded) -> Result<(), SendError> {
         let Encoded { kind, meta, payload } = message;
-        match self.transport.send(connection, transport_class(class), Frame { kind, meta, payload }) {
+        match self.connections.send(connection, transport_class(class), Frame { kind, meta, payload }) {
             Ok(()) => Ok(()),
             Err(transport::SendError::Closed) => Err(SendError::Closed),
             Err(transport::SendError::Full) => Err(SendError::Full),
@@ -47,11 +50,17 @@ impl Network for Sockets {
         }
     }
 
+    fn open_side(&mut self, node: NodeId, side: NonZeroU8) {
+        if self.connections.has_threads() {
+            self.peers.connect_side(&mut self.connections, node, side, clock::now());
+        }
+    }
+
     fn close(&mut self, connection: ConnectionId, cause: CloseCause) {
-        if !matches!(cause, CloseCause::Replaced) {
+        if !matches!(cause, CloseCause::Replaced | CloseCause::PeerClosed) {
             tracing::warn!(%connection, "{cause}, closing the connection");
         }
-        self.transport.close(connection);
+        self.connections.close(connection);
         self.peers.on_closed(connection, &CloseReason::Goodbye, clock::now());
     }
 }

@@ -11,12 +11,14 @@ mod backlog;
 pub mod bugs;
 mod client_queue;
 mod data_positions;
+mod held_heartbeats;
 mod naming;
 mod network;
+mod peer;
 mod peer_queue;
 mod router;
 mod routes;
 
 pub use backlog::Backlog;
 pub use network::{Class, CloseCause, Network, SendError};
-pub use router::{Delivery, Router, SOCKET_BYTES};
+pub use router::{Delivery, Router, SOCKET_BYTES, WAITS_FROM_BYTES};

@@ -1,6 +1,7 @@
 //! [`Network`]: what the router needs from the connections of its process.
 
 use std::fmt::Debug;
+use std::num::NonZeroU8;
 
 use holdfast_types::id::NodeId;
 use holdfast_wire_protocol::wire::{DecodeError, Encoded};
@@ -29,6 +30,8 @@ pub enum SendError {
 pub enum CloseCause {
     #[error("the node has connected again")]
     Replaced,
+    #[error("another connection to the node has ended")]
+    PeerClosed,
     #[error("failed to decode a message: {0}")]
     Undecodable(DecodeError),
     #[error("the client does not receive its replies")]
@@ -54,6 +57,9 @@ pub trait Network {
     /// # Errors
     /// The message is not sent. A class with fewer than the router's `socket_bytes` queued is never full.
     fn send(&mut self, connection: Self::Connection, class: Class, message: Encoded) -> Result<(), SendError>;
+
+    /// A side connection to this node would spread the work. Both ends are asked; at most one opens it, and neither has to.
+    fn open_side(&mut self, node: NodeId, side: NonZeroU8);
 
     /// Ends the connection without reporting that to the router.
     fn close(&mut self, connection: Self::Connection, cause: CloseCause);

@@ -5,8 +5,8 @@
 //! the shards return.
 //!
 //! Invariants:
-//! 1. Every connection ends in [`Router::on_closed`], whichever side closes it, and nothing of it is kept afterwards.
-//! 2. A node has at most one connection: the newest.
+//! 1. Nothing is kept of a connection that has ended, whichever end has closed it.
+//! 2. A node has at most one main connection: the newest. That and its side connections end together.
 //! 3. Overload closes no connection whose other end reads.
 //! 4. The Raft messages to one replica keep their order on a connection, in whichever class they travel.
 
@@ -15,6 +15,7 @@ mod sending;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU8;
 
 use holdfast_storage_node_shard::{AdminRequest, ClientId, ClientRole, Event};
 use holdfast_types::block::REQUEST_BYTES_MAX;
@@ -22,21 +23,25 @@ use holdfast_types::id::{ClusterId, GroupId, NodeId, VolumeId};
 use holdfast_types::memory::Arena;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::PROTOCOL_VERSION;
-use holdfast_wire_protocol::peer::disks::{self, BetweenDisks, Disks};
+use holdfast_wire_protocol::peer::disks::{self, BetweenDisks, Disks, Heartbeats};
 use holdfast_wire_protocol::peer::{PeerMessage, kind};
 use holdfast_wire_protocol::session::Request;
 use holdfast_wire_protocol::wire::{DecodeError, Encoded};
 
 use crate::bugs;
 use crate::client_queue::ClientQueue;
-use crate::data_positions::DataPositions;
+use crate::held_heartbeats::HeldHeartbeats;
 use crate::network::{Class, CloseCause, Network};
+use crate::peer::{Link, Peer};
 use crate::peer_queue::PeerQueue;
 use crate::routes::Routes;
 
 /// Data is queued for a socket while it has less than this: enough to keep it busy between two turns of the event loop.
 /// Whatever follows waits behind that much.
 pub const SOCKET_BYTES: usize = 2 * REQUEST_BYTES_MAX as usize;
+/// Nothing waits in the router for a class of a connection that has less than this queued.
+pub const WAITS_FROM_BYTES: usize = sending::BULK_SOCKET_BYTES_MAX;
+const _: () = assert!(WAITS_FROM_BYTES <= SOCKET_BYTES);
 
 /// `C` identifies a connection.
 pub struct Router<C> {
@@ -51,8 +56,9 @@ pub struct Router<C> {
     remotes: BTreeMap<C, Remote>,
     peers: BTreeMap<NodeId, Peer<C>>,
     clients: BTreeMap<ClientId, Client<C>>,
-    /// The messages that wait for the connection to a peer; only queues that have some.
-    peer_queues: BTreeMap<(NodeId, Class), PeerQueue>,
+    /// The messages that wait for the connection to a peer that has this number; only queues that have some.
+    peer_queues: BTreeMap<(NodeId, u8, Class), PeerQueue>,
+    held_heartbeats: HeldHeartbeats,
     /// The clients whose queues may have reads or replies.
     reading_clients: BTreeSet<ClientId>,
     next_client: u64,
@@ -76,15 +82,6 @@ pub struct Delivery {
 enum Remote {
     Node(NodeId),
     Client(ClientId),
-}
-
-/// Another storage node that is connected.
-struct Peer<C> {
-    connection: C,
-    /// The protocol version of the connection, and the disks that the node has reported on it.
-    version: u16,
-    disks: Disks,
-    data_positions: DataPositions,
 }
 
 /// An agent, or another process that uses volumes.
@@ -116,6 +113,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
             peers: BTreeMap::new(),
             clients: BTreeMap::new(),
             peer_queues: BTreeMap::new(),
+            held_heartbeats: HeldHeartbeats::default(),
             reading_clients: BTreeSet::new(),
             next_client: 0,
             asked_groups: BTreeMap::new(),
@@ -136,14 +134,19 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         self.clients.iter().map(|(id, client)| (*id, client.connection, &client.role))
     }
 
-    /// Whether anything waits for space in a connection.
+    /// Whether anything waits for [`Router::fill_connections`].
     pub fn is_waiting(&self) -> bool {
-        !(self.peer_queues.is_empty() && self.reading_clients.is_empty())
+        !(self.peer_queues.is_empty() && self.reading_clients.is_empty() && self.held_heartbeats.is_empty())
+    }
+
+    /// When [`Router::fill_connections`] has to be called at the latest.
+    pub fn deadline(&self) -> Option<Timestamp> {
+        self.held_heartbeats.deadline()
     }
 
     /// Whether messages of this class wait for the connection to another node.
     pub fn has_congested_peer(&self, class: Class) -> bool {
-        self.peer_queues.keys().any(|(_, waiting)| *waiting == class)
+        self.peer_queues.keys().any(|(.., waiting)| *waiting == class)
     }
 
     /// Another node has connected, perhaps again. `version`: the highest that both support.
@@ -155,19 +158,36 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         version: u16,
     ) {
         assert!(!self.remotes.contains_key(&connection), "{connection:?} connects once");
-        let peer = Peer { connection, version, disks: Disks(0), data_positions: DataPositions::default() };
-        self.remotes.insert(connection, Remote::Node(node));
-        self.peer_queues.retain(|(to, _), _| *to != node);
-        if let Some(former) = self.peers.insert(node, peer) {
-            self.close(network, former.connection, CloseCause::Replaced);
+        if let Some(former) = self.remove_peer(node) {
+            former.links.values().for_each(|link| network.close(link.connection, CloseCause::Replaced));
             // The shard of the first disk is connected again at once.
             self.report_closed(node, Disks(former.disks.0 & !Disks::default().0));
         }
+        self.remotes.insert(connection, Remote::Node(node));
+        self.peers.insert(node, Peer::new(connection, version));
         if self.disks != Disks::default() && version >= disks::VERSION {
             // If it is lost, the connection is closed, and the next one begins with it.
             let _ = network.send(connection, Class::Control, self.disks.encode());
         }
         self.on_disks(node, Disks::default());
+        self.assert_invariants();
+    }
+
+    /// The process at the other end of the main connection to this node has a further one.
+    pub fn on_side_connected(
+        &mut self,
+        network: &mut impl Network<Connection = C>,
+        connection: C,
+        node: NodeId,
+        side: NonZeroU8,
+    ) {
+        assert!(!self.remotes.contains_key(&connection), "{connection:?} connects once");
+        let Some(peer) = self.peers.get_mut(&node) else { return network.close(connection, CloseCause::PeerClosed) };
+        self.remotes.insert(connection, Remote::Node(node));
+        // One of the two was opened beside a former main connection, and the other end may use either.
+        if let Some(former) = peer.links.insert(side.get(), Link::new(connection)) {
+            self.close(network, former.connection, CloseCause::Replaced);
+        }
         self.assert_invariants();
     }
 
@@ -192,7 +212,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         frame: Encoded,
     ) {
         let result = match self.remotes.get(&connection).copied() {
-            Some(Remote::Node(node)) => self.on_peer_frame(node, frame),
+            Some(Remote::Node(node)) => self.on_peer_frame(network, node, frame),
             Some(Remote::Client(client)) => self.on_client_frame(now, client, frame),
             None => return,
         };
@@ -203,12 +223,13 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
     }
 
     /// The connection need not be known.
-    pub fn on_closed(&mut self, connection: C) {
+    pub fn on_closed(&mut self, network: &mut impl Network<Connection = C>, connection: C) {
         match self.remotes.remove(&connection) {
-            // A newer connection to the same node may have replaced this one.
-            Some(Remote::Node(node)) if self.peers[&node].connection == connection => {
-                let peer = self.peers.remove(&node).expect("found above");
-                self.peer_queues.retain(|(to, _), _| *to != node);
+            Some(Remote::Node(node)) => {
+                let peer = self.remove_peer(node).expect("the node is connected");
+                // Shards send again what was lost when the node connects again.
+                let other_links = peer.links.values().filter(|link| link.connection != connection);
+                other_links.for_each(|link| network.close(link.connection, CloseCause::PeerClosed));
                 self.report_closed(node, peer.disks);
             }
             Some(Remote::Client(client)) => {
@@ -216,7 +237,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
                 self.reading_clients.remove(&client);
                 self.deliver_to_all(|| Event::ClientClosed(client));
             }
-            Some(Remote::Node(_)) | None => {}
+            None => {}
         }
         self.assert_invariants();
     }
@@ -240,13 +261,46 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         self.deliveries.drain(..)
     }
 
-    fn on_peer_frame(&mut self, node: NodeId, Encoded { kind, meta, payload }: Encoded) -> Result<(), DecodeError> {
-        if kind == kind::DISKS {
-            self.on_disks(node, Disks::decode(&meta, &payload)?);
-            return Ok(());
+    fn remove_peer(&mut self, node: NodeId) -> Option<Peer<C>> {
+        let peer = self.peers.remove(&node)?;
+        for link in peer.links.values() {
+            self.remotes.remove(&link.connection);
         }
-        let BetweenDisks { from, to, message: Encoded { kind, meta, payload } } =
-            BetweenDisks::decode(kind, meta, payload)?;
+        self.peer_queues.retain(|(to, ..), _| *to != node);
+        self.held_heartbeats.take(node);
+        Some(peer)
+    }
+
+    fn on_peer_frame(&mut self, network: &mut impl Network, node: NodeId, frame: Encoded) -> Result<(), DecodeError> {
+        let Encoded { kind, meta, payload } = frame;
+        match kind {
+            kind::DISKS => self.on_disks(node, Disks::decode(&meta, &payload)?),
+            kind::HEARTBEATS => {
+                for heartbeat in Heartbeats::decode(&meta, &payload)?.0 {
+                    self.on_peer_message(node, heartbeat)?;
+                }
+            }
+            _ => {
+                let message = BetweenDisks::decode(kind, meta, payload)?;
+                self.maybe_open_side(network, node, &message);
+                self.on_peer_message(node, message)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts a message to or from a connected node.
+    fn maybe_open_side(&mut self, network: &mut impl Network, node: NodeId, between: &BetweenDisks) {
+        if between.message.kind == kind::RAFT
+            && let Some(peer) = self.peers.get_mut(&node)
+            && let Some(side) = peer.count_raft_bytes(between.from, between.message.payload.len())
+        {
+            network.open_side(node, side);
+        }
+    }
+
+    fn on_peer_message(&mut self, node: NodeId, between: BetweenDisks) -> Result<(), DecodeError> {
+        let BetweenDisks { from, to, message: Encoded { kind, meta, payload } } = between;
         let bytes = payload.len();
         let message = PeerMessage::decode(kind, meta, payload)?;
         self.deliver(to, Event::Peer { from: node.of_disk(from), message }, bytes);
@@ -306,16 +360,18 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
     }
 
     fn close(&mut self, network: &mut impl Network<Connection = C>, connection: C, cause: CloseCause) {
-        let is_replaced = matches!(cause, CloseCause::Replaced);
         network.close(connection, cause);
-        if is_replaced || !bugs::CLOSED_CONNECTION_KEPT.is_planted() {
-            self.on_closed(connection);
+        if !bugs::CLOSED_CONNECTION_KEPT.is_planted() {
+            self.on_closed(network, connection);
         }
     }
 
     fn assert_invariants(&self) {
-        assert_eq!(self.remotes.len(), self.peers.len() + self.clients.len(), "each connection has one remote");
+        let links = || self.peers.values().map(|peer| peer.links.len()).sum::<usize>();
+        debug_assert_eq!(self.remotes.len(), links() + self.clients.len(), "each connection has one remote");
         debug_assert!(self.reading_clients.iter().all(|client| self.clients.contains_key(client)));
-        debug_assert!(self.peer_queues.iter().all(|((to, _), queue)| self.peers.contains_key(to) && !queue.is_empty()));
+        debug_assert!(
+            self.peer_queues.iter().all(|((to, ..), queue)| self.peers.contains_key(to) && !queue.is_empty())
+        );
     }
 }

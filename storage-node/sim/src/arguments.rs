@@ -41,7 +41,7 @@ pub struct Arguments {
 
 impl Arguments {
     pub fn options(&self) -> Options {
-        Options { verbose: self.replay, also: self.fault, is_uniform: false }
+        Options { verbose: self.replay, also: self.fault, ..Options::default() }
     }
 
     /// The command that repeats a seed.

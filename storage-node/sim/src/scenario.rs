@@ -89,6 +89,8 @@ pub struct Options {
     pub also: Option<FaultKind>,
     /// Every node has one disk, and every volume three or five replicas.
     pub is_uniform: bool,
+    /// The disks of every node, in place of those that the seed chooses.
+    pub disks: Option<u8>,
 }
 
 /// What a run has shown.

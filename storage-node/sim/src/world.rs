@@ -293,6 +293,10 @@ impl World {
             offer(host.disk.next_completion(), Source::Disk(number));
             offer(host.next_step(), Source::Step(number));
         }
+        for (end, router) in &self.routers {
+            let host = &self.hosts[end.first_host()];
+            offer(router.deadline().filter(|_| !host.stopped).map(|at| host.clock.when(at)), Source::Router(*end));
+        }
         for (number, agent) in self.agents.iter().filter(|(_, agent)| agent.alive) {
             offer(agent.client.deadline(), Source::Agent(*number));
         }
@@ -334,6 +338,7 @@ impl World {
                 self.maybe_kill_leader(number);
                 Ok(())
             }
+            Source::Router(end) => self.route(end, |_, _| {}),
             Source::Agent(number) => {
                 let agent = self.agents.get_mut(&number).expect("listed by its number");
                 agent.client.on_deadline(self.now);
@@ -395,6 +400,7 @@ enum Source {
     Delivery,
     Disk(usize),
     Step(usize),
+    Router(End),
     Agent(u32),
 }
 
@@ -405,6 +411,7 @@ impl Source {
             Source::Delivery => 2,
             Source::Disk(number) => 0x100 + number as u64,
             Source::Step(number) => 0x200 + number as u64,
+            Source::Router(end) => 0x300 + end.first_host() as u64,
             Source::Agent(number) => 0x1000 + u64::from(number),
         }
     }

@@ -1,7 +1,7 @@
 //! What storage nodes with several disks add to the peer protocol: which disks they serve, and for which of them a
 //! message is.
 //!
-//! Each disk has a shard of its own, and all shards of two storage nodes share one connection. A message between the
+//! Each disk has a shard of its own, and all shards of two storage nodes share a connection. A message between the
 //! disks with number 0 is sent as it is, so storage nodes with one disk exchange nothing else.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -13,6 +13,10 @@ use crate::wire::{DecodeError, Encoded, no_payload};
 
 /// The first protocol version with these messages.
 pub const VERSION: u16 = 4;
+/// The first one with [`Heartbeats`].
+pub const HEARTBEATS_VERSION: u16 = 11;
+/// The first one in which a disk can have a connection of its own.
+pub const SIDE_CONNECTIONS_VERSION: u16 = 11;
 
 const _: () = assert!(NODE_DISKS_MAX as u32 <= u32::BITS, "a u32 has a bit for each disk");
 
@@ -50,6 +54,48 @@ impl BetweenDisks {
             return Err(reader.invalid_value("kind", u64::from(kind)).into());
         }
         Ok(BetweenDisks { from, to, message: Encoded { kind, meta: meta.slice_ref(reader.rest()), payload } })
+    }
+}
+
+/// The heartbeats of several pairs of disks, and the replies to them, as one message.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Heartbeats(pub Vec<BetweenDisks>);
+
+impl Heartbeats {
+    /// Whether a message of this kind may be among them.
+    pub fn admits(kind: u16) -> bool {
+        matches!(kind, kind::HEARTBEAT | kind::HEARTBEAT_REPLY)
+    }
+
+    pub fn encode(self) -> Encoded {
+        let mut meta = BytesMut::new();
+        for BetweenDisks { from, to, message } in self.0 {
+            assert!(Heartbeats::admits(message.kind));
+            meta.put_u8(from);
+            meta.put_u8(to);
+            meta.put_u16_le(message.kind);
+            meta.put_u8(u8::try_from(message.meta.len()).expect("a heartbeat is short"));
+            meta.put_slice(&message.meta);
+        }
+        Encoded { kind: kind::HEARTBEATS, meta: meta.freeze(), payload: Bytes::new() }
+    }
+
+    pub fn decode(meta: &Bytes, payload: &Bytes) -> Result<Heartbeats, DecodeError> {
+        no_payload("Heartbeats", payload)?;
+        let mut reader = Reader::new("Heartbeats", meta);
+        let mut messages = Vec::new();
+        while !reader.rest().is_empty() {
+            let from = read_number(&mut reader, "from")?;
+            let to = read_number(&mut reader, "to")?;
+            let kind = reader.u16("kind")?;
+            if !Heartbeats::admits(kind) {
+                return Err(reader.invalid_value("kind", u64::from(kind)).into());
+            }
+            let length = reader.u8("length")?;
+            let meta = meta.slice_ref(reader.bytes("meta", length.into())?);
+            messages.push(BetweenDisks { from, to, message: Encoded { kind, meta, payload: Bytes::new() } });
+        }
+        Ok(Heartbeats(messages))
     }
 }
 
@@ -118,6 +164,23 @@ mod tests {
         assert_eq!((disks.encode().kind, &disks.encode().meta[..]), (0x030b, &[3, 2, 0, 0][..]));
         assert_eq!(disks.numbers().collect::<Vec<u8>>(), [0, 1, 9]);
         assert_eq!(Disks::decode(&disks.encode().meta, &Bytes::new()), Ok(disks));
+    }
+
+    #[test]
+    fn heartbeats_have_these_bytes_and_no_other_kinds() {
+        let between = |from, to, kind, meta| BetweenDisks {
+            from,
+            to,
+            message: Encoded { payload: Bytes::new(), ..encoded(kind, meta) },
+        };
+        let heartbeats =
+            Heartbeats(vec![between(0, 0, kind::HEARTBEAT, b"xy"), between(2, 1, kind::HEARTBEAT_REPLY, b"z")]);
+        let Encoded { kind, meta, payload } = heartbeats.clone().encode();
+        assert_eq!((kind, &meta[..]), (0x030c, &b"\x00\x00\x01\x03\x02xy\x02\x01\x02\x03\x01z"[..]));
+        assert_eq!(Heartbeats::decode(&meta, &payload), Ok(heartbeats));
+        for meta in [meta.slice(..6), meta.slice(..8), Bytes::from_static(b"\x00\x00\x03\x03\x00")] {
+            assert!(Heartbeats::decode(&meta, &payload).is_err(), "{meta:?}");
+        }
     }
 
     #[test]

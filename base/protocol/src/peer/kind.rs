@@ -11,3 +11,4 @@ pub const DISK_LIFE: u16 = 0x0308;
 pub const DISK_REMEMBERED: u16 = 0x0309;
 pub const BETWEEN_DISKS: u16 = 0x030a;
 pub const DISKS: u16 = 0x030b;
+pub const HEARTBEATS: u16 = 0x030c;

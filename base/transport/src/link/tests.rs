@@ -28,7 +28,7 @@ const SERVER: PeerIdentity = PeerIdentity { role: PeerRole::Node, id: 2 };
 
 fn hello(identity: PeerIdentity) -> Hello {
     let bearer = Bearer { peer: identity, holder: None };
-    Hello { versions: Versions { min: 1, max: 1 }, bearer, cluster: None, boot: 5, accepts_pieces: true }
+    Hello { versions: Versions { min: 1, max: 1 }, bearer, cluster: None, boot: 5, accepts_pieces: true, side: None }
 }
 
 fn anyone() -> Demands {
@@ -112,7 +112,8 @@ fn connected() -> (End, End) {
     let (mut client, mut server) = ends();
     exchange(&mut client, &mut server, || usize::MAX);
     let bearer = |peer| Bearer { peer, holder: None };
-    let peer = |peer| LinkEvent::Connected(Peer { bearer: bearer(peer), version: 1, boot: 5, cluster: None });
+    let peer =
+        |peer| LinkEvent::Connected(Peer { bearer: bearer(peer), version: 1, boot: 5, cluster: None, side: None });
     assert_eq!(std::mem::take(&mut client.events), [peer(SERVER)]);
     assert_eq!(std::mem::take(&mut server.events), [peer(CLIENT)]);
     (client, server)

@@ -186,6 +186,14 @@ impl Connection {
         self.stream.watch(registry, token, former, needed).map_err(|error| CloseReason::Lost { kind: error.kind() })
     }
 
+    /// Ends all events of epoll. The next [`Connection::watch`] may name another registry.
+    pub fn unwatch(&mut self, registry: &Registry) -> io::Result<()> {
+        assert!(matches!(self.receiving, Receiving::ByEvents), "no operation is in an io_uring");
+        registry.deregister(self.stream.source())?;
+        self.watched = None;
+        Ok(())
+    }
+
     fn maybe_receive(&mut self, operations: &mut Operations) {
         // Only a plain system call receives a descriptor, or a payload into its own memory.
         let is_suited = !self.link.is_plain() || self.link.reads_ring() && self.link.writes_ring();
@@ -291,6 +299,7 @@ impl Connection {
                     version: peer.version,
                     boot: peer.boot,
                     cluster: peer.cluster,
+                    side: peer.side,
                     is_narrow,
                 },
             });

@@ -5,8 +5,8 @@
 //! here ask its followers again.
 //!
 //! These heartbeats are the only wake-ups of an idle node, so they determine what it costs. Therefore both nodes of a
-//! pair exchange heartbeats together (heartbeat, answer with a heartbeat, answer), and a node that wakes up for one
-//! pair also starts the exchanges with its other pairs.
+//! pair exchange heartbeats together (heartbeat, answer with a heartbeat, answer), and all exchanges start at multiples
+//! of the interval. So the shards of a process, which have one clock, start theirs together, and share messages.
 //!
 //! Invariants:
 //! 1. A promise ends, by the clock of the node that made it, no earlier than the other node assumes: the other counts
@@ -34,8 +34,6 @@ const OUTSTANDING_MAX: usize = 8;
 /// In each pair the node with the lower identifier starts the exchange. The other sends its heartbeat with its answer,
 /// or on its own after this many quarters of the interval without one. Two such waits are still shorter than a lease.
 const ANSWERING_QUARTERS: u32 = 5;
-/// An exchange that started less than this fraction of the interval ago is not started again.
-const JUST_BEGUN: u32 = 8;
 
 #[derive(Clone, Debug)]
 pub struct PairOptions {
@@ -296,15 +294,13 @@ impl Pairs {
         let mut due = Vec::new();
         let mut silent = Vec::new();
         let PairOptions { node: own, heartbeat, .. } = self.options;
-        let awake = self.pairs.values().any(|pair| pair.next_heartbeat <= now);
+        let next_tick = Timestamp((now.0 + 1).next_multiple_of(heartbeat.as_nanos() as u64));
         for (node, pair) in &mut self.pairs {
             if pair.suspect_at.is_some_and(|at| at <= now) {
                 silent.push(*node);
             }
-            let begins = own < *node;
-            let with_others = awake && begins && pair.beat_at + heartbeat / JUST_BEGUN <= now;
-            if pair.next_heartbeat <= now || with_others {
-                pair.next_heartbeat = now + if begins { heartbeat } else { heartbeat * ANSWERING_QUARTERS / 4 };
+            if pair.next_heartbeat <= now {
+                pair.next_heartbeat = if own < *node { next_tick } else { now + heartbeat * ANSWERING_QUARTERS / 4 };
                 pair.beat_at = now;
                 pair.sequence += 1;
                 if pair.outstanding.len() == OUTSTANDING_MAX {

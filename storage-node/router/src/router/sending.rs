@@ -6,13 +6,14 @@ use holdfast_types::id::{GroupId, NODE_DISKS_MAX, NodeId};
 use holdfast_types::log::Term;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::peer::PeerMessage;
-use holdfast_wire_protocol::peer::disks::{self, BetweenDisks, Disks};
+use holdfast_wire_protocol::peer::disks::{self, BetweenDisks, Disks, Heartbeats};
 use holdfast_wire_protocol::session::Reply;
 use holdfast_wire_protocol::wire::Encoded;
 
 use crate::bugs;
 use crate::naming::{name_in_answer, name_in_reply};
 use crate::network::{Class, CloseCause, Network, SendError};
+use crate::peer::MAIN;
 use crate::peer_queue::Stream;
 use crate::router::{Client, Router};
 
@@ -23,7 +24,7 @@ const OVERTAKEN_BYTES_MIN: usize = 64 << 10;
 /// With so many control bytes queued, nothing more overtakes: the votes of thousands of groups must not delay a heartbeat.
 const CONTROL_BYTES_MAX: usize = 16 << 10;
 /// The answer to a repair, for which a client may wait, is queued behind this much of a rebuild.
-const BULK_SOCKET_BYTES_MAX: usize = 1 << 20;
+pub(super) const BULK_SOCKET_BYTES_MAX: usize = 1 << 20;
 
 impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
     /// Takes the messages, replies and groups from the effects of the shard of a disk. The answers to the control API stay
@@ -73,6 +74,10 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
     pub fn fill_connections(&mut self, network: &mut impl Network<Connection = C>, now: Timestamp) -> bool {
         let socket_bytes = self.socket_bytes;
         let mut has_queued = false;
+        for (node, heartbeats) in self.held_heartbeats.take_due(now) {
+            has_queued |=
+                network.send(self.peers[&node].main_connection(), Class::Control, heartbeats.encode()).is_ok();
+        }
         let mut fill = |connection: C, class: Class, take: &mut dyn FnMut(usize) -> Option<_>| {
             while let Some(queued_bytes) = network.queued_bytes(connection, class)
                 && has_space(class, queued_bytes, socket_bytes)
@@ -83,12 +88,13 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
                 has_queued = true;
             }
         };
-        self.peer_queues.retain(|(node, class), queue| {
+        self.peer_queues.retain(|(node, side, class), queue| {
             let peer = self.peers.get_mut(node).expect("a node with a queue is connected");
-            fill(peer.connection, *class, &mut |queued_bytes| {
+            let link = peer.links.get_mut(side).expect("a queue ends with its connection");
+            fill(link.connection, *class, &mut |queued_bytes| {
                 let (stream, message) = queue.take()?;
                 if *class == Class::Data {
-                    peer.data_positions.on_queued(stream, &message, queued_bytes);
+                    link.data_positions.on_queued(stream, &message, queued_bytes);
                 }
                 Some(message)
             });
@@ -120,34 +126,71 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
             let bytes = message.encode().payload.len();
             return self.deliver(disk, Event::Peer { from: node.of_disk(from), message }, bytes);
         }
-        let Some(peer) = self.peers.get_mut(&node) else { return };
+        let Some(peer) = self.peers.get(&node) else { return };
         if (from, disk) != (0, 0) && peer.version < disks::VERSION {
             return;
         }
-        let class = class_of(&message);
-        let frame = BetweenDisks { from, to: disk, message: message.encode_in(&mut self.metas) }.encode();
-        let stream = stream_of(&message);
-        let queued_bytes = network.queued_bytes(peer.connection, class).unwrap_or(0);
-        let queue = self.peer_queues.get(&(node, class));
+        let between = BetweenDisks { from, to: disk, message: message.encode_in(&mut self.metas) };
+        if class_of(&message) == Class::Control {
+            self.send_control(network, node, between);
+        } else {
+            self.maybe_open_side(network, node, &between);
+            self.send_or_queue(network, node, between, &message);
+        }
+    }
+
+    fn send_control(&mut self, network: &mut impl Network<Connection = C>, node: NodeId, between: BetweenDisks) {
+        let peer = &self.peers[&node];
+        let has_several_disks = [self.disks, peer.disks].iter().any(|disks| disks.numbers().count() > 1);
+        let is_held =
+            has_several_disks && peer.version >= disks::HEARTBEATS_VERSION && Heartbeats::admits(between.message.kind);
+        let frames = if is_held {
+            [self.held_heartbeats.push(node, between).map(Heartbeats::encode), None]
+        } else {
+            // The class keeps its order.
+            [self.held_heartbeats.take(node).map(Heartbeats::encode), Some(between.encode())]
+        };
+        for frame in frames.into_iter().flatten() {
+            let _ = network.send(peer.main_connection(), Class::Control, frame);
+        }
+    }
+
+    /// `between` is the encoding of `message`.
+    fn send_or_queue(
+        &mut self,
+        network: &mut impl Network<Connection = C>,
+        node: NodeId,
+        between: BetweenDisks,
+        message: &PeerMessage,
+    ) {
+        let links = &mut self.peers.get_mut(&node).expect("the node is connected").links;
+        let has_side = matches!(message, PeerMessage::Raft { .. }) && links.contains_key(&between.from);
+        let side = if has_side { between.from } else { MAIN };
+        let link = links.get_mut(&side).expect("a peer has its main connection");
+        let class = class_of(message);
+        let frame = between.encode();
+        let stream = stream_of(message);
+        let queued_bytes = network.queued_bytes(link.connection, class).unwrap_or(0);
+        let queue = self.peer_queues.get(&(node, side, class));
         let is_congested = queue.is_some() || !has_space(class, queued_bytes, self.socket_bytes);
         let overtakes = class == Class::Data
             && (is_congested || queued_bytes >= OVERTAKEN_BYTES_MIN)
-            && fits_control_class(network, peer.connection, &frame)
+            && fits_control_class(network, link.connection, &frame)
             && !queue.is_some_and(|queue| queue.has_stream(stream))
-            && !peer.data_positions.may_wait(stream, queued_bytes);
-        if class == Class::Control || overtakes {
-            let _ = network.send(peer.connection, Class::Control, frame);
+            && !link.data_positions.may_wait(stream, queued_bytes);
+        if overtakes {
+            let _ = network.send(link.connection, Class::Control, frame);
         } else if is_congested {
-            let entries = match &message {
+            let entries = match message {
                 PeerMessage::Raft { meta, .. } => wire::appended_entries(meta),
                 _ => None,
             };
-            self.peer_queues.entry((node, class)).or_default().push(stream, frame, entries);
+            self.peer_queues.entry((node, side, class)).or_default().push(stream, frame, entries);
         } else {
             if class == Class::Data {
-                peer.data_positions.on_queued(stream, &frame, queued_bytes);
+                link.data_positions.on_queued(stream, &frame, queued_bytes);
             }
-            let _ = network.send(peer.connection, class, frame);
+            let _ = network.send(link.connection, class, frame);
         }
     }
 

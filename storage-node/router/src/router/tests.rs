@@ -1,3 +1,5 @@
+mod disks;
+
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -44,9 +46,19 @@ impl Network for Queues {
         Ok(())
     }
 
+    fn open_side(&mut self, _: NodeId, _: NonZeroU8) {
+        panic!("both nodes have one disk");
+    }
+
     fn close(&mut self, (): (), cause: CloseCause) {
         panic!("{cause}");
     }
+}
+
+fn raft_message(group: u128, bytes: usize) -> PeerMessage {
+    let group = GroupId::first(VolumeId::from_bytes(group.to_be_bytes()).unwrap());
+    let to = ReplicaId::from_bytes([4; 16]).unwrap();
+    PeerMessage::Raft { group, from: to, to, meta: Bytes::new(), payload: vec![0; bytes].into() }
 }
 
 struct Bench {
@@ -68,10 +80,7 @@ impl Bench {
 
     /// Sends a Raft message, which the length of its payload identifies.
     fn send(&mut self, group: u128, bytes: usize) {
-        let group = GroupId::first(VolumeId::from_bytes(group.to_be_bytes()).unwrap());
-        let to = ReplicaId::from_bytes([4; 16]).unwrap();
-        let message = PeerMessage::Raft { group, from: to, to, meta: Bytes::new(), payload: vec![0; bytes].into() };
-        let mut effects = Effects { peers: vec![(PEER, message)], ..Effects::default() };
+        let mut effects = Effects { peers: vec![(PEER, raft_message(group, bytes))], ..Effects::default() };
         self.router.on_effects(&mut self.queues, 0, &mut effects);
     }
 

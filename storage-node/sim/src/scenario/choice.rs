@@ -74,8 +74,17 @@ impl Scenario {
             hosts.push(choose_host(&root, &mut prng, hardware, (number, 0), node)?);
         }
         let mut further = root.split("further disks", 0);
-        for number in (0..nodes).take(variety.nodes_with_two_disks) {
-            hosts.push(choose_host(&root, &mut further, hardware, (number, 1), hosts[usize::from(number)].node)?);
+        for number in 0..nodes {
+            let disks = options.disks.unwrap_or(if usize::from(number) < variety.nodes_with_two_disks { 2 } else { 1 });
+            for disk in 1..disks {
+                hosts.push(choose_host(
+                    &root,
+                    &mut further,
+                    hardware,
+                    (number, disk),
+                    hosts[usize::from(number)].node,
+                )?);
+            }
         }
         let link = choose_link(&mut prng);
         let buffer_bytes = *prng.pick(&[64usize << 10, 512 << 10, SOCKET_BYTES]);

@@ -1,3 +1,4 @@
+mod idle;
 mod last_batch;
 
 use holdfast_storage_node_consensus::Standing;
@@ -12,7 +13,7 @@ use crate::scenario::slowness::Restart;
 use crate::workload::Mix;
 use holdfast_testkit_random::{MILLION, Prng};
 
-const UNIFORM: Options = Options { verbose: false, also: None, is_uniform: true };
+const UNIFORM: Options = Options { verbose: false, also: None, is_uniform: true, disks: None };
 
 /// A planned change of the leader: no node waits for a lease to expire.
 #[test]

@@ -82,7 +82,7 @@ impl World {
             }
             // A node learns of the next connection of another one first.
             (Arrival::Closed, End::Node(_)) if self.connections.is_open(to, from) => Ok(()),
-            (Arrival::Closed, _) => self.route(to, |router, _| router.on_closed(socket)),
+            (Arrival::Closed, _) => self.route(to, |router, sockets| router.on_closed(sockets, socket)),
             (Arrival::Message(frame), _) => {
                 let now = own.clock.read(self.now);
                 self.route(to, |router, sockets| router.on_frame(sockets, now, socket, frame))

@@ -1,5 +1,7 @@
 //! The routers of the storage nodes, on simulated connections.
 
+use std::num::NonZeroU8;
+
 use holdfast_storage_node_router::{Class, CloseCause, Network, Router, SendError};
 use holdfast_types::id::{GroupId, NodeId};
 use holdfast_types::time::Timestamp;
@@ -58,6 +60,9 @@ impl Network for Sockets<'_> {
         self.connections.send(self.now, self.end, to, class, message)
     }
 
+    /// Two ends have one connection here. What side connections add, messages out of order, is a fault of its own.
+    fn open_side(&mut self, _: NodeId, _: NonZeroU8) {}
+
     fn close(&mut self, (to, connection): Socket, cause: CloseCause) {
         if self.connections.is_current(self.end, to, connection) {
             self.connections.close(self.now, self.end, to);
@@ -97,6 +102,14 @@ impl World {
         }
         self.deliver(end);
         Ok(())
+    }
+
+    /// All connections of a router that is not among those of the world are broken.
+    pub(super) fn forget_connections(&mut self, end: End, router: &mut Router<Socket>) {
+        let broken = self.connections.sockets_of(end);
+        let mut sockets =
+            Sockets { now: self.now, end, connections: &mut self.connections, hosts: &self.hosts, overloaded: None };
+        broken.into_iter().for_each(|socket| router.on_closed(&mut sockets, socket));
     }
 
     /// Passes the events of a router to the shards of its node.

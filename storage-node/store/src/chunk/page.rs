@@ -5,7 +5,7 @@
 //!      | magic  | vers. | lvl | wid | group, born| number| generation| replica | body ...
 //! leaf (level 0), body:
 //!     64   16 x { place u64, last-changed index u64, present u16, lost u16, born u32 }
-//!    448   256 x checksum u32 (crc32c of the block; zero where the block is not present)
+//!    448   256 x checksum u32 (the block checksum; zero where the block is not present)
 //!   1472   zero
 //! inner (level >= 1), body:
 //!     64   256 x { place u40, index u48, crc32c of the page u32 }

@@ -63,16 +63,13 @@ fn a_pair_exchanges_heartbeats_together_and_one_node_starts() {
 }
 
 #[test]
-fn a_wake_up_for_one_pair_starts_the_others() {
+fn all_exchanges_start_on_the_same_tick() {
     let mut pairs = pairs(1);
-    pairs.watch(at(1000), node(3));
-    assert_eq!(pairs.on_deadline(at(1000)).len(), 2);
-    pairs.on_heartbeat(at(1060), node(3), 1, false);
-    let to: Vec<NodeId> = pairs.on_deadline(at(1060)).into_iter().map(|due| due.to).collect();
-    assert_eq!(to, [node(2), node(3)]);
-    // From then on both heartbeats are due together.
-    assert_eq!(pairs.deadline(), Some(at(1160)));
-    assert_eq!(pairs.on_deadline(at(1160)).len(), 2);
+    assert_eq!(pairs.on_deadline(at(1003)).len(), 1);
+    pairs.watch(at(1060), node(3));
+    assert_eq!(pairs.on_deadline(at(1060)).len(), 1);
+    assert_eq!(pairs.deadline(), Some(at(1100)));
+    assert_eq!(pairs.on_deadline(at(1100)).len(), 2);
 }
 
 #[test]

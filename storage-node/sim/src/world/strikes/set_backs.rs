@@ -69,7 +69,7 @@ impl World {
             Some(memory) => {
                 let (now, end) = (self.now, self.hosts[number].end);
                 let mut router = self.routers.remove(&end).expect("the process runs");
-                self.connections.sockets_of(end).into_iter().for_each(|socket| router.on_closed(socket));
+                self.forget_connections(end, &mut router);
                 self.crash(number, Power::Off, CrashMode::LoseAll);
                 self.hosts[number].set_back(kept.image);
                 self.hosts[number].restore_memory(now, memory);

@@ -1,0 +1,59 @@
+//! [`Peer`]: another storage node, and the connections to it.
+//!
+//! One connection is encrypted by one thread. So a disk that has sent much gets a *side connection*, which has its number, for
+//! its Raft messages; the disk with the same number at the other end uses it too. Disk 0 and all other messages stay on the
+//! *main connection*. The first messages on a side connection may overtake the last ones on the main one, which Raft tolerates.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU8;
+
+use holdfast_types::id::NODE_DISKS_MAX;
+use holdfast_wire_protocol::peer::disks::{Disks, SIDE_CONNECTIONS_VERSION};
+
+use crate::data_positions::DataPositions;
+
+/// The number of the main connection among the side connections.
+pub(crate) const MAIN: u8 = 0;
+/// Most pairs of nodes in a large cluster exchange no data, and need no more sockets.
+const SIDE_CONNECTION_FROM_BYTES: u64 = 4 << 20;
+
+pub(crate) struct Peer<C> {
+    /// By their numbers; never without [`MAIN`].
+    pub links: BTreeMap<u8, Link<C>>,
+    /// The protocol version of the main connection, and the disks that the node has reported on it.
+    pub version: u16,
+    pub disks: Disks,
+    /// What the disks of each number have sent in Raft messages, from either end.
+    raft_bytes: [u64; NODE_DISKS_MAX as usize],
+}
+
+pub(crate) struct Link<C> {
+    pub connection: C,
+    pub data_positions: DataPositions,
+}
+
+impl<C: Copy> Peer<C> {
+    pub(crate) fn new(connection: C, version: u16) -> Peer<C> {
+        Peer { links: [(MAIN, Link::new(connection))].into(), version, disks: Disks(0), raft_bytes: [0; _] }
+    }
+
+    pub(crate) fn main_connection(&self) -> C {
+        self.links[&MAIN].connection
+    }
+
+    /// Returns the number of a side connection that is worth opening now; each only once.
+    pub(crate) fn count_raft_bytes(&mut self, sending_disk: u8, bytes: usize) -> Option<NonZeroU8> {
+        let total_bytes = &mut self.raft_bytes[usize::from(sending_disk)];
+        let was_due = *total_bytes >= SIDE_CONNECTION_FROM_BYTES;
+        *total_bytes += bytes as u64;
+        let becomes_due = !was_due && *total_bytes >= SIDE_CONNECTION_FROM_BYTES;
+        let is_possible = || self.version >= SIDE_CONNECTIONS_VERSION && !self.links.contains_key(&sending_disk);
+        NonZeroU8::new(sending_disk).filter(|_| becomes_due && is_possible())
+    }
+}
+
+impl<C> Link<C> {
+    pub(crate) fn new(connection: C) -> Link<C> {
+        Link { connection, data_positions: DataPositions::default() }
+    }
+}

@@ -48,7 +48,7 @@ pub use self::ui::Ui;
 pub use self::volume::{Attach, AttachHow, Changes, Detach, Revert, Snapshot, Volume};
 
 #[derive(Parser)]
-#[command(name = "holdfast", version, about = "Replicated block storage that survives the loss of a node")]
+#[command(name = "holdfast", version, about = "Replicated storage that survives the loss of a node")]
 pub struct Arguments {
     #[command(flatten)]
     pub cluster: ClusterOptions,

@@ -1,5 +1,7 @@
 //! Generates the commands and options in `docs/reference/cli.md` from their definitions.
 
+use std::collections::BTreeMap;
+
 use clap::{Arg, Command, CommandFactory as _};
 use holdfast_testkit_released::reference::{Table, check, wrap};
 
@@ -7,6 +9,32 @@ use crate::args::Arguments;
 
 /// Commands and options that clap adds.
 const AUTOMATIC: [&str; 2] = ["help", "version"];
+/// Options that many commands have are described once: the name of each group, and the long names of its options.
+const GROUPS: [(&str, &[&str]); 3] = [
+    ("JSON", &["json"]),
+    (
+        "Backup store",
+        &[
+            "store",
+            "key-file",
+            "read-only",
+            "single-writer",
+            "lock-days",
+            "lock-mode",
+            "max-upload-bps",
+            "max-download-bps",
+        ],
+    ),
+    ("Wrapping keys", &["wrapping-key", "kms-socket", "wrap-with-file"]),
+];
+
+/// The text so far.
+#[derive(Default)]
+struct Sections {
+    commands: String,
+    /// The table of each group, from the first command that has it.
+    groups: BTreeMap<&'static str, String>,
+}
 
 #[test]
 fn the_reference_describes_every_command() {
@@ -15,7 +43,7 @@ fn the_reference_describes_every_command() {
     let global: Vec<&Arg> = arguments(&root, &[]).collect();
     check("cli.md", "global options", &table("Option", &global));
     let mut overview = Table::new(&["Command", "Purpose"]);
-    let mut sections = String::new();
+    let mut sections = Sections::default();
     for command in subcommands(&root) {
         let name = command.get_bin_name().expect("a built command has its full name");
         let link = format!("[`{name}`](#{})", name.replace(' ', "-"));
@@ -23,24 +51,43 @@ fn the_reference_describes_every_command() {
         describe(command, 2, &global, &mut sections);
     }
     check("cli.md", "overview", overview.text());
-    check("cli.md", "commands", &sections);
+    let groups = GROUPS.map(|(name, _)| format!("### {name}\n\n{}\n", sections.groups[name]));
+    check("cli.md", "groups", &groups.concat());
+    check("cli.md", "commands", &sections.commands);
 }
 
 /// Appends a section for a command, with sections for its subcommands.
-fn describe(command: &Command, level: usize, global: &[&Arg], text: &mut String) {
+fn describe(command: &Command, level: usize, global: &[&Arg], sections: &mut Sections) {
+    let text = &mut sections.commands;
     let name = command.get_bin_name().expect("a built command has its full name");
     *text += &format!("{} {name}\n\n", "#".repeat(level));
     let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
     *text += &format!("{}\n", wrap(&sentences(about.split("\n\n"))));
     if command.has_subcommands() {
-        subcommands(command).for_each(|command| describe(command, level + 1, global, text));
+        subcommands(command).for_each(|command| describe(command, level + 1, global, sections));
         return;
     }
     let usage = command.clone().render_usage().to_string();
     *text += &format!("```text\n{}\n```\n\n", usage.trim_start_matches("Usage: "));
-    let own: Vec<&Arg> = arguments(command, global).collect();
+    let mut own: Vec<&Arg> = arguments(command, global).collect();
+    let mut links = Vec::new();
+    for (name, options) in GROUPS {
+        let is_member = |argument: &&Arg| argument.get_long().is_some_and(|long| options.contains(&long));
+        let members: Vec<&Arg> = own.iter().copied().filter(is_member).collect();
+        let description = table("Option", &members);
+        // An option of the same name may mean something else here.
+        if members.len() == options.len()
+            && *sections.groups.entry(name).or_insert_with(|| description.clone()) == description
+        {
+            own.retain(|argument| !is_member(argument));
+            links.push(format!("[{name}](#{})", name.to_lowercase().replace(' ', "-")));
+        }
+    }
     if !own.is_empty() {
         *text += &format!("{}\n", table("Argument", &own));
+    }
+    if !links.is_empty() {
+        *text += &format!("Common options: {}.\n\n", links.join(", "));
     }
 }
 

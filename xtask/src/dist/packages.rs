@@ -103,7 +103,7 @@ Section: admin
 Priority: optional
 Recommends: e2fsprogs, mount, util-linux
 Suggests: xfsprogs
-Description: replicated block storage: storage node, agent and command line
+Description: replicated storage: storage node, agent and command line
  Storage nodes keep the replicas of a volume identical by consensus. An agent
  serves volumes as block devices and file systems. The package also has the
  plugin for kubectl, with which the command line runs in a Kubernetes cluster.

@@ -93,9 +93,9 @@ fn page(keyspaces: &[(Labels, Option<Sample>)], memory: &Budget) -> Page {
         each(|it| it.status.quota_bytes),
     );
     page.gauge("holdfast_keyspace_used_bytes", "Size of its keys, values and history", each(|it| it.status.used_bytes));
-    page.gauge("holdfast_keyspace_revision", "Its latest revision", each(|it| it.status.revision as u64));
-    page.gauge("holdfast_keyspace_leases", "Its leases", each(|it| it.status.leases));
-    page.gauge("holdfast_keyspace_watchers", "Its watchers", each(|it| it.status.watchers));
+    page.gauge("holdfast_keyspace_revision", "Latest revision of a keyspace", each(|it| it.status.revision as u64));
+    page.gauge("holdfast_keyspace_leases", "Leases of a keyspace", each(|it| it.status.leases));
+    page.gauge("holdfast_keyspace_watchers", "Watchers of a keyspace", each(|it| it.status.watchers));
     page.gauge("holdfast_keyspace_connections", "Connections of its clients", each(|it| it.status.connections));
     page.counter("holdfast_keyspace_calls", "Calls since this server has opened it", counts(|it| it.calls));
     let refused = counts(|it| it.refused_connections);
@@ -106,7 +106,7 @@ fn page(keyspaces: &[(Labels, Option<Sample>)], memory: &Budget) -> Page {
     );
     page.gauge(
         "holdfast_keyspace_memory_bytes",
-        "Its part of the used memory of this server",
+        "Memory of this server that a keyspace uses",
         each(|it| it.memory_bytes),
     );
     page.gauge(

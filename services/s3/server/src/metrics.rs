@@ -115,7 +115,11 @@ fn add_stores(page: &mut Page, stores: &[Held]) {
         "Size of the versions and parts of a bucket",
         of_buckets(|it| it.used_bytes),
     );
-    page.gauge("holdfast_s3_bucket_objects", "Its versions, without delete markers", of_buckets(|it| it.objects));
+    page.gauge(
+        "holdfast_s3_bucket_objects",
+        "Versions of objects in a bucket, without delete markers",
+        of_buckets(|it| it.objects),
+    );
     page.gauge("holdfast_s3_bucket_index_bytes", "Size of its rows in the index", of_buckets(|it| it.index_bytes));
     let quotas = of_buckets(|it| it.settings.as_ref().map_or(0, |settings| settings.quota_bytes));
     page.gauge(
@@ -135,7 +139,7 @@ fn add_requests(page: &mut Page, stores: &[(String, Counts)]) {
     let times = stores.iter().flat_map(|(name, counts)| {
         counts.microseconds.iter().map(|(operation, time)| (of_store(name, &[("operation", operation)]), *time))
     });
-    page.counter("holdfast_s3_request_microseconds", "Their time until the head of the response", times);
+    page.counter("holdfast_s3_request_microseconds", "Time of requests until the head of their response", times);
     let each =
         |value: fn(&Counts) -> u64| stores.iter().map(move |(name, counts)| (of_store(name, &[]), value(counts)));
     page.counter("holdfast_s3_received_bytes", "Bytes of their bodies", each(|it| it.received_bytes));
@@ -153,7 +157,7 @@ fn add_memory(page: &mut Page, (cache_bytes, [reads, misses]): (u64, [u64; 2]), 
         [(Labels::new(), cache_bytes as f64)],
     );
     page.counter("holdfast_s3_cache_reads", "Pieces that were searched in it", [(Labels::new(), reads)]);
-    page.counter("holdfast_s3_cache_misses", "Those of them that were read from a volume", [(Labels::new(), misses)]);
+    page.counter("holdfast_s3_cache_misses", "Reads that missed the S3 cache", [(Labels::new(), misses)]);
     let buffers = ["upload", "download"]
         .into_iter()
         .zip(buffer_bytes)

@@ -50,6 +50,8 @@ enum Task {
     },
     /// Test when the alerts of the chart fire, with promtool, which takes seconds
     Alerts,
+    /// Build the manual as a site with a search, and print the path of its first page
+    Book,
     /// Update generated code, apply clippy's suggestions and format the code
     Fix,
     /// Check that `cargo build`, `-p` and the tests compile nothing twice
@@ -141,6 +143,7 @@ fn run(arguments: Arguments) -> Result<ExitCode> {
         Task::Features => tasks::features::check(&workspace),
         Task::Rules { name } => tasks::verify::rules(&workspace, name.as_deref()),
         Task::Alerts => tasks::alerts::check(&workspace),
+        Task::Book => tasks::book::run(&workspace),
         Task::Fix => tasks::fix::run(&workspace),
         Task::Test(arguments) => tasks::test::run(&workspace, &arguments),
         Task::Sim { arguments } => return tasks::sim::run(&workspace, &arguments),

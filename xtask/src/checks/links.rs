@@ -24,7 +24,7 @@ pub fn check(workspace: &Workspace) -> Result<Vec<String>> {
 
 /// Returns the targets of inline links `[text](target)` with their line numbers, counted from 1. Code blocks and code
 /// spans are skipped.
-fn links(text: &str) -> Vec<(usize, &str)> {
+pub fn links(text: &str) -> Vec<(usize, &str)> {
     let mut found = Vec::new();
     let mut in_code = false;
     for (number, line) in text.lines().enumerate() {
@@ -41,9 +41,13 @@ fn links(text: &str) -> Vec<(usize, &str)> {
     found
 }
 
+pub fn is_external(target: &str) -> bool {
+    target.contains("://") || target.starts_with("mailto:")
+}
+
 /// Returns why a link on `page` is invalid, or `None` if it is valid or points to another site.
 pub fn obstacle(page: &Path, target: &str) -> Option<String> {
-    if target.contains("://") || target.starts_with("mailto:") {
+    if is_external(target) {
         return None;
     }
     let (file, fragment) = target.split_once('#').unwrap_or((target, ""));

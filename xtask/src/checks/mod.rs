@@ -3,7 +3,7 @@
 
 pub mod alerts;
 pub mod layers;
-mod links;
+pub mod links;
 mod manifests;
 mod metrics;
 mod modules;

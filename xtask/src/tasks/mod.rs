@@ -4,6 +4,7 @@ pub mod alerts;
 pub mod aws_clients;
 pub mod backup_tools;
 pub mod bench;
+pub mod book;
 pub mod build;
 pub mod chart;
 pub mod cluster;

@@ -13,7 +13,7 @@ use crate::run::{self, Step};
 use crate::selection::schedule::Candidate;
 use crate::selection::suites::{SUITES, Suite, TestGroup, Work, named};
 use crate::tasks::cluster::Options;
-use crate::tasks::{alerts, aws_clients, chart, console, etcd_clients, packages, suites, test, tiers, tools};
+use crate::tasks::{alerts, aws_clients, book, chart, console, etcd_clients, packages, suites, test, tiers, tools};
 use crate::workspace::Workspace;
 
 /// Checks the scripts that run the checks and tests.
@@ -124,6 +124,7 @@ fn checks(workspace: &Workspace, report: &mut Report) {
         packages::install_these(workspace, &[("checkstyle", "checkstyle")])?;
         check_with(workspace, "checkstyle", JAVA_CHECKS)
     });
+    report.run("manual", || book::run(workspace));
     report.run("chart", || chart::check(workspace));
     report.run("alerts", || alerts::check(workspace));
     report.run("dependencies", || {

@@ -14,11 +14,15 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 const SAME_DELAY: Duration = Duration::from_millis(500);
 /// So many delays in a row are congestion.
 const DELAYS_MIN: u32 = 5;
+/// So many answers in time end it.
+const PROMPT_ANSWERS: u32 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Congestion {
     delays: u32,
     last_delay_at: Timestamp,
+    /// Since the last late one.
+    prompt_answers: u32,
 }
 
 impl Congestion {
@@ -26,8 +30,16 @@ impl Congestion {
         self.delays >= DELAYS_MIN && now.since(self.last_delay_at) < PATIENCE
     }
 
+    pub fn on_prompt_answer(&mut self) {
+        self.prompt_answers += 1;
+        if self.prompt_answers == PROMPT_ANSWERS {
+            *self = Congestion::default();
+        }
+    }
+
     /// The answer to a heartbeat has come too late to renew a lease without a gap.
     pub fn on_late_answer(&mut self, now: Timestamp) {
+        self.prompt_answers = 0;
         let since_last = now.since(self.last_delay_at);
         if since_last >= SAME_DELAY {
             self.delays = if since_last < PATIENCE { self.delays.saturating_add(1) } else { 1 };
@@ -51,6 +63,8 @@ mod tests {
             }
             assert_eq!(congestion.lasts(now), expected, "{interval_ms} ms");
             assert!(!congestion.lasts(now + PATIENCE));
+            (0..PROMPT_ANSWERS).for_each(|_| congestion.on_prompt_answer());
+            assert!(!congestion.lasts(now));
         }
     }
 }

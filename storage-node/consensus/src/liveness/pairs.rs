@@ -235,6 +235,8 @@ impl Pairs {
         };
         if is_late && !bugs::CONGESTION_TAKEN_FOR_FAILURE.is_planted() {
             pair.congestion.on_late_answer(pair.beat_at);
+        } else {
+            pair.congestion.on_prompt_answer();
         }
         let Some(place) = place else { return };
         let (_, sent_at) = pair.outstanding[place];

@@ -32,6 +32,8 @@ const READS_PENDING_MAX: usize = 4096;
 const QUORUM_PATIENCE_LEASES: u32 = 4;
 /// How often in a row that time starts again while the answers of a quorum wait behind entries: ten seconds in all.
 const QUORUM_EXTENSIONS_MAX: u32 = 7;
+/// The same while their links are congested: two minutes, in which a window of entries passes at 600 kbit/s.
+const CONGESTED_EXTENSIONS_MAX: u32 = 100;
 /// For how many leases a leadership transfer may take.
 const TRANSFER_LEASES: u32 = 2;
 /// The first wait for an overdue answer is half a lease; further waits double up to this many half leases.
@@ -297,8 +299,7 @@ impl<C: Command> Raft<C> {
         let now = self.now;
         let lease = self.lease_holds(liveness);
         let next_check_at = now + self.quorum_patience();
-        let is_delayed = !lease && self.is_quorum_behind_entries(liveness);
-        let is_congested = !lease && self.is_quorum_congested(liveness);
+        let extensions_max = if lease { 0 } else { self.quorum_extensions_max(liveness) };
         self.maybe_extend_transfer(liveness);
         let State::Leader(leading) = &mut self.state else { return };
         for progress in leading.peers.values_mut() {
@@ -322,14 +323,23 @@ impl<C: Command> Raft<C> {
             }
             Some(false) => leading.transfer = None,
             None if check && !lease && leading.is_healing_voter() => leading.check_quorum_at = Some(next_check_at),
-            None if check && is_congested => leading.check_quorum_at = Some(next_check_at),
-            None if check && is_delayed && leading.quorum_extensions < QUORUM_EXTENSIONS_MAX => {
+            None if check && leading.quorum_extensions < extensions_max => {
                 leading.quorum_extensions += 1;
                 leading.check_quorum_at = Some(next_check_at);
             }
             None if check && !lease => self.become_follower(liveness, self.term(), None),
             None if check => leading.quorum_extensions = 0,
             None => {}
+        }
+    }
+
+    fn quorum_extensions_max(&self, liveness: &dyn Liveness) -> u32 {
+        if self.is_quorum_congested(liveness) {
+            CONGESTED_EXTENSIONS_MAX
+        } else if self.is_quorum_behind_entries(liveness) {
+            QUORUM_EXTENSIONS_MAX
+        } else {
+            0
         }
     }
 
@@ -345,9 +355,14 @@ impl<C: Command> Raft<C> {
         self.configuration().agreed(will_support) && !bugs::BUSY_LINK_ENDS_LEADERSHIP.is_planted()
     }
 
-    /// Whether the nodes of a quorum answer late. Without a lease this leader admits no writes, which empties its links.
+    /// Whether the nodes of a quorum answer late, and entries are on the way to them that a successor would send again. Without
+    /// a lease this leader adds none. If the delay outlasts them, another replica may have better links.
     fn is_quorum_congested(&self, liveness: &dyn Liveness) -> bool {
-        let answers_late = |voter| liveness.is_congested(voter) && !liveness.is_suspected(voter);
+        let State::Leader(leading) = &self.state else { return false };
+        let answers_late = |voter| {
+            let has_in_flight = leading.peers.get(&voter).is_some_and(|progress| progress.has_in_flight());
+            has_in_flight && liveness.is_congested(voter) && !liveness.is_suspected(voter)
+        };
         self.configuration().agreed(|voter| voter == self.options.id || answers_late(voter))
     }
 

@@ -142,8 +142,8 @@ fn pass_congested_second(bench: &mut Bench) -> bool {
     was_suspected
 }
 
-#[test]
-fn a_leader_outlasts_congestion_and_still_notices_silence() {
+/// A leader whose entries have been on a congested link for a minute.
+fn congested_leader() -> Bench {
     let mut bench = leader_with_entries_in_flight();
     // Until the congestion is known, the leader is idle and so does not need its lease.
     for _ in 0..20 {
@@ -157,6 +157,26 @@ fn a_leader_outlasts_congestion_and_still_notices_silence() {
         assert!(!pass_congested_second(&mut bench));
         assert_eq!(bench.propose(5), Err(Refusal::NoLease));
     }
+    bench
+}
+
+#[test]
+fn a_leader_steps_down_if_its_link_stays_late_without_its_entries_or_for_minutes() {
+    for (have_arrived, seconds) in [(true, 3), (false, 70)] {
+        let mut bench = congested_leader();
+        if have_arrived {
+            bench.acknowledge(2, 2, 4, 2);
+        }
+        for _ in 0..seconds {
+            pass_congested_second(&mut bench);
+        }
+        assert_ne!(bench.standing(), Standing::Leader, "{have_arrived}");
+    }
+}
+
+#[test]
+fn a_leader_outlasts_congestion_and_still_notices_silence() {
+    let mut bench = congested_leader();
     for _ in 0..45 {
         bench.wait(LEASE / 3);
         bench.node.pairs.on_deadline(bench.now);

@@ -13,7 +13,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use holdfast_storage_node_router::WAITS_FROM_BYTES;
 use holdfast_wire_transport::pki::{Identity, Roots};
-use holdfast_wire_transport::{Class, ConnectionId, Frame, MovedConnection, Transport, TransportEvent, Waiter};
+use holdfast_wire_transport::{
+    Class, CloseReason, ConnectionId, Frame, MovedConnection, Transport, TransportEvent, Waiter,
+};
 use mio::{Events, Poll, Token, Waker};
 
 use crate::clock;
@@ -200,7 +202,8 @@ impl NetworkLoop {
             }
             Command::Close(connection) => {
                 if let Some(served) = self.forget(connection) {
-                    self.transport.close(served.id);
+                    // Without its queue: a peer that still hears this process would refuse its next connection as that of a copy.
+                    self.transport.refuse(served.id, &CloseReason::Goodbye);
                 }
             }
             Command::SetIdentity(credentials) => self.transport.set_identity(credentials.0, credentials.1)?,

@@ -1,14 +1,20 @@
 //! [`Peer`]: another storage node, and the connections to it.
 //!
 //! One connection is encrypted by one thread. So a disk that has sent much gets a *side connection*, which has its number, for
-//! its Raft messages; the disk with the same number at the other end uses it too. Disk 0 and all other messages stay on the
+//! its Raft messages and `DiskLife`; the disk with the same number at the other end uses it too. Disk 0 and all other messages stay on the
 //! *main connection*. The first messages on a side connection may overtake the last ones on the main one, which Raft tolerates.
+//!
+//! A host that is restored with its memory is noticed only when it connects again, and must not vote before. So it must have no
+//! side connection that works:
+//! - A disk reports its progress on the connection that has its votes. If a peer remembers more than the disk, that one is broken.
+//! - A new side connection is used only after the peer has confirmed it on the main one, which is broken too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU8;
 
 use holdfast_types::id::NODE_DISKS_MAX;
-use holdfast_wire_protocol::peer::disks::{Disks, SIDE_CONNECTIONS_VERSION};
+use holdfast_wire_protocol::peer::disks::{BetweenDisks, Disks, SIDE_CONNECTIONS_VERSION};
+use holdfast_wire_protocol::peer::kind;
 
 use crate::data_positions::DataPositions;
 
@@ -23,6 +29,8 @@ pub(crate) struct Peer<C> {
     /// The protocol version of the main connection, and the disks that the node has reported on it.
     pub version: u16,
     pub disks: Disks,
+    /// The numbers of the side connections that the node has confirmed.
+    pub confirmed_sides: BTreeSet<u8>,
     /// What the disks of each number have sent in Raft messages, from either end.
     raft_bytes: [u64; NODE_DISKS_MAX as usize],
 }
@@ -34,11 +42,23 @@ pub(crate) struct Link<C> {
 
 impl<C: Copy> Peer<C> {
     pub(crate) fn new(connection: C, version: u16) -> Peer<C> {
-        Peer { links: [(MAIN, Link::new(connection))].into(), version, disks: Disks(0), raft_bytes: [0; _] }
+        Peer {
+            links: [(MAIN, Link::new(connection))].into(),
+            version,
+            disks: Disks(0),
+            confirmed_sides: BTreeSet::new(),
+            raft_bytes: [0; _],
+        }
     }
 
     pub(crate) fn main_connection(&self) -> C {
         self.links[&MAIN].connection
+    }
+
+    /// The number of the connection for a message to this node.
+    pub(crate) fn side_for(&self, BetweenDisks { from, message, .. }: &BetweenDisks) -> u8 {
+        let has_side = self.confirmed_sides.contains(from) && self.links.contains_key(from);
+        if has_side && matches!(message.kind, kind::RAFT | kind::DISK_LIFE) { *from } else { MAIN }
     }
 
     /// Returns the number of a side connection that is worth opening now; each only once.

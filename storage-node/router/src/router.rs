@@ -23,7 +23,7 @@ use holdfast_types::id::{ClusterId, GroupId, NodeId, VolumeId};
 use holdfast_types::memory::Arena;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_protocol::PROTOCOL_VERSION;
-use holdfast_wire_protocol::peer::disks::{self, BetweenDisks, Disks, Heartbeats};
+use holdfast_wire_protocol::peer::disks::{self, BetweenDisks, Disks, Heartbeats, SideOpened};
 use holdfast_wire_protocol::peer::{PeerMessage, kind};
 use holdfast_wire_protocol::session::Request;
 use holdfast_wire_protocol::wire::{DecodeError, Encoded};
@@ -187,6 +187,8 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         // One of the two was opened beside a former main connection, and the other end may use either.
         if let Some(former) = peer.links.insert(side.get(), Link::new(connection)) {
             self.close(network, former.connection, CloseCause::Replaced);
+        } else {
+            let _ = network.send(peer.main_connection(), Class::Control, SideOpened(side.get()).encode());
         }
         self.assert_invariants();
     }
@@ -275,6 +277,10 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         let Encoded { kind, meta, payload } = frame;
         match kind {
             kind::DISKS => self.on_disks(node, Disks::decode(&meta, &payload)?),
+            kind::SIDE_OPENED => {
+                let SideOpened(side) = SideOpened::decode(&meta, &payload)?;
+                self.peers.get_mut(&node).expect("the node is connected").confirmed_sides.insert(side);
+            }
             kind::HEARTBEATS => {
                 for heartbeat in Heartbeats::decode(&meta, &payload)?.0 {
                     self.on_peer_message(node, heartbeat)?;

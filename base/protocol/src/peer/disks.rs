@@ -99,6 +99,24 @@ impl Heartbeats {
     }
 }
 
+/// The sender has admitted the side connection for the disks with this number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SideOpened(pub u8);
+
+impl SideOpened {
+    pub fn encode(self) -> Encoded {
+        Encoded { kind: kind::SIDE_OPENED, meta: Bytes::copy_from_slice(&[self.0]), payload: Bytes::new() }
+    }
+
+    pub fn decode(meta: &Bytes, payload: &Bytes) -> Result<SideOpened, DecodeError> {
+        let mut reader = Reader::new("SideOpened", meta);
+        let number = read_number(&mut reader, "number")?;
+        reader.end()?;
+        no_payload("SideOpened", payload)?;
+        Ok(SideOpened(number))
+    }
+}
+
 fn read_number(reader: &mut Reader<'_>, field: &'static str) -> Result<u8, DecodeError> {
     let number = reader.u8(field)?;
     if number < NODE_DISKS_MAX { Ok(number) } else { Err(reader.invalid_value(field, u64::from(number)).into()) }

@@ -12,3 +12,4 @@ pub const DISK_REMEMBERED: u16 = 0x0309;
 pub const BETWEEN_DISKS: u16 = 0x030a;
 pub const DISKS: u16 = 0x030b;
 pub const HEARTBEATS: u16 = 0x030c;
+pub const SIDE_OPENED: u16 = 0x030d;

@@ -144,14 +144,17 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         let has_several_disks = [self.disks, peer.disks].iter().any(|disks| disks.numbers().count() > 1);
         let is_held =
             has_several_disks && peer.version >= disks::HEARTBEATS_VERSION && Heartbeats::admits(between.message.kind);
+        let side = peer.side_for(&between);
         let frames = if is_held {
             [self.held_heartbeats.push(node, between).map(Heartbeats::encode), None]
+        } else if side != MAIN {
+            [None, Some(between.encode())]
         } else {
             // The class keeps its order.
             [self.held_heartbeats.take(node).map(Heartbeats::encode), Some(between.encode())]
         };
         for frame in frames.into_iter().flatten() {
-            let _ = network.send(peer.main_connection(), Class::Control, frame);
+            let _ = network.send(peer.links[&side].connection, Class::Control, frame);
         }
     }
 
@@ -163,10 +166,9 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         between: BetweenDisks,
         message: &PeerMessage,
     ) {
-        let links = &mut self.peers.get_mut(&node).expect("the node is connected").links;
-        let has_side = matches!(message, PeerMessage::Raft { .. }) && links.contains_key(&between.from);
-        let side = if has_side { between.from } else { MAIN };
-        let link = links.get_mut(&side).expect("a peer has its main connection");
+        let peer = self.peers.get_mut(&node).expect("the node is connected");
+        let side = peer.side_for(&between);
+        let link = peer.links.get_mut(&side).expect("only a connection that exists is chosen");
         let class = class_of(message);
         let frame = between.encode();
         let stream = stream_of(message);

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use holdfast_types::id::DiskId;
+use holdfast_wire_protocol::peer::DiskLife;
+
 use super::*;
 
 const MAIN: u32 = 10;
@@ -89,6 +92,13 @@ fn a_busy_disk_gets_a_side_connection_for_its_raft_messages() {
     assert_eq!(sender.record.requested_sides, [DISK]);
     assert_eq!(receiver.record.requested_sides, [DISK]);
     sender.router.on_side_connected(&mut sender.record, SIDE, PEER, DISK);
+    assert_eq!(sender.send(DISK.get(), raft_message(1, 0)), [MAIN], "a restored host gets no confirmation");
+    receiver.router.on_side_connected(&mut receiver.record, SIDE, PEER, DISK);
+    let (connection, confirmation) = receiver.record.sent.pop().unwrap();
+    assert_eq!(connection, MAIN);
+    sender.router.on_frame(&mut sender.record, Timestamp::ZERO, MAIN, confirmation);
+    let life = DiskLife { disk: DiskId::from_bytes([5; 16]).unwrap(), life: 1, boot: 1, flushed: 1 };
+    assert_eq!(sender.send(DISK.get(), PeerMessage::DiskLife { life, heard: true }), [SIDE]);
     assert_eq!(sender.send(DISK.get(), raft_message(1, 0)), [SIDE]);
     assert_eq!(sender.send(1, raft_message(1, 0)), [MAIN]);
     assert_eq!(sender.send(DISK.get(), PeerMessage::DiskRemembered { life: None }), [MAIN]);

@@ -1,4 +1,4 @@
-// Package limits runs each row of the table "Limits" in the guide to keyspaces at its value, and just above it.
+// Package limits runs each row of the table "Keyspaces" in the reference of limits at its value, and just above it.
 package limits
 
 import (
@@ -8,12 +8,12 @@ import (
 	"testing"
 )
 
-const guidePath = "../../../../docs/guides/keyspaces.md"
+const guidePath = "../../../../docs/reference/limits.md"
 
 type limit struct {
 	name string
-	// The row of the guide. Its numbers are the constants that the test uses.
-	row  string
+	// Its rows of the table, one on each line. Their numbers are the constants that the test uses.
+	rows string
 	test func(*fixture)
 	// The test runs on a new cluster for each.
 	setups []setup
@@ -39,8 +39,9 @@ var limits = []limit{
 		size(changesBytesMax), deletedKeysMax, deletedKeyBytes), testChanges, otherServer},
 	{"response", row("response; read more in pages, or with `RangeStream` | %s", size(responseBytesMax)),
 		testResponse, otherServer},
-	{"time", row("time that a request waits; time that it reads | %s; %s", waitMax, readMax), testTime, otherServer},
-	{"memory", row("memory of a server; see [below](#memory) | %s", size(memoryBytesDefault)), testMemory, bothMemories},
+	{"time", row("time that a request waits | %s", waitMax) + "\n" + row("time that a request reads | %s", readMax),
+		testTime, otherServer},
+	{"memory", row("memory of a server, by default | %s", size(memoryBytesDefault)), testMemory, bothMemories},
 	{"connections", row("connections to one server; beyond that, %s from each address, up to %s | %s",
 		addressConnectionsMax, allConnectionsMax, connectionsMax), testConnections, bothServers},
 	{"calls", row("calls in flight | %s, and %s on one connection", callsMax, connectionCallsMax), testCalls, otherServer},
@@ -61,14 +62,18 @@ var limits = []limit{
 
 func TestGuideStatesTheTestedLimits(t *testing.T) {
 	rows := guideRows(t)
+	var testedRows []string
 	for _, limit := range limits {
-		if !slices.Contains(rows, limit.row) {
-			t.Errorf("the guide lacks the row that the test %q runs: %s", limit.name, limit.row)
+		for row := range strings.SplitSeq(limit.rows, "\n") {
+			testedRows = append(testedRows, row)
+			if !slices.Contains(rows, row) {
+				t.Errorf("the table lacks a row that the test %q runs: %s", limit.name, row)
+			}
 		}
 	}
 	for _, row := range rows {
-		if !slices.ContainsFunc(limits, func(limit limit) bool { return limit.row == row }) {
-			t.Errorf("no test runs this row of the guide: %s", row)
+		if !slices.Contains(testedRows, row) {
+			t.Errorf("no test runs this row of the table: %s", row)
 		}
 	}
 }
@@ -91,10 +96,10 @@ func guideRows(t *testing.T) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, section, _ := strings.Cut(string(guide), "\n## Limits\n")
+	_, section, _ := strings.Cut(string(guide), "\n## Keyspaces\n")
 	_, body, hasTable := strings.Cut(section, "\n|---|--:|\n")
 	if !hasTable {
-		t.Fatal("the guide must have a table below the heading Limits")
+		t.Fatal("the reference must have a table below the heading Keyspaces")
 	}
 	table, _, _ := strings.Cut(body, "\n\n")
 	return strings.Split(strings.TrimSpace(table), "\n")

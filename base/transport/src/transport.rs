@@ -11,6 +11,7 @@
 
 mod connection;
 mod operations;
+mod options;
 mod siblings;
 mod waiting;
 
@@ -29,6 +30,7 @@ use mio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use mio::{Interest, Registry, Token};
 
 use self::connection::{Connection, Phase, Progress, Shared};
+pub use self::options::Options;
 pub use self::siblings::MovedConnection;
 use crate::bugs;
 use crate::close::CloseReason;
@@ -36,8 +38,6 @@ use crate::frame::{Class, Frame, KIND_MIN};
 use crate::hello::{Demands, Hello};
 use crate::identity::PeerIdentity;
 use crate::link::Link;
-use crate::memory::SharedPayloads;
-use crate::outbox::QueueBytes;
 use crate::pki::{Identity, Roots};
 use crate::socket::{Listener, Stream, connect_narrow};
 use crate::tls::TlsConfigs;
@@ -61,49 +61,6 @@ pub const PROBES_FROM: u16 = 3;
 /// Why both ends send only small packets, and what to do about it.
 pub const LARGE_LOST: &str =
     "larger ones get lost on the way; give the pod network an MTU that the network below it carries";
-
-/// The identity of a transport, and its limits. The owner gives the time: `now` is always the time since boot.
-#[derive(Clone, Debug)]
-pub struct Options {
-    pub identity: Identity,
-    pub roots: Roots,
-    /// `None` if this process does not know its cluster (yet): any cluster is then accepted.
-    pub cluster: Option<ClusterId>,
-    /// Sent to every peer: differs between any two lives of this process.
-    pub boot: u64,
-    pub versions: Versions,
-    pub connect_timeout: Duration,
-    /// Limit for TLS and the greeting together.
-    pub handshake_timeout: Duration,
-    /// How long a closed connection may make no progress in delivering what was sent, and the reason for the end.
-    pub linger: Duration,
-    pub queue_bytes: QueueBytes,
-    /// Peers that agree on this version or a later one send each other a probe, which shows that large packets pass;
-    /// earlier versions do not know the frame. `None`: no probes are sent.
-    pub probes_from: Option<u16>,
-    /// How long payloads of a peer on a Unix socket are received from shared memory. `None`: they take the socket.
-    /// An owner that shares memory waits with [`Transport::sleep`] or a [`Waiter`](crate::Waiter).
-    pub shared_payloads: Option<SharedPayloads>,
-}
-
-impl Options {
-    /// With the usual limits: 1 s to connect, 3 s for the handshake, 2 s to linger.
-    pub fn new(identity: Identity, roots: Roots, boot: u64, versions: Versions) -> Options {
-        Options {
-            identity,
-            roots,
-            cluster: None,
-            boot,
-            versions,
-            connect_timeout: Duration::from_secs(1),
-            handshake_timeout: Duration::from_secs(3),
-            linger: Duration::from_secs(2),
-            queue_bytes: QueueBytes::default(),
-            probes_from: None,
-            shared_payloads: None,
-        }
-    }
-}
 
 /// Identifies a connection of one transport; never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

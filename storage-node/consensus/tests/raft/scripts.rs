@@ -19,7 +19,7 @@ use holdfast_storage_node_consensus::{
 use holdfast_types::log::{LogIndex, Position, Term};
 use holdfast_types::time::Timestamp;
 
-use crate::cluster::{Disk, Node, Number, configuration, node, number, replica};
+use crate::cluster::{Disk, HEARTBEAT, Node, Number, configuration, node, number, replica};
 
 /// One step of `tick`.
 const STEP: Duration = Duration::from_millis(1);
@@ -46,7 +46,8 @@ fn scripts() {
 /// Runs all scripts of a directory, or the one in a file, and compares their output.
 fn run_scripts(path: &str) {
     walk(path, |file| {
-        let mut script = Script::default();
+        // The first step is a tick of the heartbeats, so all of them are a whole interval apart.
+        let mut script = Script { now: Timestamp::ZERO + (HEARTBEAT - STEP), ..Script::default() };
         file.run(|case| {
             script.command(case);
             let out = std::mem::take(&mut script.out);

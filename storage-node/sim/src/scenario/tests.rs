@@ -1,5 +1,6 @@
 mod idle;
 mod last_batch;
+mod moves;
 
 use holdfast_storage_node_consensus::Standing;
 use holdfast_storage_node_shard::{AdminRequest, Event};

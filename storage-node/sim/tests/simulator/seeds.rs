@@ -44,10 +44,3 @@ fn an_agent_that_knows_only_a_node_without_the_catalogue_finds_its_volume() {
 fn a_move_does_not_wait_for_a_disk_that_was_exchanged() {
     scenario::run(16_163, Options::default()).expect("a seed that succeeds");
 }
-
-/// The only replica leaves a node after an attach command has read that node from the catalogue.
-#[test]
-fn an_attach_at_the_end_of_a_move_is_repeated() {
-    let report = scenario::run(1147, Options::default()).expect("a seed that succeeds");
-    assert!(report.marks.contains("an attach at the end of a move"));
-}

@@ -67,8 +67,10 @@ pub(crate) struct Leading {
     pub(crate) lease_until: Option<Timestamp>,
     /// This replica steps down at this time unless it has a lease by then. Set when the quorum is in doubt.
     check_quorum_at: Option<Timestamp>,
-    /// How often that time was extended since this leader last had a lease at it.
+    /// How often that time was extended since this leader last had a lease at it: for answers behind entries, and for
+    /// congestion. The first wait follows the second when a link recovers, so each has its own limit.
     quorum_extensions: u32,
+    congested_extensions: u32,
     /// A distrusted voter without which this leader had no quorum at its election. Never changes.
     abstaining: Option<ReplicaId>,
     /// When idle followers are notified of a commit that no append has carried to them yet.
@@ -117,6 +119,7 @@ impl Leading {
             lease_until: None,
             check_quorum_at: Some(check_quorum_at),
             quorum_extensions: 0,
+            congested_extensions: 0,
             abstaining,
             notice_at: None,
             uncommitted_bytes,
@@ -299,7 +302,9 @@ impl<C: Command> Raft<C> {
         let now = self.now;
         let lease = self.lease_holds(liveness);
         let next_check_at = now + self.quorum_patience();
-        let extensions_max = if lease { 0 } else { self.quorum_extensions_max(liveness) };
+        let is_congested = !lease && self.is_quorum_congested(liveness);
+        let is_behind_entries = !lease && self.is_quorum_behind_entries(liveness);
+        let is_quorum_reachable = self.is_quorum_reachable();
         self.maybe_extend_transfer(liveness);
         let State::Leader(leading) = &mut self.state else { return };
         for progress in leading.peers.values_mut() {
@@ -323,47 +328,56 @@ impl<C: Command> Raft<C> {
             }
             Some(false) => leading.transfer = None,
             None if check && !lease && leading.is_healing_voter() => leading.check_quorum_at = Some(next_check_at),
-            None if check && leading.quorum_extensions < extensions_max => {
+            None if check && is_congested && leading.congested_extensions < CONGESTED_EXTENSIONS_MAX => {
+                leading.congested_extensions += 1;
+                leading.check_quorum_at = Some(next_check_at);
+            }
+            None if check && is_behind_entries && leading.quorum_extensions < QUORUM_EXTENSIONS_MAX => {
                 leading.quorum_extensions += 1;
                 leading.check_quorum_at = Some(next_check_at);
             }
             None if check && !lease => self.become_follower(liveness, self.term(), None),
-            None if check => leading.quorum_extensions = 0,
+            None if check => {
+                leading.quorum_extensions = 0;
+                leading.congested_extensions = 0;
+                // The lease may rest on the last promise of a lost node, and nothing would wake an idle leader again.
+                leading.check_quorum_at = (!is_quorum_reachable).then_some(next_check_at);
+            }
             None => {}
         }
     }
 
-    fn quorum_extensions_max(&self, liveness: &dyn Liveness) -> u32 {
-        if self.is_quorum_congested(liveness) {
-            CONGESTED_EXTENSIONS_MAX
-        } else if self.is_quorum_behind_entries(liveness) {
-            QUORUM_EXTENSIONS_MAX
-        } else {
-            0
-        }
+    fn is_quorum_reachable(&self) -> bool {
+        let State::Leader(leading) = &self.state else { return false };
+        let is_reachable =
+            |voter| leading.peers.get(&voter).map_or(voter == self.options.id, |progress| progress.reachable);
+        self.configuration().agreed(is_reachable)
     }
 
     /// Whether the nodes of a quorum answer heartbeats, and entries are on the way to those whose present support epoch
     /// this leader does not know. Their answers will renew the lease.
     fn is_quorum_behind_entries(&self, liveness: &dyn Liveness) -> bool {
-        let State::Leader(leading) = &self.state else { return false };
-        let will_support = |voter: ReplicaId| {
-            let Some(progress) = leading.peers.get(&voter) else { return voter == self.options.id };
-            let Some((epoch, until)) = liveness.supported_by(voter) else { return false };
-            until > self.now && progress.reachable && (progress.epoch == Some(epoch) || progress.has_in_flight())
-        };
-        self.configuration().agreed(will_support) && !bugs::BUSY_LINK_ENDS_LEADERSHIP.is_planted()
+        self.configuration().agreed(|voter| self.will_support(liveness, voter))
+            && !bugs::BUSY_LINK_ENDS_LEADERSHIP.is_planted()
     }
 
-    /// Whether the nodes of a quorum answer late, and entries are on the way to them that a successor would send again. Without
-    /// a lease this leader adds none. If the delay outlasts them, another replica may have better links.
+    /// Whether a quorum needs nodes that answer late, and entries are on the way to them that a successor would send again.
+    /// Without a lease this leader adds none. If the delay outlasts them, another replica may have better links.
     fn is_quorum_congested(&self, liveness: &dyn Liveness) -> bool {
         let State::Leader(leading) = &self.state else { return false };
         let answers_late = |voter| {
             let has_in_flight = leading.peers.get(&voter).is_some_and(|progress| progress.has_in_flight());
             has_in_flight && liveness.is_congested(voter) && !liveness.is_suspected(voter)
         };
-        self.configuration().agreed(|voter| voter == self.options.id || answers_late(voter))
+        leading.peers.keys().any(|peer| answers_late(*peer))
+            && self.configuration().agreed(|voter| answers_late(voter) || self.will_support(liveness, voter))
+    }
+
+    fn will_support(&self, liveness: &dyn Liveness, voter: ReplicaId) -> bool {
+        let State::Leader(leading) = &self.state else { return false };
+        let Some(progress) = leading.peers.get(&voter) else { return voter == self.options.id };
+        let Some((epoch, until)) = liveness.supported_by(voter) else { return false };
+        until > self.now && progress.reachable && (progress.epoch == Some(epoch) || progress.has_in_flight())
     }
 
     /// The target of a transfer asks for votes when its own is durable. This leader does not compete with it before

@@ -175,6 +175,50 @@ fn a_leader_steps_down_if_its_link_stays_late_without_its_entries_or_for_minutes
 }
 
 #[test]
+fn a_leader_still_waits_for_its_entries_when_congestion_has_ended() {
+    let mut bench = congested_leader();
+    for _ in 0..50 {
+        bench.wait(LEASE / 3);
+        bench.promised_by(&[2], SupportEpoch { count: 2, ..SUPPORT });
+        bench.promise(2);
+    }
+    assert_eq!(bench.standing(), Standing::Leader);
+}
+
+#[test]
+fn a_leader_outlasts_congestion_of_a_part_of_its_quorum() {
+    let mut bench = Bench::leader(&[1, 2, 3, 4, 5], &[1], 2);
+    for peer in [2, 3] {
+        bench.acknowledge(peer, 2, 2, 2);
+    }
+    bench.promised_by(&[2, 3], SUPPORT);
+    bench.propose(3).unwrap();
+    bench.flush();
+    for _ in 0..20 {
+        bench.wait(LEASE / 3);
+        bench.promised_by(&[2, 3], SUPPORT);
+    }
+    for second in 0..20 {
+        let mut late_heartbeat = None;
+        for _ in 0..10 {
+            bench.wait(LEASE / 3);
+            for due in bench.node.pairs.on_deadline(bench.now) {
+                if due.to == node(3) {
+                    bench.node.pairs.on_reply(due.to, due.sequence, SUPPORT);
+                } else if due.to == node(2) {
+                    late_heartbeat.get_or_insert(due.sequence);
+                }
+            }
+        }
+        bench.node.pairs.on_reply(node(2), late_heartbeat.unwrap(), SUPPORT);
+        bench.promise(2);
+        if second >= 5 {
+            assert_eq!(bench.propose(4), Err(Refusal::NoLease));
+        }
+    }
+}
+
+#[test]
 fn a_leader_outlasts_congestion_and_still_notices_silence() {
     let mut bench = congested_leader();
     for _ in 0..45 {
@@ -192,4 +236,20 @@ fn planted_congestion_taken_for_failure() {
         holdfast_storage_node_consensus::bugs::CONGESTION_TAKEN_FOR_FAILURE,
         a_leader_outlasts_congestion_and_still_notices_silence,
     );
+}
+
+#[test]
+fn an_idle_leader_steps_down_although_the_promise_of_a_lost_node_has_outlasted_a_check() {
+    let mut bench = Bench::leader(&[1, 2, 3], &[1], 2);
+    bench.acknowledge(2, 2, 2, 2);
+    bench.acknowledge(3, 2, 2, 2);
+    // The check of a new leader comes after four leases.
+    for _ in 0..11 {
+        bench.wait(LEASE / 3);
+        bench.promised_by(&[2, 3], SUPPORT);
+    }
+    bench.suspect(2);
+    bench.suspect(3);
+    bench.wait(10 * LEASE);
+    assert_ne!(bench.standing(), Standing::Leader);
 }

@@ -103,6 +103,16 @@ fn requests_survive_the_death_of_the_leader() {
 
 #[test]
 fn the_address_at_which_one_thread_has_reached_a_node_helps_the_others() {
+    attach_with_outdated_addresses(true);
+}
+
+#[test]
+fn the_address_at_which_one_thread_has_reached_a_node_helps_a_later_volume() {
+    attach_with_outdated_addresses(false);
+}
+
+/// Of two volumes on different threads, one has wrong addresses for the nodes of both.
+fn attach_with_outdated_addresses(is_outdated_first: bool) {
     let cluster = Cluster::start();
     cluster.lead(None, false);
     let mut host = Host::new();
@@ -114,13 +124,16 @@ fn the_address_at_which_one_thread_has_reached_a_node_helps_the_others() {
         entry["address"] = json!(format!("unix:{}", host.path("former.sock").display()));
     }
     let mut control = host.control();
-    for spec in [outdated, host.spec(&cluster, "attach")] {
+    let mut specs = [host.spec(&cluster, "attach"), outdated];
+    specs.rotate_left(usize::from(is_outdated_first));
+    for (position, spec) in specs.into_iter().enumerate() {
         let answer = control.command(json!({ "command": "attach", "volume": spec, "wait_ms": 0 }));
         assert_eq!(answer.unwrap_err().0, "pending");
-    }
-    let start = Instant::now();
-    while !control.status().iter().all(|volume| volume.nodes.iter().all(|node| node.connected)) {
-        assert!(start.elapsed() < HANG, "the first volume does not find its nodes");
+        let start = Instant::now();
+        let can_connect = position > 0 || !is_outdated_first;
+        while can_connect && !control.status().iter().all(|volume| volume.nodes.iter().all(|node| node.connected)) {
+            assert!(start.elapsed() < HANG, "a volume does not find its nodes");
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use holdfast_keyspace_engine::only_reads;
 use holdfast_wire_etcd::{Error, Method, pb};
 
 use crate::budget::SHORT_BYTES_MAX;
-use crate::call::{Call, Operation, Origin, Output, Outputs, READ_ATTEMPTS_MAX, next_output};
+use crate::call::{Call, Inputs, Operation, Origin, Output, Outputs, READ_ATTEMPTS_MAX, next_output};
 use crate::messages::Messages;
 use crate::protobuf::{decode, encode_batch, split_batch};
 use crate::session::Session;
@@ -51,10 +51,19 @@ pub(crate) async fn run(
 
 /// Returns the first output, and the others.
 pub(crate) async fn begin(session: &Session, call: &Call) -> Result<(Output, Outputs), Error> {
+    begin_with(session, call, || None).await
+}
+
+/// Each attempt gets inputs of its own.
+async fn begin_with(
+    session: &Session,
+    call: &Call,
+    mut new_inputs: impl FnMut() -> Inputs,
+) -> Result<(Output, Outputs), Error> {
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let mut outputs = session.start(call.clone(), None).await;
+        let mut outputs = session.start(call.clone(), new_inputs()).await;
         match next_output(&mut outputs).await {
             Err(Error::HolderLost) if attempts < attempts_max(call) => {}
             first => return Ok((first?, outputs)),
@@ -96,6 +105,7 @@ fn attempts_max(call: &Call) -> u32 {
         | Method::RoleGet
         | Method::RoleList
         | Method::Check
+        | Method::Watch
         | Method::HealthWatch
         | Method::Leader
         | Method::Observe => READ_ATTEMPTS_MAX,

@@ -11,7 +11,7 @@ use holdfast_wire_etcd::Error;
 use prost::Message as _;
 
 use crate::budget::{Charge, Priority, guarded};
-use crate::call::{Call, Output, Outputs, READ_ATTEMPTS_MAX, WatchRequests, next_output};
+use crate::call::{Call, Output, Outputs, WatchRequests, next_output};
 use crate::messages::Messages;
 use crate::protobuf::{sized, split_batch};
 use crate::session::Session;
@@ -105,13 +105,12 @@ impl RelayedWatch {
 }
 
 async fn begin(session: &Session, call: &Call) -> Result<AtHolder, Error> {
-    for _ in 0..READ_ATTEMPTS_MAX {
+    let mut last_inputs = None;
+    let new_inputs = || {
         let (inputs, received_inputs) = mpsc::unbounded();
-        let mut outputs = session.start(call.clone(), Some(received_inputs)).await;
-        match next_output(&mut outputs).await {
-            Err(Error::HolderLost) => {}
-            first => return first.map(|_| AtHolder { inputs, outputs }),
-        }
-    }
-    Err(Error::HolderLost)
+        last_inputs = Some(inputs);
+        Some(received_inputs)
+    };
+    let (_, outputs) = super::begin_with(session, call, new_inputs).await?;
+    Ok(AtHolder { inputs: last_inputs.expect("there was an attempt"), outputs })
 }

@@ -16,6 +16,7 @@ use crate::ranges::{Range, Ranges};
 use crate::rows::{INDEX_ROWS, ITEMS, LOCKS, UNFILLED};
 use crate::stored::Lock;
 use crate::table::{Table, Target};
+use crate::tokens::TOKEN_TABLE;
 
 const STEP_BYTES: u64 = 1 << 20;
 const STEP_ROWS: usize = 1000;
@@ -172,8 +173,11 @@ impl MoveStep {
         }
         let locks = part.take_locks(target.space.id, interval)?;
         let pieces = ranges.iter().map(|(piece, range)| (piece.intersection(interval), range.version));
-        let shipment =
+        let mut shipment =
             Shipment { target, ranges: pieces.filter(|(piece, _)| !piece.is_empty()).collect(), rows, locks };
+        if table.definition.name == TOKEN_TABLE {
+            part.export_tokens(&mut shipment)?;
+        }
         ranges.set_owner(interval, receiver);
         part.set_ranges(target.space, &ranges)?;
         part.send(receiver, Message::Shipment(shipment))
@@ -181,8 +185,11 @@ impl MoveStep {
 }
 
 impl Part<'_> {
-    pub(crate) fn on_shipment(&mut self, shipment: Shipment) -> Reply<()> {
+    pub(crate) fn on_shipment(&mut self, mut shipment: Shipment) -> Reply<()> {
         let Some((table, index)) = self.resolve_if_present(shipment.target)? else { return Ok(()) };
+        if table.definition.name == TOKEN_TABLE {
+            self.import_tokens(&mut shipment)?;
+        }
         let space = shipment.target.space;
         let owner = self.context.part;
         let mut ranges = self.ranges(space)?;

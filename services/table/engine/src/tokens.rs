@@ -5,9 +5,11 @@ use holdfast_table_language::{Definition, Item, KeyAttribute, KeySchema, KeyType
 use serde::Serialize;
 
 use crate::bugs;
-use crate::encoding::{encode, hash};
+use crate::encoding::{PackedItem, encode, hash};
 use crate::error::{Error, Refusal, Reply};
+use crate::messages::{Row, Shipment};
 use crate::part::Part;
+use crate::stored::Intent;
 use crate::write::{Change, Write};
 
 /// No client can give a table this name.
@@ -30,13 +32,44 @@ impl Part<'_> {
             // SDKs also give a token to a transaction that only deletes.
             None => self.check_room(false)?,
         }
-        // A date that lags, as after a restore, advances twice as fast.
-        let expiry =
-            self.context.now_ms.min(self.context.date_ms + TOKEN_SECONDS * 1000).div_ceil(1000) + TOKEN_SECONDS;
         let mut item = requested.clone();
-        item.insert(EXPIRY.into(), Value::Number(Number::from(expiry as i64)));
+        item.insert(EXPIRY.into(), Value::Number(Number::from(self.expiry_of_new_token() as i64)));
         Ok(item)
     }
+
+    /// The dates of two parts may differ, so tokens travel with the time of the clock.
+    pub(crate) fn export_tokens(&self, shipment: &mut Shipment) -> Reply<()> {
+        let lag_seconds = self.context.now_ms.saturating_sub(self.context.date_ms) / 1000;
+        change_expiries(shipment, |expiry| expiry + lag_seconds)
+    }
+
+    pub(crate) fn import_tokens(&self, shipment: &mut Shipment) -> Reply<()> {
+        change_expiries(shipment, |expiry| expiry.min(self.expiry_of_new_token()))
+    }
+
+    /// A date that lags, as after a restore, advances twice as fast.
+    fn expiry_of_new_token(&self) -> u64 {
+        self.context.now_ms.min(self.context.date_ms + TOKEN_SECONDS * 1000).div_ceil(1000) + TOKEN_SECONDS
+    }
+}
+
+fn change_expiries(shipment: &mut Shipment, change: impl Fn(u64) -> u64) -> Reply<()> {
+    let stored_tokens = shipment.rows.iter_mut().filter_map(|(_, row)| match row {
+        Row::Item(item) => Some(item),
+        Row::Index(_) => None,
+    });
+    let prepared_tokens = shipment.locks.iter_mut().filter_map(|(_, lock)| match &mut lock.intent {
+        Intent::Replace { item, .. } => item.as_mut(),
+        Intent::Keep => None,
+    });
+    for packed in stored_tokens.chain(prepared_tokens) {
+        let mut token = packed.unpack()?;
+        if let Some(Value::Number(expiry)) = token.get_mut(EXPIRY) {
+            *expiry = Number::from(change(expiry.to_seconds().unwrap_or(0)) as i64);
+        }
+        *packed = PackedItem::new(&token);
+    }
+    Ok(())
 }
 
 /// The further write of a transaction with this token and this content.

@@ -80,7 +80,10 @@ impl Run for Transact {
 
     fn run(&self, part: &mut Part<'_>) -> Reply<Self::Answer> {
         let turn = part.turn.ok_or_else(|| Refusal::invalid("a transaction needs a turn"))?;
-        part.check_room(false)?;
+        // The participants refuse what needs space. The votes of one transaction always fit.
+        if part.check_room(false).is_err() && !part.list(TRANSACTIONS.keys(), &Span::ALL, 1)?.is_empty() {
+            return Err(Refusal::AwaitsPart(part.context.part));
+        }
         let mut actions_of_parts: BTreeMap<u8, Vec<Action>> = BTreeMap::new();
         let mut participants = Vec::new();
         for action @ Action { target, position, owner, .. } in &self.0 {

@@ -76,6 +76,15 @@ impl Run for EmptyTrash {
     type Answer = ();
 
     fn run(&self, part: &mut Part<'_>) -> Reply<()> {
+        // Locks come first, since what they reserve keeps out the transactions of other tables.
+        if part.state.locks > 0 {
+            for (space_id, ()) in part.all(TRASH.keys())? {
+                let locks = part.first_keys(LOCKS, &Span::within(&space_id))?;
+                if !locks.is_empty() {
+                    return locks.iter().try_for_each(|key| part.remove_lock(key));
+                }
+            }
+        }
         let Some((space_id, from)) = part.list(TRASH, &Span::ALL, 1)?.pop() else { return Ok(()) };
         let rest = Interval { from, ..Interval::all() };
         let keys = part.first_keys(DATA, &rest.span_in(space_id))?;
@@ -83,10 +92,6 @@ impl Run for EmptyTrash {
             keys.iter().try_for_each(|key| part.delete(DATA, key))?;
             return part.put(TRASH, &space_id, last);
         }
-        let locks = part.first_keys(LOCKS, &Span::within(&space_id))?;
-        if locks.is_empty() {
-            return part.delete(TRASH, &space_id);
-        }
-        locks.iter().try_for_each(|key| part.remove_lock(key))
+        part.delete(TRASH, &space_id)
     }
 }

@@ -2,12 +2,13 @@
 
 use futures::future::join_all;
 use holdfast_table_engine::catalogue::TABLES_MAX;
+use holdfast_table_engine::tokens::TOKEN_TABLE;
 use holdfast_table_engine::{AnyCall, Change, Error, Table, Write};
 use holdfast_table_language::Definition;
 use holdfast_table_parts::{Client, Freshness};
 use tokio::time::sleep;
 
-use crate::moves::give_all;
+use crate::moves::{give_all, id_on};
 use crate::run;
 use crate::tables::{
     SERVER, all_ids, assert_at_rest, create, definition, delete, enable_expiry, global_index, key, local_index, number,
@@ -235,5 +236,71 @@ fn a_token_counts_for_ten_minutes_and_all_space_comes_back() {
                 "{report:?} {rows:?}"
             );
         }
+    });
+}
+
+#[test]
+fn a_token_still_counts_in_a_part_with_a_later_date() {
+    run(async {
+        let world = World::start(1, 1).await;
+        let client = world.client();
+        let table = create(&client, "a", Vec::new()).await;
+        world.add_volume(Map::new()).await;
+        world.state().volumes.iter_mut().for_each(|volume| volume.clock_offset_ms = 86_400_000);
+        // It is still empty, so its date begins at the new time.
+        world.take_over(1).await;
+        sleep(5 * SECOND).await;
+        let transact = async || client.transact(SERVER, vec![(table.clone(), put_long(1, 1))], Some("token")).await;
+        transact().await.unwrap();
+        client.write(SERVER, &table, delete(1)).await.unwrap();
+        let tokens = client.table(SERVER, TOKEN_TABLE, Freshness::Latest).await.unwrap();
+        give_all(&world, &tokens, None, 0, 1).await;
+        sleep(2 * SECOND).await;
+        transact().await.unwrap();
+        assert_eq!(client.get(SERVER, &table, &key(1)).await, Ok(None));
+    });
+}
+
+#[test]
+fn an_overfull_part_coordinates_reads_deletions_and_repetitions() {
+    run(async {
+        let world = World::start(1, 1).await;
+        let client = world.client();
+        let table = create(&client, "a", Vec::new()).await;
+        let transact = async |write, token| client.transact(SERVER, vec![(table.clone(), write)], token).await;
+        transact(put_long(1, 1), Some("token")).await.unwrap();
+        world.state().volumes[0].room.quota_bytes = 1;
+        transact(put_long(1, 1), Some("token")).await.unwrap();
+        transact(Write::new(key(1), Change::Get), None).await.unwrap();
+        transact(delete(1), None).await.unwrap();
+        assert!(matches!(transact(put_long(2, 1), None).await, Err(Error::Full(_))));
+    });
+}
+
+#[test]
+fn the_locks_of_a_deleted_table_go_before_its_rows() {
+    run(async {
+        let world = World::start(1, 2).await;
+        let client = world.client();
+        let table = create(&client, "a", Vec::new()).await;
+        let other = create(&client, "b", Vec::new()).await;
+        sleep(SECOND).await;
+        give_all(&world, &table, None, 0, 1).await;
+        world.state().loses = |_, call| matches!(call, AnyCall::MoveStep(_));
+        for id in 0..400 {
+            client.write(SERVER, &table, put_long(id, 100_000)).await.unwrap();
+        }
+        world.state().loses =
+            |part, call| matches!(call, AnyCall::MoveStep(_)) || part == 0 && matches!(call, AnyCall::Deliver(_));
+        let writes = vec![(other.clone(), put_long(id_on(&other, 0), 1)), (table.clone(), put_long(0, 1))];
+        let deletion = async {
+            sleep(SECOND).await;
+            assert_eq!(world.reports().await[1].locks, 1);
+            world.state().volumes[1].write_delay = SECOND;
+            client.delete_table(SERVER, "a").await.unwrap();
+            sleep(8 * SECOND).await;
+            assert_eq!(world.reports().await[1].locks, 0);
+        };
+        let _ = tokio::join!(client.transact(SERVER, writes, None), deletion);
     });
 }

@@ -88,15 +88,18 @@ impl Upload {
         while !bytes.is_empty() {
             let room_in_segment = SEGMENT_BYTES - self.place.as_ref().map_or(0, |(_, offset)| u64::from(*offset));
             let whole_length = self.remaining.min(room_in_segment).min(PIECE_BYTES_MAX as u64) as usize;
-            Code::IncompleteBody
-                .unless(whole_length > 0, "the body is longer than its declared length, or than 5 GiB")?;
+            Code::IncompleteBody.unless(
+                self.filled_bytes() < self.remaining,
+                "the body is longer than its declared length, or than 5 GiB",
+            )?;
             let mut piece = match self.filling.take() {
                 Some(piece) => piece,
                 None => self.begin_piece(whole_length).await?,
             };
             let taken = bytes.len().min(piece.length - piece.data.len());
             piece.data.extend_from_slice(bytes.split_off(..taken).expect("it has as many"));
-            if piece.data.len() < piece.length {
+            // The last piece waits for `finish`. Once written, it would keep its whole pack for as long as the client likes.
+            if piece.data.len() < piece.length || piece.data.len() as u64 == self.remaining {
                 self.filling = Some(piece);
             } else if piece.length == whole_length {
                 self.send(piece, false).await?;
@@ -114,13 +117,19 @@ impl Upload {
     /// # Errors
     /// There were fewer bytes than its size, or a piece could not be written.
     pub async fn finish(mut self) -> Result<Stored> {
-        Code::IncompleteBody
-            .unless(self.remaining == 0 || !self.has_size, "the body is shorter than its declared length")?;
+        Code::IncompleteBody.unless(
+            self.remaining == self.filled_bytes() || !self.has_size,
+            "the body is shorter than its declared length",
+        )?;
         if let Some(piece) = self.filling.take() {
             self.send(piece, false).await?;
         }
         self.wait_for_pieces(0).await?;
         Ok(Stored { session: self.session, placed: self.placed, slices: self.slices })
+    }
+
+    fn filled_bytes(&self) -> u64 {
+        self.filling.as_ref().map_or(0, |piece| piece.data.len() as u64)
     }
 
     async fn begin_piece(&mut self, whole_length: usize) -> Result<Filling> {

@@ -122,4 +122,9 @@ impl Action {
             _ => self,
         }
     }
+
+    /// `None`: this action is not about a version.
+    pub(crate) fn without_version(self) -> Option<Action> {
+        Action::ALL.iter().copied().find(|plain| *plain != self && plain.with_version(true) == self)
+    }
 }

@@ -19,11 +19,14 @@ pub use crate::stored::{Bucket, Usage, Versioning};
 
 pub const BUCKETS_MAX: u64 = 10_000;
 
+/// How the [`Bucket::tenant`] of a namespace begins.
+pub const NAMESPACE_TENANT: &str = "namespace ";
+
 impl Bucket {
     /// A name for all who share memory at a server: its namespace, or else the key that has created it, or else itself.
     pub fn tenant(&self) -> String {
         if !self.namespace.is_empty() {
-            return format!("namespace {}", self.namespace);
+            return format!("{NAMESPACE_TENANT}{}", self.namespace);
         }
         self.creator.clone().unwrap_or_else(|| format!("bucket {}", self.id))
     }

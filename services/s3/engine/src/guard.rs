@@ -176,15 +176,24 @@ impl Guard<'_> {
             return Ok(Verdict::Silent);
         }
         let resource = if action.concerns_object() { &format!("{}/{}", self.name, subject.key) } else { &self.name };
-        policy.judge(&Question {
-            key_name: self.key_name.as_deref(),
-            action,
-            resource,
-            facts: &self.facts,
-            existing_tags: subject.attributes.map(|attributes| &attributes.tags),
-            now: self.now,
-            effort: &self.effort,
-        })
+        let judge = |action| {
+            policy.judge(&Question {
+                key_name: self.key_name.as_deref(),
+                action,
+                resource,
+                facts: &self.facts,
+                existing_tags: subject.attributes.map(|attributes| &attributes.tags),
+                now: self.now,
+                effort: &self.effort,
+            })
+        };
+        // Naming a version avoids no denial.
+        if let Some(plain_action) = action.without_version()
+            && judge(plain_action)? == Verdict::Denies
+        {
+            return Ok(Verdict::Denies);
+        }
+        judge(action)
     }
 
     fn concludes(&self, verdict: Verdict, action: Action, subject: Subject<'_>) -> bool {

@@ -181,7 +181,7 @@ pub struct GetObject {
     pub reads_data: bool,
     /// The action is `GetObject`.
     pub is_for_public: bool,
-    /// Any other action. Earlier versions do not name it.
+    /// Any other action. Earlier versions do not name it. A read with `GetObjectTagging` fails rather than hide the tags.
     #[serde(with = "appended")]
     pub action: Option<Action>,
 }
@@ -245,10 +245,7 @@ impl GetObject {
         let action =
             if self.is_for_public { Action::GetObject } else { self.action.unwrap_or(Action::GetObjectTagging) };
         let names_version = self.version.is_some();
-        // Naming a version avoids no denial, and neither does asking for the attributes alone.
-        if names_version {
-            guard.require_no_denial(action, subject)?;
-        }
+        // Asking for the attributes alone avoids no denial.
         if action == Action::GetObjectAttributes {
             guard.require_no_denial(Action::GetObject, subject)?;
         }
@@ -261,7 +258,11 @@ impl GetObject {
             return Err(no_key());
         }
         let has_tags = subject.attributes.is_some_and(|attributes| !attributes.tags.is_empty());
-        Ok(has_tags && guard.allows(Action::GetObjectTagging.with_version(names_version), subject)?)
+        let reading_tags = Action::GetObjectTagging.with_version(names_version);
+        if has_tags && self.is_for_public && self.action == Some(Action::GetObjectTagging) {
+            guard.require(reading_tags, subject)?;
+        }
+        Ok(has_tags && guard.allows(reading_tags, subject)?)
     }
 }
 

@@ -147,9 +147,32 @@ impl Statement {
             }
             named_actions.extend(actions);
         }
+        if !self.actions.is_negated {
+            self.check_applies_to(&named_actions, bucket, effort)?;
+        }
         let is_public =
             |action: &&Action| is_for_everybody && named_actions.contains(action) != self.actions.is_negated;
         Ok(Action::ALL.iter().filter(is_public).filter_map(|action| action.public_access()).max().unwrap_or_default())
+    }
+
+    /// A restriction that can never apply would leave open what its author meant to close.
+    fn check_applies_to(&self, actions: &[Action], bucket: &str, effort: &Effort) -> Result<()> {
+        let names_bucket = effort.matches_any(&self.resources.texts, bucket)?;
+        let names_object = self.resources.texts.iter().any(|text| text.contains(['/', '*']));
+        let has_resource = |action: &Action| if action.concerns_object() { names_object } else { names_bucket };
+        if !self.resources.is_negated && !actions.iter().any(has_resource) {
+            return Err(malformed(format_args!(
+                "no Action of a statement applies to its Resource: the bucket is {RESOURCE_PREFIX}{bucket}, and its objects \
+                 are {RESOURCE_PREFIX}{bucket}/*"
+            )));
+        }
+        let has_listing = actions.iter().any(|action| action.name().starts_with("s3:ListBucket"));
+        if !has_listing && self.conditions.iter().any(Condition::concerns_listing) {
+            return Err(malformed(
+                "s3:prefix, s3:delimiter and s3:max-keys apply only to listings: name the keys in Resource",
+            ));
+        }
+        Ok(())
     }
 
     /// What it says of this caller, if it applies to the request.

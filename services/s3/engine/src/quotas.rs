@@ -154,7 +154,7 @@ impl Store<'_> {
         Ok(())
     }
 
-    fn is_index_crowded(&self) -> bool {
+    pub(crate) fn is_index_crowded(&self) -> bool {
         self.state.index_bytes * 100 >= self.context.index_quota_bytes * CROWDED_PERCENT
     }
 }

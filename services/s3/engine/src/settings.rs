@@ -19,6 +19,8 @@ use crate::stored::{Bucket, encode};
 const CONFIGURATION_BYTES_MAX: usize = 256 << 10;
 /// A bucket above its quota still gets a policy, or lifecycle rules up to this length.
 const BEYOND_QUOTA_BYTES_MAX: usize = POLICY_BYTES_MAX + 8;
+/// The same while the index is crowded, so that the buckets of one namespace cannot fill it.
+const CROWDED_BYTES_MAX: usize = 1 << 10;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GetConfiguration {
@@ -78,9 +80,8 @@ impl Run for PutConfiguration {
                 None => store.delete(CONFIGURATIONS, &key),
             }
         };
-        if matches!(self.kind, ConfigurationKind::Lifecycle | ConfigurationKind::Policy)
-            && bytes <= BEYOND_QUOTA_BYTES_MAX
-        {
+        let bytes_max = if store.is_index_crowded() { CROWDED_BYTES_MAX } else { BEYOND_QUOTA_BYTES_MAX };
+        if matches!(self.kind, ConfigurationKind::Lifecycle | ConfigurationKind::Policy) && bytes <= bytes_max {
             return store.change_bucket_beyond_quota(&guard, change);
         }
         store.change_bucket(&guard, change)

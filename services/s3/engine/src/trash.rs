@@ -11,6 +11,8 @@ use crate::stored::{Content, Item, Millis, Trash};
 const KEPT_FOR: Millis = 10 * 60 * 1000;
 /// From this usage of the segments or of the index on, nothing waits.
 const URGENT_PERCENT: u64 = 90;
+/// No quota counts the rows of the trash, so they have to go before the index is crowded, or makes its store grow.
+const INDEX_URGENT_PERCENT: u64 = 65;
 /// A step ends when it has changed about this many bodies, segments and versions.
 const STEP_WORK: usize = 128;
 
@@ -72,7 +74,7 @@ impl Run for EmptyTrash {
     fn run(&self, store: &mut Store<'_>) -> Result<bool> {
         let is_urgent = store.context.is_any_part_on_full_disks
             || store.state.is_fuller_than(URGENT_PERCENT)
-            || store.state.index_bytes * 100 >= store.context.index_quota_bytes * URGENT_PERCENT;
+            || store.state.index_bytes * 100 >= store.context.index_quota_bytes * INDEX_URGENT_PERCENT;
         let kept_for = KEPT_FOR.min(store.state.day() / 5);
         let mut work = 0;
         for (id, Trash { since, item, bytes }) in store.range(TRASH, &Span::ALL, STEP_WORK)? {

@@ -16,7 +16,7 @@ use crate::origin::Fact;
 use crate::rows::{PARTS, UPLOADS};
 use crate::store::{Run, Store, reduce};
 pub use crate::stored::Part;
-use crate::stored::{Access, Attributes, Bucket, Conditions, Content, Millis, Object, PublicAccess, Upload, Version};
+use crate::stored::{Access, Attributes, Bucket, Conditions, Content, Millis, Object, Upload, Version};
 use crate::versions::{Id, VersionId, no_key};
 use crate::{appended, locks};
 
@@ -221,7 +221,7 @@ impl Run for CompleteUpload {
                 upload => upload?,
             };
             upload.conditions.judge_change(store.current(bucket, key)?.as_ref().and_then(Version::object_and_time))?;
-            guard.check_new_acl(upload.attributes.acl(), PublicAccess::Get)?;
+            guard.require_for_attributes(key, &upload.attributes)?;
             let is_encrypted = upload.attributes.key_digest().is_some();
             let parts = store.keep_parts(self.upload.sequence, &self.parts, is_encrypted)?;
             let size = parts.iter().map(|part| part.size).sum();

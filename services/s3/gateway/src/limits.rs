@@ -1,6 +1,7 @@
 //! What a server, and one tenant at it, may have under way.
 
 use std::collections::HashMap;
+use std::sync::Weak;
 
 use holdfast_s3_data::{Buffers, Room, Share};
 use holdfast_s3_engine::{Code, Result};
@@ -24,7 +25,11 @@ pub struct Resources {
     listings: Buffers,
     copies: Buffers,
     requests: Buffers,
+    /// The tenants that are the same in all stores.
+    pub(crate) namespaces: Mutex<LimitsByTenant>,
 }
+
+pub(crate) type LimitsByTenant = HashMap<String, Weak<Limits>>;
 
 /// Those of one tenant.
 pub(crate) struct Limits {
@@ -54,6 +59,7 @@ impl Default for Resources {
             listings: Buffers::new(LISTING_BUFFER_BYTES),
             copies: Buffers::new(COPIES_MAX),
             requests: Buffers::new(REQUESTS_MAX),
+            namespaces: Mutex::default(),
         }
     }
 }

@@ -4,24 +4,25 @@
 //! second one, so that strangers take nothing from its keys.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use holdfast_s3_data::Client;
 use holdfast_s3_engine::access::{Caller, GetSecret, KEY_ID_BYTES};
-use holdfast_s3_engine::buckets::GetBucket;
+use holdfast_s3_engine::buckets::{GetBucket, NAMESPACE_TENANT};
 use holdfast_s3_engine::origin::hash_of_secret;
 use holdfast_s3_engine::{Action, Call, Code, Result};
 use holdfast_service_signature::Secret;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::limits::{Limits, Resources, Uncommitted};
+use crate::limits::{Limits, LimitsByTenant, Resources, Uncommitted};
 
 /// No right depends on it: the index checks the key and its secret in each call.
 const KNOWN_FOR: Duration = Duration::from_secs(60);
 /// Requests that wait to learn their tenant.
 const LOOKUPS_MAX: usize = 2048;
+const STRANGERS_OF: &str = "strangers of ";
 
 pub(crate) struct Tenants {
     pub uncommitted: Uncommitted,
@@ -45,8 +46,8 @@ struct Known {
     keys: HashMap<String, Arc<Key>>,
     /// By the names of buckets.
     strangers: HashMap<String, Arc<Limits>>,
-    /// By the names of tenants.
-    limits: HashMap<String, Weak<Limits>>,
+    /// Those of tenants whose names mean something only in this store.
+    limits: LimitsByTenant,
 }
 
 impl Tenants {
@@ -98,7 +99,7 @@ impl Tenants {
         let limits =
             match self.look_up(client, GetBucket::for_action(bucket.to_owned(), Action::GetBucketLocation)).await {
                 Err(error) if error.code == Code::NoSuchBucket => return Ok(None),
-                outcome => self.limits_of(format!("strangers of {}", outcome?.tenant())),
+                outcome => self.limits_of(format!("{STRANGERS_OF}{}", outcome?.tenant())),
             };
         self.known().strangers.insert(bucket.to_owned(), Arc::clone(&limits));
         Ok(Some(limits))
@@ -115,7 +116,9 @@ impl Tenants {
             known.since = Instant::now();
             known.keys.clear();
             known.strangers.clear();
-            known.limits.retain(|_, limits| limits.strong_count() > 0);
+            for tenants in [&mut known.limits, &mut self.resources.namespaces.lock()] {
+                tenants.retain(|_, limits| limits.strong_count() > 0);
+            }
         }
         known
     }
@@ -128,9 +131,24 @@ impl Tenants {
 
     fn limits_of(&self, tenant: String) -> Arc<Limits> {
         let mut known = self.known();
-        let entry = known.limits.entry(tenant).or_default();
+        let mut namespaces = self.resources.namespaces.lock();
+        let is_namespace = tenant.trim_start_matches(STRANGERS_OF).starts_with(NAMESPACE_TENANT);
+        let entry = if is_namespace { &mut *namespaces } else { &mut known.limits }.entry(tenant).or_default();
         let limits = entry.upgrade().unwrap_or_else(|| Arc::new(self.resources.limits()));
         *entry = Arc::downgrade(&limits);
         limits
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_namespace_is_one_tenant_in_all_stores() {
+        let resources = Arc::new(Resources::default());
+        let [first, second] = [(); 2].map(|()| Tenants::new(Arc::clone(&resources)));
+        let is_shared = |name: &str| Arc::ptr_eq(&first.limits_of(name.into()), &second.limits_of(name.into()));
+        assert_eq!(["namespace shop", "strangers of namespace shop", "bucket 2"].map(is_shared), [true, true, false]);
     }
 }

@@ -4,7 +4,7 @@ use holdfast_s3_engine::objects::{Change, ChangeObject, GetObject, Selection, Wr
 use holdfast_s3_engine::origin::Fact;
 use holdfast_s3_engine::uploads::PARTS_MAX;
 use holdfast_s3_engine::versions::Id;
-use holdfast_s3_engine::{Code, Result};
+use holdfast_s3_engine::{Action, Code, Result};
 
 use crate::intake::{Destination, Intake, Received};
 use crate::reading::{Opened, parse_range};
@@ -106,7 +106,7 @@ pub async fn put_part(request: &mut Request<'_>) -> Answer {
 pub async fn copy(request: &mut Request<'_>) -> Answer {
     let destination = Destination::object(request)?;
     let mut attributes = request.attributes(&destination.key)?;
-    let source = request.source(Selection::All)?;
+    let mut source = request.source(Selection::All)?;
     let algorithm = request.parsed_header("x-amz-checksum-algorithm", named_algorithm)?;
     let replaces_headers = request.replaces(METADATA_DIRECTIVE)?;
     let replaces_tags = request.replaces("x-amz-tagging-directive")?;
@@ -117,6 +117,10 @@ pub async fn copy(request: &mut Request<'_>) -> Answer {
         algorithm.is_some() || request.asks_for_encryption() || request.has_header("x-amz-storage-class");
     let changes = replaces_headers || replaces_tags || changes_storage;
     Code::InvalidRequest.unless(!is_same || changes, "a copy of an object onto itself has to replace its metadata")?;
+    // Within a bucket, policies and lifecycle rules may depend on the tags. Strangers can copy a public object without them.
+    if !replaces_tags && source.name.bucket == request.name.bucket {
+        source.action = Some(Action::GetObjectTagging);
+    }
     let _turn = request.limits.copies.wait_for(1).await;
     let mut source = request.open_source(source).await?;
     if !replaces_headers {

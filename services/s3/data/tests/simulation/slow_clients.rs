@@ -49,3 +49,19 @@ async fn slow_uploads_all_arrive_and_delay_no_other_tenant() {
     };
     tokio::join!(join_all((0..CLIENTS).map(upload_slowly)), neighbour);
 }
+
+#[tokio::test(start_paused = true)]
+async fn unfinished_short_uploads_keep_no_packs() {
+    let (_, client) = quiet_store().await;
+    let object = Object::new(&client, "a", false);
+    let mut unfinished = Vec::new();
+    for _ in 0..40 {
+        let mut upload = object.begin_upload(Some(1)).await.unwrap();
+        upload.write(b"x").await.unwrap();
+        unfinished.push(upload);
+        sleep(3 * SECOND).await;
+        for _ in 0..4 {
+            object.put(&NOISE[..1 << 20]).await.unwrap();
+        }
+    }
+}

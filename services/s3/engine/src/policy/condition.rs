@@ -103,6 +103,8 @@ impl Condition {
     pub fn holds(&self, question: &Question<'_>) -> Result<bool> {
         let value = self.key.value(question);
         let passes = match (&self.test, value.as_deref()) {
+            // The gateway gives every listing a prefix.
+            (Test::IsAbsent(expected), Some("")) if self.key == Key::Fact(Fact::Prefix) => expected.contains(&true),
             (Test::IsAbsent(expected), _) => expected.contains(&value.is_none()),
             (_, None) => return Ok(self.holds_without_key),
             (Test::Equals(texts), Some(value)) => texts.iter().any(|text| text == value),
@@ -119,6 +121,10 @@ impl Condition {
             }
         };
         Ok(passes != self.is_negated)
+    }
+
+    pub fn concerns_listing(&self) -> bool {
+        matches!(self.key, Key::Fact(Fact::Prefix | Fact::Delimiter | Fact::MaxKeys))
     }
 
     /// Whether it admits only fixed networks. Amazon S3 does not call such a statement public, up to these sizes.

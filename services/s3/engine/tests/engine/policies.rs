@@ -1,21 +1,23 @@
 //! Policies, ACLs, and what stops a bucket from being public.
 
 use holdfast_s3_engine::Code::{AccessDenied, MalformedPolicy, NoSuchKey, ServiceUnavailable};
-use holdfast_s3_engine::Result;
 use holdfast_s3_engine::access::{Access, Caller};
-use holdfast_s3_engine::buckets::{PutBucket, SetVersioning};
+use holdfast_s3_engine::buckets::{GetBucket, PutBucket, SetVersioning};
 use holdfast_s3_engine::listing::{ListObjects, Query};
+use holdfast_s3_engine::objects::{Change, ChangeObject, GetObject};
 use holdfast_s3_engine::origin::Fact;
 use holdfast_s3_engine::quotas::{Limits, SetLimits};
 use holdfast_s3_engine::settings::{
     Acl, ChangeSetting, Configuration, ConfigurationKind, Ownership, PublicAccess, PublicAccessBlock, PutConfiguration,
     Setting,
 };
+use holdfast_s3_engine::uploads::CreateUpload;
 use holdfast_s3_engine::versions::{Attributes, VersionId};
+use holdfast_s3_engine::{Action, Result};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::index::{BUCKET, Index, code};
+use crate::index::{BUCKET, Index, code, name};
 use crate::uploads;
 
 const LEVELS: [PublicAccess; 4] = [PublicAccess::None, PublicAccess::Get, PublicAccess::List, PublicAccess::Write];
@@ -254,6 +256,18 @@ fn a_part_that_is_not_evaluated_is_refused_by_name_and_grants_nothing() {
         (json!({ "Action": ["s3:GetObject", "s3:GetObjekt"] }), "s3:GetObjekt"),
         (json!({ "Action": "s3:PutBucketPolicy" }), "only to named keys"),
         (json!({ "Action": [] }), "must not be empty"),
+        (
+            json!({ "Effect": "Deny", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::data" }),
+            "applies to its Resource",
+        ),
+        (
+            json!({ "Effect": "Deny", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::data/*" }),
+            "applies to its Resource",
+        ),
+        (
+            json!({ "Action": "s3:GetObject", "Condition": { "StringNotLike": { "s3:prefix": "a*" } } }),
+            "only to listings",
+        ),
         (json!({ "Principal": { "Service": "logging" } }), "Service"),
         (json!({ "Principal": { "AWS": "arn:aws:iam:::user/nobody" } }), "nobody"),
         (json!({ "Principal": null, "NotPrincipal": "*" }), "NotPrincipal"),
@@ -276,13 +290,66 @@ fn a_part_that_is_not_evaluated_is_refused_by_name_and_grants_nothing() {
     }
 }
 
+#[test]
+fn naming_a_version_avoids_no_denial_of_a_change() {
+    let mut index = Index::versioned();
+    let version = index.put("a", 1).unwrap().version;
+    let actions = ["s3:PutObjectAcl", "s3:DeleteObjectTagging", "s3:DeleteObject"];
+    set_policy(&mut index, &[json!({ "Effect": "Deny", "Action": actions })]).unwrap();
+    for change in [Change::Acl(Acl::Private), Change::DeleteTags] {
+        assert_eq!(code(index.call(ChangeObject { name: name("a"), version, change })), Some(AccessDenied));
+    }
+    assert_eq!(code(index.delete("a", version, false)), Some(AccessDenied));
+}
+
+#[test]
+fn an_empty_prefix_of_a_listing_is_absent() {
+    let mut index = Index::new();
+    let condition = json!({ "Null": { "s3:prefix": "true" } });
+    set_policy(&mut index, &[json!({ "Effect": "Deny", "Action": "s3:ListBucket", "Condition": condition })]).unwrap();
+    for (prefix, expected) in [("", Some(AccessDenied)), ("a", None)] {
+        set_facts(&mut index, &[(Fact::Prefix, prefix)]);
+        assert_eq!(code(index.call(GetBucket::for_action(BUCKET.into(), Action::ListBucket))), expected);
+    }
+}
+
+#[test]
+fn a_completion_needs_the_rights_for_the_attributes_of_its_upload() {
+    let mut index = Index::new();
+    allow(&mut index, PublicAccess::Get, PublicAccess::Get);
+    let create = CreateUpload {
+        name: name("a"),
+        attributes: public_object(),
+        algorithm: None,
+        is_composite: false,
+        conditions: Default::default(),
+    };
+    let upload = index.call(create).unwrap();
+    uploads::put_part(&mut index, upload, 1, 1).unwrap();
+    set_policy(&mut index, &[json!({ "Effect": "Deny", "Action": "s3:PutObjectAcl" })]).unwrap();
+    assert_eq!(code(uploads::complete(&mut index, upload, &[(1, 1)])), Some(AccessDenied));
+}
+
+#[test]
+fn a_copy_that_would_lose_tags_is_refused() {
+    let mut index = Index::new();
+    index.put("a", 1).unwrap();
+    let change = Change::Tags([("kind".to_owned(), "secret".to_owned())].into());
+    index.call(ChangeObject { name: name("a"), version: None, change }).unwrap();
+    set_policy(&mut index, &[json!({ "Effect": "Deny", "Action": "s3:GetObjectTagging" })]).unwrap();
+    for (action, expected) in [(None, None), (Some(Action::GetObjectTagging), Some(AccessDenied))] {
+        let read = GetObject { name: name("a"), reads_data: true, is_for_public: true, action, ..GetObject::default() };
+        assert_eq!(code(index.call(read)), expected);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
     #[test]
     fn no_altered_policy_causes_a_panic_or_gives_more_than_the_bucket_allows(
         changes in prop::collection::vec((any::<prop::sample::Index>(), 0..4_usize, r#"([*?\[\]{}",:/$é0-9a]|Not|IfExists|null){0,3}"#), 0..3),
     ) {
-        let condition = json!({ "NotIpAddress": { "aws:SourceIp": "10.0.0.0/8" }, "StringNotLike": { "s3:prefix": ["a*"] } });
+        let condition = json!({ "NotIpAddress": { "aws:SourceIp": "10.0.0.0/8" }, "StringNotLike": { "aws:Referer": ["a*"] } });
         let policy = json!({ "Statement": [statement(&json!({ "Action": ["s3:GetObject"], "Condition": condition }))] });
         let mut text: Vec<char> = policy.to_string().chars().collect();
         for (position, length, replacement) in changes {

@@ -4,8 +4,11 @@ use holdfast_s3_engine::Code::QuotaExceeded;
 use holdfast_s3_engine::access::{Access, Caller};
 use holdfast_s3_engine::buckets::{DeleteBucket, DropBucket, GetBucket, PutBucket, Usage};
 use holdfast_s3_engine::deletions::{DeleteObjects, Deletion};
+use holdfast_s3_engine::lifecycle::{Expiry, Filter, Rule};
 use holdfast_s3_engine::objects::{Name, PutObject};
 use holdfast_s3_engine::quotas::{Limits, SetLimits};
+use holdfast_s3_engine::settings::{Configuration, ConfigurationKind, PutConfiguration};
+use holdfast_s3_engine::trash::EmptyTrash;
 use holdfast_s3_engine::uploads::CreateUpload;
 use holdfast_s3_engine::versions::Attributes;
 use holdfast_s3_engine::{Action, Result};
@@ -85,4 +88,38 @@ fn the_buckets_of_a_namespace_share_its_quota() {
     assert_eq!([code(index.put("b", 61)), code(index.put("b", 60))], [Some(QuotaExceeded), None]);
     index.serve(SetLimits(Limits::default())).unwrap();
     index.put("c", 1000).unwrap();
+}
+
+#[test]
+fn the_trash_of_one_bucket_does_not_crowd_out_another() {
+    let mut index = Index::new();
+    index.context.index_quota_bytes = 40_000;
+    set_quota(&mut index, 100 << 10);
+    for _ in 0..400 {
+        put_into_other_bucket(&mut index, 1).unwrap();
+        while index.serve(EmptyTrash).unwrap() {}
+        index.put("a", 0).unwrap();
+        index.delete("a", None, false).unwrap();
+    }
+}
+
+#[test]
+fn the_rules_of_many_buckets_beyond_their_quota_do_not_fill_the_index() {
+    let mut index = Index::new();
+    index.context.index_quota_bytes = 1 << 20;
+    index.serve(SetLimits(Limits { namespace_bytes: 100, ..Limits::default() })).unwrap();
+    let mut refusals = Vec::new();
+    for bucket in (0..60).map(|number| format!("shop-{number}")) {
+        index.serve(PutBucket { name: bucket.clone(), namespace: "shop".into(), ..PutBucket::default() }).unwrap();
+        let filter = Filter { prefix: "p".repeat(20_000), ..Filter::default() };
+        let rule = Rule { filter, expiry: Some(Expiry::Days(1)), ..Rule::default() };
+        let configuration = Some(Configuration::Lifecycle(vec![rule]));
+        refusals.push(code(index.serve(PutConfiguration {
+            bucket,
+            kind: ConfigurationKind::Lifecycle,
+            configuration,
+        })));
+    }
+    index.put("a", 1).unwrap();
+    assert_eq!([refusals[20], refusals[59]], [None, Some(QuotaExceeded)]);
 }

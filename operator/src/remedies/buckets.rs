@@ -189,3 +189,27 @@ fn one_imported_key_serves_two_claims_and_a_bucket_without_its_claim_is_closed()
     // In a public bucket, any key could still read it.
     assert_eq!([code("GET /logs/a", 0), code("GET /photos/kept", 0)], ["AccessDenied", "OK"]);
 }
+
+#[test]
+fn a_refused_import_keeps_no_bucket_public() {
+    let world = &start();
+    world.apply_spec("bucketclaims/logs", json!({ "store": "shop", "bucketName": "logs" }));
+    world.wait_healthy("bucketclaims/logs");
+    let secret = secret_entries(&world.api, "logs-s3");
+    let urls = vec![world.url_of("shop-s3-0")];
+    let stranger = Client::new(urls, &secret["AWS_ACCESS_KEY_ID"], &secret["AWS_SECRET_ACCESS_KEY"], "").unwrap();
+    let wait_for_answer = |expected: &str| {
+        let read = || {
+            let code = world.runtime.block_on(stranger.send("GET /photos/kept", &[], ""))?.code();
+            ensure!(code == expected, "{code}");
+            Ok(())
+        };
+        wait_for(expected, read).unwrap();
+    };
+    world.apply_spec(CLAIM, json!({ "publicRead": true }));
+    wait_for_answer("OK");
+    world.put_secret("former", &[("AWS_ACCESS_KEY_ID", "minio".into()), ("AWS_SECRET_ACCESS_KEY", "short".into())]);
+    let keys = json!([{ "name": "default", "access": "Owner", "fromSecret": "former" }]);
+    world.apply_spec(CLAIM, json!({ "publicRead": false, "keys": keys }));
+    wait_for_answer("AccessDenied");
+}

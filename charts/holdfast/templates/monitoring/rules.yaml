@@ -72,7 +72,7 @@ spec:
         - alert: HoldfastS3StoreFull
           expr: >-
             max by (store) (holdfast_s3_used_bytes / holdfast_s3_size_bytes) > 0.85
-            or max by (store) (holdfast_s3_index_used_bytes / holdfast_s3_index_quota_bytes) > 0.85
+            or max by (store) (holdfast_s3_index_used_bytes / holdfast_s3_index_quota_bytes) > 0.7
           for: 15m
           labels: { severity: warning }
           annotations:

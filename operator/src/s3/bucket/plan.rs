@@ -1,7 +1,7 @@
 //! Decides what a BucketClaim needs next, and what its status is. Pure.
 
 use holdfast_crds::names::SERVED;
-use holdfast_crds::{BucketClaim, DataPolicy, S3Store};
+use holdfast_crds::{BucketClaim, DataPolicy, PublicAccess, S3Store};
 use holdfast_reasons::{Obstacle, Reason};
 use holdfast_wire_api::v1;
 use kube::ResourceExt as _;
@@ -53,11 +53,14 @@ pub fn serve(plan: &mut Plan<'_, BucketClaim>, observed: &Observed) -> Planned<B
     let former =
         served.keys.iter().filter(|key| would_become_owner(key) || desired.iter().all(|other| other.name != key.name));
     plan.call(former.map(|key| Call::DeleteKey(key.name.clone())))?;
-    if own_settings(plan, served).is_some()
-        && let Ok(secrets) = &observed.secrets
-    {
-        let existing = desired.iter().filter(|key| stored_key(key, served).is_some());
-        put_keys(plan, existing, served, secrets)?;
+    if let Some(present) = own_settings(plan, served) {
+        // Rights are withdrawn by calls that do nothing else, so that no refused import or setting keeps them.
+        let existing = || desired.iter().filter(|key| stored_key(key, served).is_some());
+        put_keys(plan, existing(), served, &Secrets::new())?;
+        withdraw_public_access(plan, present)?;
+        if let Ok(secrets) = &observed.secrets {
+            put_keys(plan, existing(), served, secrets)?;
+        }
     }
     bucket(plan, served)?;
     plan.status.endpoint = endpoint;
@@ -98,6 +101,18 @@ pub fn delete(plan: &Plan<'_, BucketClaim>, observed: &Observed) -> Planned<Buck
         return Err(waiting("the servers of S3 have an earlier version, which cannot release the bucket".into()).into());
     }
     Ok(())
+}
+
+fn withdraw_public_access(plan: &Plan<'_, BucketClaim>, present: &v1::BucketSettings) -> Planned<BucketClaim> {
+    let claim = plan.owner;
+    let allowed = i32::from(objects::public_access(claim.spec.allow_public.unwrap_or(PublicAccess::None)));
+    let settings = v1::BucketSettings {
+        public_read: present.public_read && claim.spec.public_read,
+        allow_public: present.allow_public.map(|level| level.min(allowed)),
+        ..present.clone()
+    };
+    let name = objects::bucket_name(claim);
+    plan.call((settings != *present).then_some(Call::PutBucket { name, settings, must_exist: true }))
 }
 
 /// `None`: the claim has no bucket, or not any more.

@@ -12,6 +12,8 @@ use crate::service::parts::{GROWS_FROM_PERCENT, bytes_or_zero};
 
 /// A store that grows by itself leaves so many times the size of its index free, for that to grow too.
 const INDEX_GROWTH: u64 = 3;
+/// From 75 % on the index refuses buckets that have more than their part of it, so it may never get fuller.
+const INDEX_GROWS_FROM_PERCENT: u64 = 70;
 
 pub struct ClaimSizes {
     /// By their parts.
@@ -57,12 +59,11 @@ pub fn claim_sizes(
 
 /// A full index is a reason only if the size of the store is what limits it. Zero: it need not grow.
 fn grown_size(served: &v1::S3StoreStatus, size_max: u64) -> u64 {
-    let is_nearly_full = |used_bytes: u64, bytes: u64| used_bytes * 100 >= bytes * GROWS_FROM_PERCENT;
     let larger_size = size_max.min(served.size_bytes + served.size_bytes / 4);
     let index_quota = |size| desired_index_quota(size, served.index_bytes);
     let limits_index = (index_quota(served.size_bytes)..index_quota(larger_size)).contains(&served.index_quota_bytes);
-    let is_due = is_nearly_full(served.used_bytes, served.size_bytes)
-        || limits_index && is_nearly_full(served.index_bytes, served.index_quota_bytes);
+    let is_due = served.used_bytes * 100 >= served.size_bytes * GROWS_FROM_PERCENT
+        || limits_index && served.index_bytes * 100 >= served.index_quota_bytes * INDEX_GROWS_FROM_PERCENT;
     if is_due { larger_size } else { 0 }
 }
 
@@ -112,6 +113,7 @@ mod tests {
             (served(80, 0, 32), "6Gi", 1000, 4328),
             (served(10, 30, 32), "6Gi", 9000, 4096),
             (served(10, 250, 256), "6Gi", 9000, 5120),
+            (served(10, 190, 256), "6Gi", 9000, 5120),
             (served(10, 999, 1000), "6Gi", 9000, 4096),
         ] {
             let planned = plan(&json!({ "size": "4Gi", "maxSize": size_max }), served, free_mib << 20);

@@ -18,7 +18,7 @@ pub struct Run {
     /// The image under test with this program added
     #[arg(long)]
     pub tests_image: String,
-    /// The image of the lanes `postgres`, `salvage` and `backup`
+    /// The image of the lanes with PostgreSQL
     #[arg(long)]
     pub postgres_image: Option<String>,
     /// The program versitygw, for the lane `backup`
@@ -93,6 +93,8 @@ pub enum Lane {
     Growth,
     /// Scheduled snapshots, a revert, and a claim that returns from the trash
     Undo,
+    /// The nodes pass the preflight check, and PostgreSQL moves to Holdfast and back while that command is killed
+    Migrate,
     /// Disks have several shards; a storage node has several devices, which are added, grown, removed and replaced
     Disks,
     /// Measures the steps from a new claim to its running pod, ten times in a row and fifty times at once

@@ -1,7 +1,7 @@
 //! `cargo xtask dist`: makes the files of a release in `target/dist`.
 //!
-//! For each architecture these are the image as an archive, an archive with a static `holdfast`, and a Debian package of
-//! it; once, the chart, the lists of dependencies and the checksums. No docker daemon and no container registry is
+//! For each architecture these are the image as an archive, an archive with static programs, and a Debian package of
+//! them; once, the chart, the lists of dependencies and the checksums. No docker daemon and no container registry is
 //! needed, only Debian's packages. The files have the time of the commit, so the same commit gives the same files as
 //! long as Debian's packages and the tools are the same.
 
@@ -64,7 +64,7 @@ pub fn run(workspace: &Workspace, arguments: &Arguments) -> Result<()> {
     packages::dependencies(&release)?;
     for architecture in architectures {
         let programs = programs::build(&release, architecture)?;
-        packages::static_program(&release, architecture, &programs.alone)?;
+        packages::static_programs(&release, architecture, &programs.alone)?;
         image::make(&release, architecture, &programs.image)?;
     }
     checksums(&release)?;

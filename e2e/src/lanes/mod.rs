@@ -11,6 +11,7 @@ mod faults;
 mod growth;
 mod idle_pods;
 mod keyspaces;
+mod migrate;
 mod monitoring;
 mod node;
 mod postgres;
@@ -75,6 +76,7 @@ pub async fn run(run: &Run) -> Result<()> {
                 Lane::Scale => scale::run(&cases).await,
                 Lane::Growth => growth::run(&cases).await,
                 Lane::Undo => undo::run(&cases).await,
+                Lane::Migrate => migrate::run(&cases).await,
                 Lane::Disks => disks::run(&cases).await,
                 Lane::Startup => startup::run(&cases).await,
                 Lane::Snapshots => snapshots::run(&cases).await,

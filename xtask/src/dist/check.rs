@@ -65,7 +65,7 @@ fn debian_package(release: &Release<'_>, host: Architecture) -> Result<()> {
     let arguments = ["--quiet", "--variant=minbase", &copy, &install, "stable", &root];
     release.step("install the Debian package", "mmdebstrap", &arguments).stdout_to_stderr().run()?;
     enter(release, Path::new(&root), ROOT, &["holdfast", "demo"])?;
-    enter(release, Path::new(&root), ROOT, &["sh", "-c", "test -x \"$(command -v kubectl-holdfast)\""])
+    enter(release, Path::new(&root), ROOT, &["kubectl-holdfast", "migrate", "--help"])
 }
 
 /// Unpacks the layers as a container runtime does, and runs the programs as the user of the image.
@@ -85,7 +85,7 @@ fn container(release: &Release<'_>, host: Architecture) -> Result<()> {
     for (_, program) in PROGRAMS {
         enter(release, &root, user, &[program, "--help"])?;
     }
-    ["mkfs.ext4", "mkfs.xfs", "smartctl"]
+    ["mkfs.ext4", "mkfs.xfs", "smartctl", "rsync"]
         .into_iter()
         .try_for_each(|program| enter(release, &root, user, &[program, "-V"]))
 }

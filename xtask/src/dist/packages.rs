@@ -1,9 +1,9 @@
-//! Packs what needs no container: the chart, the static program as an archive and as a Debian package, and the lists of
+//! Packs what needs no container: the chart, the static programs as an archive and as a Debian package, and the lists of
 //! dependencies.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
@@ -63,25 +63,25 @@ pub fn dependencies(release: &Release<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Packs the static `holdfast` and the plugin for kubectl as an archive and as a Debian package.
-pub fn static_program(release: &Release<'_>, architecture: Architecture, program: &Path) -> Result<()> {
+/// Packs the static programs and the script of the plugin for kubectl as an archive and as a Debian package.
+pub fn static_programs(release: &Release<'_>, architecture: Architecture, programs: &[PathBuf]) -> Result<()> {
     let root = &release.workspace.root;
-    let plugin = root.join(PLUGIN);
     let license = root.join("LICENSE");
-
     let name = archive_name(architecture);
     let unpacked = release.scratch.join("archive").join(architecture.name());
     let directory = unpacked.join(name.trim_end_matches(".tar.gz"));
-    install(program, &directory.join("holdfast"), 0o755)?;
-    install(&plugin, &directory.join("kubectl-holdfast"), 0o755)?;
+    let package = release.scratch.join("debian").join(architecture.name());
+    let mut bytes = fs::metadata(&license)?.len();
+    for program in programs.iter().chain([&root.join(PLUGIN)]) {
+        let file_name = program.file_name().context("a program has a name")?;
+        install(program, &directory.join(file_name), 0o755)?;
+        install(program, &package.join("usr/bin").join(file_name), 0o755)?;
+        bytes += fs::metadata(program)?.len();
+    }
     install(&license, &directory.join("LICENSE"), 0o644)?;
     release.tar(&unpacked, &release.file(&name))?;
 
-    let package = release.scratch.join("debian").join(architecture.name());
-    install(program, &package.join("usr/bin/holdfast"), 0o755)?;
-    install(&plugin, &package.join("usr/bin/kubectl-holdfast"), 0o755)?;
     install(&license, &package.join("usr/share/doc/holdfast/copyright"), 0o644)?;
-    let bytes = fs::metadata(program)?.len() + fs::metadata(&plugin)?.len() + fs::metadata(&license)?.len();
     fs::create_dir_all(package.join("DEBIAN"))?;
     fs::write(package.join("DEBIAN/control"), control(architecture, bytes.div_ceil(1024)))?;
     let file = release.file(&debian_name(architecture));

@@ -7,14 +7,14 @@ use anyhow::{Result, ensure};
 use super::Release;
 use super::architecture::Architecture;
 use crate::run::{Step, is_installed};
-use crate::tasks::image::{Build, PROGRAMS};
+use crate::tasks::image::{Build, HOST_PROGRAMS, PROGRAMS};
 
 /// What the packages contain.
 pub struct Programs {
     /// The programs of the image.
     pub image: Vec<PathBuf>,
-    /// The static `holdfast`.
-    pub alone: PathBuf,
+    /// The static programs for the hosts of users.
+    pub alone: Vec<PathBuf>,
 }
 
 pub fn build(release: &Release<'_>, architecture: Architecture) -> Result<Programs> {
@@ -28,9 +28,17 @@ pub fn build(release: &Release<'_>, architecture: Architecture) -> Result<Progra
     let image = PROGRAMS.iter().map(|(_, name)| strip(release, architecture, "image", &directory.join(name)));
     let image = image.collect::<Result<_>>()?;
     // With glibc as part of the program: it runs on every Linux, with the C library of all tests and measurements.
-    let [(package, name), ..] = PROGRAMS;
-    compile(release, architecture, &["rustc", "-p", package, "--bin", name], &["--", "-Ctarget-feature=+crt-static"])?;
-    Ok(Programs { image, alone: strip(release, architecture, "static", &directory.join(name))? })
+    let mut alone = Vec::new();
+    for (package, name) in HOST_PROGRAMS {
+        compile(
+            release,
+            architecture,
+            &["rustc", "-p", package, "--bin", name],
+            &["--", "-Ctarget-feature=+crt-static"],
+        )?;
+        alone.push(strip(release, architecture, "static", &directory.join(name))?);
+    }
+    Ok(Programs { image, alone })
 }
 
 /// Runs cargo with these first and last arguments. Returns the directory of the programs.

@@ -35,6 +35,7 @@ const AREAS: &[Area] = &[
     area("csi-driver/", "", "long-others apiserver smoke kills sanity shares snapshots conformance"),
     area("crds/", "", "long-others apiserver client-crates smoke upgrade"),
     area("operator/", "", "long-others apiserver smoke kills undo upgrade failover recovery salvage faults scale growth"),
+    area("plugin/", "", "long-others migrate"),
     area("charts/ Dockerfile", "", "apiserver smoke console upgrade monitoring"),
     area("ctl/", ALL, "long-processes s3-server file-systems browser smoke demo"),
     area("base/api/ base/reasons/ base/service-names/", ALL, "apiserver long-others client-crates smoke upgrade"),

@@ -88,6 +88,7 @@ pub const SUITES: &[Suite] = &[
     suite("churn", Lane, 360, 0),
     suite("postgres", Lane, 420, 60),
     suite("salvage", Lane, 360, 60),
+    suite("migrate", Lane, 240, 120),
     suite("faults", Lane, 900, 0),
     suite("backup", Lane, 900, 240),
     suite("scale", Lane, 720, 0),

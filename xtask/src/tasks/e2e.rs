@@ -19,8 +19,9 @@ use crate::workspace::Workspace;
 const POSTGRES: &str = "postgres";
 /// The lane that needs an S3 server, and the image of `postgres`.
 const BACKUP: &str = "backup";
-/// Another lane that needs the image of `postgres`.
+/// Further lanes that need the image of `postgres`.
 const SALVAGE: &str = "salvage";
+const MIGRATE: &str = "migrate";
 /// The lane on emulators with other kernels.
 const KERNELS: &str = "kernels";
 /// The lane that needs Prometheus.
@@ -121,7 +122,7 @@ pub fn run_lanes(
     for lane in lanes {
         add("--lane", lane);
     }
-    if [POSTGRES, SALVAGE, BACKUP, GROWTH].into_iter().any(is_selected) {
+    if [POSTGRES, SALVAGE, MIGRATE, BACKUP, GROWTH].into_iter().any(is_selected) {
         let image = image::run_foreign(workspace, POSTGRES)?;
         add("--postgres-image", &image);
         cluster.load(&[image])?;

@@ -35,9 +35,15 @@ impl Build {
     }
 }
 
+const COMMAND_LINE: (&str, &str) = ("holdfast-ctl", "holdfast");
+const PLUGIN: (&str, &str) = ("holdfast-plugin", "holdfast-plugin");
+
+/// Those that users also run on their own hosts.
+pub const HOST_PROGRAMS: [(&str, &str); 2] = [COMMAND_LINE, PLUGIN];
 /// Packages, each with the name of its program.
-pub const PROGRAMS: [(&str, &str); 4] = [
-    ("holdfast-ctl", "holdfast"),
+pub const PROGRAMS: [(&str, &str); 5] = [
+    COMMAND_LINE,
+    PLUGIN,
     ("holdfast-operator", "holdfast-operator"),
     ("holdfast-csi-driver", "holdfast-csi"),
     ("holdfast-console-kubernetes", "holdfast-console"),
@@ -81,13 +87,15 @@ pub fn run_released(workspace: &Workspace, how: Build, source: &Path, target: &P
     // Packages may have had other names then; the programs are in the image, so their names are known.
     let manifest = source.join("Cargo.toml").display().to_string();
     let mut arguments = vec!["build", "--quiet", "--locked", "--workspace", "--manifest-path", &manifest];
-    arguments.extend(PROGRAMS.iter().flat_map(|(_, program)| ["--bin", program]));
+    // The last release had no program for the plugin.
+    let programs: Vec<_> = PROGRAMS.into_iter().filter(|program| *program != PLUGIN).collect();
+    arguments.extend(programs.iter().flat_map(|(_, program)| ["--bin", program]));
     if how == Build::Shipped {
         arguments.extend(["--profile", "image"]);
     }
     Step::cargo(workspace, "build the programs of the release", &arguments).env("CARGO_TARGET_DIR", target).run()?;
     let dockerfile = source.join("Dockerfile").display().to_string();
-    docker(workspace, how, target, &PROGRAMS, &dockerfile, &format!("holdfast:{name}"))
+    docker(workspace, how, target, &programs, &dockerfile, &format!("holdfast:{name}"))
 }
 
 /// Returns `holdfast:<commit>`, with `-dirty` appended if the tree has uncommitted changes.

@@ -33,6 +33,11 @@ const READY_MADE: &[Tier] = &[
     Tier { name: NEEDS_NBD, install: |_| Ok(()), obstacle: |_| no_nbd() },
     Tier { name: "needs_postgres", install: packages::install_postgres, obstacle: |_| no_postgres() },
     Tier {
+        name: "needs_rsync",
+        install: |workspace| packages::install_these(workspace, &[("rsync", "rsync")]),
+        obstacle: |workspace| not_in_path(workspace, &["rsync"]),
+    },
+    Tier {
         name: "needs_python",
         install: backup_tools::install_python,
         obstacle: |workspace| not_installed(workspace, backup_tools::PYTHON, "Python 3"),

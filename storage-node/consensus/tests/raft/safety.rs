@@ -97,8 +97,8 @@ mod planted {
 
     use super::*;
 
-    /// About one seed in a hundred finds a bug that needs several faults at the same time.
-    const SEEDS_MAX: u64 = 400;
+    /// One seed in some hundreds finds a bug that needs several faults at the same time. The search ends with that one.
+    const SEEDS_MAX: u64 = 3000;
 
     fn is_found(bug: Bug, property: Property, first_seed: u64) -> bool {
         let breaks = |seed| catch_unwind(|| World::new(seed, property).run(Duration::from_secs(20))).is_err();

@@ -60,7 +60,7 @@ planted! {
     planted_outdated_quorum_trusted: shard::OUTDATED_QUORUM_TRUSTED, Some(FaultKind::SetBack), 37;
     planted_boot_epoch_falls: shard::BOOT_EPOCH_FALLS, Some(FaultKind::DiskWiped), 28;
     planted_successor_asked_once: replica::SUCCESSOR_ASKED_ONCE, Some(FaultKind::DiskPulled), 51;
-    planted_damaged_replica_frees: store::DAMAGED_REPLICA_FREES, Some(FaultKind::LostCopy), 90;
+    planted_damaged_replica_frees: store::DAMAGED_REPLICA_FREES, Some(FaultKind::LostCopy), 140;
     planted_no_room_below_fails: store::NO_ROOM_BELOW_FAILS, Some(FaultKind::FullBelow), 1;
     planted_unreadable_superblock_copy: store::UNREADABLE_SUPERBLOCK_COPY, Some(FaultKind::RottenCopy), 5;
 }

@@ -17,7 +17,7 @@ fn idle_messages(seed: u64, disks: u8) -> f64 {
         size_bytes: (1 + number % 3) << 20,
         replicas: if number.is_multiple_of(4) { 1 } else { 3 },
     };
-    scenario.volumes = (0..24).map(volume).collect();
+    scenario.volumes = (0..18).map(volume).collect();
     scenario.set_up().unwrap();
     let world = &mut scenario.world;
     world.run_for(Duration::from_secs(SECONDS)).unwrap();

@@ -87,6 +87,7 @@ impl Agent {
             device_host: device_host.map(Arc::new),
             placement: Mutex::default(),
             records: Mutex::new(records),
+            reached_addresses: Mutex::default(),
             notices: notice_sender,
             waker,
             record_directory,

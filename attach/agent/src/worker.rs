@@ -15,7 +15,7 @@ use std::sync::mpsc::Receiver;
 
 use holdfast_attach_control::Abandoned;
 use holdfast_attach_peers::{NodeAddress, PeerEvent, Peers, clock};
-use holdfast_types::id::{NodeId, VolumeId};
+use holdfast_types::id::VolumeId;
 use holdfast_types::time::Timestamp;
 use holdfast_wire_transport::{SharedPayloads, Waiter};
 use mio::{Events, Poll, Token, Waker};
@@ -38,8 +38,6 @@ pub(crate) struct Worker {
     waiter: Waiter,
     /// The connections to the storage nodes of all `volumes`.
     peers: Peers,
-    /// Where any worker has last reached each storage node, for volumes that are attached later.
-    reached_addresses: BTreeMap<NodeId, NodeAddress>,
     /// `None` if the agent runs without a keeper and so serves no loop devices.
     devices: Option<Devices>,
     /// The attached volumes, and those that are being attached or detached.
@@ -85,7 +83,6 @@ impl Worker {
             poll,
             waiter,
             peers,
-            reached_addresses: BTreeMap::new(),
             devices: shared.device_host.clone().map(|host| Devices::new(host, waker.clone())),
             volumes: BTreeMap::new(),
             by_token: BTreeMap::new(),
@@ -106,7 +103,6 @@ impl Worker {
 
     /// Another worker has reached the node there. No node that this one reaches may be left to say so.
     pub fn also_try(&mut self, now: Timestamp, entry: NodeAddress) {
-        self.reached_addresses.insert(entry.node, entry.clone());
         self.peers.also_try(now, entry);
     }
 
@@ -274,7 +270,7 @@ impl Worker {
             };
             let reached = self.peers.address(node).filter(|_| is_connected);
             if let Some(entry) = reached.clone() {
-                self.shared.notify(Notice::Reached(entry));
+                self.shared.on_reached(entry);
             }
             for (id, volume) in &mut self.volumes {
                 if !volume.attachment.nodes.contains(node) {

@@ -40,8 +40,8 @@ impl Worker {
         let record = self.shared.records().get(&id).copied();
         let (volumes, mut context) = self.lend(now);
         volumes.insert(id, Volume::start(spec, record, instance, token, &mut context)?);
-        for entry in named.iter().filter_map(|node| self.reached_addresses.get(node)) {
-            self.peers.also_try(now, entry.clone());
+        for entry in named.iter().filter_map(|node| self.shared.reached_address(*node)) {
+            self.peers.also_try(now, entry);
         }
         self.shared.records().remove(&id);
         self.shared.placement().insert(id, self.number);

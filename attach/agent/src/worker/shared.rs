@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use holdfast_attach_control::Failure;
 use holdfast_attach_peers::{NodeAddress, PeersConfig};
-use holdfast_types::id::VolumeId;
+use holdfast_types::id::{NodeId, VolumeId};
 use mio::Waker;
 use serde_json::Value;
 
@@ -24,6 +24,8 @@ pub(crate) struct Shared {
     pub placement: Mutex<Placement>,
     /// Recorded attachments of volumes that no worker has. Read at the start, and removed when the volume is attached.
     pub records: Mutex<BTreeMap<VolumeId, Record>>,
+    /// Where any worker has last reached each storage node, for later volumes and for workers that start later.
+    pub reached_addresses: Mutex<BTreeMap<NodeId, NodeAddress>>,
     pub notices: Sender<Notice>,
     /// That of the main thread.
     pub waker: Arc<Waker>,
@@ -49,6 +51,16 @@ impl Shared {
 
     pub fn records(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Record>> {
         self.records.lock().expect("no holder panics")
+    }
+
+    pub fn reached_address(&self, node: NodeId) -> Option<NodeAddress> {
+        self.reached_addresses.lock().expect("no holder panics").get(&node).cloned()
+    }
+
+    /// Stores the address before the notice: a volume that is added meanwhile gets it in one of the two ways.
+    pub fn on_reached(&self, entry: NodeAddress) {
+        self.reached_addresses.lock().expect("no holder panics").insert(entry.node, entry.clone());
+        self.notify(Notice::Reached(entry));
     }
 
     pub fn notify(&self, notice: Notice) {

@@ -97,17 +97,15 @@ fn busy_shards_get_side_connections_again_after_a_node_was_stopped_and_killed() 
     let cluster = start_with_network_threads("2", &[]);
     create_volumes(&cluster, "3");
     let workloads = VOLUMES.map(|volume| write(&cluster, volume));
-    let side_connections = || -> usize {
-        cluster.nodes().iter().map(|node| cluster.log(node).matches("has a side connection").count()).sum()
-    };
+    let side_connections = |node: &str| cluster.log(node).matches("has a side connection").count();
     for node in cluster.nodes() {
         let pid = cluster.pid(&node);
         signal(pid, libc::SIGSTOP);
         workloads.iter().for_each(|workload| workload.wait_completed(300));
-        let former_count = side_connections();
+        let former_count = side_connections(&node);
         cluster.wait_restart(&node, cluster.kill(&node));
         VOLUMES.iter().for_each(|volume| cluster.wait_healthy(volume, &node));
-        wait_for("a side connection opens", || (side_connections() > former_count).then_some(()));
+        wait_for("a side connection opens", || (side_connections(&node) > former_count).then_some(()));
     }
     VOLUMES.iter().zip(workloads).for_each(|(volume, workload)| finish(&cluster, volume, workload));
     dev(&cluster, "stop", NODE);

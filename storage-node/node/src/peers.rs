@@ -88,6 +88,11 @@ struct Peer {
 }
 
 impl Peer {
+    /// Whether this is the process that was admitted last.
+    fn is_process(&self, process: Process) -> bool {
+        process == Process { boot: self.boot, host: self.host }
+    }
+
     /// A node of which only the identifier is known; connected to immediately.
     fn new() -> Peer {
         Peer {
@@ -327,8 +332,8 @@ impl Peers {
     }
 
     /// Admits a side connection only from the process that has the main one.
-    fn admit_side(&mut self, node: NodeId, connection: ConnectionId, boot: u64) -> bool {
-        let is_connected = |peer: &&mut Peer| peer.connection.is_some() && peer.boot == boot;
+    fn admit_side(&mut self, node: NodeId, connection: ConnectionId, process: Process) -> bool {
+        let is_connected = |peer: &&mut Peer| peer.connection.is_some() && peer.is_process(process);
         let Some(peer) = self.peers.get_mut(&node).filter(is_connected) else { return false };
         tracing::info!(%node, %connection, "peer has a side connection");
         peer.side_connections.push(connection);
@@ -345,16 +350,16 @@ impl Peers {
         let TransportEvent::Connected { connection, identity, boot, side, .. } = *event else { return false };
         let node = NodeId::from_bytes(identity.id.to_be_bytes()).filter(|_| identity.role == PeerRole::Node);
         let Some(node) = node else { return false };
+        let process =
+            Process { boot, host: connections.address(connection).map(|address| address.ip().to_canonical()) };
         if side.is_some() {
-            let is_admitted = self.admit_side(node, connection, boot);
+            let is_admitted = self.admit_side(node, connection, process);
             if !is_admitted {
                 connections.close(connection);
             }
             return !is_admitted;
         }
         let peer = self.peers.entry(node).or_insert_with(Peer::new);
-        let process =
-            Process { boot, host: connections.address(connection).map(|address| address.ip().to_canonical()) };
         let heard_at = peer.connection.and_then(|present| connections.heard_at(present));
         let was_reported = peer.claims.duplicate(now).is_some();
         if peer.claims.on_connected(now, process, heard_at.map(|since_boot| Timestamp::ZERO + since_boot)) {
@@ -411,6 +416,14 @@ mod tests {
     fn address(number: u8) -> NodeAddress {
         let node = NodeId::from_bytes([number; 16]).unwrap();
         NodeAddress { node, peer: format!("node-{number}:1"), api: format!("node-{number}:2") }
+    }
+
+    #[test]
+    fn a_copy_with_the_memory_of_a_node_is_another_process() {
+        let process = |boot, host| Process { boot, host: Some(IpAddr::from([192, 0, 2, host])) };
+        let peer = Peer { boot: 7, host: process(7, 1).host, ..Peer::new() };
+        let processes = [process(7, 1), process(7, 2), process(8, 1)];
+        assert_eq!(processes.map(|process| peer.is_process(process)), [true, false, false]);
     }
 
     #[test]

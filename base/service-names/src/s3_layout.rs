@@ -58,8 +58,10 @@ impl Layout {
         let store_bytes = store_bytes.min(*STORE_BYTES.end());
         self.volumes.resize_with(self.volumes.len().max(1), Volume::default);
         let index = &self.volumes[0];
-        // The cluster moves a volume that has to grow.
-        let room = self.room_on(&self.emptiest_disks()).max(index.claimed_bytes + self.room_on(&index.disks));
+        // The cluster moves a volume that has to grow, but an index with a class of its own cannot use the disks of the data.
+        let can_move = index.disks.is_empty() || index.disks.iter().any(|id| self.takes_new_volumes(id));
+        let room_elsewhere = if can_move { self.room_on(&self.emptiest_disks()) } else { 0 };
+        let room = room_elsewhere.max(index.claimed_bytes + self.room_on(&index.disks));
         let desired_bytes = index_volume_bytes(index_quota_bytes);
         if index.bytes == 0 && desired_bytes > room {
             return Err(TooLarge(0));
@@ -138,6 +140,10 @@ impl Layout {
         emptiest
     }
 
+    fn takes_new_volumes(&self, disk: &str) -> bool {
+        self.disks.get(disk).is_some_and(|disk| disk.takes_new_volumes)
+    }
+
     fn room_on(&self, disks: &[String]) -> u64 {
         disks.iter().filter_map(|id| self.disks.get(id)).map(|disk| disk.free_bytes).min().unwrap_or(0)
     }
@@ -205,6 +211,19 @@ mod tests {
         };
         layout.volumes = vec![volume(160 << 20), volume(88 << 20)];
         assert_eq!(plan(layout, 128 << 20), Ok(vec![160 << 20, 88 << 20, 72 << 20]));
+    }
+
+    #[test]
+    fn an_index_on_disks_of_another_class_grows_only_by_the_room_on_those() {
+        let mut layout = cluster(3, 2, 100 * GIB);
+        let disks = ["0", "1", "2"].map(String::from);
+        for id in &disks {
+            let disk = layout.disks.get_mut(id).unwrap();
+            disk.free_bytes = GIB;
+            disk.takes_new_volumes = false;
+        }
+        layout.volumes = vec![Volume { bytes: GIB, claimed_bytes: GIB, disks: disks.into(), is_fixed: false }];
+        assert_eq!(layout.volume_sizes(64 * GIB, 4 * GIB).unwrap()[0], 2 * GIB);
     }
 
     #[test]

@@ -107,24 +107,25 @@ actions! {
 }
 
 impl Action {
-    /// Some have another name if the request names a version.
+    /// These have another name if the request names a version.
+    const WITH_VERSIONS: [(Action, Action); 8] = [
+        (Action::GetObject, Action::GetObjectVersion),
+        (Action::GetObjectAttributes, Action::GetObjectVersionAttributes),
+        (Action::GetObjectAcl, Action::GetObjectVersionAcl),
+        (Action::GetObjectTagging, Action::GetObjectVersionTagging),
+        (Action::PutObjectAcl, Action::PutObjectVersionAcl),
+        (Action::PutObjectTagging, Action::PutObjectVersionTagging),
+        (Action::DeleteObjectTagging, Action::DeleteObjectVersionTagging),
+        (Action::DeleteObject, Action::DeleteObjectVersion),
+    ];
+
     pub(crate) fn with_version(self, names_version: bool) -> Action {
-        match self {
-            _ if !names_version => self,
-            Action::GetObject => Action::GetObjectVersion,
-            Action::GetObjectAttributes => Action::GetObjectVersionAttributes,
-            Action::GetObjectAcl => Action::GetObjectVersionAcl,
-            Action::GetObjectTagging => Action::GetObjectVersionTagging,
-            Action::PutObjectAcl => Action::PutObjectVersionAcl,
-            Action::PutObjectTagging => Action::PutObjectVersionTagging,
-            Action::DeleteObjectTagging => Action::DeleteObjectVersionTagging,
-            Action::DeleteObject => Action::DeleteObjectVersion,
-            _ => self,
-        }
+        let pair = Action::WITH_VERSIONS.into_iter().find(|(plain, _)| names_version && *plain == self);
+        pair.map_or(self, |(_, versioned)| versioned)
     }
 
     /// `None`: this action is not about a version.
     pub(crate) fn without_version(self) -> Option<Action> {
-        Action::ALL.iter().copied().find(|plain| *plain != self && plain.with_version(true) == self)
+        Action::WITH_VERSIONS.into_iter().find(|(_, versioned)| *versioned == self).map(|(plain, _)| plain)
     }
 }

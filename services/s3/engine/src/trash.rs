@@ -9,7 +9,7 @@ use crate::store::{Run, Store, reduce};
 use crate::stored::{Content, Item, Millis, Trash};
 
 const KEPT_FOR: Millis = 10 * 60 * 1000;
-/// From this usage of the segments or of the index on, nothing waits.
+/// From this usage of the segments on, nothing waits.
 const URGENT_PERCENT: u64 = 90;
 /// No quota counts the rows of the trash, so they have to go before the index is crowded, or makes its store grow.
 const INDEX_URGENT_PERCENT: u64 = 65;

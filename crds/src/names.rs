@@ -64,6 +64,10 @@ pub const LABEL_CLAIM_UID: &str = "holdfast.dev/claim-uid";
 /// Label of the Kubernetes nodes on which the CSI plugin runs; its value is the name of the node.
 pub const TOPOLOGY_NODE: &str = "topology.holdfast.dev/node";
 
+/// Annotations of a Volume, with the name and the namespace of its claim. Its status and its alerts take them from there.
+pub const VOLUME_CLAIM: &str = "holdfast.dev/pvc";
+pub const VOLUME_CLAIM_NAMESPACE: &str = "holdfast.dev/pvc-namespace";
+
 /// Finalizer of a Volume: the data is deleted before the object is removed.
 pub const VOLUME_FINALIZER: &str = "holdfast.dev/volume";
 /// Annotation of a Volume object that was created for an existing volume without an object: the volume's identifier.

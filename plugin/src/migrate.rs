@@ -14,15 +14,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_crds::pods::claims_of;
 use holdfast_crds::quantity;
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::{ListParams, PatchParams};
 use kube::core::Selector;
 use kube::{Api, Client, ResourceExt as _};
 
-use self::observation::{Apis, application_pod, claims_of};
+use self::observation::{Apis, application_pod};
 use self::plan::{Destination, Plan};
 use self::record::{MIGRATION, Record};
 use self::runner::{Ending, Runner};
@@ -239,7 +241,8 @@ fn has_claim(set: &StatefulSet, claim: &str) -> bool {
         let ordinal = claim.strip_prefix(&format!("{}-{}-", template.name_any(), set.name_any()));
         ordinal.is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
     });
-    is_of_template || spec.template.spec.iter().flat_map(claims_of).any(|name| name == claim)
+    let pod = Pod { spec: spec.template.spec.clone(), ..Pod::default() };
+    is_of_template || claims_of(&pod).iter().any(|name| name == claim)
 }
 
 fn creates_other_class(set: &StatefulSet, class: &str) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_attach_control::WhenFull;
-use holdfast_crds::names::{ADOPTED, APART};
+use holdfast_crds::names::{ADOPTED, APART, VOLUME_CLAIM, VOLUME_CLAIM_NAMESPACE};
 use holdfast_crds::{
     ClusterRef, KeyProvider, Locality, Placement, Qos, Service, Spread, Volume, VolumeSource, VolumeSpec, quantity,
 };
@@ -45,8 +45,8 @@ const METADATA_PREFIX: &str = "csi.storage.k8s.io/";
 /// Parameters that the provisioner adds with `--extra-create-metadata`, and the annotations that store them.
 pub(super) const METADATA: [(&str, &str); 3] = [
     ("csi.storage.k8s.io/pv/name", "holdfast.dev/pv"),
-    ("csi.storage.k8s.io/pvc/name", "holdfast.dev/pvc"),
-    ("csi.storage.k8s.io/pvc/namespace", "holdfast.dev/pvc-namespace"),
+    ("csi.storage.k8s.io/pvc/name", VOLUME_CLAIM),
+    ("csi.storage.k8s.io/pvc/namespace", VOLUME_CLAIM_NAMESPACE),
 ];
 
 const REPLICAS_EXPECTED: &str = "1 to 5 are allowed";

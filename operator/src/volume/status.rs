@@ -1,6 +1,6 @@
 //! Computes the status of a Volume. Pure.
 
-use holdfast_crds::names::condition;
+use holdfast_crds::names::{VOLUME_CLAIM, VOLUME_CLAIM_NAMESPACE, condition};
 use holdfast_crds::{
     Attachment, KubernetesUse, LastError, Qos, Volume, VolumeEncryption, VolumeReplica, VolumeSnapshot, VolumeStatus,
     VolumeUsage, quantity,
@@ -18,10 +18,8 @@ use crate::conditions::Conditions;
 use crate::keys::provider_of;
 use crate::kind::Kind as _;
 
-/// Annotations that the CSI driver writes.
+/// The CSI driver writes this annotation.
 const ANNOTATION_PV: &str = "holdfast.dev/pv";
-const ANNOTATION_PVC: &str = "holdfast.dev/pvc";
-const ANNOTATION_PVC_NAMESPACE: &str = "holdfast.dev/pvc-namespace";
 
 /// Interval between measurements of disk usage. It changes with every write, so it is only a snapshot in time.
 const USAGE_INTERVAL: SignedDuration = SignedDuration::from_hours(1);
@@ -63,7 +61,7 @@ impl Seen {
 /// Namespace and name of the claim that the volume was created for.
 pub fn claim(volume: &Volume) -> Option<(String, String)> {
     let annotations = volume.metadata.annotations.as_ref()?;
-    Some((annotations.get(ANNOTATION_PVC_NAMESPACE)?.clone(), annotations.get(ANNOTATION_PVC)?.clone()))
+    Some((annotations.get(VOLUME_CLAIM_NAMESPACE)?.clone(), annotations.get(VOLUME_CLAIM)?.clone()))
 }
 
 /// The status after a reconcile. Fields keep their values if the reconcile learned nothing about them.
@@ -276,8 +274,8 @@ fn kubernetes(object: &Volume, before: &VolumeStatus, pods: Option<Vec<String>>)
     let known = before.kubernetes.clone().unwrap_or_default();
     let used = KubernetesUse {
         pv: get(ANNOTATION_PV),
-        pvc: get(ANNOTATION_PVC),
-        namespace: get(ANNOTATION_PVC_NAMESPACE),
+        pvc: get(VOLUME_CLAIM),
+        namespace: get(VOLUME_CLAIM_NAMESPACE),
         pods: pods.unwrap_or(known.pods),
     };
     (used != KubernetesUse::default()).then_some(used)

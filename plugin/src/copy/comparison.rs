@@ -21,7 +21,36 @@ pub const SELINUX_LABEL: &str = "security.selinux";
 pub struct Difference {
     /// Relative to the root.
     pub path: PathBuf,
-    pub property: &'static str,
+    pub property: Property,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Property {
+    Existence,
+    HardLinks,
+    Mode,
+    Owner,
+    Time,
+    Attributes,
+    Link,
+    Size,
+    Content,
+}
+
+impl Property {
+    pub fn name(self) -> &'static str {
+        match self {
+            Property::Existence => "existence",
+            Property::HardLinks => "hard links",
+            Property::Mode => "type or mode",
+            Property::Owner => "owner",
+            Property::Time => "time of modification",
+            Property::Attributes => "extended attributes or ACL",
+            Property::Link => "link",
+            Property::Size => "size",
+            Property::Content => "content",
+        }
+    }
 }
 
 /// Calls `visit` with the path of each file and directory, relative to `root`. What is deleted meanwhile is left out.
@@ -48,12 +77,12 @@ pub fn differences(source: &Path, target: &Path, reporter: &mut Reporter<'_>) ->
         reporter.advance(0);
         let copy_path = target.join(path);
         let property = match unless_missing(fs::symlink_metadata(&copy_path), &copy_path)? {
-            None => Some("existence"),
+            None => Some(Property::Existence),
             Some(copy)
                 if has_several_names(original)
                     && *linked_inodes.entry(original.ino()).or_insert(copy.ino()) != copy.ino() =>
             {
-                Some("hard links")
+                Some(Property::HardLinks)
             }
             Some(copy) => differing_property(&source.join(path), original, &copy_path, &copy, reporter)
                 .with_context(|| format!("compare {path:?}"))?,
@@ -64,7 +93,7 @@ pub fn differences(source: &Path, target: &Path, reporter: &mut Reporter<'_>) ->
     walk(target, |path, _| {
         reporter.advance(0);
         if unless_missing(fs::symlink_metadata(source.join(path)), path)?.is_none() {
-            differences.push(Difference { path: path.to_owned(), property: "existence" });
+            differences.push(Difference { path: path.to_owned(), property: Property::Existence });
         }
         Ok(())
     })?;
@@ -82,23 +111,23 @@ fn differing_property(
     copy_path: &Path,
     copy: &Metadata,
     reporter: &mut Reporter<'_>,
-) -> Result<Option<&'static str>> {
+) -> Result<Option<Property>> {
     Ok(Some(if original.mode() != copy.mode() || original.rdev() != copy.rdev() {
-        "type or mode"
+        Property::Mode
     } else if original.uid() != copy.uid() || original.gid() != copy.gid() {
-        "owner"
+        Property::Owner
     } else if original.mtime() != copy.mtime() {
-        "time of modification"
+        Property::Time
     } else if attributes(original_path)? != attributes(copy_path)? {
-        "extended attributes or ACL"
+        Property::Attributes
     } else if original.is_symlink() && fs::read_link(original_path)? != fs::read_link(copy_path)? {
-        "link"
+        Property::Link
     } else if original.is_file() && original.len() != copy.len() {
-        "size"
+        Property::Size
     } else if original.is_file()
         && !blocks::are_equal(&File::open(original_path)?, &File::open(copy_path)?, original.len(), reporter)?
     {
-        "content"
+        Property::Content
     } else {
         return Ok(None);
     }))

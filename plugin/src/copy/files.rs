@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::comparison::{Difference, SELINUX_LABEL, differences, has_several_names, walk};
+use super::comparison::{Difference, Property, SELINUX_LABEL, differences, has_several_names, walk};
 use super::progress::{Reporter, Stage};
 use super::{NO_SPACE, SOURCE_CHANGES};
 
@@ -59,10 +59,11 @@ fn copy_until_equal(source: &Path, target: &Path, summary: &Summary, reporter: &
         return Ok(());
     }
     // rsync skips a file whose size and time are unchanged, as they can be after writes through a memory mapping.
-    for difference in first_differences.iter().filter(|difference| difference.property == "content") {
+    for difference in first_differences.iter().filter(|difference| difference.property == Property::Content) {
         fs::remove_file(target.join(&difference.path))?;
     }
     if let Some(Difference { path, property }) = copy_and_compare()?.first() {
+        let property = property.name();
         bail!("the new volume does not keep the {property} of {path:?}; choose a class with another file system");
     }
     Ok(())

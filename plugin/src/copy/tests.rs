@@ -5,7 +5,7 @@ use std::path::Path;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use tempfile::TempDir;
 
-use super::comparison::differences;
+use super::comparison::{Property, differences};
 use super::progress::Reporter;
 use super::{Arguments, SOURCE_CHANGES, copy};
 
@@ -106,15 +106,13 @@ fn the_last_copy_has_every_change_since_the_first_needs_rsync() {
 #[test]
 fn the_comparison_finds_each_kind_of_difference_needs_rsync() {
     type Change = fn(&Path);
-    let changes: [(&str, Change); 6] = [
-        ("content", |target| write_without_new_time(&target.join("file"), b"new")),
-        ("type or mode", |target| fs::set_permissions(target.join("file"), Permissions::from_mode(0o400)).unwrap()),
-        ("existence", |target| fs::remove_file(target.join("file")).unwrap()),
-        ("existence", |target| fs::write(target.join("further"), "").unwrap()),
-        ("extended attributes or ACL", |target| {
-            setxattr(target.join("file"), "user.a", b"", XattrFlags::empty()).unwrap()
-        }),
-        ("hard links", |target| {
+    let changes: [(Property, Change); 6] = [
+        (Property::Content, |target| write_without_new_time(&target.join("file"), b"new")),
+        (Property::Mode, |target| fs::set_permissions(target.join("file"), Permissions::from_mode(0o400)).unwrap()),
+        (Property::Existence, |target| fs::remove_file(target.join("file")).unwrap()),
+        (Property::Existence, |target| fs::write(target.join("further"), "").unwrap()),
+        (Property::Attributes, |target| setxattr(target.join("file"), "user.a", b"", XattrFlags::empty()).unwrap()),
+        (Property::HardLinks, |target| {
             fs::remove_file(target.join("link")).unwrap();
             fs::copy(target.join("file"), target.join("link")).unwrap();
         }),
@@ -127,7 +125,7 @@ fn the_comparison_finds_each_kind_of_difference_needs_rsync() {
         copy_silently(&last);
         change(&last.target);
         let differences = differences(&last.source, &last.target, &mut Reporter::new(|_| {})).unwrap();
-        assert!(differences.iter().any(|difference| difference.property == property), "{property}");
+        assert!(differences.iter().any(|difference| difference.property == property), "{property:?}");
     }
 }
 

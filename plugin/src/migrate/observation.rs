@@ -1,8 +1,9 @@
 //! [`Observation`]: the objects of a migration as the API server has them, and the [`State`] that they amount to.
 
 use anyhow::Result;
+use holdfast_crds::pods::claims_of;
 use k8s_openapi::api::admissionregistration::v1::{ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt as _};
@@ -53,7 +54,7 @@ impl Apis {
 
     pub async fn pods_with(&self, claim: &str) -> Result<Vec<Pod>> {
         let mut pods = self.pods.list(&ListParams::default()).await?.items;
-        pods.retain(|pod| pod.spec.iter().flat_map(claims_of).any(|name| name == claim));
+        pods.retain(|pod| claims_of(pod).iter().any(|name| name == claim));
         Ok(pods)
     }
 }
@@ -176,10 +177,6 @@ pub fn can_copy_beside_application(record: &Record) -> bool {
 
 pub fn controller_of(pod: &Pod) -> Option<&OwnerReference> {
     pod.owner_references().iter().find(|owner| owner.controller == Some(true))
-}
-
-pub fn claims_of(pod: &PodSpec) -> impl Iterator<Item = &str> {
-    pod.volumes.iter().flatten().filter_map(|volume| Some(volume.persistent_volume_claim.as_ref()?.claim_name.as_str()))
 }
 
 pub fn volume_of(claim: &PersistentVolumeClaim) -> Option<&str> {

@@ -1,7 +1,7 @@
 //! Carries out a [`Step`]. Each can be repeated, and fails with a conflict if its object has changed since it was observed.
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_crds::names::CSI_DRIVER;
+use holdfast_crds::names::{CSI_DRIVER, VOLUME_CLAIM};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt as _};
@@ -11,9 +11,6 @@ use super::decision::{Phase, Side, Step};
 use super::observation::{Apis, Observation, RETAIN, controller_of, is_bound_to, reclaim_policy, volume_of};
 use super::record::{Controller, MIGRATED, MIGRATION, Record, Target};
 use crate::kubernetes::delete;
-
-/// The annotation of a Volume from which its status and its alerts take the name of its claim.
-const VOLUME_CLAIM: &str = "holdfast.dev/pvc";
 
 /// Stores the record of a new migration, and in the same request retains its source.
 pub async fn begin(apis: &Apis, source: &PersistentVolume, record: &Record, parameters: &PatchParams) -> Result<()> {

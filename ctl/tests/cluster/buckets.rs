@@ -150,6 +150,7 @@ async fn a_bad_request_stores_nothing_and_odd_keys_come_back_as_they_were_sent()
         ("PUT /data/a?futureOperation", ("accept", "*/*"), "NotImplemented"),
         ("DELETE /data/a?versionid=null", ("accept", "*/*"), "NotImplemented"),
         ("PUT /data/a", ("x-amz-write-offset-bytes", "3"), "NotImplemented"),
+        ("PUT /data/a", ("x-amz-meta-snowball-auto-extract", "true"), "NotImplemented"),
         ("PUT /data/a", ("x-amz-meta-a", &"a".repeat(9000)), "MetadataTooLarge"),
         ("PUT /data/a?renameObject", ("accept", "*/*"), "NotImplemented"),
         ("DELETE /data?website", ("accept", "*/*"), "NotImplemented"),

@@ -29,6 +29,8 @@ const PROMISING_HEADERS: &str = "server-side-encryption- grant- object-lock- buc
 /// Exceptions to those.
 const HARMLESS_HEADERS: &str =
     "checksum-mode checksum-algorithm checksum-type server-side-encryption-bucket-key-enabled";
+/// With this, MinIO stores the files of an archive as objects. Here it would pass for metadata, and those would be missing.
+const UNPACKS_ARCHIVE: &str = "meta-snowball-auto-extract";
 /// Some clients send them empty when they mean none.
 const OPTIONAL_HEADERS: &str =
     "acl grant- storage-class server-side-encryption server-side-encryption- expected-bucket-owner";
@@ -60,6 +62,9 @@ impl Request<'_> {
             }
             if short.ends_with("expected-bucket-owner") && value != OWNER {
                 return Err(Code::AccessDenied.with(format!("{name} must be `{OWNER}`, the owner of all buckets")));
+            }
+            if short == UNPACKS_ARCHIVE && !is_read && value.as_bytes().eq_ignore_ascii_case(b"true") {
+                return Err(Code::NotImplemented.with("archives are not unpacked: upload each object by itself"));
             }
             // `x-amz-if-match` is another header than `if-match`.
             if is_listed(&[OF_ALL, if is_read { "" } else { OF_BODIES }], short)

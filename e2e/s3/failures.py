@@ -23,6 +23,7 @@ REASONS = {
     ),
     "(get|delete)_bucket_encryption_s3": "In an encrypted store, every bucket reports its encryption.",
     "incorrect_algo|deny_algo|read_unreadable": "A refusal has another status.",
+    "^bucket_policy_multipart$": "The store refuses a policy whose actions apply to none of its resources.",
     "end_with_IfExists": "The test expects an `Allow` to restrict the owner.",
     "cors_origin_response": "`Access-Control-Request-Method` counts only in a preflight.",
     "unicode_metadata": "Metadata comes back in UTF-8, as it was sent.",

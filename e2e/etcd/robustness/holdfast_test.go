@@ -10,11 +10,13 @@ import (
 	"math/rand"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/anishathalye/porcupine"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest"
@@ -121,21 +123,36 @@ func history(reports []report.ClientReport) (requests []model.EtcdRequest) {
 	return append(requests, compactions...)
 }
 
-func deletedTwice(writes []model.EtcdRequest) (keys []string) {
-	deletions := map[string]int{}
+// withFinalDeletions adds a failed transaction that begins after all others have ended, so it can explain no response. It deletes
+// each deleted key twice. If a key has only one deletion by a client, the suite takes each deletion in the history for that one,
+// also those by the end of a lease, and derives wrong times for failed requests.
+func withFinalDeletions(reports []report.ClientReport, writes []model.EtcdRequest) []report.ClientReport {
+	var deletions []model.EtcdOperation
 	for _, request := range writes {
 		if request.Type != model.Txn {
 			continue
 		}
 		for _, operation := range request.Txn.OperationsOnSuccess {
-			if operation.Type == model.DeleteOperation {
-				if deletions[operation.Delete.Key]++; deletions[operation.Delete.Key] == 2 {
-					keys = append(keys, operation.Delete.Key)
-				}
+			if operation.Type == model.DeleteOperation && !slices.Contains(deletions, operation) {
+				deletions = append(deletions, operation, operation)
 			}
 		}
 	}
-	return keys
+	if len(deletions) == 0 {
+		return reports
+	}
+	last := porcupine.Operation{
+		Input:  model.EtcdRequest{Type: model.Txn, Txn: &model.TxnRequest{OperationsOnSuccess: deletions}},
+		Output: model.MaybeEtcdResponse{Error: "it was never sent"},
+	}
+	for _, client := range reports {
+		for _, call := range client.KeyValue {
+			last.ClientId = max(last.ClientId, call.ClientId+1)
+			last.Call = max(last.Call, call.Return+1)
+		}
+	}
+	last.Return = last.Call + 1
+	return append(reports, report.ClientReport{ClientID: last.ClientId, KeyValue: []porcupine.Operation{last}})
 }
 
 func TestHoldfast(t *testing.T) {
@@ -153,17 +170,12 @@ func TestHoldfast(t *testing.T) {
 			defer func() { _ = forcestopCluster(cluster) }()
 			reports := runScenario(t.Context(), t, scenario, logger, cluster)
 			writes, config := history(reports), validate.Config{ExpectRevisionUnique: scenario.Traffic.ExpectUniqueRevision()}
-			result := validate.ValidateAndReturnVisualize(logger, config, reports, writes, time.Minute)
-			// The suite uses the history to narrow the times of failed requests, and takes each deletion in it for that of a
-			// client. One by the end of a lease can mislead it. Without the history it assumes nothing, and takes longer.
-			if writes != nil && result.Linearization.Error() != nil {
-				t.Logf("checking again without the history, in which these keys were deleted twice: %v", deletedTwice(writes))
-				writes = nil
-				result = validate.ValidateAndReturnVisualize(logger, config, reports, writes, 5*time.Minute)
-			}
-			if result.Linearization.Error() != nil {
+			result := validate.ValidateAndReturnVisualize(logger, config, withFinalDeletions(reports, writes), writes, 5*time.Minute)
+			// The suite's own Visualize writes nothing for a history that fails.
+			if checked := result.Linearization; checked.Error() != nil {
 				path := filepath.Join(os.TempDir(), fmt.Sprintf("holdfast-history-%d.html", time.Now().Unix()))
-				t.Logf("the calls are in %s: %v", path, result.Linearization.Visualize(logger, path))
+				require.NoError(t, porcupine.VisualizePath(checked.Model, checked.Info, path))
+				t.Logf("the calls are in %s", path)
 			}
 			require.NoError(t, result.Error())
 			if writes == nil {

@@ -9,8 +9,10 @@ mod architecture;
 mod check;
 mod dockerfile;
 mod image;
+mod krew;
 mod packages;
 mod programs;
+pub mod publish;
 
 use std::ffi::OsStr;
 use std::fs;
@@ -33,6 +35,9 @@ pub struct Arguments {
     /// Architecture of the programs; can be repeated (default: that of this host)
     #[arg(long = "arch", value_name = "ARCHITECTURE")]
     architectures: Vec<Architecture>,
+    /// Also write the manifest for krew, which names the archives below this URL
+    #[arg(long, value_name = "URL")]
+    download_url: Option<String>,
     /// Use debug programs, to try the packages without a release build
     #[arg(long)]
     tested: bool,
@@ -62,10 +67,13 @@ pub fn run(workspace: &Workspace, arguments: &Arguments) -> Result<()> {
     };
     packages::chart(&release)?;
     packages::dependencies(&release)?;
-    for architecture in architectures {
+    for &architecture in &architectures {
         let programs = programs::build(&release, architecture)?;
         packages::static_programs(&release, architecture, &programs.alone)?;
         image::make(&release, architecture, &programs.image)?;
+    }
+    if let Some(download_url) = &arguments.download_url {
+        krew::manifest(&release, &architectures, download_url)?;
     }
     checksums(&release)?;
     if arguments.check {
@@ -78,12 +86,16 @@ pub fn run(workspace: &Workspace, arguments: &Arguments) -> Result<()> {
 
 /// Loads the image of the last `cargo xtask dist` into docker. Returns its name, and the path of the packed chart.
 pub fn load(workspace: &Workspace) -> Result<(String, PathBuf)> {
-    let files = workspace.target.join("dist");
+    let files = directory_of_files(workspace);
     let archive = files.join(image::file_name(Architecture::of_host()?));
     ensure!(archive.exists(), "{} does not exist: run cargo xtask dist first", archive.display());
     let arguments = [OsStr::new("load"), "--input".as_ref(), archive.as_os_str()];
     Step::program(workspace, "load the image of the release", "docker", &arguments).stdout_to_stderr().run()?;
     Ok((image::tag(), files.join(packages::chart_name())))
+}
+
+fn directory_of_files(workspace: &Workspace) -> PathBuf {
+    workspace.target.join("dist")
 }
 
 impl<'a> Release<'a> {
@@ -92,7 +104,7 @@ impl<'a> Release<'a> {
             how == Build::Tested || !name(workspace)?.ends_with("-dirty"),
             "the source tree has uncommitted changes: commit them, because a release is identified by its commit"
         );
-        let (files, scratch) = (workspace.target.join("dist"), workspace.target.join("dist-scratch"));
+        let (files, scratch) = (directory_of_files(workspace), workspace.target.join("dist-scratch"));
         for directory in [&files, &scratch] {
             if directory.exists() {
                 fs::remove_dir_all(directory).with_context(|| directory.display().to_string())?;
@@ -119,6 +131,12 @@ impl<'a> Release<'a> {
     /// The path of a finished file.
     fn file(&self, name: &str) -> PathBuf {
         self.files.join(name)
+    }
+
+    /// SHA-256, in hexadecimal digits.
+    fn digest(&self, file: &Path) -> Result<String> {
+        let output = self.step("digest", "sha256sum", &[file]).output()?;
+        Ok(output.split_whitespace().next().context("sha256sum prints no digest")?.to_owned())
     }
 
     /// Writes a tar archive of everything in a directory. The same contents give the same bytes.
@@ -156,6 +174,11 @@ fn checksums(release: &Release<'_>) -> Result<()> {
     arguments.extend(names.iter().map(String::as_str));
     let sums = release.step("checksums", "env", &arguments).output()?;
     fs::write(release.file(CHECKSUMS), sums).context(CHECKSUMS)
+}
+
+fn verify_checksums(workspace: &Workspace, files: &Path) -> Result<()> {
+    let step = Step::program(workspace, "check the checksums", "sha256sum", &["--check", "--strict", CHECKSUMS]);
+    step.directory(files).stdout_to_stderr().run()
 }
 
 #[cfg(test)]

@@ -88,6 +88,8 @@ enum Task {
     },
     /// Make the files of a release in `target/dist`: images, chart, static programs, Debian packages, checksums
     Dist(dist::Arguments),
+    /// Push the images and the chart of `dist` to a registry
+    Publish(dist::publish::Arguments),
     /// Create or delete a Kubernetes cluster in containers, with kind
     Cluster {
         #[command(subcommand)]
@@ -152,6 +154,7 @@ fn run(arguments: Arguments) -> Result<ExitCode> {
         Task::Console(arguments) => tasks::console::run(&workspace, &arguments),
         Task::Image { shipped } => tasks::image::run(&workspace, shipped).map(|image| println!("{image}")),
         Task::Dist(arguments) => dist::run(&workspace, &arguments),
+        Task::Publish(arguments) => dist::publish::run(&workspace, &arguments),
         Task::Cluster { action, options } => tasks::cluster::run(&workspace, &action, &options),
         Task::E2e { options, arguments } => tasks::e2e::run(&workspace, &options, &arguments, dist::load),
         Task::Update { from, to } => tasks::released::update(&workspace, &from, to),

@@ -91,6 +91,14 @@ impl Step {
         String::from_utf8(output.stdout).with_context(|| self.command_line())
     }
 
+    /// As [`Step::output`], but a program that fails returns what it has written to standard error.
+    pub fn output_or_errors(mut self) -> Result<Result<String, String>> {
+        let output = self.command.stdout(Stdio::piped()).output();
+        let output = output.with_context(|| format!("cannot start {:?}", self.command.get_program()))?;
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        Ok(if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) })
+    }
+
     fn command_line(&self) -> String {
         let program = Path::new(self.command.get_program()).file_name().unwrap_or_default();
         let words: Vec<_> = [program].into_iter().chain(self.command.get_args()).map(OsStr::to_string_lossy).collect();

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::architecture::Architecture;
-use super::{CHECKSUMS, Release, entries, image, packages};
+use super::{Release, entries, image, packages, verify_checksums};
 use crate::run::not_root;
 use crate::tasks::image::PROGRAMS;
 
@@ -29,8 +29,7 @@ pub fn run(release: &Release<'_>) -> Result<()> {
     if let Some(obstacle) = not_root() {
         anyhow::bail!("--check needs root: {obstacle}");
     }
-    let directory = format!("--chdir={}", release.files.display());
-    release.step("check the checksums", "env", &[&directory, "sha256sum", "--check", "--strict", CHECKSUMS]).run()?;
+    verify_checksums(release.workspace, &release.files)?;
     chart(release)?;
     let host = Architecture::of_host()?;
     if !release.file(&packages::archive_name(host)).exists() {

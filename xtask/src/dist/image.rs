@@ -102,8 +102,7 @@ fn programs_layer(release: &Release<'_>, directory: &Path, programs: &[PathBuf])
 
 /// Compresses a layer into the directory of the archive.
 fn layer(release: &Release<'_>, tar: &Path, archive: &Path, created_by: &'static str) -> Result<Layer> {
-    let digest = release.step("digest", "sha256sum", &[tar]).output()?;
-    let digest = digest.split_whitespace().next().context("sha256sum prints no digest")?.to_owned();
+    let digest = release.digest(tar)?;
     release.step("compress the layer", "gzip", &["--no-name".as_ref(), tar.as_os_str()]).run()?;
     let name = format!("{digest}.tar.gz");
     fs::rename(tar.with_extension("tar.gz"), archive.join(&name)).with_context(|| name.clone())?;

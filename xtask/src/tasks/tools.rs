@@ -49,6 +49,21 @@ pub const CYCLONEDX: Tool = Tool {
     options: &[],
 };
 
+pub struct GoTool {
+    /// Also the name of its package in conda-forge.
+    program: &'static str,
+    /// The argument of `go install`.
+    package: &'static str,
+}
+
+/// Checks the workflows.
+pub const ACTIONLINT: GoTool =
+    GoTool { program: "actionlint", package: "github.com/rhysd/actionlint/cmd/actionlint@v1.7.12" };
+
+/// Pushes the images of a release.
+pub const CRANE: GoTool =
+    GoTool { program: "crane", package: "github.com/google/go-containerregistry/cmd/crane@v0.21.6" };
+
 /// Programs that install packages of conda-forge, the fastest first.
 const CONDA_CLIENTS: [&str; 3] = ["micromamba", "mamba", "conda"];
 
@@ -75,6 +90,17 @@ pub fn provide(workspace: &Workspace, tool: &Tool) -> Result<()> {
         return Ok(());
     }
     compile(workspace, tool.package, tool.version, tool.options)
+}
+
+/// Installs the tool if it is missing.
+pub fn provide_go_tool(workspace: &Workspace, tool: &GoTool) -> Result<()> {
+    let GoTool { program, package } = tool;
+    if run::is_in(&run::path_with_tools(workspace), program) || install_from_conda_forge(workspace, program, program)? {
+        return Ok(());
+    }
+    Step::program(workspace, &format!("compile {program}"), "go", &["install", package])
+        .env("GOBIN", programs_directory(workspace)?)
+        .run()
 }
 
 /// Installs a program of a package. Returns false if the host has no client for conda-forge, or the client fails.

@@ -114,6 +114,10 @@ fn checks(workspace: &Workspace, report: &mut Report) {
         packages::install_these(workspace, &[("shellcheck", "shellcheck")])?;
         check_with(workspace, "shellcheck", SHELLCHECK)
     });
+    report.run("workflows", || {
+        tools::provide_go_tool(workspace, &tools::ACTIONLINT)?;
+        Step::program(workspace, "workflows", "sh", &["-c", "actionlint .github/workflows/*.yml"]).run()
+    });
     report.run("Go", || check_with(workspace, "go", GO_CHECKS));
     report.run("sources of the clients of S3", || aws_clients::check_s3(workspace));
     report.run("sources of the clients of DynamoDB", || aws_clients::check_tables(workspace));

@@ -98,19 +98,24 @@ fn directory_of_files(workspace: &Workspace) -> PathBuf {
     workspace.target.join("dist")
 }
 
+/// What an earlier run has left there is removed.
+fn create_empty_directory(directory: &Path) -> Result<()> {
+    if directory.exists() {
+        fs::remove_dir_all(directory).with_context(|| directory.display().to_string())?;
+    }
+    fs::create_dir_all(directory).with_context(|| directory.display().to_string())
+}
+
 impl<'a> Release<'a> {
     fn new(workspace: &'a Workspace, how: Build) -> Result<Release<'a>> {
         ensure!(
             how == Build::Tested || !name(workspace)?.ends_with("-dirty"),
             "the source tree has uncommitted changes: commit them, because a release is identified by its commit"
         );
-        let (files, scratch) = (directory_of_files(workspace), workspace.target.join("dist-scratch"));
-        for directory in [&files, &scratch] {
-            if directory.exists() {
-                fs::remove_dir_all(directory).with_context(|| directory.display().to_string())?;
-            }
-            fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
-        }
+        let files = directory_of_files(workspace);
+        let scratch = workspace.target.join("dist-scratch");
+        create_empty_directory(&files)?;
+        create_empty_directory(&scratch)?;
         Ok(Release {
             workspace,
             how,

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use clap::ValueEnum as _;
 
 use super::architecture::Architecture;
-use super::{CHECKSUMS, VERSION, directory_of_files, image, packages, verify_checksums};
+use super::{CHECKSUMS, VERSION, create_empty_directory, directory_of_files, image, packages, verify_checksums};
 use crate::offline::path_with_programs;
 use crate::run::Step;
 use crate::tasks::tools::{self, utf8};
@@ -82,15 +82,12 @@ impl Publisher<'_> {
     /// The pushed chart names the pushed image, so that an installation needs no value.
     fn push_chart(&self, repository: &str) -> Result<()> {
         let scratch = self.workspace.target.join("dist-chart");
-        if scratch.exists() {
-            fs::remove_dir_all(&scratch).with_context(|| scratch.display().to_string())?;
-        }
-        fs::create_dir_all(&scratch).with_context(|| scratch.display().to_string())?;
-        let packed = self.files.join(packages::chart_name());
+        create_empty_directory(&scratch)?;
+        let name = packages::chart_name();
+        let packed = self.files.join(&name);
         self.step("unpack the chart", "tar", &["--extract", "--file", utf8(&packed)?]).directory(&scratch).run()?;
         set_repository(&scratch.join("holdfast/values.yaml"), repository)?;
         self.step("package the chart", "helm", &["package", "holdfast"]).directory(&scratch).run()?;
-        let name = packages::chart_name();
         let destination = format!("oci://{}/charts", self.arguments.registry);
         let mut arguments = vec!["push", &name, &destination];
         arguments.extend(self.arguments.plain_http.then_some("--plain-http"));

@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 
 use self::architecture::Architecture;
+use crate::directory::create_empty_directory;
 use crate::offline::path_with_programs;
 use crate::run::{Step, git};
 use crate::tasks::image::{Build, name};
@@ -96,14 +97,6 @@ pub fn load(workspace: &Workspace) -> Result<(String, PathBuf)> {
 
 fn directory_of_files(workspace: &Workspace) -> PathBuf {
     workspace.target.join("dist")
-}
-
-/// What an earlier run has left there is removed.
-fn create_empty_directory(directory: &Path) -> Result<()> {
-    if directory.exists() {
-        fs::remove_dir_all(directory).with_context(|| directory.display().to_string())?;
-    }
-    fs::create_dir_all(directory).with_context(|| directory.display().to_string())
 }
 
 impl<'a> Release<'a> {

@@ -7,6 +7,7 @@
 
 mod cargo;
 mod checks;
+mod directory;
 mod dist;
 mod durations;
 mod monitoring;

@@ -9,7 +9,8 @@ use anyhow::{Context, Result, ensure};
 use clap::ValueEnum as _;
 
 use super::architecture::Architecture;
-use super::{CHECKSUMS, VERSION, create_empty_directory, directory_of_files, image, packages, verify_checksums};
+use super::{CHECKSUMS, VERSION, directory_of_files, image, packages, verify_checksums};
+use crate::directory::create_empty_directory;
 use crate::offline::path_with_programs;
 use crate::run::Step;
 use crate::tasks::tools::{self, utf8};

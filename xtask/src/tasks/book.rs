@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 
 use crate::checks::links::{is_external, links};
+use crate::directory::create_empty_directory;
 use crate::run::{self, Step};
 use crate::tasks::tools;
 use crate::workspace::Workspace;
@@ -37,9 +38,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
         );
     }
     let directory = workspace.target.join("manual");
-    if directory.exists() {
-        fs::remove_dir_all(&directory)?;
-    }
+    create_empty_directory(&directory)?;
     for file in &files {
         let copy = directory.join("src").join(file);
         fs::create_dir_all(copy.parent().expect("it is in the directory"))?;

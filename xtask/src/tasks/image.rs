@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use crate::directory::create_empty_directory;
 use crate::run::{Step, git};
 use crate::tasks::build;
 use crate::workspace::Workspace;
@@ -133,10 +134,7 @@ fn docker(
 ) -> Result<String> {
     let built = target.join(how.subdirectory());
     let context = built.join("context");
-    if context.exists() {
-        fs::remove_dir_all(&context).with_context(|| context.display().to_string())?;
-    }
-    fs::create_dir_all(&context).with_context(|| context.display().to_string())?;
+    create_empty_directory(&context)?;
     for (_, name) in programs {
         let (from, to) = (built.join(name), context.join(name));
         match how {

@@ -12,6 +12,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::directory::create_empty_directory;
 use crate::run::Step;
 use crate::tasks::tools::utf8;
 use crate::tasks::{build, packages};
@@ -152,9 +153,7 @@ impl Kernel {
     /// Packs the first file system of the guest: the modules and a script that loads them and changes to this host's
     /// files.
     fn pack(&self, workspace: &Workspace, root: &Path, archive: &Path) -> Result<()> {
-        if root.exists() {
-            fs::remove_dir_all(root).with_context(|| root.display().to_string())?;
-        }
+        create_empty_directory(root)?;
         for name in ["bin", "modules", "proc", "sys", "dev", "host"] {
             fs::create_dir_all(root.join(name)).with_context(|| root.display().to_string())?;
         }

@@ -8,6 +8,7 @@ use std::{env, fs};
 
 use anyhow::{Context, Result};
 
+use crate::directory::create_empty_directory;
 use crate::run::{self, Step};
 use crate::tasks::{packages, tools};
 use crate::workspace::Workspace;
@@ -26,10 +27,7 @@ pub fn programs(workspace: &Workspace) -> Result<Option<String>> {
         return Ok(None);
     }
     let directory = workspace.target.join(PACKAGE);
-    if directory.exists() {
-        fs::remove_dir_all(&directory).with_context(|| directory.display().to_string())?;
-    }
-    fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
+    create_empty_directory(&directory)?;
     if let Err(error) = unpack(workspace, &directory) {
         // Only root can update the package lists, so a download by others may fail without a fault.
         let Some(reason) = run::not_root() else { return Err(error) };

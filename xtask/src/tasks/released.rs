@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use crate::directory::create_empty_directory;
 use crate::run::Step;
 use crate::tasks::image::{self, Build};
 use crate::workspace::Workspace;
@@ -30,10 +31,7 @@ pub fn build(workspace: &Workspace, how: Build) -> Result<Release> {
     if !source.exists() {
         // The directory gets its final name when it is complete.
         let incomplete = directory.join("incomplete");
-        if incomplete.exists() {
-            fs::remove_dir_all(&incomplete).with_context(|| incomplete.display().to_string())?;
-        }
-        fs::create_dir_all(&incomplete).with_context(|| incomplete.display().to_string())?;
+        create_empty_directory(&incomplete)?;
         let archive = directory.join("source.tar");
         let output = format!("--output={}", archive.display());
         Step::program(workspace, "get the source of the release", "git", &["archive", &output, LAST])

@@ -63,6 +63,11 @@ struct Rival {
 }
 
 impl Claims {
+    /// The process that was admitted last.
+    pub(crate) fn holder(&self) -> Option<Process> {
+        self.holder
+    }
+
     /// Set while a process that runs beside the holder goes on connecting.
     pub(crate) fn duplicate(&self, now: Timestamp) -> Option<Duplicate> {
         let is_active = |rival: &&Rival| rival.is_proven && rival.was_refused && is_recent(rival.last_at, now);

@@ -58,10 +58,6 @@ struct Peer {
     reported_address: Option<String>,
     /// Only the next attempt uses it.
     next_address: Option<SocketAddr>,
-    /// Of the last connection.
-    host: Option<IpAddr>,
-    /// Identifies the process at the other end of that connection.
-    boot: u64,
     /// The address with which the node last tried to register here while it was not connected, and when.
     registration: Option<(String, Timestamp)>,
     /// The last list of the metadata leader did not have the node.
@@ -90,7 +86,7 @@ struct Peer {
 impl Peer {
     /// Whether this is the process that was admitted last.
     fn is_process(&self, process: Process) -> bool {
-        process == Process { boot: self.boot, host: self.host }
+        self.claims.holder() == Some(process)
     }
 
     /// A node of which only the identifier is known; connected to immediately.
@@ -99,8 +95,6 @@ impl Peer {
             address: String::new(),
             reported_address: None,
             next_address: None,
-            host: None,
-            boot: 0,
             registration: None,
             is_unlisted: false,
             changed_at: clock::now(),
@@ -241,7 +235,7 @@ impl Peers {
         let link = |peer: &Peer| Link {
             address: peer.address.clone(),
             connected: peer.connection.is_some(),
-            host: peer.connection.and(peer.host),
+            host: peer.connection.and(peer.claims.holder()).and_then(|process| process.host),
             lasts: now.since(peer.changed_at),
             trouble: peer.trouble.clone().filter(|_| peer.connection.is_none()),
             is_narrow: peer.is_narrow && peer.connection.is_some(),
@@ -363,8 +357,6 @@ impl Peers {
         let heard_at = peer.connection.and_then(|present| connections.heard_at(present));
         let was_reported = peer.claims.duplicate(now).is_some();
         if peer.claims.on_connected(now, process, heard_at.map(|since_boot| Timestamp::ZERO + since_boot)) {
-            peer.host = process.host;
-            peer.boot = boot;
             return false;
         }
         if let Some(Duplicate { admitted, refused }) = peer.claims.duplicate(now).filter(|_| !was_reported) {
@@ -421,7 +413,8 @@ mod tests {
     #[test]
     fn a_copy_with_the_memory_of_a_node_is_another_process() {
         let process = |boot, host| Process { boot, host: Some(IpAddr::from([192, 0, 2, host])) };
-        let peer = Peer { boot: 7, host: process(7, 1).host, ..Peer::new() };
+        let mut peer = Peer::new();
+        assert!(peer.claims.on_connected(Timestamp::ZERO, process(7, 1), None));
         let processes = [process(7, 1), process(7, 2), process(8, 1)];
         assert_eq!(processes.map(|process| peer.is_process(process)), [true, false, false]);
     }

@@ -133,7 +133,8 @@ impl Tenants {
         let mut known = self.known();
         let mut namespaces = self.resources.namespaces.lock();
         let is_namespace = tenant.trim_start_matches(STRANGERS_OF).starts_with(NAMESPACE_TENANT);
-        let entry = if is_namespace { &mut *namespaces } else { &mut known.limits }.entry(tenant).or_default();
+        let limits_by_tenant = if is_namespace { &mut *namespaces } else { &mut known.limits };
+        let entry = limits_by_tenant.entry(tenant).or_default();
         let limits = entry.upgrade().unwrap_or_else(|| Arc::new(self.resources.limits()));
         *entry = Arc::downgrade(&limits);
         limits

@@ -30,7 +30,7 @@ const PROMISING_HEADERS: &str = "server-side-encryption- grant- object-lock- buc
 const HARMLESS_HEADERS: &str =
     "checksum-mode checksum-algorithm checksum-type server-side-encryption-bucket-key-enabled";
 /// With this, MinIO stores the files of an archive as objects. Here it would pass for metadata, and those would be missing.
-const UNPACKS_ARCHIVE: &str = "meta-snowball-auto-extract";
+const UNPACKS_ARCHIVE: &str = "x-amz-meta-snowball-auto-extract";
 /// Some clients send them empty when they mean none.
 const OPTIONAL_HEADERS: &str =
     "acl grant- storage-class server-side-encryption server-side-encryption- expected-bucket-owner";
@@ -60,12 +60,7 @@ impl Request<'_> {
                 dropped.push(header.clone());
                 continue;
             }
-            if short.ends_with("expected-bucket-owner") && value != OWNER {
-                return Err(Code::AccessDenied.with(format!("{name} must be `{OWNER}`, the owner of all buckets")));
-            }
-            if short == UNPACKS_ARCHIVE && !is_read && value.as_bytes().eq_ignore_ascii_case(b"true") {
-                return Err(Code::NotImplemented.with("archives are not unpacked: upload each object by itself"));
-            }
+            vet_value(name, value.as_bytes(), is_read)?;
             // `x-amz-if-match` is another header than `if-match`.
             if is_listed(&[OF_ALL, if is_read { "" } else { OF_BODIES }], short)
                 || is_listed(known, short) && !is_listed(&[STANDARD_HEADERS], short)
@@ -109,6 +104,17 @@ impl Request<'_> {
         }
         Ok(())
     }
+}
+
+/// Refuses the headers that are harmless only with certain values.
+fn vet_value(name: &str, value: &[u8], is_read: bool) -> Result<()> {
+    if name.ends_with("expected-bucket-owner") && value != OWNER.as_bytes() {
+        return Err(Code::AccessDenied.with(format!("{name} must be `{OWNER}`, the owner of all buckets")));
+    }
+    if name == UNPACKS_ARCHIVE && !is_read && value.eq_ignore_ascii_case(b"true") {
+        return Err(Code::NotImplemented.with("archives are not unpacked: upload each object by itself"));
+    }
+    Ok(())
 }
 
 fn is_listed(lists: &[&str], name: &str) -> bool {

@@ -218,10 +218,9 @@ impl TreeWriter {
     /// Those that may take a step. A conversion has the number after the last level.
     fn unfinished_levels(&self, tree: &Tree, needs_space: bool) -> Vec<usize> {
         let has_room = needs_space || !self.are_disks_full;
-        let may_step = |level: &Level| {
-            level.is_merging() && (has_room || may_merge_on_full_disks(size_of_runs(&level.inputs), self.sizes()))
-        };
-        let merges = (0..tree.levels.len()).filter(|number| may_step(&tree.levels[*number]));
+        let merges = (0..tree.levels.len())
+            .filter(|number| tree.levels[*number].is_merging())
+            .filter(|number| has_room || may_merge_on_full_disks(size_of_merge(tree, *number), self.sizes()));
         merges.chain((has_room && tree.conversion.is_some()).then_some(tree.levels.len())).collect()
     }
 
@@ -255,16 +254,25 @@ impl TreeWriter {
 
 /// A conversion counts as a further level that is being merged.
 fn level_sizes(tree: &Tree) -> Vec<LevelSize> {
-    let size =
-        |level: &Level| LevelSize { is_merging: level.is_merging(), ..size_of_runs(std::slice::from_ref(&level.run)) };
+    let size = |level: &Level| LevelSize {
+        bytes: level.run.bytes(),
+        deleted_bytes: deleted_bytes_of(&level.run),
+        is_merging: level.is_merging(),
+    };
     let conversion = tree.conversion.iter().map(|_| LevelSize { is_merging: true, ..LevelSize::default() });
     tree.levels.iter().map(size).chain(conversion).collect()
 }
 
-fn size_of_runs(runs: &[Run]) -> LevelSize {
+/// What this level has left to merge. The deletions of all later levels count too, because none passes it before its merge ends.
+fn size_of_merge(tree: &Tree, number: usize) -> LevelSize {
+    let runs = tree.levels[..=number].iter().flat_map(|level| level.inputs.iter().chain([&level.run]));
     LevelSize {
-        bytes: runs.iter().map(Run::bytes).sum(),
-        deleted_bytes: runs.iter().flat_map(|run| &run.files).map(|file| file.summary.deleted_bytes).sum(),
-        is_merging: false,
+        bytes: tree.levels[number].inputs.iter().map(Run::bytes).sum(),
+        deleted_bytes: runs.map(deleted_bytes_of).sum(),
+        is_merging: true,
     }
+}
+
+fn deleted_bytes_of(run: &Run) -> u64 {
+    run.files.iter().map(|file| file.summary.deleted_bytes).sum()
 }

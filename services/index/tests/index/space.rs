@@ -141,3 +141,13 @@ async fn only_the_first_scan_of_a_queue_passes_its_deleted_rows() {
         assert!(first_row(&holder.index.durable_view()) == first_row(&holder.rows));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn deletions_free_the_rows_of_a_merge_that_full_disks_have_suspended() {
+    let mut holder = Holder::open(Recorder::new(Blocks::new(), 64 << 20), CONFIG, Map::new()).await;
+    holder.device.reports_full.store(true, Ordering::Relaxed);
+    fill(&mut holder, TREE_BYTES / 2, 0).await;
+    holder.commit(holder.rows.clone().into_keys().map(|key| (key, None))).await;
+    holder.write_until(|holder| holder.device.allocated_bytes() <= TREE_BYTES / 16).await;
+    holder.take_over().await.check();
+}

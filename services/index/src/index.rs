@@ -176,6 +176,8 @@ impl Index {
                 }
                 ended = &mut upkeep => return ended,
             }
+            // The other tasks that can run add their transactions first, so that one record has them all.
+            tokio::task::yield_now().await;
         }
     }
 

@@ -22,7 +22,7 @@ use crate::owners::{LearnOwners, ListRanges};
 use crate::pages::ReadPage;
 use crate::part::{Context, Part, Run};
 use crate::report::{GetReport, GetTallies};
-use crate::sessions::{EndSession, ListSessions, OpenSession};
+use crate::sessions::{EndSession, ListSessions, OpenSession, ReleaseAnswer};
 use crate::stored::Turn;
 use crate::transactions::{CancelTransactions, Transact};
 use crate::upkeep::{EmptyTrash, FillIndexes};
@@ -137,6 +137,7 @@ calls! {
     Expire: Change,
     SaveDate: Change,
     CheckRows: Read,
+    ReleaseAnswer: Change,
 }
 
 impl AnyCall {
@@ -195,6 +196,9 @@ fn run(part: &mut Part<'_>, request: &Request) -> Reply<Vec<u8>> {
     part.apply_own_messages()?;
     if part.changed_bytes() > CALL_BYTES_MAX {
         return Err(Refusal::invalid("the request changes too much at once"));
+    }
+    if let Some(turn) = request.turn {
+        part.check_room_for_answer(turn, &answer)?;
     }
     Ok(answer)
 }

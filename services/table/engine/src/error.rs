@@ -114,7 +114,7 @@ impl From<Refusal> for Error {
             Refusal::Locked(_) => return Error::Conflict,
             Refusal::AwaitsPart(part) => {
                 return Error::Throttled(format!(
-                    "part {part} of the store is behind the others: try again, or see `holdfast tables get`"
+                    "part {part} of the store is behind the others: try again, or run `holdfast explain tables NAME`"
                 ));
             }
             Refusal::NotHere { owner, .. } => format!("the items are still on their way from or to part {owner}"),
@@ -124,7 +124,7 @@ impl From<Refusal> for Error {
                 "the request has not finished in time".into()
             }
         };
-        Error::Unavailable(format!("{cause}: try again, or see `holdfast tables get`"))
+        Error::Unavailable(format!("{cause}: try again, or run `holdfast explain tables NAME`"))
     }
 }
 

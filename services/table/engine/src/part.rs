@@ -234,8 +234,8 @@ impl<'a> Part<'a> {
 
 pub(crate) fn full_part(part: u8) -> Refusal {
     Refusal::Error(Error::Full(format!(
-        "part {part} of the table store is full: delete items, raise `size` of the TableStore, or run \
-         `holdfast tables set NAME --size SIZE`"
+        "part {part} of the table store is full: delete items, indexes or tables, raise `size` of the TableStore, or run \
+         `holdfast tables set NAME --size SIZE`; the size must exceed the quota of this part times the number of parts"
     )))
 }
 

@@ -52,6 +52,8 @@ pub(crate) const SESSIONS: Family<u64, ()> = family(40);
 pub(crate) const SLOTS: Family<(u64, u16), Slot> = family(41);
 /// Those that this part coordinates, until it has decided them.
 pub(crate) const TRANSACTIONS: Family<u64, OpenTransaction> = family(42);
+/// The bytes of the long answers in the slots of each session that has any.
+pub(crate) const LONG_ANSWERS: Family<u64, u64> = family(43);
 
 impl<K: Encode, V> Family<K, V> {
     /// The same rows, whose values are not decoded.

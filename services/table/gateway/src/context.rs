@@ -44,9 +44,12 @@ impl Context<'_> {
     }
 
     /// Reads the definitions again that the request has relied on. Returns whether one has changed.
-    pub async fn refresh_tables(&self) -> bool {
+    ///
+    /// # Errors
+    /// The access key was withdrawn, so its client must learn nothing from the cached definitions.
+    pub async fn refresh_tables(&self) -> Result<bool> {
         let tables = std::mem::take(&mut *self.cached_tables.lock());
-        futures::future::join_all(tables.iter().map(|table| self.has_changed(table))).await.contains(&true)
+        Ok(futures::future::try_join_all(tables.iter().map(|table| self.has_changed(table))).await?.contains(&true))
     }
 
     /// Runs work whose time grows with the body of the request.
@@ -66,12 +69,13 @@ impl Context<'_> {
         result
     }
 
-    async fn has_changed(&self, table: &Table) -> bool {
+    async fn has_changed(&self, table: &Table) -> Result<bool> {
         let lookup = self.client.table(&self.caller, &table.definition.name, Freshness::Latest);
         match tokio::time::timeout(REFRESH_TIME_MAX, lookup).await {
-            Ok(Ok(latest_table)) => *latest_table != *table,
-            Ok(Err(error)) => matches!(error, Error::NoTable),
-            Err(_) => false,
+            Ok(Ok(latest_table)) => Ok(*latest_table != *table),
+            Ok(Err(error @ Error::UnknownKey)) => Err(error.into()),
+            Ok(Err(error)) => Ok(matches!(error, Error::NoTable)),
+            Err(_) => Ok(false),
         }
     }
 }

@@ -74,7 +74,7 @@ impl Operation {
     /// Runs the operation, and once more if it was refused because of an outdated definition of a table.
     pub async fn run(&self, context: &Context<'_>, fields: Fields<'_>) -> Result<Vec<u8>> {
         let answer = (self.handler)(context, fields).await;
-        if answer.as_ref().is_err_and(|refusal| refusal.may_be_outdated()) && context.refresh_tables().await {
+        if answer.as_ref().is_err_and(|refusal| refusal.may_be_outdated()) && context.refresh_tables().await? {
             return (self.handler)(context, fields).await;
         }
         answer

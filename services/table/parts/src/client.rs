@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_service_names::tables::PARTS_MAX;
 use holdfast_table_engine::ranges::Ranges;
-use holdfast_table_engine::sessions::OpenSession;
+use holdfast_table_engine::sessions::{LONG_ANSWER_BYTES_MIN, OpenSession};
 use holdfast_table_engine::transactions::Transact;
 use holdfast_table_engine::{
     AccessKey, AnyCall, Call, Caller, Error, Refusal, Reply, Request, Result, Space, Table, encode,
@@ -27,7 +27,7 @@ pub use self::catalogue::Freshness;
 pub use self::check::Check;
 pub use self::items::{Page, PageRequest, Selection};
 use self::patience::Patience;
-use self::session::Session;
+use self::session::{Session, release_answer};
 pub use self::status::Status;
 use crate::holders::{Holders, Unanswered, decode_answer, server_request};
 
@@ -116,6 +116,7 @@ impl Client {
     async fn repeat<C: Call>(&self, part: u8, request: Request, attempts: &mut Attempts) -> Reply<C::Answer> {
         let is_transaction = matches!(request.call, AnyCall::Transact(_));
         let encoded = Bytes::from(encode(&request));
+        let turn = request.turn;
         drop(request);
         let mut patience = Patience::new();
         loop {
@@ -124,7 +125,17 @@ impl Client {
                 Ok(answer) if is_transaction && Transact::is_undecided(&answer) => Error::from(Refusal::Again).into(),
                 Ok(answer) => match decode_answer::<C>(&answer) {
                     Err(Refusal::NotServed) => Error::from(Refusal::NotServed).into(),
-                    reply => return reply,
+                    reply => {
+                        // Neither a refusal nor the items that a transaction reads are stored.
+                        let is_stored = reply.is_ok() && !is_transaction;
+                        if let Some(turn) = turn
+                            && is_stored
+                            && answer.len() >= LONG_ANSWER_BYTES_MIN
+                        {
+                            tokio::spawn(release_answer(Arc::clone(&self.holders), part, turn));
+                        }
+                        return reply;
+                    }
                 },
             });
             attempts.may_have_effect = true;

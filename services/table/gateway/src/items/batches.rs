@@ -97,7 +97,8 @@ impl Tally {
             return Err(self.refusals.swap_remove(0));
         }
         if self.refusals.iter().any(Refusal::may_be_outdated) {
-            context.refresh_tables().await;
+            // Some entries have succeeded, which an error would hide.
+            let _ = context.refresh_tables().await;
         }
         Ok(())
     }

@@ -85,6 +85,14 @@ async fn a_change_of_a_key_counts_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_withdrawn_key_learns_nothing_from_the_cached_definition_of_a_table() {
+    let store = Store::start().await;
+    store.ok("Scan", json!({})).await;
+    store.set_key("second", Access::Read).await;
+    store.call("Scan", json!({"IndexName": "missing"})).await.assert_refused("#UnrecognizedClientException");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_response_has_a_checksum_and_an_identifier_of_its_own() {
     let store = Store::start().await;
     let request = Signer::default().request("GetItem", in_shop(json!({"Key": key(1, 1)})).to_string());

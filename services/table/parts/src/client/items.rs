@@ -45,7 +45,10 @@ impl Client {
     pub async fn get(&self, caller: &Caller, table: &Table, key: &Item) -> Result<Option<Item>> {
         let position = table.position(None, key)?;
         let call = |known_locks| GetItem { target: table.target(None), position: position.clone(), known_locks };
-        let item = self.ask_owner(caller, table, None, |owners| owners.at(&position).owner, call).await?;
+        let item = self
+            .ask_owner(caller, table, None, |owners| owners.at(&position).owner, call)
+            .await
+            .map_err(error_of_read)?;
         Ok(item.map(|item| item.unpack()).transpose()?)
     }
 
@@ -72,7 +75,7 @@ impl Client {
                 known_locks,
             };
             let first_owner = |owners: &Ranges| owners.first_owner(&interval, is_forward).1;
-            let piece = self.ask_owner(caller, table, request.index, first_owner, call).await?;
+            let piece = self.ask_owner(caller, table, request.index, first_owner, call).await.map_err(error_of_read)?;
             for packed in piece.items {
                 let item = packed.unpack()?;
                 bytes += packed.bytes;
@@ -142,5 +145,13 @@ impl PageRequest {
             return Err(Error::Invalid(complaint.into()));
         }
         Ok(interval.rest_after(Interval::with_prefix(position), self.is_forward()))
+    }
+}
+
+/// At Amazon no read fails with a conflict, so SDKs would not repeat it.
+fn error_of_read(error: Error) -> Error {
+    match error {
+        Error::Conflict => Error::Unavailable(format!("{error}: try again, or run `holdfast explain tables NAME`")),
+        error => error,
     }
 }

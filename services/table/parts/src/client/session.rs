@@ -5,11 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::TryFutureExt as _;
-use holdfast_table_engine::sessions::SLOTS_MAX;
+use holdfast_table_engine::sessions::{ReleaseAnswer, SLOTS_MAX};
 use holdfast_table_engine::{Reply, Turn};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
+
+use super::patience::Patience;
+use crate::holders::{Holders, ask_once};
 
 /// It is then replaced, so that the part can forget the answers in slots that are seldom used. It is shorter than the
 /// silence after which a part ends a session.
@@ -83,4 +86,16 @@ impl Drop for Slot<'_> {
     fn drop(&mut self) {
         self.session.free_slots.lock().push(self.index);
     }
+}
+
+/// If this fails, the answer goes with the next turn in its slot, or with its session.
+pub(super) async fn release_answer(holders: Arc<dyn Holders>, part: u8, turn: Turn) {
+    let mut patience = Patience::new();
+    let deadline = patience.deadline;
+    let attempts = async {
+        while ask_once(&*holders, part, ReleaseAnswer(turn)).await.is_err() {
+            patience.pause().await;
+        }
+    };
+    let _ = timeout_at(deadline, attempts).await;
 }

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use holdfast_table_engine::sessions::LONG_ANSWER_BYTES_MIN;
 use holdfast_table_engine::{Change, Error, Result, Table, Write};
 use holdfast_table_language::{Item, Value};
 use holdfast_table_parts::{Client, Selection};
@@ -28,7 +29,10 @@ impl ListTable {
         let indexes = [global_index("global")].into_iter().chain(has_local_index.then(local_index)).collect();
         let table = create(client, "lists", indexes).await;
         for id in 0..ITEMS {
-            client.write(SERVER, &table, put(id, &[("l", Value::List(Vec::new())), ("g", number(0))])).await.unwrap();
+            // The answers with the first item are long, so they are released.
+            let padding = Value::Binary(vec![0; if id == 0 { LONG_ANSWER_BYTES_MIN } else { 0 }]);
+            let attributes = [("l", Value::List(Vec::new())), ("g", number(0)), ("v", padding)];
+            client.write(SERVER, &table, put(id, &attributes)).await.unwrap();
         }
         ListTable { table, history: RefCell::default() }
     }
@@ -79,7 +83,7 @@ impl ListTable {
         let writes = || ids.iter().map(|id| (Arc::clone(&self.table), write(*id))).collect();
         let token = random.percent(50).then(|| entry.to_string());
         let fate = match (ids, token.as_deref()) {
-            ([id], _) => fate_of(client.write(SERVER, &self.table, write(*id)).await),
+            ([id], _) => fate_of(client.write(SERVER, &self.table, Write { returns_new: true, ..write(*id) }).await),
             (_, None) => fate_of(client.transact(SERVER, writes(), None).await),
             // An SDK repeats it through another gateway, while the first one may still be at work.
             (_, token) => {

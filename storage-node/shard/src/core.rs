@@ -29,7 +29,7 @@ use crate::admin::{AdminError, AdminReply, Stall};
 use crate::bugs;
 use crate::disk_timer::DiskTimer;
 use crate::lives::SetBack;
-use crate::peer_space::PeerSpace;
+use crate::peer_space::{PeerSpace, SentReport};
 
 /// A shorter stall only moves the leaderships, and needs no person.
 const STALL_REPORTED_AFTER: Duration = Duration::from_secs(10);
@@ -233,6 +233,7 @@ pub(crate) struct Core {
     pub(crate) full: BTreeSet<NodeId>,
     /// From the same heartbeats, if their version has the figures.
     pub(crate) peer_spaces: BTreeMap<NodeId, PeerSpace>,
+    pub(crate) sent_reports: BTreeMap<NodeId, SentReport>,
     /// See [`AdminRequest::KeepPromises`](crate::AdminRequest::KeepPromises).
     pub(crate) repaired_volumes: BTreeSet<VolumeId>,
     /// Nodes that share a group with this one. Heartbeats go to them only.
@@ -286,6 +287,7 @@ impl Core {
             versions: [(node, version)].into(),
             full: BTreeSet::new(),
             peer_spaces: BTreeMap::new(),
+            sent_reports: BTreeMap::new(),
             repaired_volumes: BTreeSet::new(),
             watched: BTreeSet::new(),
             waiting_bytes: 0,

@@ -283,6 +283,13 @@ impl Pairs {
         }
     }
 
+    /// Makes the next heartbeat to the node due now, unless one is unanswered: many would displace those that renew the lease.
+    pub fn request_early_heartbeat(&mut self, now: Timestamp, node: NodeId) {
+        if let Some(pair) = self.pairs.get_mut(&node).filter(|pair| pair.outstanding.is_empty()) {
+            pair.next_heartbeat = pair.next_heartbeat.min(now);
+        }
+    }
+
     /// See `Liveness`.
     pub fn withdraw(&mut self, node: NodeId) {
         match self.pairs.get_mut(&node) {

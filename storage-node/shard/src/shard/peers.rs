@@ -10,7 +10,7 @@ use holdfast_storage_node_store::store::Store;
 use holdfast_types::id::{GroupId, NodeId, ReplicaId};
 use holdfast_wire_protocol::peer::{DISK_REPORT_VERSION, DiskReport, PeerMessage};
 
-use crate::peer_space::PeerSpace;
+use crate::peer_space::{PeerSpace, SentReport};
 use crate::shard::Shard;
 use crate::shard::groups::{all_groups, with_replica};
 use crate::shard::notices::Notice;
@@ -72,10 +72,15 @@ impl Shard {
                 self.core.traffic_bytes += payload.len() as u64;
                 self.core.pairs.on_heard(self.core.now, from);
                 self.note_missing(from, group, to);
+                let Ok(message) = wire::decode(&meta, &payload) else { return };
+                if let Some(report) = self.core.sent_reports.get_mut(&from) {
+                    report.on_message(&message);
+                    if report.is_outdated() {
+                        self.core.pairs.request_early_heartbeat(self.core.now, from);
+                    }
+                }
                 with_replica!(self, group, |replica, context| {
-                    if to == replica.id()
-                        && let Ok(message) = wire::decode(&meta, &payload)
-                    {
+                    if to == replica.id() {
                         replica.on_message(context, from, sender, message);
                     }
                 });
@@ -142,6 +147,7 @@ impl Shard {
                 disk: (reads_report && core.connected.contains(&due.to)).then_some(report),
             };
             core.effects.peers.push((due.to, heartbeat));
+            core.sent_reports.insert(due.to, SentReport::new(report));
         }
         if has_faster_peer {
             self.notices.add(Notice::DiskStalled);
@@ -197,6 +203,7 @@ impl Shard {
         nodes.remove(&self.core.node);
         for gone in self.core.watched.difference(&nodes) {
             self.core.peer_spaces.remove(gone);
+            self.core.sent_reports.remove(gone);
             self.core.pairs.forget(*gone);
         }
         for new in nodes.difference(&self.core.watched) {

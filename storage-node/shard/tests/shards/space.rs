@@ -9,9 +9,10 @@ use holdfast_types::block::{Error, Operation};
 use holdfast_types::id::VolumeId;
 use holdfast_wire_protocol::PROTOCOL_VERSION;
 
+use crate::host::Host;
 use crate::replacing::{wait_for_catalogue, wait_until_nothing_is_replaced};
 use crate::snapshots::{Writer, id, take};
-use crate::world::{Cluster, node};
+use crate::world::{Cluster, VOLUME_BYTES, node};
 
 const MIB: u64 = 1 << 20;
 /// Of the 79 MiB that a disk has for data.
@@ -203,4 +204,19 @@ fn a_new_replica_takes_promised_space_only_as_a_repair() {
     assert_eq!(write(&mut cluster, SMALL, 1), Ok(()), "the disk of a learner holds no write back");
     keep_promises(&mut cluster, &[SMALL]);
     assert_eq!(wait_until_nothing_is_replaced(&mut cluster).volumes()[&SMALL].members.len(), 2);
+}
+
+#[test]
+fn short_writes_do_not_wait_for_heartbeats_on_disks_with_little_space() {
+    let [with_little_space, with_much_space] = [400, 4000].map(|disk_mib| {
+        let mut cluster = Cluster::with_disks_of(disk_mib * MIB, &[PROTOCOL_VERSION; 3]);
+        cluster.create_volume("v", VOLUME_BYTES, None);
+        cluster.run_until("a leader", |cluster| cluster.leader().is_some());
+        cluster.flush_times.fill(Duration::from_micros(500));
+        let mut host = Host::attach(&cluster, &[0, 1, 2]);
+        host.depth = 32;
+        host.pause = Duration::from_micros(100);
+        host.write_for(&mut cluster, 1)
+    });
+    assert!(10 * with_little_space > 8 * with_much_space, "{with_little_space} and {with_much_space} writes");
 }

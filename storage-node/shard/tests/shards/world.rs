@@ -24,6 +24,7 @@ use holdfast_wire_protocol::session::{Reply, Request};
 pub const CLUSTER: ClusterId = ClusterId::from_bytes([77; 16]).unwrap();
 /// Nodes of the usual cluster, and replicas of the usual volume.
 const NODES: u8 = 3;
+const DISK_BYTES: u64 = 112 << 20;
 pub const VOLUME_BYTES: u64 = 4 << 20;
 /// Limit for everything that a test waits for, in the cluster's own time.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -106,11 +107,16 @@ impl Cluster {
 
     /// A bootstrapped cluster with a node for each version. The first three are the members of the metadata plane.
     pub fn without_volumes(versions: &[u16]) -> Cluster {
+        Cluster::with_disks_of(DISK_BYTES, versions)
+    }
+
+    /// The same, with disks of this size.
+    pub fn with_disks_of(disk_bytes: u64, versions: &[u16]) -> Cluster {
         let now = Timestamp(1_000_000_000);
         let mut shards = Vec::new();
         let mut devices = Vec::new();
         for (number, version) in versions.iter().enumerate() {
-            let device = formatted_disk(number, 0, 0);
+            let device = formatted_disk(number, disk_bytes, 0, 0);
             shards.push(Shard::open(options(number, *version, 0), &device, now).unwrap());
             devices.push(device);
         }
@@ -206,7 +212,7 @@ impl Cluster {
 
     /// The same, while the node's wall clock shows these seconds.
     pub fn start_with_empty_disk_at(&mut self, number: usize, clock_seconds: u64) {
-        self.devices[number] = formatted_disk(number, self.starts + 1, clock_seconds);
+        self.devices[number] = formatted_disk(number, DISK_BYTES, self.starts + 1, clock_seconds);
         self.start(number);
         self.register_disk(number, true);
     }
@@ -477,8 +483,8 @@ fn options(number: usize, version: u16, starts: u64) -> ShardOptions {
 }
 
 /// `generation` distinguishes the disks of one node.
-fn formatted_disk(number: usize, generation: u64, boot_epoch: u64) -> MemoryDevice {
-    let device = MemoryDevice::new(112 << 20);
+fn formatted_disk(number: usize, bytes: u64, generation: u64, boot_epoch: u64) -> MemoryDevice {
+    let device = MemoryDevice::new(bytes as usize);
     let mut disk = [number as u8 + 1; 16];
     disk[15] += generation as u8;
     let options = FormatOptions {

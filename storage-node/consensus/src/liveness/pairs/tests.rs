@@ -200,3 +200,15 @@ fn the_end_of_a_node_that_is_suspected_already_is_reported() {
     pairs.on_heartbeat(at(1050), node(2), 2, true);
     assert_eq!(pairs.take_events(), suspected);
 }
+
+#[test]
+fn an_early_heartbeat_needs_the_answer_to_the_last_one() {
+    let mut pairs = pairs(1);
+    pairs.on_deadline(at(1000));
+    pairs.request_early_heartbeat(at(1010), node(2));
+    assert_eq!(pairs.on_deadline(at(1010)), vec![]);
+    pairs.on_reply(node(2), 1, epoch(1, 1));
+    pairs.request_early_heartbeat(at(1020), node(2));
+    assert_eq!(pairs.on_deadline(at(1020)), vec![DueHeartbeat { to: node(2), sequence: 2 }]);
+    assert_eq!(pairs.deadline(), Some(at(1100)));
+}

@@ -51,6 +51,11 @@ pub fn revoke(plan: &Plan<'_, TableStore>, stored_keys: &[v1::TableKey]) -> Plan
     }))
 }
 
+/// Gives the imported keys that exist the present credentials of their Secrets.
+pub fn rotate(plan: &Plan<'_, TableStore>, stored_keys: &[v1::TableKey], secrets: &Secrets) -> Planned<TableStore> {
+    create(plan, keys(plan.owner).iter().filter(|key| key.among(stored_keys).is_some()), stored_keys, secrets)
+}
+
 /// Creates the missing keys, and follows the Secrets of imported ones.
 fn create<'a>(
     plan: &Plan<'_, TableStore>,

@@ -167,6 +167,22 @@ fn keys_end_while_secrets_are_missing_and_follow_those_of_their_namespace() {
 }
 
 #[test]
+fn an_imported_key_follows_its_secret_while_the_certificate_is_missing() {
+    with_simulated_clock(async {
+        let mut simulation = Simulation::with_tables(false).await;
+        let set_secret = |site: &World, secret| {
+            let data = json!({ "AWS_ACCESS_KEY_ID": entry("IMPORTED"), "AWS_SECRET_ACCESS_KEY": entry(secret) });
+            site.api.apply("secrets", "shop/imported", json!({ "data": data }));
+        };
+        set_secret(&simulation.sites[0], "the-first-secret");
+        simulation.change_tables(json!({ "keys": [{ "name": "web", "fromSecret": "imported" }] }), "Serving").await;
+        set_secret(&simulation.sites[0], "the-second-secret");
+        simulation.change_tables(json!({ "tlsSecret": "../other/own" }), "InvalidSpec").await;
+        assert_eq!(first_content(&simulation.sites[0]).tables.keys["shop/config/web"].secret, "the-second-secret");
+    });
+}
+
+#[test]
 fn a_store_grows_by_itself_until_its_fullest_part_has_room() {
     with_simulated_clock(async {
         let mut simulation = Simulation::with_tables(false).await;

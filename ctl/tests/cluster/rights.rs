@@ -11,6 +11,7 @@ use holdfast_testkit_cluster::WAIT_TIMEOUT;
 use holdfast_wire_api::channel;
 use holdfast_wire_api::cluster_client::tls_from_files;
 use holdfast_wire_api::refusal::reason;
+use holdfast_wire_api::v1::StandByRequest;
 use holdfast_wire_transport::pki::{Authority, Validity};
 use holdfast_wire_transport::{PeerIdentity, PeerRole};
 use tonic::client::Grpc;
@@ -44,13 +45,16 @@ fn issue(pki: &Path, role: PeerRole) -> PathBuf {
     path
 }
 
-/// Returns whether the caller is permitted to call the method, by an empty request.
+/// Returns whether the caller is permitted to call the method, by a request that has no effect on volumes.
 async fn may(channel: &Channel, path: &str) -> bool {
     let mut client = Grpc::new(channel.clone());
     client.ready().await.expect("the node serves");
+    // A heartbeat is allowed only if it names a server of the caller's pool. Without a holder, the message is empty.
+    let holder = if path.ends_with("/StandBy") { "shares/127.0.0.1:1/0" } else { "" };
+    let request = tonic::Request::new(StandByRequest { holder: holder.into(), ..StandByRequest::default() });
     let path: PathAndQuery = path.parse().expect("a path");
     // A refusal is in the headers of the answer. This waits only for those, because some streams never end.
-    let answer = client.server_streaming(tonic::Request::new(()), path, ProstCodec::<(), ()>::default()).await;
+    let answer = client.server_streaming(request, path, ProstCodec::<_, ()>::default()).await;
     answer.err().and_then(|status| reason(&status)) != Some(Reason::NotAllowed.into())
 }
 

@@ -10,7 +10,7 @@ use crate::args::Arguments;
 /// Commands and options that clap adds.
 const AUTOMATIC: [&str; 2] = ["help", "version"];
 /// Options that many commands have are described once: the name of each group, and the long names of its options.
-const GROUPS: [(&str, &[&str]); 3] = [
+const GROUPS: [(&str, &[&str]); 6] = [
     ("JSON", &["json"]),
     (
         "Backup store",
@@ -26,6 +26,9 @@ const GROUPS: [(&str, &[&str]); 3] = [
         ],
     ),
     ("Wrapping keys", &["wrapping-key", "kms-socket", "wrap-with-file"]),
+    ("Servers of a pool", &["pki", "port", "api", "address", "http"]),
+    ("TLS of a store", &["tls", "plain-http", "server-name"]),
+    ("Authority file", &["ca-file"]),
 ];
 
 /// The text so far.
@@ -69,7 +72,7 @@ fn describe(command: &Command, level: usize, global: &[&Arg], sections: &mut Sec
     }
     let usage = command.clone().render_usage().to_string();
     *text += &format!("```text\n{}\n```\n\n", usage.trim_start_matches("Usage: "));
-    let mut own: Vec<&Arg> = arguments(command, global).collect();
+    let mut own: Vec<&Arg> = arguments(command, global).filter(|argument| !is_only_a_name(argument)).collect();
     let mut links = Vec::new();
     for (name, options) in GROUPS {
         let is_member = |argument: &&Arg| argument.get_long().is_some_and(|long| options.contains(&long));
@@ -103,6 +106,13 @@ fn arguments<'a>(command: &'a Command, global: &[&Arg]) -> impl Iterator<Item = 
         let id = argument.get_id();
         !argument.is_hide_set() && !AUTOMATIC.contains(&id.as_str()) && global.iter().all(|known| known.get_id() != id)
     })
+}
+
+/// Whether its help says no more than the usage, as "Name of the store" does.
+fn is_only_a_name(argument: &Arg) -> bool {
+    let meaning = meaning(argument);
+    let object = meaning.strip_prefix("Name of the ").or(meaning.strip_prefix("Name or identifier of the "));
+    argument.is_positional() && object.is_some_and(|object| !object.contains(' '))
 }
 
 fn table(title: &str, arguments: &[&Arg]) -> String {

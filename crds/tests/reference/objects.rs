@@ -13,11 +13,13 @@ use kube::CustomResourceExt as _;
 use crate::types::{items, with_limits};
 
 /// Fields that have a type of the Kubernetes API, which Kubernetes documents.
-const OF_KUBERNETES: [(&str, &str); 4] = [
+const OF_KUBERNETES: [(&str, &str); 6] = [
     ("selector", "LabelSelector"),
     ("conditions", "list of Condition"),
     ("resources", "ResourceRequirements"),
+    ("controllerResources", "ResourceRequirements"),
     ("tolerations", "list of Toleration"),
+    ("controllerTolerations", "list of Toleration"),
 ];
 
 type Fields = BTreeMap<String, JSONSchemaProps>;

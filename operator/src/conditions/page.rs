@@ -1,5 +1,6 @@
 //! Generates `docs/reference/conditions.md` from the table of reason codes.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -13,6 +14,10 @@ struct Kind {
     conditions: &'static [(&'static str, &'static str)],
     note: &'static str,
 }
+
+/// The heading of the section that explains each row first.
+#[derive(Default)]
+struct Explanations(BTreeMap<String, &'static str>);
 
 const KINDS: [Kind; 14] = [
     Kind {
@@ -269,6 +274,7 @@ fn page() -> String {
     for part in [&wrapped(INTRODUCTION), COMMANDS, &wrapped(COMMON)] {
         write!(page, "\n{part}\n").unwrap();
     }
+    let mut explanations = Explanations::default();
     for kind in KINDS {
         write!(page, "\n## {}\n\n| Condition | True means |\n|---|---|\n", kind.name).unwrap();
         for (condition, meaning) in kind.conditions {
@@ -288,7 +294,8 @@ fn page() -> String {
                     let also = also.filter(|(place, _)| meaning.places.contains(place));
                     let names = [*condition].into_iter().chain(also.map(|(_, (name, _))| *name));
                     let names: Vec<String> = names.map(|name| format!("`{name}`")).collect();
-                    writeln!(page, "| {} | {}", names.join(", "), row(*reason, meaning)).unwrap();
+                    writeln!(page, "| {} | {}", names.join(", "), explanations.row(kind.name, *reason, meaning))
+                        .unwrap();
                 }
             }
         }
@@ -303,16 +310,25 @@ fn page() -> String {
         reasons.sort_by_key(|reason| reason.code().to_lowercase());
         for reason in reasons {
             for meaning in reason.meanings().iter().filter(|meaning| meaning.places.contains(&place)) {
-                writeln!(page, "| {}", row(reason, meaning)).unwrap();
+                writeln!(page, "| {}", explanations.row(heading, reason, meaning)).unwrap();
             }
         }
     }
     page
 }
 
-fn row(reason: Reason, Meaning { text, action, .. }: &Meaning) -> String {
-    let details = details(reason).map_or_else(String::new, |page| format!(" ([details]({page}))"));
-    format!("`{reason}` | {text} | {action}{details} |")
+impl Explanations {
+    /// A meaning that an earlier section has gets a link to that section.
+    fn row(&mut self, heading: &'static str, reason: Reason, Meaning { text, action, .. }: &Meaning) -> String {
+        let details = details(reason).map_or_else(String::new, |page| format!(" ([details]({page}))"));
+        let row = format!("`{reason}` | {text} | {action}{details} |");
+        let first_heading = *self.0.entry(row.clone()).or_insert(heading);
+        if first_heading == heading {
+            return row;
+        }
+        let anchor = first_heading.to_lowercase().replace('`', "").replace(' ', "-");
+        format!("`{reason}` | see [{first_heading}](#{anchor}) | |")
+    }
 }
 
 /// Breaks lines as the other pages do.

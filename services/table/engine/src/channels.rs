@@ -9,7 +9,7 @@ use crate::bugs;
 use crate::encoding::{Blob, decode, encode};
 use crate::error::{Error, Refusal, Reply};
 use crate::messages::{Envelope, Message};
-use crate::part::{Part, Run, full_part};
+use crate::part::{Part, Run};
 use crate::rows::{CHANNELS, DATA, OUTBOX};
 use crate::stored::Channel;
 use crate::table::Target;
@@ -61,7 +61,11 @@ impl Part<'_> {
         let channel = self.channel(receiver)?;
         let is_receiver_full = if self.is_own(receiver) { self.is_full() } else { channel.is_receiver_full };
         if receiver_grows && is_receiver_full {
-            return Err(full_part(receiver));
+            let message = format!(
+                "part {receiver} of the table store is full, or its disks are: delete items, indexes or tables, or follow \
+                 the advice of `holdfast explain tables NAME`"
+            );
+            return Err(Error::Full(message).into());
         }
         if channel.outbox_bytes >= self.outbox_bytes_max() {
             return Err(Refusal::AwaitsPart(receiver));

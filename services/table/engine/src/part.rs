@@ -232,7 +232,7 @@ impl<'a> Part<'a> {
     }
 }
 
-pub(crate) fn full_part(part: u8) -> Refusal {
+fn full_part(part: u8) -> Refusal {
     Refusal::Error(Error::Full(format!(
         "part {part} of the table store is full: delete items, indexes or tables, raise `size` of the TableStore, or run \
          `holdfast tables set NAME --size SIZE`; the size must exceed the quota of this part times the number of parts"

@@ -17,8 +17,9 @@ pub(crate) const CONNECTIONS_MAX: usize = 64;
 const TURN_BYTES: usize = 4 << 20;
 /// Buffers written with one call: more than replies usually need, less than the kernel's limit of 1024.
 const SLICES: usize = 64;
-/// Requested size of the socket's send buffer: enough for a long reply, if the kernel's own limit allows it.
-const SEND_BYTES: usize = 1 << 20;
+/// Requested size of the socket's send buffer. The kernel doubles it, to one long reply, if its own limit allows that. A larger
+/// buffer is no faster, and more often takes fresh pages, for which a virtual machine may wait.
+const SEND_BYTES: usize = 512 << 10;
 /// How long a connection may take to choose the export; the client is a process on this host.
 const NEGOTIATION_MAX: Duration = Duration::from_secs(10);
 

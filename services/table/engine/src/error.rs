@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::encoding::{PackedItem, decode, encode};
 use crate::position::Interval;
 
+const RETRY_ADVICE: &str = "try again, or run `holdfast explain tables NAME`";
+
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// What a part answers.
@@ -76,6 +78,12 @@ pub enum Refusal {
     Unreadable(String),
 }
 
+impl Error {
+    pub fn unavailable_with_advice(cause: &str) -> Error {
+        Error::Unavailable(format!("{cause}: {RETRY_ADVICE}"))
+    }
+}
+
 impl Refusal {
     /// Otherwise the call may succeed when it is made anew.
     pub fn is_final(&self) -> bool {
@@ -113,9 +121,7 @@ impl From<Refusal> for Error {
             }
             Refusal::Locked(_) => return Error::Conflict,
             Refusal::AwaitsPart(part) => {
-                return Error::Throttled(format!(
-                    "part {part} of the store is behind the others: try again, or run `holdfast explain tables NAME`"
-                ));
+                return Error::Throttled(format!("part {part} of the store is behind the others: {RETRY_ADVICE}"));
             }
             Refusal::NotHere { owner, .. } => format!("the items are still on their way from or to part {owner}"),
             Refusal::NotServed => "a part of the store is not served yet".into(),
@@ -124,7 +130,7 @@ impl From<Refusal> for Error {
                 "the request has not finished in time".into()
             }
         };
-        Error::Unavailable(format!("{cause}: try again, or run `holdfast explain tables NAME`"))
+        Error::unavailable_with_advice(&cause)
     }
 }
 

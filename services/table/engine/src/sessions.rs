@@ -35,6 +35,11 @@ impl Part<'_> {
         }
     }
 
+    /// Whether its slot still has the answer of this turn.
+    pub(crate) fn is_latest_turn(&self, turn: Turn) -> Reply<bool> {
+        Ok(self.get(SLOTS, &(turn.session, turn.slot))?.is_some_and(|slot| slot.number == turn.number))
+    }
+
     pub(crate) fn check_room_for_answer(&self, turn: Turn, answer: &[u8]) -> Reply<()> {
         let quota_bytes = self.context.room.quota_bytes;
         if long_bytes_of(answer) > 0
@@ -110,7 +115,7 @@ impl Run for ReleaseAnswer {
 
     fn run(&self, part: &mut Part<'_>) -> Reply<()> {
         let turn = self.0;
-        if part.get(SLOTS, &(turn.session, turn.slot))?.is_some_and(|slot| slot.number == turn.number) {
+        if part.is_latest_turn(turn)? {
             part.store_answer(turn, encode_refusal(Refusal::Again))?;
         }
         Ok(())

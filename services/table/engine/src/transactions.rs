@@ -17,7 +17,7 @@ use crate::encoding::encode;
 use crate::error::{Refusal, Reply, encode_refusal};
 use crate::messages::{Action, End, Message};
 use crate::part::{Part, Run};
-use crate::rows::{SLOTS, TRANSACTIONS};
+use crate::rows::TRANSACTIONS;
 use crate::stored::{OpenTransaction, Participant, TransactionId};
 use crate::write::{Change, Vote};
 
@@ -50,7 +50,7 @@ impl Part<'_> {
             votes.push(vote.unwrap_or(Err(Refusal::AwaitsPart(part))));
         }
         // Otherwise the gateway has given up.
-        if self.get(SLOTS, &(turn.session, turn.slot))?.is_some_and(|slot| slot.number == turn.number) {
+        if self.is_latest_turn(turn)? {
             let answer = if is_inherited { encode_refusal(Refusal::Again) } else { encode_answer(Some(votes)) };
             // Without an effect it can be made anew, and its answer may have megabytes.
             let has_effect = commits && !only_reads;

@@ -119,28 +119,27 @@ impl Client {
         let turn = request.turn;
         drop(request);
         let mut patience = Patience::new();
-        loop {
+        let (reply, answer_bytes) = loop {
             attempts.last_failure = Some(match self.holders.call(part, encoded.clone()).await {
                 Err(cause) => cause.into_refusal(part),
                 Ok(answer) if is_transaction && Transact::is_undecided(&answer) => Error::from(Refusal::Again).into(),
                 Ok(answer) => match decode_answer::<C>(&answer) {
                     Err(Refusal::NotServed) => Error::from(Refusal::NotServed).into(),
-                    reply => {
-                        // Neither a refusal nor the items that a transaction reads are stored.
-                        let is_stored = reply.is_ok() && !is_transaction;
-                        if let Some(turn) = turn
-                            && is_stored
-                            && answer.len() >= LONG_ANSWER_BYTES_MIN
-                        {
-                            tokio::spawn(release_answer(Arc::clone(&self.holders), part, turn));
-                        }
-                        return reply;
-                    }
+                    reply => break (reply, answer.len()),
                 },
             });
             attempts.may_have_effect = true;
             patience.pause().await;
+        };
+        // Neither a refusal nor the items that a transaction reads are stored.
+        let is_stored = reply.is_ok() && !is_transaction;
+        if let Some(turn) = turn
+            && is_stored
+            && answer_bytes >= LONG_ANSWER_BYTES_MIN
+        {
+            tokio::spawn(release_answer(Arc::clone(&self.holders), part, turn));
         }
+        reply
     }
 
     fn with_owners<T>(&self, space: Space, action: impl FnOnce(&mut Ranges) -> T) -> T {

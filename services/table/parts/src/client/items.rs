@@ -151,7 +151,7 @@ impl PageRequest {
 /// At Amazon no read fails with a conflict, so SDKs would not repeat it.
 fn error_of_read(error: Error) -> Error {
     match error {
-        Error::Conflict => Error::Unavailable(format!("{error}: try again, or run `holdfast explain tables NAME`")),
+        Error::Conflict => Error::unavailable_with_advice(&error.to_string()),
         error => error,
     }
 }

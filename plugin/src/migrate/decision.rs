@@ -111,6 +111,12 @@ pub struct Fence {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Next {
+    Do(Step),
+    Wait(Wait),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Enter(Phase),
     CreateTemporaryClaim,
@@ -131,7 +137,6 @@ pub enum Step {
     ReleaseTarget,
     /// Removes the record of the migration.
     End,
-    Wait(Wait),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -190,20 +195,20 @@ impl Fence {
     }
 }
 
-pub fn next_step(state: &State) -> Step {
-    let step = match state.phase {
+pub fn next_step(state: &State) -> Next {
+    let next = match state.phase {
         Phase::Copying => check_claims(state).or_else(|| copy_beside_application(state)),
         Phase::Stopping => check_claims(state).or_else(|| copy_alone(state)),
         Phase::Switching => switch(state),
         Phase::Finishing => finish(state),
         Phase::RollingBack(_) => roll_back(state),
     };
-    step.unwrap_or(match state.phase {
+    next.unwrap_or(Next::Do(match state.phase {
         Phase::Copying => Step::Enter(Phase::Stopping),
         Phase::Stopping => Step::Enter(Phase::Switching),
         Phase::Switching => Step::Enter(Phase::Finishing),
         Phase::Finishing | Phase::RollingBack(_) => Step::End,
-    })
+    }))
 }
 
 /// Why a pod that nothing would create again prevents a migration.
@@ -214,128 +219,128 @@ pub fn unreplaced_pod(pods: &[ApplicationPod]) -> Option<String> {
 
 // Each of the following functions returns `None` when its part is done.
 
-fn check_claims(state: &State) -> Option<Step> {
+fn check_claims(state: &State) -> Option<Next> {
     if !state.claim.is_some_and(|claim| claim.volume == Some(Side::Source) && !claim.is_deleted) {
         return give_up("somebody else has deleted the claim");
     }
     match state.temporary_claim {
-        None if state.phase == Phase::Copying => Some(Step::CreateTemporaryClaim),
+        None if state.phase == Phase::Copying => Some(Next::Do(Step::CreateTemporaryClaim)),
         Some(claim) if !claim.is_deleted => give_up(&unreplaced_pod(&state.pods)?),
         _ => give_up("somebody else has deleted the temporary claim"),
     }
 }
 
-fn copy_beside_application(state: &State) -> Option<Step> {
+fn copy_beside_application(state: &State) -> Option<Next> {
     if state.first_copy.is_none() && (state.pods.is_empty() || !state.can_copy_beside_application) {
         return None;
     }
     run_copy(state, Pass::First)
 }
 
-fn copy_alone(state: &State) -> Option<Step> {
+fn copy_alone(state: &State) -> Option<Next> {
     let is_fenced = state.fence.is_complete() || (state.fence.has_all_objects && bugs::FENCE_NOT_AWAITED.is_planted());
     if is_fenced && state.pods.is_empty() {
         return delete_copy(state, Pass::First).or_else(|| run_copy(state, Pass::Last));
     }
     // This comes first, because afterwards nothing would show that the application may have run beside the copy.
-    if let Some(step) = delete_copy(state, Pass::Last).filter(|_| !bugs::OUTDATED_COPY_COUNTS.is_planted()) {
-        return Some(step);
+    if let Some(next) = delete_copy(state, Pass::Last).filter(|_| !bugs::OUTDATED_COPY_COUNTS.is_planted()) {
+        return Some(next);
     }
     Some(if !state.fence.has_all_objects {
-        Step::CreateFence
+        Next::Do(Step::CreateFence)
     } else if !is_fenced {
-        Step::Wait(Wait::FenceEnforced)
+        Next::Wait(Wait::FenceEnforced)
     } else if state.pods.iter().any(|pod| !pod.is_deleted) {
-        Step::StopApplication
+        Next::Do(Step::StopApplication)
     } else {
-        Step::Wait(Wait::ApplicationStopped)
+        Next::Wait(Wait::ApplicationStopped)
     })
 }
 
-fn run_copy(state: &State, pass: Pass) -> Option<Step> {
-    let Some(copy) = state.copy(pass) else { return Some(Step::StartCopy(pass)) };
+fn run_copy(state: &State, pass: Pass) -> Option<Next> {
+    let Some(copy) = state.copy(pass) else { return Some(Next::Do(Step::StartCopy(pass))) };
     match &copy.outcome {
-        _ if copy.is_deleted => Some(Step::Wait(Wait::CopyDeleted)),
-        Outcome::Pending(_) | Outcome::Running => Some(Step::Wait(Wait::Copy(pass))),
+        _ if copy.is_deleted => Some(Next::Wait(Wait::CopyDeleted)),
+        Outcome::Pending(_) | Outcome::Running => Some(Next::Wait(Wait::Copy(pass))),
         Outcome::Failed(cause) => give_up(&format!("the copy has failed: {cause}")),
         Outcome::Succeeded => None,
     }
 }
 
-fn switch(state: &State) -> Option<Step> {
+fn switch(state: &State) -> Option<Next> {
     if state.has_claim_of(Side::Source) && !(state.fence.is_complete() && state.pods.is_empty()) {
         return give_up("the application may have run after the last copy, since its pods were admitted again");
     }
     let Some(target) = state.target else { return give_up("somebody else has deleted the new volume") };
     if !target.is_retained && !bugs::TARGET_NOT_RETAINED.is_planted() {
-        return Some(Step::Retain(Side::Target));
+        return Some(Next::Do(Step::Retain(Side::Target)));
     }
     if !state.source.is_retained {
-        return Some(Step::Retain(Side::Source));
+        return Some(Next::Do(Step::Retain(Side::Source)));
     }
     delete_copy(state, Pass::Last)
         .or_else(|| delete_temporary_claim(state))
         .or_else(|| bind_claim(state, Side::Target, target))
 }
 
-fn finish(state: &State) -> Option<Step> {
+fn finish(state: &State) -> Option<Next> {
     if state.target.is_some_and(|target| !target.has_former_policy) {
-        return Some(Step::RestoreTargetPolicy);
+        return Some(Next::Do(Step::RestoreTargetPolicy));
     }
     let is_starting = state.was_ready && !state.pods.iter().any(|pod| pod.is_ready);
-    admit_application(state).or_else(|| is_starting.then_some(Step::Wait(Wait::ApplicationReady)))
+    admit_application(state).or_else(|| is_starting.then_some(Next::Wait(Wait::ApplicationReady)))
 }
 
-fn roll_back(state: &State) -> Option<Step> {
+fn roll_back(state: &State) -> Option<Next> {
     if state.may_have_used_target() && !bugs::USED_TARGET_ROLLED_BACK.is_planted() {
-        return Some(Step::Enter(Phase::Switching));
+        return Some(Next::Do(Step::Enter(Phase::Switching)));
     }
     let is_target_kept = |target: Volume| target.binding != Binding::Other || !target.has_former_policy;
     // A copy that hangs in the kernel cannot end, so the application does not wait for that.
     let undeleted_copy =
         [Pass::First, Pass::Last].into_iter().find(|pass| state.copy(*pass).is_some_and(|copy| !copy.is_deleted));
     undeleted_copy
-        .map(Step::DeleteCopy)
+        .map(|pass| Next::Do(Step::DeleteCopy(pass)))
         .or_else(|| state.has_switched.then(|| bind_claim(state, Side::Source, state.source))?)
         .or_else(|| admit_application(state))
         .or_else(|| delete_copy(state, Pass::First))
         .or_else(|| delete_copy(state, Pass::Last))
         .or_else(|| delete_temporary_claim(state))
-        .or_else(|| state.target.is_some_and(is_target_kept).then_some(Step::ReleaseTarget))
+        .or_else(|| state.target.is_some_and(is_target_kept).then_some(Next::Do(Step::ReleaseTarget)))
 }
 
 /// A claim cannot change its volume, so it is deleted and created again.
-fn bind_claim(state: &State, side: Side, volume: Volume) -> Option<Step> {
+fn bind_claim(state: &State, side: Side, volume: Volume) -> Option<Next> {
     Some(match state.claim {
-        Some(claim) if claim.is_deleted => Step::Wait(Wait::ClaimDeleted),
-        Some(Claim { volume: None, .. }) => Step::Wait(Wait::ForeignClaimDeleted),
-        Some(claim) if claim.volume != Some(side) => Step::DeleteClaim,
-        _ if volume.binding == Binding::Other => Step::Reserve(side),
-        None => Step::CreateClaim(side),
-        Some(claim) if !claim.is_bound => Step::Wait(Wait::ClaimBound),
+        Some(claim) if claim.is_deleted => Next::Wait(Wait::ClaimDeleted),
+        Some(Claim { volume: None, .. }) => Next::Wait(Wait::ForeignClaimDeleted),
+        Some(claim) if claim.volume != Some(side) => Next::Do(Step::DeleteClaim),
+        _ if volume.binding == Binding::Other => Next::Do(Step::Reserve(side)),
+        None => Next::Do(Step::CreateClaim(side)),
+        Some(claim) if !claim.is_bound => Next::Wait(Wait::ClaimBound),
         Some(_) => return None,
     })
 }
 
-fn admit_application(state: &State) -> Option<Step> {
+fn admit_application(state: &State) -> Option<Next> {
     if state.fence.has_any_object {
-        return Some(Step::DeleteFence);
+        return Some(Next::Do(Step::DeleteFence));
     }
     if state.fence.is_enforced {
-        return Some(Step::Wait(Wait::FenceLifted));
+        return Some(Next::Wait(Wait::FenceLifted));
     }
-    state.has_controllers_to_wake.then_some(Step::WakeControllers)
+    state.has_controllers_to_wake.then_some(Next::Do(Step::WakeControllers))
 }
 
-fn delete_copy(state: &State, pass: Pass) -> Option<Step> {
-    Some(if state.copy(pass)?.is_deleted { Step::Wait(Wait::CopyDeleted) } else { Step::DeleteCopy(pass) })
+fn delete_copy(state: &State, pass: Pass) -> Option<Next> {
+    Some(if state.copy(pass)?.is_deleted { Next::Wait(Wait::CopyDeleted) } else { Next::Do(Step::DeleteCopy(pass)) })
 }
 
-fn delete_temporary_claim(state: &State) -> Option<Step> {
+fn delete_temporary_claim(state: &State) -> Option<Next> {
     let is_deleted = state.temporary_claim?.is_deleted;
-    Some(if is_deleted { Step::Wait(Wait::TemporaryClaimDeleted) } else { Step::DeleteTemporaryClaim })
+    Some(if is_deleted { Next::Wait(Wait::TemporaryClaimDeleted) } else { Next::Do(Step::DeleteTemporaryClaim) })
 }
 
-fn give_up(cause: &str) -> Option<Step> {
-    Some(Step::Enter(Phase::RollingBack(cause.to_owned())))
+fn give_up(cause: &str) -> Option<Next> {
+    Some(Next::Do(Step::Enter(Phase::RollingBack(cause.to_owned()))))
 }

@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use kube::ResourceExt as _;
 use kube::api::LogParams;
 
-use super::decision::{Phase, Step, Wait, next_step};
+use super::decision::{Next, Phase, Step, Wait, next_step};
 use super::observation::{Apis, Observation};
 use super::steps;
 use crate::copy::progress::Progress;
@@ -25,7 +25,7 @@ pub struct Runner<'a> {
     /// Why the migration is to be rolled back, until its record says so.
     abort_cause: Option<String>,
     /// The last sign of progress, and its time.
-    activity: Option<(Step, Option<Progress>)>,
+    activity: Option<(Next, Option<Progress>)>,
     active_at: Instant,
     printed_at: Instant,
     /// It is hidden without a terminal.
@@ -94,26 +94,28 @@ impl<'a> Runner<'a> {
             return Ok(Turn::Ended(Err(error)));
         };
         let state = observed.state();
-        let mut step = next_step(&state);
+        let mut next = next_step(&state);
         match &self.abort_cause {
-            Some(cause) if state.can_roll_back() => step = Step::Enter(Phase::RollingBack(cause.clone())),
+            Some(cause) if state.can_roll_back() => next = Next::Do(Step::Enter(Phase::RollingBack(cause.clone()))),
             Some(_) if !matches!(state.phase, Phase::RollingBack(_)) => {
                 self.print("it is too late to roll back, because the application may have used the new volume");
                 self.abort_cause = None;
             }
             _ => self.abort_cause = None,
         }
-        let (obstacle, progress) = self.describe(&observed, &step).await;
-        let is_new = self.note_activity(&step, progress);
+        let (obstacle, progress) = match &next {
+            Next::Do(step) => (format!("the step {step:?} has no effect"), None),
+            Next::Wait(wait) => self.describe(&observed, *wait).await,
+        };
+        let is_new = self.note_activity(&next, progress);
         let failure = if self.is_overdue() {
             format!("nothing has happened for {} (--timeout): {obstacle}", format_age(self.timeout))
-        } else if matches!(step, Step::Wait(_)) {
-            return Ok(Turn::Waits(obstacle));
         } else {
+            let Next::Do(step) = &next else { return Ok(Turn::Waits(obstacle)) };
             if !is_new {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            match self.act(&observed, &step).await {
+            match self.act(&observed, step).await {
                 Ok(turn) => return Ok(turn),
                 Err(error) => match refusal(&error) {
                     Some(message) => format!("Kubernetes refuses a step: {message}"),
@@ -122,7 +124,7 @@ impl<'a> Runner<'a> {
             }
         };
         let claim = self.claim.clone();
-        if step == Step::Wait(Wait::ApplicationReady) {
+        if next == Next::Wait(Wait::ApplicationReady) {
             self.act(&observed, &Step::End).await?;
             return Ok(Turn::Ended(Err(anyhow!("{claim} is migrated, but {failure}; see the events of its pod"))));
         }
@@ -145,9 +147,8 @@ impl<'a> Runner<'a> {
         })
     }
 
-    /// What the migration waits for if this step does not end, and how far a copy is.
-    async fn describe(&self, observed: &Observation, step: &Step) -> (String, Option<Progress>) {
-        let Step::Wait(wait) = *step else { return (format!("the step {step:?} has no effect"), None) };
+    /// What the migration waits for, and how far a copy is.
+    async fn describe(&self, observed: &Observation, wait: Wait) -> (String, Option<Progress>) {
         let mut progress = None;
         let description = match wait {
             Wait::Copy(pass) => {
@@ -178,12 +179,12 @@ impl<'a> Runner<'a> {
     }
 
     /// Returns whether anything has happened. A log that cannot be read at times is no progress.
-    fn note_activity(&mut self, step: &Step, progress: Option<Progress>) -> bool {
-        let is_same = self.activity.as_ref().is_some_and(|(former_step, former_progress)| {
-            former_step == step && (progress.is_none() || progress == *former_progress)
+    fn note_activity(&mut self, next: &Next, progress: Option<Progress>) -> bool {
+        let is_same = self.activity.as_ref().is_some_and(|(former_next, former_progress)| {
+            former_next == next && (progress.is_none() || progress == *former_progress)
         });
         if !is_same {
-            self.activity = Some((step.clone(), progress));
+            self.activity = Some((next.clone(), progress));
             self.active_at = Instant::now();
         }
         !is_same

@@ -8,7 +8,7 @@ use holdfast_testkit_random::Prng;
 use holdfast_testkit_seeds::for_each_seed;
 
 use super::decision::{
-    ApplicationPod, Binding, Claim, CopyPod, Fence, Pass, Phase, Side, State, Step, Volume, Wait, next_step,
+    ApplicationPod, Binding, Claim, CopyPod, Fence, Next, Pass, Phase, Side, State, Step, Volume, Wait, next_step,
 };
 use crate::bugs;
 use crate::kubernetes::Outcome;
@@ -189,7 +189,15 @@ impl World {
     }
 
     fn run_command(&mut self) {
-        let step = next_step(&self.state);
+        match next_step(&self.state) {
+            Next::Do(step) => self.carry_out(step),
+            // The user follows the advice.
+            Next::Wait(Wait::ForeignClaimDeleted) => self.state.claim = None,
+            Next::Wait(_) => {}
+        }
+    }
+
+    fn carry_out(&mut self, step: Step) {
         let state = &mut self.state;
         let copy = Some(CopyPod { outcome: Outcome::Pending(String::new()), is_deleted: false });
         match step {
@@ -230,9 +238,6 @@ impl World {
             }
             Step::ReleaseTarget => state.target = Some(BOUND_VOLUME),
             Step::End => self.has_ended = true,
-            // The user follows the advice.
-            Step::Wait(Wait::ForeignClaimDeleted) => state.claim = None,
-            Step::Wait(_) => {}
         }
     }
 
@@ -277,7 +282,7 @@ fn a_rollback_admits_the_application_although_a_copy_cannot_end() {
     state.phase = Phase::RollingBack("the disks are full".into());
     state.fence = Fence { has_any_object: true, has_all_objects: true, is_enforced: true };
     state.last_copy = Some(CopyPod { outcome: Outcome::Running, is_deleted: true });
-    assert_eq!(next_step(&state), Step::DeleteFence);
+    assert_eq!(next_step(&state), Next::Do(Step::DeleteFence));
 }
 
 #[test]

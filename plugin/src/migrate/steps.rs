@@ -88,7 +88,6 @@ pub async fn carry_out(apis: &Apis, observed: &Observation, step: &Step) -> Resu
             format!("gave the volume {name} the reclaim policy {policy} again")
         }
         Step::End => end(apis, observed).await?,
-        Step::Wait(_) => unreachable!("the caller waits"),
     })
 }
 

@@ -125,6 +125,7 @@ pub struct VolumeBackupStatus {
     pub snapshot_time: Option<Time>,
     /// What was achieved of `spec.consistency`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = crate::schema::keep_description)]
     pub consistency: Option<Consistency>,
     /// Size of the volume. A claim that is restored from the backup must have at least this size.
     #[serde(default, skip_serializing_if = "Option::is_none")]

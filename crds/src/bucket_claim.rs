@@ -67,6 +67,7 @@ pub struct BucketClaimSpec {
     /// What its clients may give to everybody, with ACLs or a policy. `Get`: reading objects by their keys. `List`: also listing.
     /// `Write`: also writing and deleting. The S3Store has to allow as much. Default: `None`, or with `publicRead`, `Get`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = crate::schema::keep_description)]
     pub allow_public: Option<PublicAccess>,
     /// Access keys, each in the Secret `NAME-s3-KEY`. To rotate one, add another and then remove it. Default: one with the
     /// access `Owner`, in the Secret `NAME-s3`, which the key `default` has too.

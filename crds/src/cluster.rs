@@ -182,7 +182,7 @@ pub struct PoolServers {
     /// Tolerations of the servers, in addition to those of the storage nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tolerations: Vec<Toleration>,
-    /// Resource requests and limits (CPU, memory) of each server. A limit of its CPU can cause needless take-overs.
+    /// Resource requests and limits (CPU, memory) of each server. A limit of its CPU can cause needless failovers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourceRequirements>,
     /// Whether each server logs a line for each request of a client. A change restarts the servers.

@@ -33,6 +33,7 @@ pub mod quantity;
 mod revert;
 mod s3_store;
 mod schedule;
+mod schema;
 mod service;
 mod snapshot_schedule;
 mod table_store;

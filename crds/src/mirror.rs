@@ -104,6 +104,7 @@ pub struct VolumeMirrorStatus {
     pub observed_generation: Option<i64>,
     /// What this site is now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = crate::schema::keep_description)]
     pub role: Option<MirrorStanding>,
     /// The number of times that a site has become primary, as far as this site knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -72,6 +72,7 @@ pub struct S3StoreSpec {
     pub namespace_quota: Option<Quantity>,
     /// The most that a BucketClaim can allow with its `allowPublic`. `None` also ends `publicRead`. Default: `Get`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = crate::schema::keep_description)]
     pub allow_public: Option<PublicAccess>,
     /// The longest retention that Object Lock accepts from now on; with 0, no further bucket gets Object Lock. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]

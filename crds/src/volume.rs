@@ -79,11 +79,13 @@ pub struct VolumeSpec {
     /// Encrypts the volume with a key of its own, which is wrapped as `encryption` of the StorageCluster says. It can
     /// change between `secret` and `kms`, but cannot be added or removed. A clone is encrypted exactly if its source is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = crate::schema::keep_description)]
     pub encryption: Option<KeyProvider>,
     /// The servers that hold the volume instead of a Kubernetes node; immutable. Set for claims that are `ReadWriteMany`
     /// or `ReadOnlyMany` and have a file system, and for the claims of Keyspaces, S3Stores and TableStores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self == oldSelf").message("a volume cannot become a share, a keyspace or a part of a store, nor stop being one: clone it"))]
+    #[schemars(transform = crate::schema::keep_description)]
     pub service: Option<Service>,
 }
 

@@ -54,7 +54,9 @@ spec:
               to use it.
             properties:
               allowPublic:
-                description: What may be given to everybody.
+                description: |-
+                  What its clients may give to everybody, with ACLs or a policy. `Get`: reading objects by their keys. `List`: also listing.
+                  `Write`: also writing and deleting. The S3Store has to allow as much. Default: `None`, or with `publicRead`, `Get`.
                 enum:
                 - None
                 - Get

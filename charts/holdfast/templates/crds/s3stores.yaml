@@ -54,7 +54,7 @@ spec:
               are in the namespace of the StorageCluster.
             properties:
               allowPublic:
-                description: What may be given to everybody.
+                description: "The most that a BucketClaim can allow with its `allowPublic`. `None` also ends `publicRead`. Default: `Get`."
                 enum:
                 - None
                 - Get

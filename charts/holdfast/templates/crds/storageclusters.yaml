@@ -442,7 +442,7 @@ spec:
                   resources:
                     description: >-
                       Resource requests and limits (CPU, memory) of each server. A limit of its CPU
-                      can cause needless take-overs.
+                      can cause needless failovers.
                     nullable: true
                     properties:
                       claims:
@@ -1240,7 +1240,7 @@ spec:
                   resources:
                     description: >-
                       Resource requests and limits (CPU, memory) of each server. A limit of its CPU
-                      can cause needless take-overs.
+                      can cause needless failovers.
                     nullable: true
                     properties:
                       claims:
@@ -1459,7 +1459,7 @@ spec:
                   resources:
                     description: >-
                       Resource requests and limits (CPU, memory) of each server. A limit of its CPU
-                      can cause needless take-overs.
+                      can cause needless failovers.
                     nullable: true
                     properties:
                       claims:
@@ -1814,7 +1814,7 @@ spec:
                   resources:
                     description: >-
                       Resource requests and limits (CPU, memory) of each server. A limit of its CPU
-                      can cause needless take-overs.
+                      can cause needless failovers.
                     nullable: true
                     properties:
                       claims:

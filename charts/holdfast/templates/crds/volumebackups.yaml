@@ -213,7 +213,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               consistency:
-                description: What is done before a snapshot is taken.
+                description: What was achieved of `spec.consistency`.
                 enum:
                 - None
                 - Sync

@@ -321,7 +321,7 @@ spec:
                 nullable: true
                 type: integer
               role:
-                description: What a site is.
+                description: What this site is now.
                 enum:
                 - Primary
                 - Standby

@@ -79,7 +79,9 @@ spec:
                 - message: a volume cannot be moved to another cluster
                   rule: self == oldSelf
               encryption:
-                description: What wraps the key of a volume.
+                description: |-
+                  Encrypts the volume with a key of its own, which is wrapped as `encryption` of the StorageCluster says. It can
+                  change between `secret` and `kms`, but cannot be added or removed. A clone is encrypted exactly if its source is.
                 enum:
                 - secret
                 - kms
@@ -181,7 +183,9 @@ spec:
                 nullable: true
                 type: integer
               service:
-                description: What servers make of a volume.
+                description: |-
+                  The servers that hold the volume instead of a Kubernetes node; immutable. Set for claims that are `ReadWriteMany`
+                  or `ReadOnlyMany` and have a file system, and for the claims of Keyspaces, S3Stores and TableStores.
                 enum:
                 - share
                 - keyspace

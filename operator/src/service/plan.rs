@@ -46,6 +46,9 @@ pub struct Plan<'a, K: Reconciled> {
     pub conditions: Conditions,
     /// They come last, so that a quota which refuses one delays nothing else.
     pub claim_changes: Vec<Change>,
+    /// Calls that give keys the present credentials of their Secrets. They come first, and each is tried, so that no
+    /// obstacle and no refused step keeps former credentials valid.
+    pub rotations: Vec<K::Call>,
     /// It waits for an object that its controller watches.
     pub awaits_watch: bool,
     done: &'a [Step<K::Call>],
@@ -75,6 +78,7 @@ impl<'a, K: Reconciled> Plan<'a, K> {
             status: owner.last_status(),
             conditions: Conditions::default(),
             claim_changes: Vec::new(),
+            rotations: Vec::new(),
             awaits_watch: false,
             done,
         }
@@ -88,6 +92,12 @@ impl<'a, K: Reconciled> Plan<'a, K> {
     /// Ends the plan with these calls, if there are any.
     pub fn call(&self, calls: impl IntoIterator<Item = K::Call>) -> Planned<K> {
         self.require(calls.into_iter().map(Step::Call))
+    }
+
+    /// Adds to the [rotations](Plan::rotations), and lets the plan go on.
+    pub fn rotate(&mut self, calls: impl IntoIterator<Item = K::Call>) {
+        let is_done = |call: &K::Call| self.done.iter().any(|step| matches!(step, Step::Call(done) if done == call));
+        self.rotations.extend(calls.into_iter().filter(|call| !is_done(call)));
     }
 
     /// Deletes those of the Secrets that belong to the object, and have none of these names.

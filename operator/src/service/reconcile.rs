@@ -118,10 +118,21 @@ async fn round<K: Reconciled>(context: &Context, plan: &mut Plan<'_, K>) -> Resu
     let object = plan.owner;
     let observed = &object.observe(context).await?;
     let planned = if object.is_deleted() { K::plan_deletion(plan, observed) } else { K::plan(plan, observed) };
+    let mut rotated = Vec::new();
+    let mut failure = None;
+    for call in std::mem::take(&mut plan.rotations) {
+        match object.call(context, observed, &call).await {
+            Ok(()) => rotated.push(Step::Call(call)),
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    if !rotated.is_empty() {
+        return Ok(rotated);
+    }
     let steps = match planned {
-        Ok(()) => Vec::new(),
+        Ok(()) => return failure.map_or(Ok(Vec::new()), Err),
         Err(Stop::Steps(steps)) => steps,
-        Err(Stop::Obstacle(obstacle)) => return Err(obstacle.into()),
+        Err(Stop::Obstacle(obstacle)) => return Err(failure.unwrap_or(obstacle.into())),
     };
     for step in &steps {
         match step {

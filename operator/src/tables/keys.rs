@@ -23,6 +23,16 @@ impl Key {
         stored_keys.iter().find(|stored| stored.name == self.name)
     }
 
+    /// Creates it if it is missing, or follows the Secret that it is imported from.
+    fn due_call(&self, stored_keys: &[v1::TableKey], secrets: &Secrets) -> Option<Call> {
+        let imported_credentials = Credentials::import(self.from_secret.as_ref(), secrets).ok()?;
+        let is_due = match self.among(stored_keys) {
+            Some(stored) => imported_credentials.as_ref().is_some_and(|imported| *imported != credentials_of(stored)),
+            None => true,
+        };
+        is_due.then(|| self.put(imported_credentials))
+    }
+
     /// Without credentials it keeps those that it has, or gets random ones.
     fn put(&self, credentials: Option<Credentials>) -> Call {
         let imported = credentials.is_some();
@@ -52,25 +62,10 @@ pub fn revoke(plan: &Plan<'_, TableStore>, stored_keys: &[v1::TableKey]) -> Plan
 }
 
 /// Gives the imported keys that exist the present credentials of their Secrets.
-pub fn rotate(plan: &Plan<'_, TableStore>, stored_keys: &[v1::TableKey], secrets: &Secrets) -> Planned<TableStore> {
-    create(plan, keys(plan.owner).iter().filter(|key| key.among(stored_keys).is_some()), stored_keys, secrets)
-}
-
-/// Creates the missing keys, and follows the Secrets of imported ones.
-fn create<'a>(
-    plan: &Plan<'_, TableStore>,
-    keys: impl Iterator<Item = &'a Key>,
-    stored_keys: &[v1::TableKey],
-    secrets: &Secrets,
-) -> Planned<TableStore> {
-    plan.call(keys.filter_map(|key| {
-        let imported_credentials = Credentials::import(key.from_secret.as_ref(), secrets).ok()?;
-        let is_due = match key.among(stored_keys) {
-            Some(stored) => imported_credentials.as_ref().is_some_and(|imported| *imported != credentials_of(stored)),
-            None => true,
-        };
-        is_due.then(|| key.put(imported_credentials))
-    }))
+pub fn rotate(plan: &mut Plan<'_, TableStore>, stored_keys: &[v1::TableKey], secrets: &Secrets) {
+    let keys = keys(plan.owner);
+    let existing_keys = keys.iter().filter(|key| key.among(stored_keys).is_some());
+    plan.rotate(existing_keys.filter_map(|key| key.due_call(stored_keys, secrets)));
 }
 
 /// Creates the keys, writes their Secrets, and deletes those of former ones.
@@ -82,7 +77,8 @@ pub fn publish(
 ) -> Planned<TableStore> {
     let store = plan.owner;
     let keys = keys(store);
-    create(plan, keys.iter().filter(|key| key.from_secret.is_none()), stored_keys, secrets)?;
+    let due_call = |key: &Key| key.due_call(stored_keys, secrets);
+    plan.call(keys.iter().filter(|key| key.from_secret.is_none()).filter_map(due_call))?;
     let mut entries = vec![("AWS_ENDPOINT_URL_DYNAMODB", objects::url(store))];
     entries.extend(authority.map(|authority| ("ca.crt", authority)));
     let writable_keys = keys.iter().filter(|key| plan.check_secret(secrets, &key.secret_name).is_ok());
@@ -94,7 +90,7 @@ pub fn publish(
     plan.keep_only(secrets, &needed_secrets(store))?;
     plan.status.secrets = keys.iter().map(|key| key.secret_name.clone()).collect();
     // Imports are last, since the store may refuse them.
-    create(plan, keys.iter().filter(|key| key.from_secret.is_some()), stored_keys, secrets)?;
+    plan.call(keys.iter().filter(|key| key.from_secret.is_some()).filter_map(due_call))?;
     for key in &keys {
         plan.check_secret(secrets, &key.secret_name)?;
         Credentials::import(key.from_secret.as_ref(), secrets)?;

@@ -16,21 +16,15 @@ use super::parts::Parts;
 use crate::service::certificate::Certificate;
 use crate::service::change::Change;
 use crate::service::owner::Owner as _;
-use crate::service::plan::{Plan, Planned, Stop};
+use crate::service::plan::{Plan, Planned};
 use crate::service::volume::ServiceVolume;
 
 pub fn serve(plan: &mut Plan<'_, TableStore>, observed: &Observed) -> Planned<TableStore> {
-    let outcome = provide(plan, observed);
-    // No obstacle keeps credentials valid that their Secret no longer has.
-    if let (Err(Stop::Obstacle(_)), Ok(stored_keys), Ok(secrets)) = (&outcome, &observed.keys, &observed.secrets)
+    if let (Ok(stored_keys), Ok(secrets)) = (&observed.keys, &observed.secrets)
         && objects::known_parts(plan.owner) > 0
     {
-        keys::rotate(plan, stored_keys, secrets)?;
+        keys::rotate(plan, stored_keys, secrets);
     }
-    outcome
-}
-
-fn provide(plan: &mut Plan<'_, TableStore>, observed: &Observed) -> Planned<TableStore> {
     let sources = observed.sources.as_ref()?;
     let parts = Parts::plan(plan, observed, sources);
     // No problem of a claim delays the end of a key.

@@ -57,10 +57,10 @@ pub fn serve(plan: &mut Plan<'_, BucketClaim>, observed: &Observed) -> Planned<B
         // Rights are withdrawn by calls that do nothing else, so that no refused import or setting keeps them.
         let existing = || desired.iter().filter(|key| stored_key(key, served).is_some());
         put_keys(plan, existing(), served, &Secrets::new())?;
-        withdraw_public_access(plan, present)?;
         if let Ok(secrets) = &observed.secrets {
-            put_keys(plan, existing(), served, secrets)?;
+            plan.rotate(existing().filter_map(|key| put_key(claim, key, served, secrets)));
         }
+        withdraw_public_access(plan, present)?;
     }
     bucket(plan, served)?;
     plan.status.endpoint = endpoint;

@@ -60,6 +60,11 @@ fn entry(text: &str) -> Value {
     json!(ByteString(text.into()))
 }
 
+fn set_credentials(site: &World, name: &str, id: &str, secret: &str) {
+    let data = json!({ "AWS_ACCESS_KEY_ID": entry(id), "AWS_SECRET_ACCESS_KEY": entry(secret) });
+    site.api.apply("secrets", name, json!({ "data": data }));
+}
+
 #[test]
 fn a_new_part_outlasts_its_store_before_its_claim_is_bound() {
     with_simulated_clock(async {
@@ -170,15 +175,26 @@ fn keys_end_while_secrets_are_missing_and_follow_those_of_their_namespace() {
 fn an_imported_key_follows_its_secret_while_the_certificate_is_missing() {
     with_simulated_clock(async {
         let mut simulation = Simulation::with_tables(false).await;
-        let set_secret = |site: &World, secret| {
-            let data = json!({ "AWS_ACCESS_KEY_ID": entry("IMPORTED"), "AWS_SECRET_ACCESS_KEY": entry(secret) });
-            site.api.apply("secrets", "shop/imported", json!({ "data": data }));
-        };
-        set_secret(&simulation.sites[0], "the-first-secret");
+        set_credentials(&simulation.sites[0], "shop/imported", "IMPORTED", "the-first-secret");
         simulation.change_tables(json!({ "keys": [{ "name": "web", "fromSecret": "imported" }] }), "Serving").await;
-        set_secret(&simulation.sites[0], "the-second-secret");
+        set_credentials(&simulation.sites[0], "shop/imported", "IMPORTED", "the-second-secret");
         simulation.change_tables(json!({ "tlsSecret": "../other/own" }), "InvalidSpec").await;
         assert_eq!(first_content(&simulation.sites[0]).tables.keys["shop/config/web"].secret, "the-second-secret");
+    });
+}
+
+#[test]
+fn an_imported_key_follows_its_secret_while_another_import_is_refused() {
+    with_simulated_clock(async {
+        let mut simulation = Simulation::with_tables(false).await;
+        set_credentials(&simulation.sites[0], "shop/a", "FIRST", "the-first-secret");
+        set_credentials(&simulation.sites[0], "shop/b", "SECOND", "the-first-secret");
+        let keys = json!([{ "name": "a", "fromSecret": "a" }, { "name": "b", "fromSecret": "b" }]);
+        simulation.change_tables(json!({ "keys": keys }), "Serving").await;
+        set_credentials(&simulation.sites[0], "shop/a", "SECOND", "the-first-secret");
+        set_credentials(&simulation.sites[0], "shop/b", "SECOND", "the-second-secret");
+        simulation.run_until(|site| TABLES.reason(site) == "InvalidSpec").await;
+        assert_eq!(first_content(&simulation.sites[0]).tables.keys["shop/config/b"].secret, "the-second-secret");
     });
 }
 

@@ -73,6 +73,9 @@ impl State {
         let mut key = request.key.unwrap();
         let new_secret = format!("{}-{}", request.volume_id, self.server_changes);
         let keys = &mut self.changed(&request.volume_id)?.tables.keys;
+        if request.imported && keys.values().any(|other| other.id == key.id && other.name != key.name) {
+            return Err(Status::already_exists("another key has this identifier"));
+        }
         if !request.imported {
             let former_key = keys.remove(&key.name).unwrap_or(v1::TableKey { secret: new_secret, ..key.clone() });
             key = v1::TableKey { access: key.access, ..former_key };

@@ -113,7 +113,7 @@ impl Part<'_> {
         let place = self.place(&table, &action.position)?;
         self.check_unlocked(&place)?;
         if is_token {
-            let token = self.new_token(place.item.as_ref(), &action.write.item)?;
+            let token = self.new_token(table.space.id, place.item.as_ref(), &action.write.item)?;
             return Ok((
                 Written::default(),
                 Intent::Replace { item: Some(PackedItem::new(&token)), reserved_bytes: 0 },

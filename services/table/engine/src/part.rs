@@ -106,10 +106,20 @@ impl<'a> Part<'a> {
             return Err(Error::Full(message.into()).into());
         }
         let bytes_max = if grows { quota_bytes } else { quota_bytes + quota_bytes / 4 };
-        if self.state.used_bytes + self.state.reserved_bytes >= bytes_max {
+        if self.taken_bytes() >= bytes_max {
             return Err(full_part(self.context.part));
         }
         Ok(())
+    }
+
+    /// Expiry is a way out of a full store, so its rows do not count as growth. Half of the further space stays for clients.
+    pub(crate) fn has_room_for_filling(&self) -> bool {
+        let quota_bytes = self.context.room.quota_bytes;
+        self.taken_bytes() < quota_bytes + quota_bytes / 8
+    }
+
+    fn taken_bytes(&self) -> u64 {
+        self.state.used_bytes + self.state.reserved_bytes
     }
 
     pub(crate) fn changed_bytes(&self) -> u64 {
@@ -235,7 +245,7 @@ impl<'a> Part<'a> {
 fn full_part(part: u8) -> Refusal {
     Refusal::Error(Error::Full(format!(
         "part {part} of the table store is full: delete items, indexes or tables, raise `size` of the TableStore, or run \
-         `holdfast tables set NAME --size SIZE`; the size must exceed the quota of this part times the number of parts"
+         `holdfast tables set NAME --size SIZE`; the size must exceed the used space of this part times the number of parts"
     )))
 }
 

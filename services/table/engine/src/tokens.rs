@@ -9,6 +9,7 @@ use crate::encoding::{PackedItem, encode, hash};
 use crate::error::{Error, Refusal, Reply};
 use crate::messages::{Row, Shipment};
 use crate::part::Part;
+use crate::rows::TALLIES;
 use crate::stored::Intent;
 use crate::write::{Change, Write};
 
@@ -16,6 +17,8 @@ use crate::write::{Change, Write};
 pub const TOKEN_TABLE: &str = "";
 /// As at Amazon.
 const TOKEN_SECONDS: u64 = 600;
+/// An overfull part takes tokens until they weigh this part of its quota.
+const QUOTA_PART_OF_TOKENS: u64 = 8;
 /// The names of its attributes are short, since a busy store has millions of tokens.
 const TOKEN: &str = "t";
 const REQUEST_HASH: &str = "h";
@@ -23,18 +26,24 @@ const EXPIRY: &str = "e";
 
 impl Part<'_> {
     /// The item that a commit stores. Refuses a token that is known.
-    pub(crate) fn new_token(&self, stored: Option<&Item>, requested: &Item) -> Reply<Item> {
+    pub(crate) fn new_token(&self, space_id: u64, stored: Option<&Item>, requested: &Item) -> Reply<Item> {
         let now = Number::from(self.second_of_expiry() as i64);
         let is_valid = |token: &Item| matches!(token.get(EXPIRY), Some(Value::Number(expiry)) if *expiry > now);
         match stored.filter(|token| is_valid(token) && !bugs::TABLES_TOKEN_FORGOTTEN.is_planted()) {
             Some(stored) if stored.get(REQUEST_HASH) == requested.get(REQUEST_HASH) => return Err(Refusal::Committed),
             Some(_) => return Err(Error::TokenMismatch.into()),
-            // SDKs also give a token to a transaction that only deletes.
-            None => self.check_room(false)?,
+            None => self.check_room_for_token(space_id)?,
         }
         let mut item = requested.clone();
         item.insert(EXPIRY.into(), Value::Number(Number::from(self.expiry_of_new_token() as i64)));
         Ok(item)
+    }
+
+    /// SDKs also give a token to a transaction that only deletes, so tokens have some space however full the part is.
+    fn check_room_for_token(&self, space_id: u64) -> Reply<()> {
+        let Err(refusal) = self.check_room(false) else { return Ok(()) };
+        let tokens = self.get(TALLIES, &space_id)?.unwrap_or_default().size;
+        if tokens.weight() < self.context.room.quota_bytes / QUOTA_PART_OF_TOKENS { Ok(()) } else { Err(refusal) }
     }
 
     /// The dates of two parts may differ, so tokens travel with the time of the clock.

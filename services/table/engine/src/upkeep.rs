@@ -52,8 +52,7 @@ impl Part<'_> {
         let rest = Interval { from: behind(last), to: interval.to.clone() };
         let next = self.list(DATA, &rest.span_in(table.space.id), 1)?.pop();
         for ((_, position), item) in items {
-            // Expiry is a way out of a full store, so its rows do not count as growth.
-            if !self.has_budget() || self.check_room(false).is_err() {
+            if !self.has_budget() || !self.has_room_for_filling() {
                 return Ok(Interval { to: position, ..interval });
             }
             let rows = DerivedRows::of(table, former_version + 1..=u64::MAX, &position, Some(&item.unpack()?));

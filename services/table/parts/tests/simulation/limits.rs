@@ -12,7 +12,7 @@ use crate::moves::{give_all, id_on};
 use crate::run;
 use crate::tables::{
     SERVER, all_ids, assert_at_rest, create, definition, delete, enable_expiry, global_index, key, local_index, number,
-    put_long, set_indexes,
+    put, put_long, set_indexes,
 };
 use crate::world::{Map, QUOTA_BYTES, SECOND, World};
 
@@ -58,6 +58,24 @@ fn a_full_part_reads_and_deletes_and_then_takes_items_again() {
         world.state().volumes[0].room.are_disks_full = true;
         world.client().write(SERVER, &table, delete(1)).await.unwrap();
         client.delete_table(SERVER, "a").await.unwrap();
+    });
+}
+
+#[test]
+fn expiry_that_is_enabled_in_a_full_part_leaves_it_the_space_for_updates() {
+    run(async {
+        let world = World::start(1, 1).await;
+        let client = world.client();
+        let table = create(&client, "a", Vec::new()).await;
+        world.state().volumes[0].room.quota_bytes = 40_000;
+        let item = |id| put(id, &[("e", number(4_000_000_000))]);
+        let mut count = 0;
+        while client.write(SERVER, &table, item(count)).await.is_ok() {
+            count += 1;
+        }
+        let table = enable_expiry(&client, "a").await.unwrap();
+        sleep(60 * SECOND).await;
+        client.write(SERVER, &table, item(0)).await.unwrap();
     });
 }
 
@@ -274,6 +292,29 @@ fn an_overfull_part_coordinates_reads_deletions_and_repetitions() {
         transact(Write::new(key(1), Change::Get), None).await.unwrap();
         transact(delete(1), None).await.unwrap();
         assert!(matches!(transact(put_long(2, 1), None).await, Err(Error::Full(_))));
+    });
+}
+
+#[test]
+fn an_overfull_part_has_a_limited_space_for_the_tokens_of_deletions() {
+    run(async {
+        let world = World::start(1, 1).await;
+        let client = world.client();
+        let table = create(&client, "a", Vec::new()).await;
+        for id in 0..3 {
+            client.write(SERVER, &table, put_long(id, 100_000)).await.unwrap();
+        }
+        world.state().volumes[0].room.quota_bytes = 8000;
+        let transact =
+            async |write, token: &str| client.transact(SERVER, vec![(table.clone(), write)], Some(token)).await;
+        transact(delete(0), "first").await.unwrap();
+        let mut refusals = Vec::new();
+        for number in 0..30 {
+            refusals.extend(transact(delete(0), &format!("token {number}")).await.err());
+        }
+        assert!(matches!(refusals[..], [Error::Full(_), ..]), "{refusals:?}");
+        sleep(700 * SECOND).await;
+        transact(delete(1), "after the others have expired").await.unwrap();
     });
 }
 

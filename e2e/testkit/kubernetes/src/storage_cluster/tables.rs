@@ -73,7 +73,8 @@ impl State {
         let mut key = request.key.unwrap();
         let new_secret = format!("{}-{}", request.volume_id, self.server_changes);
         let keys = &mut self.changed(&request.volume_id)?.tables.keys;
-        if request.imported && keys.values().any(|other| other.id == key.id && other.name != key.name) {
+        // The keys that this simulation generates have no identifiers.
+        if !key.id.is_empty() && keys.values().any(|other| other.id == key.id && other.name != key.name) {
             return Err(Status::already_exists("another key has this identifier"));
         }
         if !request.imported {

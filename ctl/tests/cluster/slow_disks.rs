@@ -61,3 +61,14 @@ fn a_group_snapshot_waits_for_a_slow_disk() {
     cluster.leader("v");
     cluster.must(&["snapshot", "create-group", "g", "v"]);
 }
+
+#[test]
+fn a_keyspace_is_opened_although_each_flush_takes_seconds() {
+    let mut cluster = Cluster::start_with_disks("4GiB", &["--nodes", "1", "--serve=etcd"], &[]);
+    let openings = |cluster: &Cluster| cluster.log("keyspaces-0").matches("serving a volume").count();
+    wait_for("the keyspace is served", || (openings(&cluster) > 0).then_some(()));
+    let former_openings = openings(&cluster);
+    cluster.restart(&["--serve=etcd", "--device-fault", "slow ms=3500 on=flush"], None);
+    wait_for("the keyspace is served again", || (openings(&cluster) > former_openings).then_some(()));
+    assert!(cluster.must(&["keyspace", "list"]).contains("ready"));
+}

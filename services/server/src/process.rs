@@ -17,6 +17,10 @@ use crate::server::Server;
 
 /// 0.4 s of silence. A take-over by mistake costs a pause of as much again.
 const PATIENCE: u32 = 4;
+/// Both outlast slow disks and full links, where an attempt that begins again only adds load: it opens another session, and
+/// reads the journal anew. A failover waits for neither, since a volume is closed when its epoch ends or its leader is silent.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Each index can block about a dozen while it waits for its volume.
 const BLOCKING_THREADS_MAX: usize = 8192;
 
@@ -55,9 +59,9 @@ async fn start<T>(config: Config, heartbeats: &Handle) -> Result<(Server<T>, Lis
     let listeners = Listeners { api: listen(config.listen)?, probes: config.http.map(listen).transpose()? };
     let volumes = Volumes::start(holdfast_attach_handle::Config {
         peers: PeersConfig { holder: config.pool.into(), identity: config.identity(), cluster: None, sockets: None },
-        attach_timeout: Duration::from_secs(3),
+        attach_timeout: ATTACH_TIMEOUT,
         close_timeout: Duration::from_millis(200),
-        request_timeout: Some(Duration::from_secs(15)),
+        request_timeout: Some(REQUEST_TIMEOUT),
     })?;
     let standby = holdfast_daemon_standby::Config {
         pool: config.pool,

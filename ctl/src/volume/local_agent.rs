@@ -1,6 +1,7 @@
 //! The agents of this host that attach volumes of a cluster of `dev up`: started when they are needed, and asked over
 //! their control sockets.
 
+use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
@@ -76,7 +77,7 @@ pub fn call_agent(dir: &Path, agent: &str, command: Value) -> Result<Value> {
 /// Starts the agent as a daemon if none is running.
 pub fn ensure_agent(dir: &Path, agent: &str) -> Result<()> {
     let socket = control_socket(dir, agent);
-    if UnixStream::connect(&socket).is_ok() {
+    if is_running(&socket) {
         return Ok(());
     }
     ensure!(
@@ -98,6 +99,17 @@ pub fn ensure_agent(dir: &Path, agent: &str) -> Result<()> {
         std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
+}
+
+/// An agent that was just killed still takes connections, until the kernel has closed its files.
+fn is_running(socket: &Path) -> bool {
+    match holdfast_attach_control::call::<Value>(socket, json!({ "command": "status" }), Duration::from_secs(1)) {
+        Err(CallError::Unreachable { .. }) => false,
+        Err(CallError::Silent(error)) => {
+            !matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof)
+        }
+        _ => true,
+    }
 }
 
 /// Starts the agent under a supervisor that restarts it immediately if it dies. Until then, every process that reads

@@ -145,7 +145,11 @@ impl<C: Command> Raft<C> {
     /// committed.
     pub fn propose(&mut self, now: Timestamp, liveness: &mut dyn Liveness, command: C) -> Result<LogIndex, Refusal> {
         self.now = now;
-        self.must_lead(liveness)?;
+        match self.must_lead(liveness) {
+            // A quorum commits the entry, not the lease, and late answers renew none.
+            Err(Refusal::NoLease) if self.is_quorum_congested(liveness) => {}
+            outcome => outcome?,
+        }
         if let State::Leader(leading) = &mut self.state
             && !leading.pace.admits(now)
         {
@@ -361,14 +365,12 @@ impl<C: Command> Raft<C> {
             && !bugs::BUSY_LINK_ENDS_LEADERSHIP.is_planted()
     }
 
-    /// Whether a quorum needs nodes that answer late, and entries are on the way to them that a successor would send again.
-    /// Without a lease this leader adds none. If the delay outlasts them, another replica may have better links.
+    /// Whether a quorum needs nodes that answer late. A successor may have no better links, and its clients would send all
+    /// their writes again.
     fn is_quorum_congested(&self, liveness: &dyn Liveness) -> bool {
         let State::Leader(leading) = &self.state else { return false };
-        let answers_late = |voter| {
-            let has_in_flight = leading.peers.get(&voter).is_some_and(|progress| progress.has_in_flight());
-            has_in_flight && liveness.is_congested(voter) && !liveness.is_suspected(voter)
-        };
+        let answers_late =
+            |voter| leading.peers.contains_key(&voter) && liveness.is_congested(voter) && !liveness.is_suspected(voter);
         leading.peers.keys().any(|peer| answers_late(*peer))
             && self.configuration().agreed(|voter| answers_late(voter) || self.will_support(liveness, voter))
     }

@@ -155,23 +155,32 @@ fn congested_leader() -> Bench {
     }
     for _ in 0..60 {
         assert!(!pass_congested_second(&mut bench));
-        assert_eq!(bench.propose(5), Err(Refusal::NoLease));
+        bench.propose(5).unwrap();
     }
     bench
 }
 
 #[test]
-fn a_leader_steps_down_if_its_link_stays_late_without_its_entries_or_for_minutes() {
-    for (have_arrived, seconds) in [(true, 3), (false, 70)] {
-        let mut bench = congested_leader();
-        if have_arrived {
-            bench.acknowledge(2, 2, 4, 2);
-        }
-        for _ in 0..seconds {
-            pass_congested_second(&mut bench);
-        }
-        assert_ne!(bench.standing(), Standing::Leader, "{have_arrived}");
+fn a_leader_steps_down_if_its_link_stays_late_for_minutes() {
+    let mut bench = congested_leader();
+    for _ in 0..70 {
+        pass_congested_second(&mut bench);
     }
+    assert_ne!(bench.standing(), Standing::Leader);
+}
+
+#[test]
+fn a_congested_leader_commits_without_a_lease_and_stays_when_its_entries_have_arrived() {
+    let mut bench = congested_leader();
+    let LogIndex(last) = bench.propose(6).unwrap();
+    bench.flush();
+    assert!(bench.committed() < last);
+    bench.acknowledge(2, 2, last, last);
+    assert_eq!(bench.committed(), last);
+    for _ in 0..10 {
+        pass_congested_second(&mut bench);
+    }
+    assert_eq!(bench.standing(), Standing::Leader);
 }
 
 #[test]
@@ -213,7 +222,7 @@ fn a_leader_outlasts_congestion_of_a_part_of_its_quorum() {
         bench.node.pairs.on_reply(node(2), late_heartbeat.unwrap(), SUPPORT);
         bench.promise(2);
         if second >= 5 {
-            assert_eq!(bench.propose(4), Err(Refusal::NoLease));
+            bench.propose(4).unwrap();
         }
     }
 }

@@ -33,6 +33,21 @@ fn a_leader_whose_link_has_a_long_delay_hands_over_and_is_named() {
     }
 }
 
+/// The delay is beyond any lease, and begins while the leader is idle, so it is taken for congestion before it deposes anybody.
+#[test]
+fn a_leader_that_gets_only_late_answers_serves_and_is_replaced() {
+    let mut cluster = Cluster::new();
+    let slow = cluster.leader().unwrap();
+    let mut host = Host::attach(&cluster, &[0, 1, 2]);
+    host.write_for(&mut cluster, 1);
+    cluster.pass(Duration::from_secs(2));
+    cluster.slow_link = Some(SlowLink { node: slow, delay: Duration::from_millis(180), per_kib: Duration::ZERO });
+    cluster.pass(Duration::from_secs(5));
+    assert!(host.write_for(&mut cluster, 2) > 0);
+    host.write_for(&mut cluster, 18);
+    assert_ne!(cluster.leader().unwrap(), slow);
+}
+
 /// The writes in flight need longer than one transfer may take.
 #[test]
 fn a_leader_whose_link_is_narrow_hands_over_and_is_named() {

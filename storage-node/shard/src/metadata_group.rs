@@ -57,7 +57,7 @@ enum Read {
         token: u64,
         new: Box<NewVolume>,
     },
-    /// Sends due intents. Only a leader with a valid lease may instruct nodes.
+    /// Sends due intents. Only a leader that a lease or a round has confirmed may instruct nodes.
     Intents,
 }
 

@@ -145,11 +145,7 @@ impl<C: Command> Raft<C> {
     /// committed.
     pub fn propose(&mut self, now: Timestamp, liveness: &mut dyn Liveness, command: C) -> Result<LogIndex, Refusal> {
         self.now = now;
-        match self.must_lead(liveness) {
-            // A quorum commits the entry, not the lease, and late answers renew none.
-            Err(Refusal::NoLease) if self.is_quorum_congested(liveness) => {}
-            outcome => outcome?,
-        }
+        self.must_lead(liveness)?;
         if let State::Leader(leading) = &mut self.state
             && !leading.pace.admits(now)
         {
@@ -549,7 +545,10 @@ impl<C: Command> Raft<C> {
         }
         if !self.lease_holds(liveness) {
             self.seek_quorum();
-            return Err(Refusal::NoLease);
+            // Late answers renew no lease, and still commit entries.
+            if !self.is_quorum_congested(liveness) {
+                return Err(Refusal::NoLease);
+            }
         }
         Ok(())
     }

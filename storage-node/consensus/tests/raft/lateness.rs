@@ -8,7 +8,7 @@ use holdfast_types::log::{LogIndex, Position, Term};
 use holdfast_types::support::SupportEpoch;
 
 use crate::cluster::bench::{Bench, SUPPORT};
-use crate::cluster::{LEASE, Number, node, replica};
+use crate::cluster::{LEASE, Number, configuration, node, replica};
 
 const GRANTED: MessageBody<Number> = MessageBody::VoteReply { pre: false, granted: true };
 
@@ -181,6 +181,15 @@ fn a_congested_leader_commits_without_a_lease_and_stays_when_its_entries_have_ar
         pass_congested_second(&mut bench);
     }
     assert_eq!(bench.standing(), Standing::Leader);
+}
+
+/// The first snapshot of a volume waits for such a change, and the writes wait behind it.
+#[test]
+fn a_congested_leader_changes_its_configuration() {
+    let mut bench = congested_leader();
+    let now = bench.now;
+    let with_learner = configuration(&[1, 2], &[3]);
+    bench.node.call(|raft, liveness| raft.propose_configuration(now, liveness, with_learner)).unwrap();
 }
 
 #[test]

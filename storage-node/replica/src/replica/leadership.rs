@@ -174,7 +174,7 @@ impl<S: StateMachine> Replica<S> {
         matches!(result, Ok(()) | Err(Refusal::Transferring))
     }
 
-    /// This replica is not the leader, or has no lease.
+    /// This replica is not the leader, or has no lease although its links are not congested.
     pub fn propose(&mut self, context: &mut Context<'_>, command: LogCommand) -> Result<Position, Refusal> {
         if self.stopped.is_some() {
             return Err(Refusal::NotLeader { leader: None });

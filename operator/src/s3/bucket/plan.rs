@@ -40,8 +40,13 @@ pub fn serve(plan: &mut Plan<'_, BucketClaim>, observed: &Observed) -> Planned<B
     let store = observed.store.as_ref().ok_or_else(missing)?;
     check_admission(claim, store, observed)?;
     let served = observed.served.as_ref()?;
-    // First, so that no key can keep itself by a change of the bucket that makes the next call fail.
     let desired = objects::keys(claim);
+    let existing = || desired.iter().filter(|key| stored_key(key, served).is_some());
+    if let (Some(_), Ok(secrets)) = (own_settings(plan, served), &observed.secrets) {
+        let calls = existing().filter_map(|key| put_key(claim, key, served, secrets));
+        plan.rotate(calls.filter(|call| matches!(call, Call::PutKey { imported: true, .. })));
+    }
+    // First, so that no key can keep itself by a change of the bucket that makes the next call fail.
     // The credentials of a removed key `default` must not become those of the owner, which has the same name.
     let would_become_owner = |key: &v1::AccessKey| {
         claim.spec.keys.is_empty()
@@ -55,11 +60,7 @@ pub fn serve(plan: &mut Plan<'_, BucketClaim>, observed: &Observed) -> Planned<B
     plan.call(former.map(|key| Call::DeleteKey(key.name.clone())))?;
     if let Some(present) = own_settings(plan, served) {
         // Rights are withdrawn by calls that do nothing else, so that no refused import or setting keeps them.
-        let existing = || desired.iter().filter(|key| stored_key(key, served).is_some());
         put_keys(plan, existing(), served, &Secrets::new())?;
-        if let Ok(secrets) = &observed.secrets {
-            plan.rotate(existing().filter_map(|key| put_key(claim, key, served, secrets)));
-        }
         withdraw_public_access(plan, present)?;
     }
     bucket(plan, served)?;

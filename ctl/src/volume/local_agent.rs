@@ -3,7 +3,6 @@
 
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -87,7 +86,7 @@ pub fn ensure_agent(dir: &Path, agent: &str) -> Result<()> {
     let home = agent_dir(dir, agent);
     let mut started = if is_supervised(&home) { None } else { Some(start_agent(dir, agent)?) };
     let until = Instant::now() + AGENT_WITHIN;
-    while UnixStream::connect(&socket).is_err() {
+    while !is_running(&socket) {
         if let Some(status) = started.as_mut().and_then(|child| child.try_wait().transpose()).transpose()? {
             bail!("the agent exited immediately ({status}): see {}", home.join("agent.log").display());
         }

@@ -11,6 +11,7 @@ use holdfast_attach_peers::{AttachMode, NodeAddress};
 use holdfast_daemon_standby::OFFER_STANDS;
 use holdfast_wire_api::v1;
 
+use crate::process::ATTACH_TIMEOUT;
 use crate::route::Route;
 use crate::server::Server;
 
@@ -19,7 +20,7 @@ const PAUSES: Range<Duration> = Duration::from_millis(125)..Duration::from_secs(
 /// A holder that was replaced fails before it learns that. So only a failure after this pause is reported.
 const REPORTED_FROM: Duration = Duration::from_millis(500);
 /// A volume that was open for this long has its earlier failures forgotten.
-const STABLE_AFTER: Duration = Duration::from_secs(90);
+const STABLE_AFTER: Duration = Duration::from_secs(180);
 
 /// A volume that this server holds. Dropping it closes the volume.
 pub struct Attached<'a, T> {
@@ -73,12 +74,14 @@ impl<T> Server<T> {
                 continue;
             };
             let attempt = async {
-                let Err(error) = match self.attach(route, &volume).await {
+                let attached = self.attach(route, &volume).await;
+                let has_timed_out = attached.is_err() && began.elapsed() >= ATTACH_TIMEOUT;
+                let Err(error) = match attached {
                     Ok(attached) => hold(attached).await,
                     Err(error) => Err(error),
                 };
                 pause = if began.elapsed() >= STABLE_AFTER { PAUSES.start } else { PAUSES.end.min(2 * pause) };
-                if pause > REPORTED_FROM {
+                if pause > REPORTED_FROM || has_timed_out {
                     self.report_failure(route, &format!("{error:#}"));
                 } else {
                     tracing::warn!(volume = volume.name, "closed a volume: {error:#}");

@@ -155,7 +155,7 @@ fn congested_leader() -> Bench {
     }
     for _ in 0..60 {
         assert!(!pass_congested_second(&mut bench));
-        bench.propose(5).unwrap();
+        assert!(bench.propose(5).is_ok());
     }
     bench
 }

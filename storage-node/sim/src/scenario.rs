@@ -1,5 +1,5 @@
 //! The run of one seed: a cluster is bootstrapped, works while faults occur, and is healed; then everything is read and
-//! compared. Some clusters then have to work on disks that stay slow.
+//! compared. Some clusters then have to work on links that are all late, or on disks that stay slow.
 //!
 //! This file has the course of a run. The modules below have what the seed chooses, the cluster, the checks at the end,
 //! and what the run has shown.
@@ -8,6 +8,7 @@ mod balance;
 mod checks;
 mod choice;
 mod cluster;
+mod congestion;
 mod content;
 mod diagnosis;
 mod evidence;
@@ -22,6 +23,7 @@ use holdfast_types::time::Timestamp;
 
 use crate::disk::SectorFault;
 use crate::faults::FaultKind;
+use crate::scenario::congestion::Congestion;
 use crate::scenario::slowness::Slowness;
 use crate::world::{Failure, Timer, World};
 
@@ -30,7 +32,7 @@ pub const OPERATIONS_MIN: u64 = 2_000;
 pub const FAULTS_MIN: u64 = 3;
 
 /// Events that must occur in some of many seeds; otherwise the success of these seeds proves little.
-pub const MARKS: [&str; 38] = [
+pub const MARKS: [&str; 39] = [
     "a second leader",
     "a restart",
     "a checkpoint",
@@ -65,6 +67,7 @@ pub const MARKS: [&str; 38] = [
     "a leader succeeded although its request was lost",
     "volumes serving beside a lost disk",
     "a disk replaced after its clock was ahead",
+    "progress while all links are late",
     "progress while disks stay slow",
     "an election waiting for doubtful entries",
     "a move of the balancer",
@@ -132,6 +135,9 @@ pub fn run(seed: u64, options: Options) -> Result<Report, Failure> {
     scenario.compare()?;
     scenario.repaired()?;
     scenario.compare_content()?;
+    if let Some(congestion) = Congestion::choose(seed) {
+        scenario.work_on_late_links(congestion)?;
+    }
     if let Some(slowness) = Slowness::choose(seed) {
         scenario.work_on_slow_disks(slowness)?;
     }

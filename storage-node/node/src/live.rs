@@ -270,7 +270,11 @@ impl Live {
                 self.router.on_frame(&mut self.sockets, now, connection, Encoded { kind, meta, payload });
             }
             TransportEvent::Closed { connection, reason, .. } => {
-                self.sockets.peers.on_closed(connection, &reason, now);
+                if self.router.is_unconfirmed_side(connection) {
+                    tracing::info!(%connection, %reason, "a side connection has ended unused; the main one carries its data");
+                } else {
+                    self.sockets.peers.on_closed(connection, &reason, now);
+                }
                 self.router.on_closed(&mut self.sockets, connection);
             }
             // Every turn fills the connections that have space.

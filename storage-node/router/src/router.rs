@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! 1. Nothing is kept of a connection that has ended, whichever end has closed it.
-//! 2. A node has at most one main connection: the newest. That and its side connections end together.
+//! 2. A node has at most one main connection: the newest. That and its side connections end together, except
+//!    for a side connection that the node has not confirmed.
 //! 3. Overload closes no connection whose other end reads.
 //! 4. The Raft messages to one replica keep their order on a connection, in whichever class they travel.
 
@@ -32,7 +33,7 @@ use crate::bugs;
 use crate::client_queue::ClientQueue;
 use crate::held_heartbeats::HeldHeartbeats;
 use crate::network::{Class, CloseCause, Network};
-use crate::peer::{Link, Peer};
+use crate::peer::{Link, MAIN, Peer};
 use crate::peer_queue::PeerQueue;
 use crate::routes::Routes;
 
@@ -224,8 +225,29 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
         self.assert_invariants();
     }
 
+    /// Whether the node stays connected if this connection ends.
+    pub fn is_unconfirmed_side(&self, connection: C) -> bool {
+        self.unconfirmed_side(connection).is_some()
+    }
+
     /// The connection need not be known.
     pub fn on_closed(&mut self, network: &mut impl Network<Connection = C>, connection: C) {
+        let Some((node, side)) = self.unconfirmed_side(connection) else { return self.end(network, connection) };
+        // This end has sent nothing on it. If the other end has, that one ends all connections.
+        self.remotes.remove(&connection);
+        self.peers.get_mut(&node).expect("the node is connected").links.remove(&side);
+        self.assert_invariants();
+    }
+
+    fn unconfirmed_side(&self, connection: C) -> Option<(NodeId, u8)> {
+        let Remote::Node(node) = *self.remotes.get(&connection)? else { return None };
+        let peer = &self.peers[&node];
+        let (side, _) = peer.links.iter().find(|(_, link)| link.connection == connection)?;
+        (*side != MAIN && !peer.confirmed_sides.contains(side)).then_some((node, *side))
+    }
+
+    /// Forgets the other end of this connection, and closes its further ones.
+    fn end(&mut self, network: &mut impl Network<Connection = C>, connection: C) {
         match self.remotes.remove(&connection) {
             Some(Remote::Node(node)) => {
                 let peer = self.remove_peer(node).expect("the node is connected");
@@ -368,7 +390,7 @@ impl<C: Copy + Ord + std::fmt::Debug> Router<C> {
     fn close(&mut self, network: &mut impl Network<Connection = C>, connection: C, cause: CloseCause) {
         network.close(connection, cause);
         if !bugs::CLOSED_CONNECTION_KEPT.is_planted() {
-            self.on_closed(network, connection);
+            self.end(network, connection);
         }
     }
 

@@ -109,6 +109,7 @@ fn the_connections_to_a_node_end_together() {
     for (ended, other) in [(MAIN, SIDE), (SIDE, MAIN)] {
         let Node { mut router, mut record } = Node::with_peer(PROTOCOL_VERSION);
         router.on_side_connected(&mut record, SIDE, PEER, DISK);
+        router.on_frame(&mut record, Timestamp::ZERO, MAIN, SideOpened(DISK.get()).encode());
         router.on_closed(&mut record, ended);
         router.on_frame(&mut record, Timestamp::ZERO, other, raft_message(1, 0).encode());
         let are_closes: Vec<bool> =
@@ -121,6 +122,19 @@ fn the_connections_to_a_node_end_together() {
     router.on_side_connected(&mut record, SIDE, PEER, DISK);
     router.on_node_connected(&mut record, 12, PEER, PROTOCOL_VERSION);
     assert_eq!(record.closed, [MAIN, SIDE]);
+}
+
+/// The peer refuses one that comes from another address than the main connection, as behind a pool of NAT addresses.
+#[test]
+fn a_side_connection_that_the_peer_refuses_ends_alone() {
+    let mut node = Node::with_peer(PROTOCOL_VERSION);
+    node.router.on_side_connected(&mut node.record, SIDE, PEER, DISK);
+    node.router.on_closed(&mut node.record, SIDE);
+    assert_eq!(node.record.closed, [0; 0]);
+    assert_eq!(node.router.take_deliveries().count(), 0);
+    // A confirmation that was under way changes nothing.
+    node.router.on_frame(&mut node.record, Timestamp::ZERO, MAIN, SideOpened(DISK.get()).encode());
+    assert_eq!(node.send(DISK.get(), raft_message(1, 0)), [MAIN]);
 }
 
 #[test]

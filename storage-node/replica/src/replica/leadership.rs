@@ -252,7 +252,7 @@ impl<S: StateMachine> Replica<S> {
     /// Brings the group, which this replica must lead, one step closer to having exactly these voters. The caller
     /// repeats the call until it returns [`Change::Done`]; only one change runs at a time, regardless of the caller.
     ///
-    /// This replica is not the leader, or has no lease.
+    /// This replica is not the leader, or has no lease although its links are not congested.
     pub fn change_configuration(&mut self, context: &mut Context<'_>, voters: &Directory) -> Result<Change, Refusal> {
         if self.stopped.is_some() || !self.raft.is_leader() {
             return Err(Refusal::NotLeader { leader: self.raft.leader() });
@@ -284,8 +284,9 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// As [`Replica::change_configuration`] with the former voters, and with proof that no other replica leads. `None`: it
-    /// is too late, because `new` has a vote. The caller must serve, or another log might hold a later configuration.
+    /// As [`Replica::change_configuration`] with the former voters. `None`: it is too late, because `new` has a vote. That and
+    /// [`Change::Done`] need a lease, and the caller must serve, or another log might hold a later configuration. The steps
+    /// need none: the rebuild of `new` may be what congests the links.
     pub fn cancel_change(
         &mut self,
         context: &mut Context<'_>,
@@ -294,13 +295,12 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<Option<Change>, Refusal> {
         let mut has_lease = false;
         self.call(context, |raft, now, view| has_lease = raft.has_lease(now, view));
-        if !has_lease {
+        let is_too_late = self.raft.is_configuration_final() && self.raft.configuration().is_voter(new);
+        let change = if is_too_late { None } else { Some(self.change_configuration(context, former_voters)?) };
+        if !has_lease && matches!(change, None | Some(Change::Done)) {
             return Err(Refusal::NoLease);
         }
-        if self.raft.is_configuration_final() && self.raft.configuration().is_voter(new) {
-            return Ok(None);
-        }
-        self.change_configuration(context, former_voters).map(Some)
+        Ok(change)
     }
 
     /// The disk stalls or the process shuts down: if this replica leads, transfers the leadership to the voter with the

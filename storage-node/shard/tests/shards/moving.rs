@@ -12,7 +12,7 @@ use holdfast_types::id::{GroupId, ReplicaId};
 use crate::pairs::{plan_loss, run_turns};
 use crate::replacing::{cluster_of, create_ready_volume, holders, wait_for_catalogue, wait_until_nothing_is_replaced};
 use crate::snapshots::Writer;
-use crate::world::{Cluster, node};
+use crate::world::{Cluster, SlowLink, node};
 
 const NEW_REPLICA: ReplicaId = ReplicaId::from_bytes([150; 16]).unwrap();
 
@@ -60,6 +60,28 @@ fn a_cancellation_at_any_moment_leaves_the_group_with_the_members_of_the_catalog
         let too_late: Vec<u64> = too_late.take(8).collect();
         assert!(too_late.len() == 8 && too_late[0] > 1, "both ends must occur: {too_late:?}");
     }
+}
+
+/// The rebuild of the new replica may be what fills the link.
+#[test]
+fn a_leader_without_a_lease_removes_the_new_replica_of_a_cancelled_move() {
+    let (mut cluster, _) = written_volume(2);
+    let volume = cluster.volume;
+    let has_new_replica = |cluster: &Cluster| {
+        let members = cluster.shards[1].report().volumes[0].replica.members.clone();
+        members.iter().any(|member| member.replica == NEW_REPLICA)
+    };
+    move_from_first_to_last_node(&mut cluster);
+    cluster.one_message_per_turn = true;
+    cluster.run_until("the new replica is a learner", has_new_replica);
+    cluster.one_message_per_turn = false;
+    cluster.cut_off = Some(3);
+    cluster.slow_link = Some(SlowLink { node: 1, delay: Duration::from_millis(180), per_kib: Duration::ZERO });
+    cluster.pass(Duration::from_secs(10));
+    assert!(has_new_replica(&cluster));
+    cluster.change(Command::CancelMove(NewReplica { volume, replica: NEW_REPLICA }));
+    cluster.pass(Duration::from_secs(10));
+    assert!(!has_new_replica(&cluster));
 }
 
 #[cfg(debug_assertions)]

@@ -38,9 +38,12 @@ impl Worker {
         let instance = Instance(u128::from_le_bytes(random()?));
         let token = self.token_next;
         let record = self.shared.records().get(&id).copied();
+        // A node keeps only the last of the addresses that differ from its known one, and those of the caller are the newest.
+        let reached = named.iter().filter_map(|node| self.shared.reached_address(*node));
+        let addresses: Vec<_> = reached.chain(spec.nodes.clone()).collect();
         let (volumes, mut context) = self.lend(now);
         volumes.insert(id, Volume::start(spec, record, instance, token, &mut context)?);
-        for entry in named.iter().filter_map(|node| self.shared.reached_address(*node)) {
+        for entry in addresses {
             self.peers.also_try(now, entry);
         }
         self.shared.records().remove(&id);

@@ -3,11 +3,12 @@
 
 mod host;
 
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::net::UnixListener;
 use std::time::Instant;
 
 use holdfast_attach_agent::{Agent, AgentError, RecordError, SocketError};
-use holdfast_attach_control::VolumeState;
+use holdfast_attach_control::{VolumeState, VolumeStatus};
 use holdfast_testkit_replicas::{Cluster, SIZE, volume};
 use holdfast_wire_protocol::socket_name;
 use serde_json::json;
@@ -109,6 +110,56 @@ fn the_address_at_which_one_thread_has_reached_a_node_helps_the_others() {
 #[test]
 fn the_address_at_which_one_thread_has_reached_a_node_helps_a_later_volume() {
     attach_with_outdated_addresses(false);
+}
+
+#[test]
+fn an_address_that_was_reached_earlier_does_not_displace_that_of_a_new_volume() {
+    let cluster = Cluster::start();
+    cluster.lead(None, false);
+    let mut host = Host::new();
+    host.start(&cluster, false);
+    let present = host.spec(&cluster, "attach");
+    let spec_at = |number: u8, address: &dyn Fn(&str) -> String| {
+        let mut spec = present.clone();
+        spec["volume"] = json!(holdfast_types::id::VolumeId::from_bytes([number; 16]));
+        spec["nbd_socket"] = json!(host.path(&format!("volume-{number}.sock")));
+        for entry in spec["nodes"].as_array_mut().unwrap() {
+            entry["address"] = json!(address(entry["address"].as_str().unwrap()));
+        }
+        spec
+    };
+    let oldest = |_: &str| format!("unix:{}", host.path("oldest.sock").display());
+    // The two threads get the volumes in turn, so the second one knows three addresses of each node.
+    let specs = [spec_at(0xE1, &forward_once), spec_at(0xE2, &oldest), spec_at(0xE3, &oldest), present.clone()];
+    let mut control = host.control();
+    for (spec, can_connect) in specs.into_iter().zip([true, false, true, true]) {
+        let answer = control.command(json!({ "command": "attach", "volume": spec, "wait_ms": 0 }));
+        assert_eq!(answer.unwrap_err().0, "pending");
+        let is_connected = |volume: &VolumeStatus| {
+            json!(volume.volume) == spec["volume"] && volume.nodes.iter().all(|node| node.connected)
+        };
+        let start = Instant::now();
+        while can_connect && !control.status().iter().any(is_connected) {
+            assert!(start.elapsed() < HANG, "a volume does not find its nodes");
+        }
+    }
+}
+
+/// Returns an address that leads to `target` for one connection.
+fn forward_once(target: &str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let server = TcpStream::connect(target).unwrap();
+    std::thread::spawn(move || {
+        let (client, _) = listener.accept().unwrap();
+        drop(listener);
+        std::thread::scope(|scope| {
+            for (mut from, mut to) in [(&client, &server), (&server, &client)] {
+                scope.spawn(move || std::io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Both)));
+            }
+        });
+    });
+    address
 }
 
 /// Of two volumes on different threads, one has wrong addresses for the nodes of both.

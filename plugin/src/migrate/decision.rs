@@ -42,6 +42,8 @@ pub enum Pass {
 pub struct State {
     pub phase: Phase,
     pub claim: Option<Claim>,
+    /// Whether the claim has a finalizer besides that of every claim, as while a snapshot of it is taken.
+    pub is_claim_kept: bool,
     pub temporary_claim: Option<Claim>,
     pub source: Volume,
     /// The volume of the verified copy, from the phase `Switching` on.
@@ -148,6 +150,8 @@ pub enum Wait {
     ApplicationStopped,
     ApplicationReady,
     TemporaryClaimDeleted,
+    /// A deletion cannot be undone, so it would keep the application stopped for as long as the finalizer stays.
+    FinalizerRemoved,
     ClaimDeleted,
     ClaimBound,
     /// Somebody else has created a claim of this name with another volume, which may have data.
@@ -197,7 +201,9 @@ impl Fence {
 
 pub fn next_step(state: &State) -> Next {
     let next = match state.phase {
-        Phase::Copying => check_claims(state).or_else(|| copy_beside_application(state)),
+        Phase::Copying => {
+            check_claims(state).or_else(|| copy_beside_application(state)).or_else(|| await_finalizer(state))
+        }
         Phase::Stopping => check_claims(state).or_else(|| copy_alone(state)),
         Phase::Switching => switch(state),
         Phase::Finishing => finish(state),
@@ -314,12 +320,16 @@ fn bind_claim(state: &State, side: Side, volume: Volume) -> Option<Next> {
     Some(match state.claim {
         Some(claim) if claim.is_deleted => Next::Wait(Wait::ClaimDeleted),
         Some(Claim { volume: None, .. }) => Next::Wait(Wait::ForeignClaimDeleted),
-        Some(claim) if claim.volume != Some(side) => Next::Do(Step::DeleteClaim),
+        Some(claim) if claim.volume != Some(side) => await_finalizer(state).unwrap_or(Next::Do(Step::DeleteClaim)),
         _ if volume.binding == Binding::Other => Next::Do(Step::Reserve(side)),
         None => Next::Do(Step::CreateClaim(side)),
         Some(claim) if !claim.is_bound => Next::Wait(Wait::ClaimBound),
         Some(_) => return None,
     })
+}
+
+fn await_finalizer(state: &State) -> Option<Next> {
+    (state.is_claim_kept && !bugs::FINALIZER_IGNORED.is_planted()).then_some(Next::Wait(Wait::FinalizerRemoved))
 }
 
 fn admit_application(state: &State) -> Option<Next> {

@@ -14,6 +14,11 @@ use super::record::{MIGRATION, Record};
 use crate::kubernetes::{Outcome, dry_run};
 
 pub const RETAIN: &str = "Retain";
+/// The finalizer that every claim has.
+pub const PROTECTION: &str = "kubernetes.io/pvc-protection";
+/// Controllers that do not create a deleted pod again. A Node owns the copies of static pods; the others, which are those of
+/// Kubernetes, Tekton, Argo and KubeVirt, take the deletion for a failure.
+const UNREPLACING_KINDS: [&str; 5] = ["Node", "Job", "TaskRun", "Workflow", "VirtualMachineInstance"];
 
 #[derive(Clone)]
 pub struct Apis {
@@ -115,6 +120,7 @@ impl Observation {
         State {
             phase: record.phase.clone(),
             claim: self.claim.as_ref().map(|claim| self.state_of_claim(claim)),
+            is_claim_kept: self.claim.as_ref().and_then(foreign_finalizer).is_some(),
             temporary_claim: self.temporary_claim.as_ref().map(|claim| self.state_of_claim(claim)),
             source: self.state_of_volume(&self.source, &record.source_policy),
             target: target.map(|(volume, target)| self.state_of_volume(volume, &target.policy)),
@@ -163,8 +169,7 @@ pub fn application_pod(pod: &Pod) -> ApplicationPod {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     ApplicationPod {
         name: pod.name_any(),
-        // A Job counts a deleted pod as a failure, and a Node owns the copies of static pods.
-        is_replaced: controller_of(pod).is_some_and(|owner| !matches!(owner.kind.as_str(), "Job" | "Node")),
+        is_replaced: controller_of(pod).is_some_and(|owner| !UNREPLACING_KINDS.contains(&owner.kind.as_str())),
         is_ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
         is_deleted: pod.metadata.deletion_timestamp.is_some(),
     }
@@ -177,6 +182,10 @@ pub fn can_copy_beside_application(record: &Record) -> bool {
 
 pub fn controller_of(pod: &Pod) -> Option<&OwnerReference> {
     pod.owner_references().iter().find(|owner| owner.controller == Some(true))
+}
+
+pub fn foreign_finalizer(claim: &PersistentVolumeClaim) -> Option<&str> {
+    claim.finalizers().iter().map(String::as_str).find(|finalizer| *finalizer != PROTECTION)
 }
 
 pub fn volume_of(claim: &PersistentVolumeClaim) -> Option<&str> {

@@ -1,7 +1,7 @@
 //! [`Plan`]: a migration that has passed all checks which are possible before anything changes.
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use holdfast_crds::names::{LABEL_CLUSTER, LABEL_S3_STORE};
+use holdfast_crds::names::{LABEL_CLUSTER, LABEL_KEYSPACE, LABEL_S3_STORE, LABEL_TABLE_STORE};
 use holdfast_crds::quantity;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -10,13 +10,12 @@ use kube::api::{DeleteParams, PatchParams};
 
 use super::decision::{Pass, Phase, unreplaced_pod};
 use super::objects::{Objects, is_device, manifest_of};
-use super::observation::{Apis, application_pod, can_copy_beside_application, is_bound, reclaim_policy, volume_of};
+use super::observation::{
+    Apis, application_pod, can_copy_beside_application, foreign_finalizer, is_bound, reclaim_policy, volume_of,
+};
 use super::record::{Application, Record, VERSION};
 use super::steps;
 use crate::kubernetes::{dry_run, refusal};
-
-/// The finalizer that every claim has.
-const PROTECTION: &str = "kubernetes.io/pvc-protection";
 
 /// What the user has asked for.
 pub struct Destination {
@@ -109,12 +108,13 @@ impl Plan {
 fn check_claim(claim: &PersistentVolumeClaim) -> Result<()> {
     ensure!(claim.metadata.deletion_timestamp.is_none(), "it is being deleted");
     ensure!(is_bound(claim), "it has no volume; delete it, and create it with the other class");
-    if let Some(label) = [LABEL_CLUSTER, LABEL_S3_STORE].into_iter().find(|label| claim.labels().contains_key(*label)) {
+    let own_labels = [LABEL_CLUSTER, LABEL_KEYSPACE, LABEL_S3_STORE, LABEL_TABLE_STORE];
+    if let Some(label) = own_labels.into_iter().find(|label| claim.labels().contains_key(*label)) {
         bail!(
-            "its label {label} shows that Holdfast itself uses it; replace the disk, or restore the store from a backup"
+            "its label {label} shows that Holdfast itself uses it; replace the disk, or restore the service from a backup"
         );
     }
-    if let Some(finalizer) = claim.finalizers().iter().find(|finalizer| *finalizer != PROTECTION) {
+    if let Some(finalizer) = foreign_finalizer(claim) {
         bail!("its finalizer {finalizer} shows that a controller is using it; wait until that has removed it");
     }
     if let Some(pod) = claim.owner_references().iter().find(|owner| owner.kind == "Pod") {
@@ -162,6 +162,7 @@ mod tests {
 
     use super::*;
     use crate::kubernetes::object;
+    use crate::migrate::observation::PROTECTION;
 
     fn claim(metadata: &Value, mode: &str) -> PersistentVolumeClaim {
         let status = json!({ "phase": "Bound", "capacity": { "storage": "2Gi" } });
@@ -172,11 +173,21 @@ mod tests {
     fn a_claim_that_another_controller_needs_is_refused_by_name() {
         let check = |metadata| check_claim(&claim(&metadata, "Filesystem")).map_err(|error| error.to_string());
         assert_eq!(check(json!({ "finalizers": [PROTECTION] })), Ok(()));
-        let of_keyspace = check(json!({ "finalizers": [PROTECTION, "holdfast.dev/keyspace"] }));
-        assert!(of_keyspace.unwrap_err().contains("holdfast.dev/keyspace"));
-        assert!(check(json!({ "labels": { LABEL_CLUSTER: "main" } })).unwrap_err().contains("Holdfast itself"));
+        let in_use = check(json!({ "finalizers": [PROTECTION, "example.com/copy"] }));
+        assert!(in_use.unwrap_err().contains("example.com/copy"));
+        for label in [LABEL_CLUSTER, LABEL_KEYSPACE, LABEL_S3_STORE, LABEL_TABLE_STORE] {
+            assert!(check(json!({ "labels": { label: "main" } })).unwrap_err().contains("Holdfast itself"));
+        }
         let ephemeral = check(json!({ "ownerReferences": [{ "kind": "Pod", "name": "scratch" }] }));
         assert!(ephemeral.unwrap_err().contains("the pod scratch"));
+    }
+
+    #[test]
+    fn a_pod_is_stopped_only_if_its_controller_starts_it_again() {
+        for (kind, is_refused) in [("StatefulSet", false), ("StrimziPodSet", false), ("Job", true), ("TaskRun", true)] {
+            let pod = object(json!({ "metadata": { "ownerReferences": [{ "kind": kind, "controller": true }] } }));
+            assert_eq!(unreplaced_pod(&[application_pod(&pod)]).is_some(), is_refused, "{kind}");
+        }
     }
 
     #[test]

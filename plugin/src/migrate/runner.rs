@@ -9,7 +9,7 @@ use kube::ResourceExt as _;
 use kube::api::LogParams;
 
 use super::decision::{Next, Phase, Step, Wait, next_step};
-use super::observation::{Apis, Observation};
+use super::observation::{Apis, Observation, foreign_finalizer};
 use super::steps;
 use crate::copy::progress::Progress;
 use crate::kubernetes::{CONTAINER, Outcome, POLL_INTERVAL, refusal};
@@ -169,6 +169,10 @@ impl<'a> Runner<'a> {
             Wait::ApplicationStopped => "the pods of the application have not ended".into(),
             Wait::ApplicationReady => "the application is not ready".into(),
             Wait::TemporaryClaimDeleted => "a finalizer keeps the temporary claim".into(),
+            Wait::FinalizerRemoved => {
+                let finalizer = observed.claim.as_ref().and_then(foreign_finalizer).unwrap_or_default();
+                format!("the finalizer {finalizer} shows that a controller is using the claim")
+            }
             Wait::ClaimDeleted => "a finalizer keeps the former claim".into(),
             Wait::ClaimBound => "the claim is not bound".into(),
             Wait::ForeignClaimDeleted => "another claim has taken the name, and has to be deleted".into(),

@@ -1,7 +1,8 @@
 //! Runs [`next_step`] in a model of Kubernetes, in which an application writes whenever it has a pod.
 //!
 //! The command keeps no state, so any number of events between two steps stands for its kill. Events are also a
-//! StatefulSet that creates its pod and its claim whenever it may, failed copies, aborts, and a deleted fence.
+//! StatefulSet that creates its pod and its claim whenever it may, failed copies, aborts, a deleted fence, and a
+//! finalizer that stays.
 
 use holdfast_testkit_planted::must_find;
 use holdfast_testkit_random::Prng;
@@ -38,6 +39,7 @@ impl World {
         let state = State {
             phase: Phase::Copying,
             claim: Some(Claim { volume: Some(Side::Source), is_bound: true, is_deleted: false }),
+            is_claim_kept: false,
             temporary_claim: None,
             source: Volume { is_retained: true, has_former_policy: false, binding: Binding::PresentClaim },
             target: None,
@@ -65,7 +67,7 @@ impl World {
     }
 
     fn on_event(&mut self) {
-        match self.random.below(10) {
+        match self.random.below(11) {
             0 | 1 => self.run_command(),
             2 => self.run_stateful_set(),
             3 => self.run_application(),
@@ -77,8 +79,15 @@ impl World {
                 self.state.phase = Phase::RollingBack("abort".into())
             }
             9 if self.has_fault() => self.delete_fence_or_pod(),
+            10 if self.has_fault() && self.random.percent(20) => self.add_finalizer(),
             _ => {}
         }
+    }
+
+    /// As for a snapshot of the source that never becomes ready.
+    fn add_finalizer(&mut self) {
+        let state = &mut self.state;
+        state.is_claim_kept |= state.claim.is_some_and(|claim| claim.volume == Some(Side::Source) && !claim.is_deleted);
     }
 
     fn has_fault(&mut self) -> bool {
@@ -163,7 +172,7 @@ impl World {
         if !has_copy {
             state.temporary_claim.take_if(|claim| claim.is_deleted);
         }
-        if !has_copy && state.pods.is_empty() {
+        if !has_copy && state.pods.is_empty() && !state.is_claim_kept {
             state.claim.take_if(|claim| claim.is_deleted);
         }
         for (side, volume) in [(Side::Source, Some(&mut state.source)), (Side::Target, state.target.as_mut())] {

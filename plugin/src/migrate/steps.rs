@@ -8,6 +8,7 @@ use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
 use super::decision::{Phase, Side, Step};
+use super::objects::manifest_of;
 use super::observation::{Apis, Observation, RETAIN, controller_of, is_bound_to, reclaim_policy, volume_of};
 use super::record::{Controller, MIGRATED, MIGRATION, Record, Target};
 use crate::kubernetes::delete;
@@ -101,6 +102,8 @@ async fn enter(apis: &Apis, observed: &Observation, phase: &Phase) -> Result<Str
         ensure!(is_bound_to(&volume, claim), "the volume {name} does not belong to the temporary claim");
         let policy = reclaim_policy(&volume).to_owned();
         record.target = Some(Target { volume: name.to_owned(), policy });
+        // The copy may have taken hours. With an owner that was replaced meanwhile, Kubernetes would delete the new claim.
+        record.claim = manifest_of(observed.claim.as_ref().context("the claim is gone")?);
     }
     store(apis, observed, &record).await?;
     Ok(match phase {

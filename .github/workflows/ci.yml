@@ -25,6 +25,7 @@ jobs:
           - --suite faults,backup
           - --suite upgrade,failover,recovery,snapshots,monitoring,strangers
           - --suite disks,node,startup,churn,postgres,scale
+          - --suite undo,salvage,migrate,growth
           - --suite conformance
     steps:
       # The selection of suites and the lane `upgrade` need the history.

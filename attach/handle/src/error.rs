@@ -23,7 +23,7 @@ pub enum AttachError {
     AlreadyAttached,
     #[error(transparent)]
     Refused(Refusal),
-    /// The cluster may have granted the attachment all the same. The same holder can attach again without a take-over.
+    /// The cluster may have granted the attachment all the same. The same holder can attach again without a takeover.
     #[error("the volume was not attached in time: {reason}")]
     Unavailable { reason: String },
     #[error("cannot get random numbers from the kernel: {0}")]

@@ -71,7 +71,7 @@ impl Handle {
 
     /// Waits until the handle has ended, and returns why: [`Error::Fenced`], or another of the final errors.
     ///
-    /// A handle learns of a take-over from the answer to a request, so an idle one needs [`Handle::confirm`] for that.
+    /// A handle learns of a takeover from the answer to a request, so an idle one needs [`Handle::confirm`] for that.
     pub async fn fenced(&self) -> Error {
         let mut state = self.state.clone();
         let ended = state.wait_for(|state| state.end.is_some()).await;

@@ -21,7 +21,7 @@ use crate::volume::local_agent::{agent_dir, agent_names, call_agent, ensure_agen
 const SERVED_WITHIN: Duration = Duration::from_secs(60);
 /// Time for the last writes after an unmount.
 const ENDED_WITHIN: Duration = Duration::from_secs(20);
-/// Enough for a take-over, or for the start of a server after a check.
+/// Enough for a takeover, or for the start of a server after a check.
 const RESTARTED_WITHIN: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

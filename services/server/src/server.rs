@@ -32,7 +32,7 @@ impl<T> Server<T> {
     }
 
     /// # Errors
-    /// The server cannot learn of take-overs.
+    /// The server cannot learn of takeovers.
     pub fn readiness(&self) -> Result<(), String> {
         if self.standby.is_heard() { Ok(()) } else { Err("no storage node hears this server".into()) }
     }

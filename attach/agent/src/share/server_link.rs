@@ -23,7 +23,7 @@ const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// The server answers pings also while it waits for its volume. A silent one has a successor after about this time.
 const SILENCE_MAX: Duration = Duration::from_millis(1500);
 
-/// The time for an attempt to connect is the first during a take-over, and the second once the pause is at its maximum.
+/// The time for an attempt to connect is the first during a takeover, and the second once the pause is at its maximum.
 const CONNECTED_WITHIN: Range<Duration> = Duration::from_millis(750)..Duration::from_secs(2);
 /// The pause before the next attempt doubles from the first to the second.
 const PAUSES: Range<Duration> = Duration::from_millis(10)..Duration::from_millis(500);

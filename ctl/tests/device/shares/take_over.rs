@@ -25,7 +25,7 @@ fn a_frozen_server_is_replaced_and_answers_nothing_old_when_it_thaws_needs_root_
     fs::write(&here, "old").unwrap();
     assert_eq!(fs::read_to_string(&there).unwrap(), "old");
 
-    // The second agent misses the take-over, and so does the process of the share for as long as its parent is frozen.
+    // The second agent misses the takeover, and so does the process of the share for as long as its parent is frozen.
     let (mut reader, frozen) = (share.cluster.processes("agent"), share.host_of_server());
     reader.retain(|process| process.has_option("--holder", "b"));
     signal_all(frozen.iter().chain(&reader), libc::SIGSTOP);

@@ -61,7 +61,7 @@ fn a_share_without_headroom_waits_for_space_and_keeps_its_process_and_its_files_
         start_writer(files.join("large")).join().unwrap()
     });
     wait_until_waiting(&directory_of(&server), WAITING_MS, || writer.is_finished() || share.server().pid != server.pid);
-    // After a take-over, the next process mounts the share on the full disk.
+    // After a takeover, the next process mounts the share on the full disk.
     run(&share.cluster, "volume fence s");
     wait_for("another process runs", || (share.server().pid != server.pid).then_some(()).context("not yet")).unwrap();
     wait_until_waiting(&directory_of(&server), 1000, || writer.is_finished());

@@ -62,7 +62,7 @@ pub async fn check_while(target: &Target, faults: impl AsyncFnOnce(&Cell<usize>)
     history::check(start, workload.operations.take(), &workload.changes.take())
 }
 
-/// On a busy host, a take-over can cut off a call before any fault was injected.
+/// On a busy host, a takeover can cut off a call before any fault was injected.
 async fn present_revision(target: &Target) -> Result<i64> {
     let began = Instant::now();
     loop {

@@ -1,4 +1,4 @@
-//! Random changes, reads and take-overs, compared with a map. `HOLDFAST_SEEDS` selects other seeds. The thread of the tree
+//! Random changes, reads and takeovers, compared with a map. `HOLDFAST_SEEDS` selects other seeds. The thread of the tree
 //! runs freely, so a seed repeats the calls, but not their timing.
 
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! What etcd's requests mean: revisions, transactions, leases, users and watchers, over the ordered map of a service. Pure.
 //!
 //! A [`Store`] runs one request on one view, and gives the changes as data. It does not know when those are durable, nor
-//! whether its view is the latest one: the caller withholds the answer until the journal says so. What a take-over may lose
+//! whether its view is the latest one: the caller withholds the answer until the journal says so. What a takeover may lose
 //! is in [`Memory`] and [`Watchers`].
 
 #![forbid(unsafe_code)]

@@ -1,6 +1,6 @@
 //! [`WatchLedger`]: what the client of one stream of watchers has asked for and was sent.
 //!
-//! The server that has the connection keeps it. After a take-over it gives the successor a [`Resumption`], and the client
+//! The server that has the connection keeps it. After a takeover it gives the successor a [`Resumption`], and the client
 //! neither misses an event nor gets one twice. Requests go to the holder in batches, one at a time, and the responses to a
 //! batch arrive together. So a batch without them can be sent again as a whole.
 

@@ -132,7 +132,7 @@ impl Watchers {
         }
     }
 
-    /// For a stream that goes on after a take-over: new watchers get none of the identifiers that it has used.
+    /// For a stream that goes on after a takeover: new watchers get none of the identifiers that it has used.
     pub fn set_next_id(&mut self, stream: StreamId, id: i64) {
         self.stream(stream).next_id = id;
     }

@@ -51,7 +51,7 @@ use crate::resources::Resources;
 
 /// How long a server that ends waits for the calls that it serves, and again for those that it passes on.
 const DRAINED_WITHIN: Duration = Duration::from_millis(500);
-/// How long a new connection waits for a holder. It outlasts every take-over.
+/// How long a new connection waits for a holder. It outlasts every takeover.
 const HOLDER_WITHIN: Duration = Duration::from_secs(10);
 
 type Server = holdfast_service_server::Server<Keyspace>;

@@ -1,4 +1,4 @@
-//! [`Session`]: what the calls of one connection have in common. It outlives take-overs.
+//! [`Session`]: what the calls of one connection have in common. It outlives takeovers.
 
 use std::sync::Arc;
 use std::time::Duration;

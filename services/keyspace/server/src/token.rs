@@ -1,5 +1,5 @@
 //! The token of a user: `EXPIRY.REVISION.USER.SIGNATURE`, the last two in base64. The keyspace keeps no record of it, so
-//! it outlasts a take-over.
+//! it outlasts a takeover.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -16,7 +16,7 @@ use crate::link::{ANSWER_WITHIN, Holders, Link};
 use crate::session::{Session, Use};
 use crate::upload::Upload;
 
-/// A call waits through a take-over. It fails with `ServiceUnavailable` if a volume has no holder for longer.
+/// A call waits through a takeover. It fails with `ServiceUnavailable` if a volume has no holder for longer.
 pub struct Client {
     pub(crate) reader: Reader,
     session: Mutex<Option<Arc<Session>>>,

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use crate::message::{Message, Unanswered};
 use crate::volume::{DataError, DataRequest, Operation};
 
-/// It outlasts every take-over.
+/// It outlasts every takeover.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 

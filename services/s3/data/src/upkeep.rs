@@ -28,7 +28,7 @@ use crate::volume::{DataError, Operation};
 const TICK: Duration = Duration::from_millis(500);
 /// The pause after a failure doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
-/// After a take-over, the date of an idle store is behind by at most this.
+/// After a takeover, the date of an idle store is behind by at most this.
 const DATE_SAVED_EVERY: Duration = Duration::from_secs(60);
 const RESETS_AT_ONCE: usize = 32;
 /// Short, so that a volume without a holder delays the others little.

@@ -6,7 +6,7 @@
 //! | 8 | 4 | format: 1 |
 //! | 12 | 4 | its part in the store |
 //! | 16 | 16 | the identifier of the store |
-//! | 4 MiB | 4 each | the generation of each segment, from 0; read on demand, so a take-over replays nothing |
+//! | 4 MiB | 4 each | the generation of each segment, from 0; read on demand, so a takeover replays nothing |
 //! | 8 MiB | 4 MiB each | the segments |
 
 use std::collections::BTreeMap;

@@ -33,7 +33,7 @@ pub use crate::process::serve_files;
 use crate::server::Server;
 use crate::share::{Share, UNMOUNTED_WITHIN};
 
-/// A second of silence. A take-over by mistake costs a mount.
+/// A second of silence. A takeover by mistake costs a mount.
 const PATIENCE: u32 = 10;
 
 /// Runs until SIGINT or SIGTERM, and hands its shares over then.

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::holders::{Holders, ask_once};
 
-/// Longer than a take-over.
+/// Longer than a takeover.
 const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
 const DELIVERED_WITHIN: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(10);

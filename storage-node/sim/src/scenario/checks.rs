@@ -78,7 +78,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// Ends all agents, also those whose take-over has not arrived yet, and waits for the messages that they had sent.
+    /// Ends all agents, also those whose takeover has not arrived yet, and waits for the messages that they had sent.
     pub(super) fn stop_agents(&mut self, power: bool) -> Result<(), Failure> {
         let agents: Vec<u32> = self.world.agents.keys().copied().collect();
         for number in agents {

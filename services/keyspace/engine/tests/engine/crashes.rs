@@ -1,4 +1,4 @@
-//! The engine over the real journal, with a take-over after each block that is written and after each checkpoint.
+//! The engine over the real journal, with a takeover after each block that is written and after each checkpoint.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

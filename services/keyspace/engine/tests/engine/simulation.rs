@@ -1,5 +1,5 @@
 //! Random requests go to the engine and to the [`Model`], and all answers have to be the same. Between them come single steps
-//! of sweeps and of slow watchers, stalls, take-overs, and exports that are imported. `HOLDFAST_SEEDS` selects other seeds.
+//! of sweeps and of slow watchers, stalls, takeovers, and exports that are imported. `HOLDFAST_SEEDS` selects other seeds.
 
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use holdfast_wire_etcd::{Error, pb};
 use crate::client::{Client, random};
 use crate::subscription::Subscription;
 
-/// Takes the key out of its queue if the call ends before it has won. After a take-over the key stays, and the client gets
+/// Takes the key out of its queue if the call ends before it has won. After a takeover the key stays, and the client gets
 /// its place again by repeating the call.
 struct Waiter {
     client: Client,

@@ -124,7 +124,7 @@ impl<T: Tree> Server<T> {
         Ok(())
     }
 
-    /// Removes from the records the files that were not locked since the last call. After a take-over, only the locks of
+    /// Removes from the records the files that were not locked since the last call. After a takeover, only the locks of
     /// the files in its record wait for a session.
     pub(super) fn record_locked_files(&mut self) -> Result<(), Failed> {
         let lockers = self.sessions.iter_mut().filter(|(_, session)| session.is_resumed && session.record.uses_locks);

@@ -17,7 +17,7 @@ use super::Client;
 use super::patience::Patience;
 use crate::survey::wait_for_delivery;
 
-/// Longer than a take-over. After it, the copy of the next part is read.
+/// Longer than a takeover. After it, the copy of the next part is read.
 const PART_AWAITED_FOR: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::patience::Patience;
 use super::{Client, Freshness};
 
-/// SDKs do not repeat a cancelled transaction, so this outlasts the take-over of a coordinator.
+/// SDKs do not repeat a cancelled transaction, so this outlasts the takeover of a coordinator.
 const CONFLICTS_RETRIED_FOR: Duration = Duration::from_secs(3);
 /// Only transactions that have changed nothing return items.
 const RESULT_MEMORY_BYTES_MAX: usize = 64 << 20;

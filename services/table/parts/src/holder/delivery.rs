@@ -19,7 +19,7 @@ use crate::storage::Storage;
 /// The pause after a failure is a tenth of the time since the last success, within these.
 const PAUSES: Range<Duration> = Duration::from_millis(10)..Duration::from_millis(500);
 const FULL_RECEIVER_ASKED_EVERY: Duration = Duration::from_millis(500);
-/// Longer than a take-over.
+/// Longer than a takeover.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 const FAILURE_LOGGED_EVERY: Duration = Duration::from_secs(30);
 

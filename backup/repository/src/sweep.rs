@@ -17,6 +17,8 @@ use crate::{BackupId, Error, Line, PackId, State, Store};
 const HEADING: &str = "holdfast sweep 1";
 /// A sweep lists the manifests at most this often. Each further listing needs a commit since the one before.
 const LISTINGS_MAX: usize = 16;
+/// The unused packs in the record of a full store. They take 88 KB, and their deletion makes space for a complete record.
+const SHORT_RECORD_PACKS: usize = 1000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Swept {
@@ -76,8 +78,7 @@ impl<S: Store> Line<'_, S> {
             // A time in the future is from a clock that was wrong.
             record.unused.insert(pack, since.unwrap_or(unix_ms).min(unix_ms));
         }
-        let name = BackupId::after(records.last().copied(), unix_ms, self.store.random());
-        self.store.create(&self.key(SWEEPS, name), record.encode()).await?;
+        self.write_record(record, &swept, records.last().copied(), unix_ms).await?;
         for former in records {
             self.store.delete(&self.key(SWEEPS, former)).await?;
         }
@@ -111,6 +112,25 @@ impl<S: Store> Line<'_, S> {
             Err(Error::Store(error)) => Err(error),
             record => Ok(record.is_ok_and(|record| record.ended.contains(&backup))),
         }
+    }
+
+    /// A long record may not fit into a full store. A shorter one only delays the deletion of the packs that it leaves out.
+    async fn write_record(
+        &self,
+        mut record: Record,
+        swept: &Swept,
+        last: Option<BackupId>,
+        unix_ms: u64,
+    ) -> Result<(), S::Error> {
+        let name = BackupId::after(last, unix_ms, self.store.random());
+        let outcome = self.store.create(&self.key(SWEEPS, name), record.encode()).await;
+        if outcome.is_ok() || record.unused.len() <= SHORT_RECORD_PACKS {
+            return outcome.map(drop);
+        }
+        let waiting = record.unused.into_iter().filter(|(pack, _)| swept.waiting.contains_key(pack));
+        record.unused = waiting.take(SHORT_RECORD_PACKS).collect();
+        let name = BackupId::after(Some(name), unix_ms, self.store.random());
+        self.store.create(&self.key(SWEEPS, name), record.encode()).await.map(drop)
     }
 
     async fn record(&self, name: Option<BackupId>) -> Result<Record, Error<S::Error>> {

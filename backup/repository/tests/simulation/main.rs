@@ -295,3 +295,21 @@ fn a_manifest_that_others_have_deleted_stops_sweeps_until_the_loss_is_confirmed(
     finish(world.sweep(4 * DAY_MS)).unwrap();
     assert!(finish(world.line().packs()).unwrap().is_empty());
 }
+
+#[test]
+fn a_full_store_is_swept_although_a_record_of_all_its_unused_packs_does_not_fit() {
+    // With the second reserve, one such record fits, but not its successor beside it.
+    for reserve_bytes in [256 << 10, 768 << 10] {
+        let world = World::new(1);
+        let backup = world.new_run();
+        finish(world.write(backup)).unwrap();
+        for number in 0..6000_u128 {
+            let pack = PackId { run: backup, first: 0, salt: number.to_be_bytes() };
+            world.store.objects.borrow_mut().insert(world.line().pack_key(pack), Bytes::from_static(&[0; 1024]));
+        }
+        finish(world.delete(backup)).unwrap();
+        world.store.capacity_bytes.set(world.store.used_bytes() + reserve_bytes);
+        (0..4).for_each(|day| finish(world.sweep(day * DAY_MS)).unwrap());
+        assert!(finish(world.line().packs()).unwrap().is_empty(), "{reserve_bytes}");
+    }
+}

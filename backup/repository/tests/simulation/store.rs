@@ -22,6 +22,8 @@ pub struct Model {
     pub dice: RefCell<Prng>,
     pub failure_percent: Cell<u32>,
     pub stale_percent: Cell<u32>,
+    /// An object that would take the sum of their lengths beyond this is refused.
+    pub capacity_bytes: Cell<usize>,
     pub log: RefCell<Vec<String>>,
 }
 
@@ -35,7 +37,19 @@ pub async fn pause() {
 impl Model {
     pub fn new(dice: Prng) -> Model {
         let (objects, earlier, log) = Default::default();
-        Model { objects, earlier, dice: dice.into(), failure_percent: 0.into(), stale_percent: 0.into(), log }
+        Model {
+            objects,
+            earlier,
+            dice: dice.into(),
+            failure_percent: 0.into(),
+            stale_percent: 0.into(),
+            capacity_bytes: usize::MAX.into(),
+            log,
+        }
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.objects.borrow().values().map(Bytes::len).sum()
     }
 
     pub fn percent(&self, percent: u32) -> bool {
@@ -62,6 +76,9 @@ impl Store for Model {
     type Error = Failed;
 
     async fn create(&self, key: &str, content: Bytes) -> Result<Created, Failed> {
+        if self.used_bytes() + content.len() > self.capacity_bytes.get() {
+            return Err(Failed);
+        }
         let create = |objects: &mut Objects| {
             let created = if objects.contains_key(key) { Created::Before } else { Created::Now };
             objects.entry(key.to_owned()).or_insert(content);

@@ -118,22 +118,19 @@ async fn round<K: Reconciled>(context: &Context, plan: &mut Plan<'_, K>) -> Resu
     let object = plan.owner;
     let observed = &object.observe(context).await?;
     let planned = if object.is_deleted() { K::plan_deletion(plan, observed) } else { K::plan(plan, observed) };
-    let mut rotated = Vec::new();
-    let mut failure = None;
-    for call in std::mem::take(&mut plan.rotations) {
-        match object.call(context, observed, &call).await {
-            Ok(()) => rotated.push(Step::Call(call)),
-            Err(error) => failure = failure.or(Some(error)),
-        }
+    let Rotations { done, refused, failure } = rotate(context, plan, observed).await;
+    if !done.is_empty() {
+        return Ok(done);
     }
-    if !rotated.is_empty() {
-        return Ok(rotated);
-    }
-    let steps = match planned {
-        Ok(()) => return failure.map_or(Ok(Vec::new()), Err),
+    let mut steps = match planned {
+        Ok(()) => Vec::new(),
         Err(Stop::Steps(steps)) => steps,
         Err(Stop::Obstacle(obstacle)) => return Err(failure.unwrap_or(obstacle.into())),
     };
+    steps.retain(|step| !refused.contains(step));
+    if let Some(failure) = failure.filter(|_| steps.is_empty()) {
+        return Err(failure);
+    }
     for step in &steps {
         match step {
             Step::Change(change) => change.carry_out(context).await?,
@@ -141,6 +138,32 @@ async fn round<K: Reconciled>(context: &Context, plan: &mut Plan<'_, K>) -> Resu
         }
     }
     Ok(steps)
+}
+
+/// What has become of the [rotations](Plan::rotations) of a plan.
+struct Rotations<C> {
+    done: Vec<Step<C>>,
+    refused: Vec<Step<C>>,
+    /// That of the first refused one.
+    failure: Option<StepError>,
+}
+
+async fn rotate<K: Reconciled>(
+    context: &Context,
+    plan: &mut Plan<'_, K>,
+    observed: &K::Observed,
+) -> Rotations<K::Call> {
+    let mut rotations = Rotations { done: Vec::new(), refused: Vec::new(), failure: None };
+    for call in std::mem::take(&mut plan.rotations) {
+        match plan.owner.call(context, observed, &call).await {
+            Ok(()) => rotations.done.push(Step::Call(call)),
+            Err(error) => {
+                rotations.refused.push(Step::Call(call));
+                rotations.failure.get_or_insert(error);
+            }
+        }
+    }
+    rotations
 }
 
 /// The first failure replaces `result`, unless that has another cause than these claims.

@@ -41,14 +41,14 @@ pub fn judge(
     };
     let mut late: Vec<_> = catalogue.nodes.iter().filter_map(|node| Some((late(&node)?, node.name.clone()))).collect();
     late.sort();
+    let unavailable = away + late.len();
     let Some((_, name)) = late.into_iter().next() else { return Verdict::default() };
     if (away + 1) * 2 < members {
         return Verdict { away: Some(name), blocked: None };
     }
     let blocked = format!(
-        "{name} has been unavailable for longer than nodeLossTimeout, but {} of {members} storage nodes are \
-         unavailable, which is too many to recreate their replicas elsewhere: start them, or repair their network",
-        away + 1
+        "{name} has been unavailable for longer than nodeLossTimeout, but {unavailable} of {members} storage nodes are \
+         unavailable, which is too many to recreate their replicas elsewhere: start them, or repair their network"
     );
     Verdict { away: None, blocked: Some(blocked) }
 }
@@ -107,6 +107,8 @@ mod tests {
         let blocked = judged("AGWA", &[("b", 200), ("c", 100)], 0, 5000);
         assert_eq!(blocked.away, None);
         assert!(blocked.blocked.unwrap().contains("2 of 4 storage nodes"));
+        let blocked = judged("AGGWWA", &[("b", 200), ("c", 100)], 0, 5000);
+        assert!(blocked.blocked.unwrap().contains("4 of 6 storage nodes"));
         assert_eq!(judged("GA", &[("a", 0)], 0, 5000).away, None);
     }
 }

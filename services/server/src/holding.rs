@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use holdfast_attach_handle::{Handle, Volume};
+use holdfast_attach_handle::{AttachError, Handle, Volume};
 use holdfast_attach_peers::{AttachMode, NodeAddress};
 use holdfast_daemon_standby::OFFER_STANDS;
 use holdfast_wire_api::v1;
 
-use crate::process::ATTACH_TIMEOUT;
 use crate::route::Route;
 use crate::server::Server;
 
@@ -74,12 +73,8 @@ impl<T> Server<T> {
                 continue;
             };
             let attempt = async {
-                let attached = self.attach(route, &volume).await;
-                let has_timed_out = attached.is_err() && began.elapsed() >= ATTACH_TIMEOUT;
-                let Err(error) = match attached {
-                    Ok(attached) => hold(attached).await,
-                    Err(error) => Err(error),
-                };
+                let Err(error) = async { hold(self.attach(route, &volume).await?).await }.await;
+                let has_timed_out = matches!(error.downcast_ref(), Some(AttachError::Unavailable { .. }));
                 pause = if began.elapsed() >= STABLE_AFTER { PAUSES.start } else { PAUSES.end.min(2 * pause) };
                 if pause > REPORTED_FROM || has_timed_out {
                     self.report_failure(route, &format!("{error:#}"));

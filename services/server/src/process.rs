@@ -15,11 +15,11 @@ use tokio::runtime::{Builder, Handle};
 use crate::config::Config;
 use crate::server::Server;
 
-/// 0.4 s of silence. A take-over by mistake costs a pause of as much again.
+/// 0.4 s of silence. A takeover by mistake costs a pause of as much again.
 const PATIENCE: u32 = 4;
 /// Both outlast slow disks and full links, where an attempt that begins again only adds load: it opens another session, and
 /// reads the journal anew. A volume is closed sooner if its epoch ends or its leader is silent.
-pub(crate) const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Each index can block about a dozen while it waits for its volume.
 const BLOCKING_THREADS_MAX: usize = 8192;

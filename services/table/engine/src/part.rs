@@ -67,6 +67,23 @@ pub struct Room {
     pub are_disks_full: bool,
 }
 
+impl Room {
+    /// A full part still has a quarter of its quota for the answers, locks and messages of what does not grow.
+    fn bytes_max(self) -> u64 {
+        self.quota_bytes + self.quota_bytes / 4
+    }
+
+    /// Expiry is a way out of a full store, so its rows do not count as growth. Half of the further space stays for clients.
+    fn filling_bytes_max(self) -> u64 {
+        self.quota_bytes + self.quota_bytes / 8
+    }
+
+    /// The weight of the tokens that a part takes however full it is.
+    pub(crate) fn token_bytes_min(self) -> u64 {
+        self.quota_bytes / 8
+    }
+}
+
 impl<'a> Part<'a> {
     pub(crate) fn open(rows: &'a dyn Rows, context: Context, turn: Option<Turn>) -> Reply<Part<'a>> {
         let state: State = read(rows, STATE, &())?.unwrap_or(State { format: FORMAT, ..State::default() });
@@ -98,24 +115,21 @@ impl<'a> Part<'a> {
         self.check_room(true).is_err()
     }
 
-    /// A full part still has a quarter of its quota for the answers, locks and messages of what does not grow.
     pub(crate) fn check_room(&self, grows: bool) -> Reply<()> {
-        let Room { quota_bytes, are_disks_full } = self.context.room;
-        if grows && are_disks_full {
+        let room = self.context.room;
+        if grows && room.are_disks_full {
             let message = "the disks of the cluster are full: add a disk, or delete items, volumes or snapshots";
             return Err(Error::Full(message.into()).into());
         }
-        let bytes_max = if grows { quota_bytes } else { quota_bytes + quota_bytes / 4 };
+        let bytes_max = if grows { room.quota_bytes } else { room.bytes_max() };
         if self.taken_bytes() >= bytes_max {
             return Err(full_part(self.context.part));
         }
         Ok(())
     }
 
-    /// Expiry is a way out of a full store, so its rows do not count as growth. Half of the further space stays for clients.
     pub(crate) fn has_room_for_filling(&self) -> bool {
-        let quota_bytes = self.context.room.quota_bytes;
-        self.taken_bytes() < quota_bytes + quota_bytes / 8
+        self.taken_bytes() < self.context.room.filling_bytes_max()
     }
 
     fn taken_bytes(&self) -> u64 {

@@ -17,8 +17,6 @@ use crate::write::{Change, Write};
 pub const TOKEN_TABLE: &str = "";
 /// As at Amazon.
 const TOKEN_SECONDS: u64 = 600;
-/// An overfull part takes tokens until they weigh this part of its quota.
-const QUOTA_PART_OF_TOKENS: u64 = 8;
 /// The names of its attributes are short, since a busy store has millions of tokens.
 const TOKEN: &str = "t";
 const REQUEST_HASH: &str = "h";
@@ -43,7 +41,7 @@ impl Part<'_> {
     fn check_room_for_token(&self, space_id: u64) -> Reply<()> {
         let Err(refusal) = self.check_room(false) else { return Ok(()) };
         let tokens = self.get(TALLIES, &space_id)?.unwrap_or_default().size;
-        if tokens.weight() < self.context.room.quota_bytes / QUOTA_PART_OF_TOKENS { Ok(()) } else { Err(refusal) }
+        if tokens.weight() < self.context.room.token_bytes_min() { Ok(()) } else { Err(refusal) }
     }
 
     /// The dates of two parts may differ, so tokens travel with the time of the clock.

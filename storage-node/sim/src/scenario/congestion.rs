@@ -13,7 +13,7 @@ use crate::world::{Failure, Timer, World};
 /// The share of the seeds that have it.
 const SEEDS_PERCENT: u32 = 20;
 /// After this time no lease and no answer from before the congestion is left.
-const SETTLING: Duration = Duration::from_secs(10);
+const ONSET: Duration = Duration::from_secs(10);
 /// The requests that each volume has to complete after that, and the time for them. Each voter may hand over once as a trial,
 /// and an election takes up to some twenty round trips.
 const REQUESTS: u64 = 40;
@@ -52,7 +52,7 @@ impl Scenario {
         self.world.start_work();
         self.await_requests(congestion)?;
         self.delay_links(congestion.delay);
-        self.world.run_for(SETTLING)?;
+        self.world.run_for(ONSET)?;
         self.await_requests(congestion)?;
         self.world.marks.insert("progress while all links are late");
 

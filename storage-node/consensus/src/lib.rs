@@ -17,6 +17,7 @@ mod progress;
 pub mod raft;
 mod random;
 pub mod refusal;
+mod shortage;
 pub mod status;
 
 pub use configuration::ConfigurationError;

@@ -17,6 +17,8 @@ use holdfast_types::support::SupportEpoch;
 use holdfast_types::time::Timestamp;
 
 use crate::bugs;
+use crate::message::Shortage;
+use crate::shortage::PeerShortage;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProgressState {
@@ -62,6 +64,8 @@ pub(crate) struct Progress {
     retries: u32,
     /// The peer declined the last entries because it has no space for data.
     pub(crate) full: bool,
+    /// Until the peer has the entry that it declined last.
+    shortage: Option<PeerShortage>,
     /// Proposals are throttled for this peer until all entries have been sent to it.
     pub(crate) lags: bool,
     /// `Effect::NeedsDelta` was emitted and the peer has not caught up since.
@@ -78,6 +82,7 @@ impl Progress {
             submitted: LogIndex(0),
             flushed: LogIndex(0),
             full: false,
+            shortage: None,
             lags: false,
             epoch: None,
             round_due: 0,
@@ -102,6 +107,9 @@ impl Progress {
     }
 
     pub(crate) fn window_open(&self, inflight_bytes_max: usize) -> bool {
+        if self.shortage.as_ref().is_some_and(PeerShortage::is_lasting) {
+            return !self.has_in_flight();
+        }
         self.in_flight_bytes < inflight_bytes_max
     }
 
@@ -123,7 +131,10 @@ impl Progress {
     }
 
     pub(crate) fn on_submitted(&mut self, submitted: LogIndex, flushed: LogIndex) {
-        let found = self.state != ProgressState::Replicate && submitted.next() >= self.next;
+        self.shortage.take_if(|shortage| shortage.has_ended_with(submitted));
+        let is_pausing = self.shortage.as_ref().is_some_and(PeerShortage::is_pausing);
+        self.full &= is_pausing;
+        let found = self.state != ProgressState::Replicate && submitted.next() >= self.next && !is_pausing;
         if submitted > self.submitted || flushed > self.flushed || found {
             self.on_heard();
             self.resend_at = None;
@@ -192,6 +203,9 @@ impl Progress {
     pub(crate) fn on_silence(&mut self) {
         self.retries = self.retries.saturating_add(1);
         self.resend_at = None;
+        if let Some(shortage) = &mut self.shortage {
+            shortage.end_pause();
+        }
         if self.state == ProgressState::Replicate {
             self.check();
         }
@@ -219,9 +233,22 @@ impl Progress {
         }
     }
 
-    /// The peer cannot accept more entries for now.
-    pub(crate) fn retry_later(&mut self, now: Timestamp, first: Duration, most: Duration) {
-        self.resend_at = Some(now + self.wait(first, most));
+    /// The peer has no space for the entry at `next`.
+    pub(crate) fn on_declined(
+        &mut self,
+        next: LogIndex,
+        of: Shortage,
+        now: Timestamp,
+        first: Duration,
+        most: Duration,
+    ) {
+        self.full = of == Shortage::Data;
+        self.probe(next);
+        let pause = most / 2;
+        let shortage = PeerShortage::declined(self.shortage.take(), self.next, now, pause);
+        let wait = if shortage.is_pausing() { pause } else { self.wait(first, most) };
+        self.shortage = Some(shortage);
+        self.resend_at = Some(now + wait);
         self.retries = self.retries.saturating_add(1);
     }
 

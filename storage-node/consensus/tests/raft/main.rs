@@ -9,5 +9,6 @@ mod lateness;
 mod model;
 mod safety;
 mod scripts;
+mod shortages;
 mod surviving;
 mod thesis;

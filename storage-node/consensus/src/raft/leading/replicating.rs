@@ -10,7 +10,7 @@ use crate::effect::Effect;
 use crate::entry::{Body, Command, Configuration, Entry};
 use crate::liveness::Liveness;
 use crate::log::Log;
-use crate::message::{AppendResult, Message, MessageBody, Shortage};
+use crate::message::{AppendResult, Message, MessageBody};
 use crate::pace::{FAR_BYTES_MAX, LAG_BYTES_MAX, Pace};
 use crate::progress::{Progress, ProgressState};
 use crate::raft::leading::resend_waits;
@@ -74,7 +74,6 @@ impl<C: Command> Raft<C> {
         match result {
             AppendResult::Submitted(index) => {
                 let flushed_before = progress.flushed;
-                progress.full = false;
                 progress.on_submitted(index, flushed);
                 has_caught_up = throttle_for(progress, flushed_before, log, &mut leading.pace, now);
             }
@@ -84,9 +83,7 @@ impl<C: Command> Raft<C> {
                 None => progress.on_hint_below_base(hint.index, log.base().index),
             },
             AppendResult::Full { last, of } => {
-                progress.full = of == Shortage::Data;
-                progress.probe(last.min(log.last().index).next());
-                progress.retry_later(now, first, most);
+                progress.on_declined(last.min(log.last().index).next(), of, now, first, most);
             }
         }
         progress.rearm(false, now, first, most);

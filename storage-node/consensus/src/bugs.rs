@@ -39,4 +39,6 @@ holdfast_testkit_planted::bugs! {
     TORN_TAILS_WAIT,
     /// One of two voters goes on alone although it may lack committed entries.
     UNFIT_SURVIVOR_GOES_ON,
+    /// A leader withdraws entries before it knows which of them earlier leaders have committed.
+    NEW_LEADER_WITHDRAWS,
 }

@@ -23,6 +23,7 @@ mod installing;
 mod leading;
 mod recalling;
 mod surviving;
+mod withdrawing;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

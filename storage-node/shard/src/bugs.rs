@@ -38,4 +38,6 @@ holdfast_testkit_planted::bugs! {
     SLOW_LEADER_SILENT,
     /// A leader proposes writes for which its followers have no space, so that no deletion passes them.
     FULL_FOLLOWERS_BLOCK_LOG,
+    /// A leader keeps writes in its log that were on their way when the disks of its followers filled up.
+    BLOCKED_LOG_STAYS,
 }

@@ -52,6 +52,10 @@ impl Credit {
         !self.reported.may_grow
     }
 
+    pub(crate) fn reported_blocks(&self) -> u64 {
+        self.reported.blocks
+    }
+
     pub(crate) fn space_for(&self, blocks: u64) -> SpaceAvailable {
         let exceeds_share = self.used_blocks > 0 && self.used_blocks + blocks > self.reported.blocks / SHARE;
         match self.reported.space_for(blocks) {

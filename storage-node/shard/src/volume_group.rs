@@ -12,6 +12,7 @@
 //!    later leader may have granted what the request refers to.
 
 mod attachments;
+mod blocked_log;
 mod invariants;
 mod io;
 mod proposals;
@@ -38,6 +39,7 @@ use crate::bugs;
 use crate::core::{ClientId, Core, NotLeader, ReplicaNodes};
 use crate::state_machines::VolumeStateMachine;
 use crate::volume_group::attachments::Doubted;
+use crate::volume_group::blocked_log::AwaitedCommit;
 use crate::volume_group::io::{ClientRead, Requester};
 use crate::volume_group::proposals::Proposal;
 use crate::volume_group::recent_io::RecentIo;
@@ -83,6 +85,8 @@ pub(crate) struct VolumeGroup {
     /// The last attachment whose holder has reported that it is on this host.
     local_epoch: Option<Epoch>,
     space: SpaceState,
+    /// Set while this replica serves and has entries that are not committed.
+    awaited_commit: Option<AwaitedCommit>,
     /// Set while writes are paused for a snapshot: from the request of the control API until the snapshot, the deadline
     /// or the end of the leadership.
     write_pause: Option<WritePause>,
@@ -114,6 +118,7 @@ impl VolumeGroup {
             recent_io: RecentIo::default(),
             local_epoch: None,
             space: SpaceState::default(),
+            awaited_commit: None,
             write_pause: None,
             lapsed: None,
             turned_away: BTreeSet::new(),
@@ -268,6 +273,7 @@ impl VolumeGroup {
         // Done once: each attempt to propose an entry that waits for the lease makes the replica request the lease
         // again.
         self.work_off_backlog(core);
+        self.maybe_unblock_log(core);
         let mut outputs = std::mem::take(&mut core.outputs);
         loop {
             self.replica.process_pending(&mut core.context(), &mut outputs);

@@ -111,6 +111,11 @@ mod planted {
     }
 
     #[test]
+    fn a_withdrawal_of_committed_entries_is_found() {
+        assert!(is_found(bugs::NEW_LEADER_WITHDRAWS, Property::LeaderCompleteness, 4_000));
+    }
+
+    #[test]
     fn a_distrusted_replica_that_counts_is_found() {
         assert!(is_found(bugs::FORGETFUL_REPLICA_COUNTS, Property::StateMachineSafety, 5_000));
     }

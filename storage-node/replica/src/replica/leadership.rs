@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_storage_node_consensus::liveness::disk_times::{DiskTimes, DiskWait};
 use holdfast_storage_node_consensus::liveness::pairs::Pairs;
-use holdfast_storage_node_consensus::{Configuration, PeerStatus, ProgressState, Raft, Refusal};
+use holdfast_storage_node_consensus::{Body, Configuration, PeerStatus, ProgressState, Raft, Refusal};
 use holdfast_storage_node_store::chunk::Need;
 use holdfast_storage_node_store::group::SpaceAvailable;
 use holdfast_types::id::{NodeId, ReplicaId};
@@ -84,6 +84,25 @@ impl<S: StateMachine> Replica<S> {
     /// The space that proposed entries need, for which the store has no reservation yet.
     pub fn proposed_blocks(&self) -> u64 {
         self.queue.proposed_blocks()
+    }
+
+    pub fn first_uncommitted(&self) -> Option<LogIndex> {
+        Some(self.raft.committed().next()).filter(|index| *index <= self.raft.last_index())
+    }
+
+    /// The space that a follower needs for the entries that are not committed. It reads all of them.
+    pub fn uncommitted_blocks(&self) -> u64 {
+        let indexes = (self.raft.committed().next().0..=self.raft.last_index().0).map(LogIndex);
+        let needs = indexes.filter_map(|index| match &self.raft.entry(index)?.body {
+            Body::Command(command) => Some(S::need(command)),
+            Body::Noop | Body::Configuration(_) => None,
+        });
+        needs.filter(|need| !need.frees_space).map(|need| need.blocks).sum()
+    }
+
+    /// See [`Raft::withdraw_uncommitted`].
+    pub fn withdraw_uncommitted(&mut self, context: &mut Context<'_>) {
+        self.call(context, |raft, now, view| raft.withdraw_uncommitted(now, view));
     }
 
     pub(super) fn disk_of(&self, pairs: &Pairs, replica: ReplicaId) -> DiskTimes {

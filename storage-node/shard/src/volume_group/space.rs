@@ -116,11 +116,15 @@ impl VolumeGroup {
         has_server && (self.leader_elsewhere().is_some() || now >= full_since + SERVER_NOTICE_TIME)
     }
 
+    /// Services may, because they stop growing by themselves.
+    pub(super) fn may_use_headroom(&self) -> bool {
+        self.space.headroom == Headroom::Open
+    }
+
     /// Proposes the command, unless a quorum has no space for it or it would take promised space on any voter.
     pub(super) fn propose_within_space(&mut self, core: &mut Core, command: LogCommand) -> Result<Position, Refusal> {
         let need = VolumeStateMachine::need(&command);
-        // A service stops growing by itself.
-        if need.frees_space || self.space.headroom == Headroom::Open {
+        if need.frees_space || self.may_use_headroom() {
             return self.replica.propose(&mut core.context(), command);
         }
         let group = self.replica.group();

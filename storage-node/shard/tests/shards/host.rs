@@ -19,6 +19,8 @@ pub struct Host {
     pub depth: u64,
     /// The length of each write.
     pub write_bytes: usize,
+    /// The writes go to this much of the volume.
+    pub written_bytes: u64,
     /// The least time between two turns of the client.
     pub pause: Duration,
     completed: u64,
@@ -35,6 +37,7 @@ impl Host {
             unreached: Vec::new(),
             depth: 1,
             write_bytes: 4096,
+            written_bytes: VOLUME_BYTES,
             pause: Duration::from_millis(50),
             completed: 0,
         }
@@ -43,7 +46,8 @@ impl Host {
     /// Returns the number of writes that were acknowledged meanwhile.
     pub fn write_for(&mut self, cluster: &mut Cluster, seconds: u64) -> u64 {
         let data = Bytes::from(vec![1; self.write_bytes]);
-        let offset = |number| number % 256 * data.len() as u64 % VOLUME_BYTES;
+        let written_bytes = self.written_bytes;
+        let offset = |number| number % 256 * data.len() as u64 % written_bytes;
         self.run_for(cluster, seconds, |number| Operation::Write { offset: offset(number), data: data.clone() })
     }
 

@@ -12,7 +12,7 @@ use holdfast_wire_protocol::PROTOCOL_VERSION;
 use crate::host::Host;
 use crate::replacing::{wait_for_catalogue, wait_until_nothing_is_replaced};
 use crate::snapshots::{Writer, id, take};
-use crate::world::{Cluster, VOLUME_BYTES, node};
+use crate::world::{Cluster, SlowLink, VOLUME_BYTES, node};
 
 const MIB: u64 = 1 << 20;
 /// Of the 79 MiB that a disk has for data.
@@ -184,6 +184,55 @@ fn planted_writes_beyond_the_space_of_a_volume_are_found() {
 
     must_find(SNAPSHOTS_TAKE_PROMISED_SPACE, fill_a_volume_beside_the_snapshots_of_another);
     must_find(FULL_FOLLOWERS_BLOCK_LOG, fill_the_disks_of_both_followers_with_snapshots);
+}
+
+/// Heartbeats overtake the writes on the leader's link, so it proposes more than its followers have space for.
+fn fill_the_followers_over_a_slow_link(replicas: u8) {
+    const WRITTEN_MIB: u64 = 40;
+    let mut cluster = Cluster::without_volumes(&[PROTOCOL_VERSION; 3]);
+    cluster.change(Command::SetOvercommit(SetOvercommit { percent: 1000 }));
+    let volume = cluster.volume;
+    cluster.create_volume_with(replicas, "written", WRITTEN_MIB * MIB, None);
+    cluster.run_until("a leader", |cluster| cluster.leader().is_some());
+    let leader = cluster.leader().unwrap();
+    cluster.preferred = (0..3).filter(|number| *number != leader).map(|number| format!("node-{number}")).collect();
+    cluster.volume = LARGE;
+    cluster.create_volume_with(2, "large", LARGE_MIB * MIB, None);
+    cluster.pass(Duration::from_secs(3));
+    assert_eq!(write(&mut cluster, LARGE, LARGE_MIB), Ok(()));
+
+    cluster.volume = volume;
+    cluster.replies.clear();
+    cluster.slow_link = Some(SlowLink { node: leader, delay: Duration::ZERO, per_kib: Duration::from_micros(50) });
+    let mut host = Host::attach(&cluster, &[0, 1, 2]);
+    host.depth = 32;
+    host.write_bytes = MIB as usize;
+    host.written_bytes = WRITTEN_MIB * MIB;
+    host.write_for(&mut cluster, 4);
+    host.depth = 0;
+    host.write_for(&mut cluster, 12);
+    assert_eq!(host.client.status().outstanding, 0, "every write is done or refused");
+
+    let mut writer = Writer::attach(&mut cluster, 1);
+    let discard = Operation::Discard { offset: 0, length: WRITTEN_MIB * MIB };
+    assert_eq!(writer.perform(&mut cluster, discard), Ok(()));
+    cluster.pass(Duration::from_secs(5));
+    assert_eq!(write(&mut cluster, volume, 4), Ok(()));
+}
+
+#[test]
+fn a_discard_passes_writes_that_were_on_their_way_when_the_followers_filled_up() {
+    [2, 3].into_iter().for_each(fill_the_followers_over_a_slow_link);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn a_planted_log_that_stays_blocked_is_found() {
+    use holdfast_storage_node_shard::bugs::BLOCKED_LOG_STAYS;
+
+    for replicas in [2, 3] {
+        holdfast_testkit_planted::must_find(BLOCKED_LOG_STAYS, || fill_the_followers_over_a_slow_link(replicas));
+    }
 }
 
 #[test]

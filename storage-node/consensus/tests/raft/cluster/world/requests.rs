@@ -6,7 +6,7 @@ use crate::cluster::{Number, configuration, replica};
 impl World {
     /// Requests something of a node, whether or not it leads.
     pub(super) fn request(&mut self, at: u8) {
-        match self.random.below(78) {
+        match self.random.below(80) {
             0..50 => {
                 for _ in 0..1 + self.random.below(8) {
                     self.propose(at);
@@ -15,6 +15,7 @@ impl World {
             50..65 => self.read(at),
             65..69 => self.transfer(at),
             69..73 => self.propose_configuration(at),
+            73..75 => self.withdraw(at),
             _ => self.compact(at),
         }
     }
@@ -44,6 +45,13 @@ impl World {
         let (now, to) = (self.local(at), replica(*self.random.pick(&NODES)));
         if let Some(node) = self.nodes.get_mut(&at) {
             let _ = node.call(|raft, liveness| raft.transfer(now, liveness, to));
+        }
+    }
+
+    fn withdraw(&mut self, at: u8) {
+        let now = self.local(at);
+        if let Some(node) = self.nodes.get_mut(&at) {
+            node.call(|raft, liveness| raft.withdraw_uncommitted(now, liveness));
         }
     }
 

@@ -1,0 +1,34 @@
+//! A leader withdraws entries for which no quorum has space, because no discard or deletion could pass them.
+//!
+//! Only the leader of a term commits entries in it. One that serves knows all entries that earlier leaders have committed,
+//! and one with a lease has no successor. So nobody was told that an entry after its commit index is committed, and once it has
+//! stepped down, nobody will be told so because this replica had it. It may then drop those entries, as a later leader could
+//! make it do. A follower that still has them may be elected and commit them.
+
+use holdfast_types::time::Timestamp;
+
+use crate::bugs;
+use crate::entry::Command;
+use crate::liveness::Liveness;
+use crate::raft::{Raft, State};
+
+impl<C: Command> Raft<C> {
+    /// Steps down, drops the entries that are not committed, and stands for election again.
+    ///
+    /// Does nothing if another voter has flushed one of them, which takes four voters or a slow leader. That voter could be
+    /// elected, and would neither commit them nor know that it may drop them.
+    pub fn withdraw_uncommitted(&mut self, now: Timestamp, liveness: &mut dyn Liveness) {
+        self.now = now;
+        let has_lease = self.lease_holds(liveness);
+        let State::Leader(leading) = &self.state else { return };
+        let knows_commit = leading.serving && has_lease || bugs::NEW_LEADER_WITHDRAWS.is_planted();
+        let is_flushed_elsewhere = (leading.peers.iter())
+            .any(|(peer, progress)| self.configuration().is_voter(*peer) && progress.flushed > self.committed);
+        if !knows_commit || is_flushed_elsewhere || self.last_index() == self.committed {
+            return;
+        }
+        self.become_follower(liveness, self.term(), None);
+        self.log.truncate_from(self.committed.next());
+        self.on_election_deadline(liveness);
+    }
+}

@@ -14,7 +14,8 @@ pub(crate) const CONTROL: Token = Token(2);
 pub(crate) const KEEPER: Token = Token(3);
 /// Tokens of control connections start here.
 pub(crate) const CONTROL_FIRST: usize = 16;
-pub(crate) const CONTROL_CONNECTIONS_MAX: usize = 16;
+/// Each attachment that is being made has one, and a host that starts makes all of them at once.
+pub(crate) const CONTROL_CONNECTIONS_MAX: usize = 256;
 /// One token per connection to a storage node; the volumes of one host never use more nodes than this.
 pub(crate) const TRANSPORT: Range<usize> = 1024..2048;
 /// Each volume gets [`VOLUME_TOKENS`] tokens, counted from here; none is used again.

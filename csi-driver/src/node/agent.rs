@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 const WAIT: Duration = Duration::from_secs(30);
 /// Timeout for the answer: longer than [`WAIT`].
 const ANSWER_WITHIN: Duration = Duration::from_secs(40);
-/// Connections at the same time: the agent accepts sixteen, and some are left for administrators.
+/// Connections at the same time: an older agent accepts sixteen, and some are left for administrators.
 const CONNECTIONS_MAX: usize = 12;
 /// How long a call waits until the number of connections allows another one.
 const CONNECTION_WITHIN: Duration = Duration::from_secs(60);

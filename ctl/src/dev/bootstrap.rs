@@ -11,7 +11,7 @@ use holdfast_wire_api::{calls, v1};
 use holdfast_wire_transport::pki::{Authority, Identity, Validity};
 use holdfast_wire_transport::{PeerIdentity, PeerRole};
 
-use super::layout::{ClusterFile, NodeEntry, random_id};
+use super::layout::{ClusterFile, NodeEntry, lock_directory, random_id};
 use crate::args::BalanceMode;
 use crate::client::Cluster;
 
@@ -64,6 +64,7 @@ pub fn node_identity(dir: &Path, node: &NodeEntry) -> Result<()> {
 pub fn agent_identity(dir: &Path, holder: &str) -> Result<IdentityPaths> {
     let pki = ClusterFile::pki(dir);
     let paths = IdentityPaths::of_agent(&pki, holder);
+    let _lock = lock_directory(&pki)?;
     if Identity::load(&paths.certificate, &paths.key).is_err() {
         let authority = Authority::load(&paths.roots, &pki.join("ca.key"))?;
         let peer = PeerIdentity { role: PeerRole::Agent, id: u128::from_be_bytes(random_id()?) };
@@ -83,6 +84,7 @@ pub fn peers(dir: &Path, holder: &str) -> Result<PeersConfig> {
 pub fn pool_identity(dir: &Path, pool: &str) -> Result<()> {
     let pki = ClusterFile::pki(dir);
     let paths = IdentityPaths::of_agent(&pki, pool);
+    let _lock = lock_directory(&pki)?;
     if !paths.load().is_ok_and(|(identity, _)| identity.peer().role == PeerRole::Service) {
         let authority = Authority::load(&paths.roots, &pki.join("ca.key"))?;
         let identity = authority.issue_service(u128::from_be_bytes(random_id()?), pool, validity())?;

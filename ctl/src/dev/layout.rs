@@ -59,6 +59,13 @@ impl NodeEntry {
     }
 }
 
+/// Waits for other commands that create files in `dir`, and excludes them until the result is dropped.
+pub fn lock_directory(dir: &Path) -> Result<fs::File> {
+    let lock = fs::File::open(dir).with_context(|| format!("open {}", dir.display()))?;
+    lock.lock().with_context(|| format!("lock {}", dir.display()))?;
+    Ok(lock)
+}
+
 pub fn random_id() -> Result<[u8; 16]> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).context("failed to get random numbers from the system")?;

@@ -14,7 +14,8 @@ use holdfast_attach_peers::NodeAddress;
 use holdfast_wire_api::v1;
 use serde_json::{Value, json};
 
-use crate::dev::{bootstrap, layout::ClusterFile};
+use crate::dev::bootstrap;
+use crate::dev::layout::{ClusterFile, lock_directory};
 
 /// Time for a new agent to listen on its control socket.
 const AGENT_WITHIN: Duration = Duration::from_secs(60);
@@ -84,6 +85,8 @@ pub fn ensure_agent(dir: &Path, agent: &str) -> Result<()> {
         "invalid agent name: use only letters, digits and hyphens"
     );
     let home = agent_dir(dir, agent);
+    std::fs::create_dir_all(&home).with_context(|| format!("create {}", home.display()))?;
+    let _lock = lock_directory(&home)?;
     let mut started = if is_supervised(&home) { None } else { Some(start_agent(dir, agent)?) };
     let until = Instant::now() + AGENT_WITHIN;
     while !is_running(&socket) {
@@ -116,7 +119,6 @@ fn is_running(socket: &Path) -> bool {
 fn start_agent(dir: &Path, agent: &str) -> Result<Child> {
     bootstrap::agent_identity(dir, agent)?;
     let home = agent_dir(dir, agent);
-    std::fs::create_dir_all(&home).with_context(|| format!("create {}", home.display()))?;
     let log = std::fs::OpenOptions::new().create(true).append(true).open(home.join("agent.log"))?;
     let mut command = Command::new(std::env::current_exe().context("find the path of this program")?);
     command.args(["supervise", "agent", "--until-idle", "--holder", agent]).arg("--dir").arg(&home);

@@ -149,3 +149,24 @@ fn requests_wait_no_longer_than_the_given_time() {
     refused(&other, "detach it first");
     cluster.attach("v", "local", &[]);
 }
+
+#[test]
+fn forty_commands_at_once_start_one_agent_and_attach_their_volumes() {
+    let cluster = Cluster::start(&[]);
+    let names: Vec<String> = (0..40).map(|number| format!("v{number}")).collect();
+    for name in &names {
+        cluster.must(&["volume", "create", name, "--size", "1Mi"]);
+    }
+    std::thread::scope(|scope| {
+        for name in &names {
+            let cluster = &cluster;
+            scope.spawn(move || {
+                let socket = cluster.nbd_socket(name);
+                cluster.must(&["attach", name, "--nbd-socket", socket.to_str().expect("a path in UTF-8")]);
+                read_all(&socket, 256);
+            });
+        }
+    });
+    // It fails if there are several.
+    cluster.agent_pid("local");
+}

@@ -26,7 +26,7 @@ const WAIT_MS: u64 = 5_000;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
-/// The agent accepts sixteen connections, and the processes of the shares need some.
+/// An older agent accepts sixteen connections, and the processes of the shares need some.
 const CONNECTIONS_MAX: usize = 8;
 
 const RESTART_AFTER: Duration = Duration::from_millis(100);

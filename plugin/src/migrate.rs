@@ -24,7 +24,7 @@ use kube::api::{ListParams, PatchParams};
 use kube::core::Selector;
 use kube::{Api, Client, ResourceExt as _};
 
-use self::observation::{Apis, application_pod};
+use self::observation::Apis;
 use self::plan::{Destination, Plan};
 use self::record::{MIGRATION, Record};
 use self::runner::{Ending, Runner};
@@ -96,6 +96,7 @@ pub async fn run(client: Client, arguments: Arguments) -> Result<()> {
         claims.retain(|claim| has_claim(set, claim));
         ensure!(!claims.is_empty(), "the StatefulSet {namespace}/{name} has no claims");
     }
+    let siblings = set.as_ref().map(|set| Selector::try_from(set.spec.selector.clone())).transpose()?;
     interrupted.retain(|claim, _| claims.remove(claim));
     if arguments.abort {
         ensure!(!interrupted.is_empty(), "no migration of {namespace}/{name} is in progress");
@@ -110,10 +111,10 @@ pub async fn run(client: Client, arguments: Arguments) -> Result<()> {
         if arguments.dry_run {
             println!("{namespace}/{claim}: would continue its migration");
         } else {
-            complete(&apis, claim, source, arguments.timeout).await?;
+            complete(&apis, claim, source, siblings.as_ref(), arguments.timeout).await?;
         }
     }
-    begin_all(&apis, &claims, set.as_ref(), &arguments).await?;
+    begin_all(&apis, &claims, siblings.as_ref(), &arguments).await?;
     if set.as_ref().is_some_and(|set| creates_other_class(set, &arguments.to)) && !arguments.dry_run {
         println!(
             "New replicas still get the former class. Change volumeClaimTemplates in your manifest, and apply it after: \
@@ -126,7 +127,7 @@ pub async fn run(client: Client, arguments: Arguments) -> Result<()> {
 async fn begin_all(
     apis: &Apis,
     claims: &BTreeSet<String>,
-    set: Option<&StatefulSet>,
+    siblings: Option<&Selector>,
     arguments: &Arguments,
 ) -> Result<()> {
     if claims.is_empty() {
@@ -153,31 +154,26 @@ async fn begin_all(
     for claim in claims {
         // The migration of the claim before it may have moved its pod.
         let Some(plan) = plan(claim).await? else { continue };
-        if let Some(set) = set.filter(|_| plan.record.application.was_ready) {
-            check_all_ready(apis, set).await?;
+        if let Some(siblings) = siblings
+            && let Some(name) = apis.unready_sibling(siblings, &plan.record).await?
+        {
+            bail!("the pod {name} is not ready; repair that before another one is stopped");
         }
         steps::begin(apis, &plan.source, &plan.record, &PatchParams::default()).await?;
         println!("{namespace}/{claim}: moves {}", plan.description());
-        complete(apis, claim, &plan.source.name_any(), arguments.timeout).await?;
+        complete(apis, claim, &plan.source.name_any(), siblings, arguments.timeout).await?;
     }
     Ok(())
 }
 
-/// A StatefulSet starts no pod while an earlier one is not ready, and a replicated application may need all others.
-async fn check_all_ready(apis: &Apis, set: &StatefulSet) -> Result<()> {
-    let selector = Selector::try_from(set.spec.selector.clone())?;
-    for pod in apis.pods.list(&ListParams::default().labels_from(&selector)).await? {
-        let name = pod.name_any();
-        ensure!(
-            application_pod(&pod).is_ready,
-            "the pod {name} is not ready; repair that before another one is stopped"
-        );
-    }
-    Ok(())
-}
-
-async fn complete(apis: &Apis, claim: &str, source: &str, timeout: Duration) -> Result<()> {
-    match Runner::new(apis, claim, source, timeout).run().await? {
+async fn complete(
+    apis: &Apis,
+    claim: &str,
+    source: &str,
+    siblings: Option<&Selector>,
+    timeout: Duration,
+) -> Result<()> {
+    match Runner::new(apis, claim, source, siblings, timeout).run().await? {
         Ending::Migrated => Ok(()),
         Ending::RolledBack(cause) => {
             bail!("the migration of {}/{claim} was rolled back, because {cause}", apis.namespace)
@@ -187,7 +183,7 @@ async fn complete(apis: &Apis, claim: &str, source: &str, timeout: Duration) -> 
 
 async fn abort(apis: &Apis, interrupted: &BTreeMap<String, Interrupted>, timeout: Duration) -> Result<()> {
     for (claim, Interrupted { source, .. }) in interrupted {
-        let mut runner = Runner::new(apis, claim, source, timeout);
+        let mut runner = Runner::new(apis, claim, source, None, timeout);
         runner.abort();
         let is_rolled_back = matches!(runner.run().await?, Ending::RolledBack(_));
         ensure!(

@@ -81,6 +81,10 @@ async fn refusals(environment: &Environment<'_>) -> Result<()> {
     refusal(&migration(&[]), &format!("the pod {DATABASE_CLAIM} uses the claim")).await?;
     kubectl(&["delete", "pod", "--namespace", WORK, DATABASE_CLAIM]).await?;
 
+    let node = pods.get("postgres-0").await?.spec.and_then(|spec| spec.node_name).context("the pod has no node")?;
+    kubectl(&["cordon", &node]).await?;
+    follow_advice(&refusal(&migration(&[]), "cordoned").await?).await?;
+
     kubectl(&["label", "namespace", WORK, "pod-security.kubernetes.io/enforce=restricted"]).await?;
     follow_advice(&refusal(&migration(&[]), "runs as root").await?).await?;
     let plan = plugin(&migration(&["--dry-run"])).await?;
@@ -94,6 +98,8 @@ async fn too_small(environment: &Environment<'_>) -> Result<()> {
     let pod = environment.work::<Pod>().get("postgres-0").await?;
     println!("{}", refusal(&migration(&["--size", "32Mi"]), "a larger --size").await?);
     ensure!(environment.work::<Pod>().get("postgres-0").await?.uid() == pod.uid(), "the application was stopped");
+    let after = claim(environment, DATABASE_CLAIM).await?;
+    ensure!(after.resource_version() != before.resource_version(), "a stalled command could still delete the claim");
     is_unchanged(environment, &before).await
 }
 

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_types::units::format_size;
-use rustix::fs::{Advice, fadvise, seek};
+use rustix::fs::{Advice, fadvise, ioctl_blksszget, seek};
 use rustix::io::Errno;
 
 use super::SOURCE_CHANGES;
@@ -19,6 +19,9 @@ use super::progress::{Reporter, Stage};
 const READ_BYTES: u64 = 1 << 20;
 /// The slot of a volume, which is the unit in which it takes space.
 const BLOCK_BYTES: usize = 64 << 10;
+/// The end of a master boot record, which a GUID partition table has too.
+const PARTITION_SIGNATURE: [u8; 2] = [0x55, 0xaa];
+const PARTITION_SIGNATURE_AT: u64 = 510;
 
 pub fn copy_device(source: &Path, target: &Path, is_last: bool, reporter: &mut Reporter<'_>) -> Result<()> {
     let mut source = File::open(source).context("open the source")?;
@@ -29,6 +32,7 @@ pub fn copy_device(source: &Path, target: &Path, is_last: bool, reporter: &mut R
         "the new volume is smaller than the {} of the source; run the command again with a larger --size",
         format_size(length)
     );
+    check_sectors(&source, &target)?;
     reporter.begin(Stage::Copying, length);
     let write = |offset, block: &[u8]| target.write_all_at(block, offset).context("write to the target");
     for_each_difference(&source, &target, length, reporter, write)?;
@@ -37,6 +41,22 @@ pub fn copy_device(source: &Path, target: &Path, is_last: bool, reporter: &mut R
         reporter.begin(Stage::Verifying, length);
         ensure!(are_equal(&source, &target, length, reporter)?, SOURCE_CHANGES);
     }
+    Ok(())
+}
+
+/// Larger sectors refuse the application's short writes, and a partition table counts in sectors.
+fn check_sectors(source: &File, target: &File) -> Result<()> {
+    // A regular file has no sectors.
+    let (Ok(source_bytes), Ok(target_bytes)) = (ioctl_blksszget(source), ioctl_blksszget(target)) else {
+        return Ok(());
+    };
+    let mut signature = [0; 2];
+    source.read_exact_at(&mut signature, PARTITION_SIGNATURE_AT).context("read the source")?;
+    ensure!(
+        target_bytes == source_bytes || target_bytes < source_bytes && signature != PARTITION_SIGNATURE,
+        "the source has sectors of {source_bytes} bytes and the new volume of {target_bytes}; migrate to a class with \
+         the same size, which for Holdfast is its parameter holdfast.dev/logicalBlockSize"
+    );
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use tempfile::TempDir;
@@ -152,4 +153,41 @@ fn a_device_is_copied_without_filling_its_holes_and_zeroes_replace_old_data() {
     assert!(fs::read(&last.source).unwrap() == fs::read(&last.target).unwrap());
     assert!(target.metadata().unwrap().blocks() * 512 < MIB);
     assert_eq!(copy_while_changed(&directory, || source.write_all_at(b"late", MIB).unwrap()), SOURCE_CHANGES);
+}
+
+struct LoopDevice(PathBuf);
+
+impl LoopDevice {
+    fn new(directory: &TempDir, name: &str, sector_bytes: &str) -> LoopDevice {
+        let image = directory.path().join(name);
+        File::create(&image).unwrap().set_len(MIB).unwrap();
+        let mut losetup = Command::new("losetup");
+        let output = losetup.args(["--find", "--show", "--sector-size", sector_bytes]).arg(image).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        LoopDevice(String::from_utf8(output.stdout).unwrap().trim_end().into())
+    }
+}
+
+impl Drop for LoopDevice {
+    fn drop(&mut self) {
+        let _ = Command::new("losetup").arg("--detach").arg(&self.0).status();
+    }
+}
+
+#[test]
+fn a_device_is_not_copied_to_sectors_that_its_application_cannot_use_needs_fuse() {
+    let directory = tempfile::tempdir().unwrap();
+    let [small, other_small, large] = [("a", "512"), ("b", "512"), ("c", "4096")]
+        .map(|(name, sector_bytes)| LoopDevice::new(&directory, name, sector_bytes));
+    let is_refused = |source: &LoopDevice, target: &LoopDevice| {
+        let arguments = Arguments { source: source.0.clone(), target: target.0.clone(), last: true, root_group: None };
+        let Err(error) = copy(&arguments, &mut Reporter::new(|_| {})) else { return false };
+        assert!(error.to_string().contains("holdfast.dev/logicalBlockSize"), "{error:#}");
+        true
+    };
+    assert!(is_refused(&small, &large));
+    assert!(!is_refused(&small, &other_small));
+    assert!(!is_refused(&large, &small));
+    File::options().write(true).open(&large.0).unwrap().write_all_at(&[0x55, 0xaa], 510).unwrap();
+    assert!(is_refused(&large, &small));
 }

@@ -60,6 +60,8 @@ pub struct State {
     pub has_controllers_to_wake: bool,
     /// Whether a pod of the application was ready before the migration.
     pub was_ready: bool,
+    /// Whether the application needs its pod, because another one of the StatefulSet is not ready.
+    pub has_unready_sibling: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,6 +151,7 @@ pub enum Wait {
     FenceLifted,
     ApplicationStopped,
     ApplicationReady,
+    SiblingReady,
     TemporaryClaimDeleted,
     /// A deletion cannot be undone, so it would keep the application stopped for as long as the finalizer stays.
     FinalizerRemoved,
@@ -201,9 +204,10 @@ impl Fence {
 
 pub fn next_step(state: &State) -> Next {
     let next = match state.phase {
-        Phase::Copying => {
-            check_claims(state).or_else(|| copy_beside_application(state)).or_else(|| await_finalizer(state))
-        }
+        Phase::Copying => check_claims(state)
+            .or_else(|| copy_beside_application(state))
+            .or_else(|| await_finalizer(state))
+            .or_else(|| state.has_unready_sibling.then_some(Next::Wait(Wait::SiblingReady))),
         Phase::Stopping => check_claims(state).or_else(|| copy_alone(state)),
         Phase::Switching => switch(state),
         Phase::Finishing => finish(state),

@@ -6,6 +6,7 @@ use k8s_openapi::api::admissionregistration::v1::{ValidatingAdmissionPolicy, Val
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::ListParams;
+use kube::core::Selector;
 use kube::{Api, Client, ResourceExt as _};
 
 use super::decision::{ApplicationPod, Binding, Claim, CopyPod, Fence, Pass, Phase, Side, State, Volume};
@@ -40,6 +41,7 @@ pub struct Observation {
     pub policy: Option<ValidatingAdmissionPolicy>,
     pub binding: Option<ValidatingAdmissionPolicyBinding>,
     is_fence_enforced: bool,
+    pub unready_sibling: Option<String>,
     /// All that name the claim.
     pods: Vec<Pod>,
 }
@@ -62,11 +64,22 @@ impl Apis {
         pods.retain(|pod| claims_of(pod).iter().any(|name| name == claim));
         Ok(pods)
     }
+
+    /// A pod of the StatefulSet for whose sake the migration must not stop a ready one. A StatefulSet starts no pod while an
+    /// earlier one is not ready, and a replicated application may need all others.
+    pub async fn unready_sibling(&self, siblings: &Selector, record: &Record) -> Result<Option<String>> {
+        if !record.application.was_ready {
+            return Ok(None);
+        }
+        let pods = self.pods.list(&ListParams::default().labels_from(siblings)).await?;
+        let mut others = pods.iter().filter(|pod| claims_of(pod).iter().all(|name| name != record.claim_name()));
+        Ok(others.find(|pod| !application_pod(pod).is_ready).map(|pod| pod.name_any()))
+    }
 }
 
 impl Observation {
-    /// `None`: the migration has ended.
-    pub async fn read(apis: &Apis, source_name: &str) -> Result<Option<Observation>> {
+    /// `None`: the migration has ended. `siblings` selects the pods of the StatefulSet that is migrated.
+    pub async fn read(apis: &Apis, source_name: &str, siblings: Option<&Selector>) -> Result<Option<Observation>> {
         let source = apis.volumes.get(source_name).await?;
         let Some(record) = Record::of(&source)? else { return Ok(None) };
         let objects = Objects::new(&source, &record);
@@ -83,6 +96,10 @@ impl Observation {
             Some(target) => apis.volumes.get_opt(&target.volume).await?,
             None => None,
         };
+        let unready_sibling = match siblings {
+            Some(siblings) if record.phase == Phase::Copying => apis.unready_sibling(siblings, &record).await?,
+            _ => None,
+        };
         Ok(Some(Observation {
             policy: apis.policies.get_opt(&objects.name).await?,
             binding: apis.bindings.get_opt(&objects.name).await?,
@@ -90,6 +107,7 @@ impl Observation {
             temporary_claim: apis.claims.get_opt(&objects.name).await?,
             pods: apis.pods_with(record.claim_name()).await?,
             is_fence_enforced,
+            unready_sibling,
             target,
             source,
             record,
@@ -136,6 +154,7 @@ impl Observation {
             can_copy_beside_application: can_copy_beside_application(record),
             has_controllers_to_wake: !record.controllers.is_empty(),
             was_ready: record.application.was_ready,
+            has_unready_sibling: self.unready_sibling.is_some(),
         }
     }
 

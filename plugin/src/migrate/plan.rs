@@ -3,10 +3,10 @@
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_crds::names::{LABEL_CLUSTER, LABEL_KEYSPACE, LABEL_S3_STORE, LABEL_TABLE_STORE};
 use holdfast_crds::quantity;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kube::ResourceExt as _;
 use kube::api::{DeleteParams, PatchParams};
+use kube::{Api, ResourceExt as _};
 
 use super::decision::{Pass, Phase, unreplaced_pod};
 use super::objects::{Objects, is_device, manifest_of};
@@ -57,6 +57,9 @@ impl Plan {
             target: None,
             controllers: Vec::new(),
         };
+        if let Some(node) = &record.application.node {
+            check_node(apis, node).await?;
+        }
         let plan = Plan { source, record, pod_names: pods.iter().map(|pod| pod.name_any()).collect() };
         plan.try_requests(apis).await.map_err(|error| match refusal(&error) {
             Some(message) if message.contains("PodSecurity") => anyhow!(
@@ -101,8 +104,25 @@ impl Plan {
             apis.pods.delete(pod, &deletion).await?;
         }
         apis.claims.delete(self.record.claim_name(), &deletion).await?;
+        // The claims of a rollback and of the switch. The present one has their name and their quota until then.
+        for claim in [objects.source_claim(&self.source.name_any()), objects.target_claim(Some(&objects.name))] {
+            match apis.claims.create(&dry_run(), &claim).await {
+                Err(kube::Error::Api(status)) if status.code == 409 || status.message.contains("exceeded quota") => {}
+                result => drop(result?),
+            }
+        }
         Ok(())
     }
+}
+
+/// Without a first copy, this would show only after the application was stopped.
+async fn check_node(apis: &Apis, name: &str) -> Result<()> {
+    let node = Api::<Node>::all(apis.client.clone()).get_opt(name).await?;
+    ensure!(
+        node.and_then(|node| node.spec?.unschedulable) != Some(true),
+        "the copy cannot start beside its pod, because that node is cordoned; move the pod, or run: kubectl uncordon {name}"
+    );
+    Ok(())
 }
 
 fn check_claim(claim: &PersistentVolumeClaim) -> Result<()> {

@@ -7,6 +7,7 @@ use holdfast_types::units::{format_age, format_size};
 use indicatif::{ProgressBar, ProgressStyle};
 use kube::ResourceExt as _;
 use kube::api::LogParams;
+use kube::core::Selector;
 
 use super::decision::{Next, Phase, Step, Wait, next_step};
 use super::observation::{Apis, Observation, foreign_finalizer};
@@ -21,6 +22,8 @@ pub struct Runner<'a> {
     apis: &'a Apis,
     claim: String,
     source: String,
+    /// The pods of the StatefulSet that is migrated.
+    siblings: Option<&'a Selector>,
     timeout: Duration,
     /// Why the migration is to be rolled back, until its record says so.
     abort_cause: Option<String>,
@@ -47,12 +50,19 @@ enum Turn {
 }
 
 impl<'a> Runner<'a> {
-    pub fn new(apis: &'a Apis, claim: &str, source: &str, timeout: Duration) -> Runner<'a> {
+    pub fn new(
+        apis: &'a Apis,
+        claim: &str,
+        source: &str,
+        siblings: Option<&'a Selector>,
+        timeout: Duration,
+    ) -> Runner<'a> {
         let style = ProgressStyle::with_template("{msg} {wide_bar}").expect("the template is valid");
         Runner {
             apis,
             claim: format!("{}/{claim}", apis.namespace),
             source: source.to_owned(),
+            siblings,
             timeout,
             abort_cause: None,
             activity: None,
@@ -89,7 +99,7 @@ impl<'a> Runner<'a> {
     }
 
     async fn turn(&mut self) -> Result<Turn> {
-        let Some(observed) = Observation::read(self.apis, &self.source).await? else {
+        let Some(observed) = Observation::read(self.apis, &self.source, self.siblings).await? else {
             let error = anyhow!("the migration of {} has ended meanwhile; run the command again", self.claim);
             return Ok(Turn::Ended(Err(error)));
         };
@@ -168,6 +178,9 @@ impl<'a> Runner<'a> {
             Wait::FenceLifted => "the API server still enforces the deleted ValidatingAdmissionPolicy".into(),
             Wait::ApplicationStopped => "the pods of the application have not ended".into(),
             Wait::ApplicationReady => "the application is not ready".into(),
+            Wait::SiblingReady => {
+                format!("the pod {} is not ready", observed.unready_sibling.as_deref().unwrap_or_default())
+            }
             Wait::TemporaryClaimDeleted => "a finalizer keeps the temporary claim".into(),
             Wait::FinalizerRemoved => {
                 let finalizer = observed.claim.as_ref().and_then(foreign_finalizer).unwrap_or_default();

@@ -51,6 +51,7 @@ impl World {
             can_copy_beside_application: random.percent(70),
             has_controllers_to_wake: false,
             was_ready: true,
+            has_unready_sibling: false,
         };
         let fault_percent = *random.pick(&[0, 3, 15]);
         World {
@@ -292,6 +293,17 @@ fn a_rollback_admits_the_application_although_a_copy_cannot_end() {
     state.fence = Fence { has_any_object: true, has_all_objects: true, is_enforced: true };
     state.last_copy = Some(CopyPod { outcome: Outcome::Running, is_deleted: true });
     assert_eq!(next_step(&state), Next::Do(Step::DeleteFence));
+}
+
+#[test]
+fn the_application_is_not_stopped_while_a_pod_that_failed_during_the_first_copy_is_not_ready() {
+    let mut state = World::new(1).state;
+    state.temporary_claim = Some(Claim { volume: None, is_bound: true, is_deleted: false });
+    state.first_copy = Some(CopyPod { outcome: Outcome::Succeeded, is_deleted: false });
+    state.has_unready_sibling = true;
+    assert_eq!(next_step(&state), Next::Wait(Wait::SiblingReady));
+    state.has_unready_sibling = false;
+    assert_eq!(next_step(&state), Next::Do(Step::Enter(Phase::Stopping)));
 }
 
 #[test]

@@ -3,7 +3,9 @@
 use anyhow::{Context as _, Result, ensure};
 use holdfast_crds::names::{CSI_DRIVER, VOLUME_CLAIM};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
+use kube::api::{
+    ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams, Preconditions,
+};
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
@@ -65,10 +67,7 @@ pub async fn carry_out(apis: &Apis, observed: &Observation, step: &Step) -> Resu
             let name = patch_spec(apis, volume(observed, *side), json!({ "claimRef": reference })).await?;
             format!("reserved the volume {name} for the claim")
         }
-        Step::DeleteClaim => {
-            delete(&apis.claims, observed.claim.as_ref().expect(OBSERVED)).await?;
-            "deleted the claim, and kept its volume".into()
-        }
+        Step::DeleteClaim => delete_claim(apis, observed, observed.claim.as_ref().expect(OBSERVED)).await?,
         Step::CreateClaim(side) => {
             let name = volume(observed, *side).name_any();
             let claim = match side {
@@ -168,16 +167,39 @@ async fn wake_controllers(apis: &Apis, observed: &Observation) -> Result<String>
     Ok(sentences.join("; "))
 }
 
+/// This command may have stalled while another one rolled back, after which the deletion would take the source with it. So the
+/// claim has to be as it was while the record was the observed one. A rollback changes it: see [`touch_claim`].
+async fn delete_claim(apis: &Apis, observed: &Observation, claim: &PersistentVolumeClaim) -> Result<String> {
+    let source = apis.volumes.get_metadata(&observed.source.name_any()).await?;
+    ensure!(source.resource_version() == observed.source.resource_version(), "the former volume has changed");
+    let preconditions = Preconditions { uid: claim.uid(), resource_version: claim.resource_version() };
+    apis.claims.delete(&claim.name_any(), &DeleteParams::default().preconditions(preconditions)).await?;
+    Ok("deleted the claim, and kept its volume".into())
+}
+
+/// Gives the claim a new version, if it has the observed one.
+async fn touch_claim(apis: &Apis, claim: &PersistentVolumeClaim) -> Result<()> {
+    let version = claim.resource_version();
+    let with_mark = json!({ "resourceVersion": version, "labels": { MIGRATION: version } });
+    let without_mark = json!({ "labels": { MIGRATION: null } });
+    for metadata in [with_mark, without_mark] {
+        let patch = Patch::Merge(json!({ "metadata": metadata }));
+        apis.claims.patch_metadata(&claim.name_any(), &PatchParams::default(), &patch).await?;
+    }
+    Ok(())
+}
+
 async fn end(apis: &Apis, observed: &Observation) -> Result<String> {
     let record = &observed.record;
     let source = observed.source.name_any();
     let mut patch = json!({ "metadata": { "labels": { MIGRATION: null }, "annotations": { MIGRATION: null } } });
     if record.phase != Phase::Finishing {
         // Without its claim, the former policy could delete the source.
-        let is_kept_by = |claim: &PersistentVolumeClaim| {
+        let is_kept_by = |claim: &&PersistentVolumeClaim| {
             is_bound_to(&observed.source, claim) && claim.metadata.deletion_timestamp.is_none()
         };
-        if observed.claim.as_ref().is_some_and(is_kept_by) {
+        if let Some(claim) = observed.claim.as_ref().filter(is_kept_by) {
+            touch_claim(apis, claim).await?;
             patch["spec"] = json!({ "persistentVolumeReclaimPolicy": record.source_policy });
         }
         patch_volume(apis, &observed.source, patch).await?;

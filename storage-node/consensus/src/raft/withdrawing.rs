@@ -15,8 +15,9 @@ use crate::raft::{Raft, State};
 impl<C: Command> Raft<C> {
     /// Steps down, drops the entries that are not committed, and stands for election again.
     ///
-    /// Does nothing if another voter has flushed one of them, which takes four voters or a slow leader. That voter could be
-    /// elected, and would neither commit them nor know that it may drop them.
+    /// Does nothing if the next leader might not serve, since this one still reads. That is so if another voter has flushed
+    /// one of the entries: it would neither commit them nor know that it may drop them. It is also so if no quorum that
+    /// answers has all committed entries.
     pub fn withdraw_uncommitted(&mut self, now: Timestamp, liveness: &mut dyn Liveness) {
         self.now = now;
         let has_lease = self.lease_holds(liveness);
@@ -24,7 +25,10 @@ impl<C: Command> Raft<C> {
         let knows_commit = leading.serving && has_lease || bugs::NEW_LEADER_WITHDRAWS.is_planted();
         let is_flushed_elsewhere = (leading.peers.iter())
             .any(|(peer, progress)| self.configuration().is_voter(*peer) && progress.flushed > self.committed);
-        if !knows_commit || is_flushed_elsewhere || self.last_index() == self.committed {
+        let has_current_quorum = self.configuration().agreed(|voter| {
+            leading.peers.get(&voter).is_none_or(|progress| progress.reachable && progress.flushed >= self.committed)
+        });
+        if !knows_commit || is_flushed_elsewhere || !has_current_quorum || self.last_index() == self.committed {
             return;
         }
         self.become_follower(liveness, self.term(), None);

@@ -5,8 +5,8 @@ use std::time::Duration;
 use holdfast_storage_node_consensus::{AppendResult, Message, MessageBody, Shortage};
 use holdfast_types::log::LogIndex;
 
-use crate::cluster::Number;
 use crate::cluster::bench::{Bench, SUPPORT, has};
+use crate::cluster::{Number, replica};
 
 const STEP: Duration = Duration::from_millis(10);
 const STEPS_PER_SECOND: u32 = 100;
@@ -72,4 +72,25 @@ fn a_follower_that_stays_full_gets_one_append_at_long_intervals_and_catches_up_a
         group.write_for(2);
         assert_eq!(group.last, group.bench.committed());
     }
+}
+
+#[test]
+fn a_leader_withdraws_entries_only_if_the_next_one_can_commit() {
+    let mut bench = Bench::leader(&[1, 2, 3], &[1], 2);
+    bench.promised_by(&[2, 3], SUPPORT);
+    [2, 3].into_iter().for_each(|peer| bench.acknowledge(peer, 2, 2, 2));
+    for _ in 0..2 {
+        bench.propose(1).unwrap();
+    }
+    bench.flush();
+    bench.acknowledge(2, 2, 4, 3);
+    let now = bench.now;
+    bench.node.call(|raft, liveness| raft.on_suspect(now, liveness, replica(2)));
+    let withdraw = |bench: &mut Bench| {
+        bench.node.call(|raft, liveness| raft.withdraw_uncommitted(now, liveness));
+        (bench.node.raft.is_leader(), bench.node.raft.last_index())
+    };
+    assert_eq!(withdraw(&mut bench), (true, LogIndex(4)), "the voter that answers lacks a committed entry");
+    bench.acknowledge(3, 2, 4, 3);
+    assert_eq!(withdraw(&mut bench), (false, LogIndex(3)));
 }

@@ -100,6 +100,11 @@ impl<S: StateMachine> Replica<S> {
         needs.filter(|need| !need.frees_space).map(|need| need.blocks).sum()
     }
 
+    /// Whether the follower has received entries that it has not flushed; only known to a leader.
+    pub fn has_unflushed_entries(&self, follower: ReplicaId) -> bool {
+        self.raft.status().peers.iter().any(|peer| peer.replica == follower && peer.submitted > peer.flushed)
+    }
+
     /// See [`Raft::withdraw_uncommitted`].
     pub fn withdraw_uncommitted(&mut self, context: &mut Context<'_>) {
         self.call(context, |raft, now, view| raft.withdraw_uncommitted(now, view));

@@ -18,6 +18,7 @@ const MIB: u64 = 1 << 20;
 /// Of the 79 MiB that a disk has for data.
 const LARGE_MIB: u64 = 56;
 const SMALL_MIB: u64 = 4;
+const WRITTEN_MIB: u64 = 40;
 const SMALL: VolumeId = VolumeId::from_bytes([1; 16]).unwrap();
 const LARGE: VolumeId = VolumeId::from_bytes([2; 16]).unwrap();
 
@@ -186,9 +187,8 @@ fn planted_writes_beyond_the_space_of_a_volume_are_found() {
     must_find(FULL_FOLLOWERS_BLOCK_LOG, fill_the_disks_of_both_followers_with_snapshots);
 }
 
-/// Heartbeats overtake the writes on the leader's link, so it proposes more than its followers have space for.
-fn fill_the_followers_over_a_slow_link(replicas: u8) {
-    const WRITTEN_MIB: u64 = 40;
+/// Returns a host that writes to a volume whose followers have space for half of it, and whose leader has more.
+fn start_with_nearly_full_followers(replicas: u8) -> (Cluster, Host) {
     let mut cluster = Cluster::without_volumes(&[PROTOCOL_VERSION; 3]);
     cluster.change(Command::SetOvercommit(SetOvercommit { percent: 1000 }));
     let volume = cluster.volume;
@@ -203,11 +203,18 @@ fn fill_the_followers_over_a_slow_link(replicas: u8) {
 
     cluster.volume = volume;
     cluster.replies.clear();
-    cluster.slow_link = Some(SlowLink { node: leader, delay: Duration::ZERO, per_kib: Duration::from_micros(50) });
     let mut host = Host::attach(&cluster, &[0, 1, 2]);
     host.depth = 32;
     host.write_bytes = MIB as usize;
     host.written_bytes = WRITTEN_MIB * MIB;
+    (cluster, host)
+}
+
+/// Heartbeats overtake the writes on the leader's link, so it proposes more than its followers have space for.
+fn fill_the_followers_over_a_slow_link(replicas: u8) {
+    let (mut cluster, mut host) = start_with_nearly_full_followers(replicas);
+    let (volume, leader) = (cluster.volume, cluster.leader().unwrap());
+    cluster.slow_link = Some(SlowLink { node: leader, delay: Duration::ZERO, per_kib: Duration::from_micros(50) });
     host.write_for(&mut cluster, 4);
     host.depth = 0;
     host.write_for(&mut cluster, 12);
@@ -223,6 +230,19 @@ fn fill_the_followers_over_a_slow_link(replicas: u8) {
 #[test]
 fn a_discard_passes_writes_that_were_on_their_way_when_the_followers_filled_up() {
     [2, 3].into_iter().for_each(fill_the_followers_over_a_slow_link);
+}
+
+#[test]
+fn slow_disks_with_little_space_cause_no_election() {
+    let (mut cluster, mut host) = start_with_nearly_full_followers(3);
+    host.depth = 16;
+    host.written_bytes = 16 * MIB;
+    host.write_for(&mut cluster, 1);
+    cluster.flush_times.fill(Duration::from_secs(7));
+    host.write_for(&mut cluster, 15);
+    let term = cluster.term();
+    assert!(host.write_for(&mut cluster, 60) > 0);
+    assert_eq!(cluster.term(), term);
 }
 
 #[cfg(debug_assertions)]

@@ -1,7 +1,8 @@
 //! Certificates: the authority of a cluster, what it issues, and what a process presents and trusts.
 //!
-//! A certificate identifies its owner by a URI among its alternative names, `holdfast://<role>/<id>`; only nodes get
-//! one that may accept connections. Keys are ECDSA P-256. The caller gives the validity: nothing here reads a clock.
+//! A certificate identifies its owner by a URI among its alternative names, `holdfast://<role>/<id>`. Those of
+//! nodes and services, and those from [`Authority::issue_server`], may also accept connections. Keys are ECDSA P-256.
+//! The caller gives the validity: nothing here reads a clock.
 
 use std::fmt;
 use std::fs;

@@ -10,8 +10,7 @@ use crate::args::Arguments;
 /// Commands and options that clap adds.
 const AUTOMATIC: [&str; 2] = ["help", "version"];
 /// Options that many commands have are described once: the name of each group, and the long names of its options.
-const GROUPS: [(&str, &[&str]); 6] = [
-    ("JSON", &["json"]),
+const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Backup store",
         &[
@@ -30,6 +29,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("TLS of a store", &["tls", "plain-http", "server-name"]),
     ("Authority file", &["ca-file"]),
 ];
+/// A longer description of an argument is given once, and later commands link to it.
+const REPEATED_WORDS_MAX: usize = 3;
 
 /// The text so far.
 #[derive(Default)]
@@ -37,6 +38,8 @@ struct Sections {
     commands: String,
     /// The table of each group, from the first command that has it.
     groups: BTreeMap<&'static str, String>,
+    /// The anchor of the first command that has an argument, by the name and the meaning of that argument.
+    first_anchors: BTreeMap<(String, String), String>,
 }
 
 #[test]
@@ -71,8 +74,10 @@ fn describe(command: &Command, level: usize, global: &[&Arg], sections: &mut Sec
         return;
     }
     let usage = command.clone().render_usage().to_string();
-    *text += &format!("```text\n{}\n```\n\n", usage.trim_start_matches("Usage: "));
     let mut own: Vec<&Arg> = arguments(command, global).filter(|argument| !is_only_a_name(argument)).collect();
+    let has_json = own.extract_if(.., |argument| meaning(argument) == "Print JSON.").count() > 0;
+    let options = if has_json { "[OPTIONS] [--json]" } else { "[OPTIONS]" };
+    *text += &format!("```text\n{}\n```\n\n", usage.trim_start_matches("Usage: ").replace("[OPTIONS]", options));
     let mut links = Vec::new();
     for (name, options) in GROUPS {
         let is_member = |argument: &&Arg| argument.get_long().is_some_and(|long| options.contains(&long));
@@ -86,11 +91,23 @@ fn describe(command: &Command, level: usize, global: &[&Arg], sections: &mut Sec
             links.push(format!("[{name}](#{})", name.to_lowercase().replace(' ', "-")));
         }
     }
+    let anchor = name.replace(' ', "-");
+    own.retain(|argument| {
+        let meaning = meaning(argument);
+        let is_short = meaning.split(' ').count() <= REPEATED_WORDS_MAX;
+        let first_anchor = sections.first_anchors.entry((argument.to_string(), meaning)).or_insert(anchor.clone());
+        let is_described_here = is_short || *first_anchor == anchor;
+        if !is_described_here {
+            let label = argument.get_long().map_or_else(|| argument.to_string(), |long| format!("--{long}"));
+            links.push(format!("[`{label}`](#{first_anchor})"));
+        }
+        is_described_here
+    });
     if !own.is_empty() {
         *text += &format!("{}\n", table("Argument", &own));
     }
     if !links.is_empty() {
-        *text += &format!("Common options: {}.\n\n", links.join(", "));
+        *text += &format!("Common arguments: {}.\n\n", links.join(", "));
     }
 }
 

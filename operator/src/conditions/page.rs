@@ -15,9 +15,16 @@ struct Kind {
     note: &'static str,
 }
 
-/// The heading of the section that explains each row first.
 #[derive(Default)]
-struct Explanations(BTreeMap<String, &'static str>);
+struct Explanations {
+    /// The heading of the section that explains each row first.
+    first_headings: BTreeMap<String, &'static str>,
+    /// The reasons of the present section that an earlier one explains, by the heading of that.
+    references: BTreeMap<&'static str, Vec<String>>,
+}
+
+/// The introduction says this once for all kinds.
+const STALLED: &str = "it makes no progress until somebody acts";
 
 const KINDS: [Kind; 14] = [
     Kind {
@@ -26,7 +33,7 @@ const KINDS: [Kind; 14] = [
         conditions: &[
             (condition::READY, "all storage nodes are connected, and nothing is being changed"),
             (condition::RECONCILING, "it is changing to what its spec asks for, or waits for storage nodes"),
-            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::STALLED, STALLED),
             (condition::AVAILABLE, "volumes can be created, attached and changed"),
             (condition::DEGRADED, "it works with less than its spec asks for"),
             (condition::DISK_PRESSURE, "disks are full or almost full"),
@@ -46,7 +53,7 @@ const KINDS: [Kind; 14] = [
                 condition::RECONCILING,
                 "it is changing to what its spec asks for, or the operator does not know its state",
             ),
-            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::STALLED, STALLED),
             (condition::DEGRADED, "it works, but a replica is missing or behind"),
             (condition::NO_REDUNDANCY, "the loss of one storage node may stop it"),
             (condition::DELETION_BLOCKED, "it is to be deleted, and something prevents that"),
@@ -94,7 +101,7 @@ const KINDS: [Kind; 14] = [
         conditions: &[
             (condition::READY, "the backup can be restored"),
             (condition::RECONCILING, "it is being made, or waits for something"),
-            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::STALLED, STALLED),
         ],
         note: "",
     },
@@ -104,7 +111,7 @@ const KINDS: [Kind; 14] = [
         conditions: &[
             (condition::READY, "it creates backups"),
             (condition::RECONCILING, "it waits for its store"),
-            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::STALLED, STALLED),
             (condition::PROTECTED, "every selected claim has a recent backup"),
             (condition::RESTORE_TESTED, "the last restore test of every claim has passed"),
         ],
@@ -126,7 +133,7 @@ const KINDS: [Kind; 14] = [
         conditions: &[
             (condition::READY, "the revert is complete"),
             (condition::RECONCILING, "it copies, or waits for the claim"),
-            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::STALLED, STALLED),
         ],
         note: "",
     },
@@ -136,7 +143,7 @@ const KINDS: [Kind; 14] = [
         conditions: &[
             (condition::READY, "this site has the role of its spec, and a whole point"),
             (condition::RECONCILING, "it changes its role, or waits for the store, the other site or its volumes"),
-            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::STALLED, STALLED),
             (condition::DIVERGED, "this site has writes that the primary lacks, and does not follow it"),
             (condition::DEGRADED, "its last point is too old, its age is not known, or its drill has failed"),
         ],
@@ -148,7 +155,7 @@ const KINDS: [Kind; 14] = [
         conditions: &[
             (condition::READY, "clients can use it"),
             (condition::RECONCILING, "it waits for its claim or for a server"),
-            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::STALLED, STALLED),
             (
                 condition::DEGRADED,
                 "it works, but a replica of its volume is missing or behind, or its claim was deleted",
@@ -162,7 +169,7 @@ const KINDS: [Kind; 14] = [
         conditions: &[
             (condition::READY, "clients can use it"),
             (condition::RECONCILING, "it waits for a claim or for a server"),
-            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::STALLED, STALLED),
             (condition::DEGRADED, "it works, but a replica of one of its volumes is missing or behind"),
             (condition::DELETION_BLOCKED, "it is deleted, and its claims may still have buckets"),
         ],
@@ -174,7 +181,7 @@ const KINDS: [Kind; 14] = [
         conditions: &[
             (condition::READY, "its Secrets give access to its bucket"),
             (condition::RECONCILING, "it waits for its store"),
-            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::STALLED, STALLED),
             (condition::DELETION_BLOCKED, "it is deleted, and its keys or its bucket cannot be deleted yet"),
         ],
         note: "",
@@ -185,7 +192,7 @@ const KINDS: [Kind; 14] = [
         conditions: &[
             (condition::READY, "clients can use it"),
             (condition::RECONCILING, "it waits for a claim or for a server"),
-            (condition::STALLED, "it makes no progress until somebody acts"),
+            (condition::STALLED, STALLED),
             (condition::DEGRADED, "it works, but a replica of a volume is missing or behind, or a claim was deleted"),
         ],
         note: "",
@@ -262,7 +269,8 @@ kubectl get stc,volumes --all-namespaces --output wide     # the column Message 
 ```";
 
 const COMMON: &str = "`Ready`, `Reconciling` and `Stalled` mean the same for every kind of object, and `kubectl wait` \
-                      and Helm understand them. `Ready` is `Unknown` while the state cannot be determined. While \
+                      and Helm understand them. `Stalled` means that it makes no progress until somebody acts. \
+                      `Ready` is `Unknown` while the state cannot be determined. While \
                       `Reconciling` or `Stalled` is true, `Ready` has the same reason. All other conditions except \
                       `Available`, `CSIReady`, `Schedulable`, `Protected` and `RestoreTested` exist only while they are true.\n\nIn Kubernetes, \
                       run `kubectl holdfast` instead of `holdfast`.";
@@ -277,7 +285,7 @@ fn page() -> String {
     let mut explanations = Explanations::default();
     for kind in KINDS {
         write!(page, "\n## {}\n\n| Condition | True means |\n|---|---|\n", kind.name).unwrap();
-        for (condition, meaning) in kind.conditions {
+        for (condition, meaning) in kind.conditions.iter().filter(|(_, meaning)| *meaning != STALLED) {
             writeln!(page, "| `{condition}` | {meaning} |").unwrap();
         }
         page.push_str("\n| Condition | Reason | Meaning | What to do |\n|---|---|---|---|\n");
@@ -293,12 +301,12 @@ fn page() -> String {
                     let also = places.iter().zip(kind.conditions).skip(number + 1);
                     let also = also.filter(|(place, _)| meaning.places.contains(place));
                     let names = [*condition].into_iter().chain(also.map(|(_, (name, _))| *name));
-                    let names: Vec<String> = names.map(|name| format!("`{name}`")).collect();
-                    writeln!(page, "| {} | {}", names.join(", "), explanations.row(kind.name, *reason, meaning))
-                        .unwrap();
+                    let names = names.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
+                    page += &explanations.row(kind.name, Some(&names), *reason, meaning);
                 }
             }
         }
+        page += &explanations.take_references();
         if !kind.note.is_empty() {
             write!(page, "\n{}\n", wrapped(kind.note)).unwrap();
         }
@@ -310,24 +318,37 @@ fn page() -> String {
         reasons.sort_by_key(|reason| reason.code().to_lowercase());
         for reason in reasons {
             for meaning in reason.meanings().iter().filter(|meaning| meaning.places.contains(&place)) {
-                writeln!(page, "| {}", explanations.row(heading, reason, meaning)).unwrap();
+                page += &explanations.row(heading, None, reason, meaning);
             }
         }
+        page += &explanations.take_references();
     }
     page
 }
 
 impl Explanations {
-    /// A meaning that an earlier section has gets a link to that section.
-    fn row(&mut self, heading: &'static str, reason: Reason, Meaning { text, action, .. }: &Meaning) -> String {
+    /// Empty for a meaning that an earlier section has: that becomes a reference.
+    fn row(&mut self, heading: &'static str, conditions: Option<&str>, reason: Reason, meaning: &Meaning) -> String {
+        let Meaning { text, action, .. } = meaning;
         let details = details(reason).map_or_else(String::new, |page| format!(" ([details]({page}))"));
-        let row = format!("`{reason}` | {text} | {action}{details} |");
-        let first_heading = *self.0.entry(row.clone()).or_insert(heading);
+        let row = format!("| `{reason}` | {text} | {action}{details} |\n");
+        let first_heading = *self.first_headings.entry(row.clone()).or_insert(heading);
         if first_heading == heading {
-            return row;
+            return conditions.map(|conditions| format!("| {conditions} ")).unwrap_or_default() + &row;
         }
-        let anchor = first_heading.to_lowercase().replace('`', "").replace(' ', "-");
-        format!("`{reason}` | see [{first_heading}](#{anchor}) | |")
+        let conditions = conditions.map(|conditions| format!(" ({conditions})")).unwrap_or_default();
+        self.references.entry(first_heading).or_default().push(format!("`{reason}`{conditions}"));
+        String::new()
+    }
+
+    /// The paragraph that ends a section.
+    fn take_references(&mut self) -> String {
+        let sentence = |(heading, reasons): (&str, Vec<String>)| {
+            let anchor = heading.to_lowercase().replace('`', "").replace(' ', "-");
+            format!("Explained under [{heading}](#{anchor}): {}.", reasons.join(", "))
+        };
+        let sentences: Vec<String> = std::mem::take(&mut self.references).into_iter().map(sentence).collect();
+        if sentences.is_empty() { String::new() } else { format!("\n{}\n", wrapped(&sentences.join(" "))) }
     }
 }
 

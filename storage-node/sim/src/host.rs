@@ -103,6 +103,8 @@ pub struct Host {
     pub was_set_back: SetBack,
     /// When its disk, which was full, had free space again.
     pub space_since: Option<Timestamp>,
+    /// The others took its former disk for full when that was exchanged. The lost replicas never report anything else.
+    pub lost_full_disk: bool,
     /// Why the disk was given up.
     pub failed: Option<String>,
     pub boots: u32,
@@ -178,6 +180,7 @@ impl Host {
             kept: None,
             was_set_back: SetBack::Never,
             space_since: None,
+            lost_full_disk: false,
             failed: None,
             boots: 0,
             older_boots: 0,

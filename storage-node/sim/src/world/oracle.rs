@@ -45,21 +45,29 @@ impl World {
     /// space. One full disk of a follower stops no writes. Followers report free space to their leader with the next
     /// heartbeat.
     pub(super) fn may_refuse(&self, leader: usize) -> bool {
-        let was_full = |host: &Host| {
-            host.lacks_space() || host.space_since.is_some_and(|since| self.now.since(since) < SPACE_KNOWN_WITHIN)
-        };
-        let full: BTreeSet<NodeId> = self.hosts.iter().filter(|host| was_full(host)).map(Host::shard_id).collect();
+        let full: BTreeSet<NodeId> =
+            self.hosts.iter().filter(|host| self.may_be_known_as_full(host)).map(Host::shard_id).collect();
+        let lacks_space = |voter: &Member| full.contains(&voter.node) || self.was_lost_with_full_disk(voter);
         // While a lost replica is recreated, a group may have two voters: the one that is full is half of them.
         let decides = |side: &[Member]| {
             let voters = side.iter().filter(|member| member.role == Role::Voter);
-            let (count, short) = voters
-                .fold((0, 0), |(count, short), voter| (count + 1, short + usize::from(full.contains(&voter.node))));
+            let (count, short) =
+                voters.fold((0, 0), |(count, short), voter| (count + 1, short + usize::from(lacks_space(voter))));
             2 * short >= count && count > 0
         };
         let led = self.hosts[leader].shard.as_ref().map(|shard| shard.report().volumes).unwrap_or_default();
         full.contains(&self.hosts[leader].shard_id())
             || full.len() > 1
             || led.iter().any(|volume| decides(&volume.replica.members) || decides(&volume.replica.outgoing))
+    }
+
+    pub(super) fn may_be_known_as_full(&self, host: &Host) -> bool {
+        host.lacks_space() || host.space_since.is_some_and(|since| self.now.since(since) < SPACE_KNOWN_WITHIN)
+    }
+
+    fn was_lost_with_full_disk(&self, member: &Member) -> bool {
+        let mut hosts = self.hosts.iter().filter(|host| host.lost_full_disk && host.shard_id() == member.node);
+        hosts.any(|host| host.replica_reports().iter().all(|report| report.replica != member.replica))
     }
 
     /// Raft section 5.2: a term has at most one leader, whichever hosts lose power.

@@ -44,3 +44,9 @@ fn an_agent_that_knows_only_a_node_without_the_catalogue_finds_its_volume() {
 fn a_move_does_not_wait_for_a_disk_that_was_exchanged() {
     scenario::run(16_163, Options::default()).expect("a seed that succeeds");
 }
+
+/// One follower is lost with a disk that was full, and then the disk of the other one fills up: no quorum can store a write.
+#[test]
+fn a_leader_may_refuse_writes_if_one_follower_is_lost_and_the_other_is_full() {
+    scenario::run(1696, Options::default()).expect("a seed that succeeds");
+}

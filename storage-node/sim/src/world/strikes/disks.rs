@@ -188,6 +188,8 @@ impl World {
         self.prng.fill(&mut bytes);
         let disk = DiskId::from_bytes(bytes).expect("sixteen random bytes are not all zeroes");
         // The others still know the former disk as full.
+        let is_known_as_full = self.may_be_known_as_full(&self.hosts[number]);
+        self.hosts[number].lost_full_disk |= is_known_as_full;
         if self.hosts[number].lacks_space() {
             self.hosts[number].space_since = Some(self.now);
         }

@@ -1,8 +1,8 @@
 //! A leader withdraws entries for which no quorum has space, because no discard or deletion could pass them.
 //!
 //! Only the leader of a term commits entries in it. One that serves knows all entries that earlier leaders have committed,
-//! and one with a lease has no successor. So nobody was told that an entry after its commit index is committed, and once it has
-//! stepped down, nobody will be told so because this replica had it. It may then drop those entries, as a later leader could
+//! and one with a lease has no successor. So no entry after its commit index was reported as committed, and once it has
+//! stepped down, none will be because this replica had it. It may then drop those entries, as a later leader could
 //! make it do. A follower that still has them may be elected and commit them.
 
 use holdfast_types::time::Timestamp;

@@ -25,7 +25,7 @@ impl Group {
         let mut appends = 0;
         for _ in 0..seconds * STEPS_PER_SECOND {
             self.bench.promised_by(&[2, 3], SUPPORT);
-            self.bench.propose(1).unwrap();
+            self.bench.propose(1).expect("the leader accepts proposals");
             let mut sent = self.bench.flush();
             appends += self.answer_all(sent);
             sent = self.bench.wait(STEP);

@@ -13,7 +13,7 @@ use crate::bugs;
 use crate::core::Core;
 use crate::volume_group::VolumeGroup;
 
-/// How long nothing is committed before the leader looks for the cause, which reads all waiting entries.
+/// How long nothing is committed before the leader searches for the cause, which reads all waiting entries.
 const SEARCH_AFTER: Duration = Duration::from_secs(1);
 /// How long the log is blocked before the leader acts. Checkpoints that free space end within that time.
 const WITHDRAW_AFTER: Duration = Duration::from_secs(3);

@@ -119,7 +119,7 @@ impl ClusterFile {
                 dir.display()
             )
         })?;
-        let file: ClusterFile =
+        let mut file: ClusterFile =
             serde_json::from_str(&text).with_context(|| format!("invalid content in {}", path.display()))?;
         ensure!(
             file.version == LAYOUT_VERSION,
@@ -127,6 +127,11 @@ impl ClusterFile {
             path.display(),
             file.version
         );
+        // A directory that was copied or moved still names the disks of the original.
+        let dir = dir.canonicalize().with_context(|| format!("find {}", dir.display()))?;
+        for node in &mut file.nodes {
+            node.dir = dir.join(&node.name);
+        }
         Ok(file)
     }
 
@@ -233,5 +238,13 @@ mod tests {
         let stored: serde_json::Value = serde_json::from_slice(&stored).expect("the file is JSON");
         assert_eq!(stored["founded"], true);
         assert!(ClusterFile::load(directory.path()).expect("the file is valid").is_bootstrapped);
+    }
+
+    #[test]
+    fn a_copy_of_a_cluster_uses_its_own_disks() {
+        let [original, copy] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
+        ClusterFile::plan(original.path(), 1).expect("a plan").store(copy.path()).expect("the file is written");
+        let file = ClusterFile::load(copy.path()).expect("the file is valid");
+        assert_eq!(file.nodes[0].devices(), [copy.path().canonicalize().expect("it exists").join("node-0/disk")]);
     }
 }

@@ -62,15 +62,11 @@ fn unpack(archive: &Path) -> Unpacked {
     let read = |name| -> Value {
         serde_json::from_slice(&fs::read(dir.path().join(name)).expect("the archive contains the file")).expect("JSON")
     };
-    let mut file = read("cluster.json");
+    let file = read("cluster.json");
     let expected = read("expected.json");
     let name = format!("holdfast-stored-{}", file["cluster"]);
     let address = SocketAddr::from_abstract_name(name).expect("a name of a socket");
     let turn = wait_for("no other test has the cluster", || UnixListener::bind_addr(&address).ok());
-    for node in file["nodes"].as_array_mut().expect("nodes") {
-        node["dir"] = dir.path().join(node["name"].as_str().expect("a name")).to_str().expect("UTF-8").into();
-    }
-    fs::write(dir.path().join("cluster.json"), file.to_string()).expect("the file is written");
     make_keys(&dir, &file);
     Unpacked { dir, expected, turn }
 }

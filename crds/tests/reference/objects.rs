@@ -22,6 +22,9 @@ const OF_KUBERNETES: [(&str, &str); 6] = [
     ("controllerTolerations", "list of Toleration"),
 ];
 
+/// Fields of a status that mean the same for all kinds. The page of conditions describes them once.
+const COMMON_STATUS_FIELDS: [&str; 2] = ["conditions", "observedGeneration"];
+
 type Fields = BTreeMap<String, JSONSchemaProps>;
 
 #[test]
@@ -74,12 +77,12 @@ fn spec<'a>(schema: &'a JSONSchemaProps, mut rules: Vec<(String, &'a str)>) -> S
     }
     let mut refused = Table::new(&["Field", "Rule"]);
     rules.iter().for_each(|(path, message)| refused.row(&[&format!("`{path}`"), message]));
-    format!("{}\nKubernetes refuses an object that breaks one of these rules:\n\n{}", table.text(), refused.text())
+    format!("{}\nKubernetes enforces these rules:\n\n{}", table.text(), refused.text())
 }
 
 fn status(schema: &JSONSchemaProps) -> String {
     let mut table = Table::new(&["Field", "Type", "Description"]);
-    for row in rows(schema) {
+    for row in rows(schema).into_iter().filter(|row| !COMMON_STATUS_FIELDS.contains(&row.path.as_str())) {
         table.row(&[&format!("`{}`", row.path), &row.kind, &row.description]);
     }
     table.text().to_owned()

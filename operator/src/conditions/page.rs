@@ -260,8 +260,9 @@ fn details(reason: Reason) -> Option<&'static str> {
     })
 }
 
-const INTRODUCTION: &str = "Each object of `holdfast.dev` has conditions. A condition has a reason, which is a code \
-                            for programs, and a message with the details and what to do.";
+const INTRODUCTION: &str = "Each object of `holdfast.dev` has `status.conditions`. A condition has a reason, which is \
+                            a code for programs, and a message with the details and what to do. Where users write the \
+                            spec, `status.observedGeneration` is the generation that the status describes.";
 
 const COMMANDS: &str = "```sh
 kubectl describe volume NAME

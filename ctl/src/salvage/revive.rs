@@ -22,7 +22,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(360);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub async fn run(cluster: &Cluster, named: &str, format: Format) -> Result<()> {
-    let nodes = show::list_nodes(cluster).await.map(|listed| listed.nodes).unwrap_or_default();
+    let nodes = known_nodes(cluster).await;
     let (address, before) = find_node(cluster, &nodes, named).await?;
     let node = &before.name;
     let mut disks = before.disks.iter().filter(|disk| node == named || disk.disk_id == named);
@@ -42,6 +42,10 @@ pub async fn run(cluster: &Cluster, named: &str, format: Format) -> Result<()> {
         ensure!(asked_at.elapsed() < RESTART_TIMEOUT, "{node} has not started again; start it, or see its log");
         sleep(POLL_INTERVAL).await;
     };
+    ensure!(
+        is_given_up(&nodes, disk) || !is_given_up(&known_nodes(cluster).await, disk),
+        "{node} has restarted, but disk {disk} is declared lost by now; for what to do, run: holdfast explain node {node}"
+    );
     if !after.disks.iter().any(|found| found.disk_id == *disk && found.state() == v1::DiskState::Formatted) {
         let reason = after.reasons.into_iter().find(|reason| reason.code == Reason::DiskFailed.code());
         bail!(
@@ -55,6 +59,16 @@ pub async fn run(cluster: &Cluster, named: &str, format: Format) -> Result<()> {
          disk remove {disk}"
     );
     print_result(format, &message, &json!({ "node": node, "disk": disk }))
+}
+
+/// Empty while the metadata plane has no leader.
+async fn known_nodes(cluster: &Cluster) -> Vec<v1::ClusterNode> {
+    show::list_nodes(cluster).await.map(|listed| listed.nodes).unwrap_or_default()
+}
+
+fn is_given_up(nodes: &[v1::ClusterNode], disk: &str) -> bool {
+    let mut known = nodes.iter().flat_map(|node| &node.disks);
+    known.any(|known| known.disk_id == disk && matches!(known.life(), v1::DiskLife::Lost | v1::DiskLife::Removed))
 }
 
 /// The address and the status of the node that has this name, or a disk with this identifier.
@@ -78,8 +92,7 @@ async fn find_node(cluster: &Cluster, nodes: &[v1::ClusterNode], named: &str) ->
 
 /// A disk that is declared lost stays so in the catalogue. It only helps a volume that has no quorum without it.
 async fn ensure_useful(cluster: &Cluster, nodes: &[v1::ClusterNode], disk: &str) -> Result<()> {
-    let mut known = nodes.iter().flat_map(|node| &node.disks);
-    if !known.any(|known| known.disk_id == disk && matches!(known.life(), v1::DiskLife::Lost | v1::DiskLife::Removed)) {
+    if !is_given_up(nodes, disk) {
         return Ok(());
     }
     let needs_it = |volume: &v1::Volume| {

@@ -277,6 +277,30 @@ fn the_failed_disk_of_a_single_replica_is_kept_and_revived() {
 }
 
 #[test]
+fn a_revival_fails_if_the_disk_is_declared_lost_while_its_node_restarts() {
+    let cluster = start(&[]);
+    run(&cluster, "volume create v --size 4Mi --replicas 1");
+    let victim = cluster.leader("v");
+    fail_disk(&cluster, &victim, &cluster.attach("v", "local", &[]));
+    dev(&cluster, "start", &victim);
+    let mut asked = cluster.spawn_node(&victim, cluster.take_over_node(&victim), &[]);
+    cluster.wait_explained(["node", &victim], &["do not erase the disk"]);
+    std::thread::scope(|scope| {
+        let reviving = scope.spawn(|| cluster.run(&["disk", "revive", &victim]));
+        wait_for("the node stops", || asked.0.try_wait().expect("it is a child"));
+        run(&cluster, "volume delete v --force");
+        run(&cluster, &format!("disk replace {victim}"));
+        dev(&cluster, "start", &victim);
+        refused(&reviving.join().expect("the command runs"), "holdfast explain node");
+    });
+    cluster.wait_explained(["node", &victim], &["give the node a new disk"]);
+    dev(&cluster, "stop", &victim);
+    fs::remove_file(disk(&cluster, &victim)).expect("the disk is replaced");
+    dev(&cluster, "start", &victim);
+    wait_for("no problem is left", || run(&cluster, "explain cluster").contains("no problems").then_some(()));
+}
+
+#[test]
 fn a_disk_is_revived_while_the_metadata_plane_needs_it_too() {
     let cluster = start(&[]);
     run(&cluster, "volume create v --size 4Mi");
@@ -286,7 +310,7 @@ fn a_disk_is_revived_while_the_metadata_plane_needs_it_too() {
     fail_disk(&cluster, "node-1", &socket);
     dev(&cluster, "start", "node-1");
     let advice = wait_for("the node explains its disk", || {
-        String::from_utf8(cluster.run(&["explain", "cluster"]).stdout).ok().filter(|text| text.contains("do not erase"))
+        String::from_utf8(cluster.run(&["explain", "cluster"]).stdout).ok().filter(|text| text.contains("disk revive "))
     });
     run(&cluster, advised(&advice, "disk revive"));
     // Only the revived disk has the data now.

@@ -20,6 +20,8 @@ struct WriteErrors {
 struct FailingDisk {
     node: String,
     id: String,
+    /// It may be declared lost during a revival, if the other replicas have regained their quorum since the advice.
+    was_revival_tried: bool,
 }
 
 impl Condition for WriteErrors {
@@ -28,11 +30,14 @@ impl Condition for WriteErrors {
     }
 
     fn follow(&mut self, world: &mut World, problem: &Problem) -> Result<bool> {
-        for (index, disk) in self.disks.iter().enumerate() {
+        for (index, disk) in self.disks.iter_mut().enumerate() {
             let is_subject = problem.concerns(&disk.node) || problem.concerns(&disk.id);
+            let advises_new_disk = problem.action.starts_with("replace the disk")
+                || disk.was_revival_tried && problem.action.starts_with("give the node a new disk");
             if problem.argument_of(REVIVE) == Some(&disk.id) {
+                disk.was_revival_tried = true;
                 revive(world, disk)?;
-            } else if is_subject && problem.action.starts_with("replace the disk") {
+            } else if is_subject && advises_new_disk {
                 world.node(&disk.node)?.replace_disk()?;
             } else {
                 continue;
@@ -55,7 +60,7 @@ pub fn begin(world: &mut World, random: &mut Prng) -> Result<Box<dyn Condition>>
         let disk = listing.iter().find(|disk| disk["node"] == node && disk["state"] == "active");
         let id = text(disk.context("the node must have a disk")?, "disk")?.to_owned();
         world.node(&node)?.refuse_writes(true)?;
-        disks.push(FailingDisk { node, id });
+        disks.push(FailingDisk { node, id, was_revival_tried: false });
     }
     Ok(Box::new(WriteErrors { disks }))
 }

@@ -5,7 +5,6 @@
 //! needed, only Debian's packages. The files have the time of the commit, so the same commit gives the same files as
 //! long as Debian's packages and the tools are the same.
 
-mod architecture;
 mod check;
 mod dockerfile;
 mod image;
@@ -20,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
-use self::architecture::Architecture;
+use crate::architecture::Architecture;
 use crate::directory::create_empty_directory;
 use crate::offline::path_with_programs;
 use crate::run::{Step, git};

@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod architecture;
 mod cargo;
 mod checks;
 mod directory;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::architecture::Architecture;
 use super::{Release, entries, image, packages, verify_checksums};
+use crate::architecture::Architecture;
 use crate::run::not_root;
 use crate::tasks::image::PROGRAMS;
 

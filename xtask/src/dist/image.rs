@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::architecture::Architecture;
 use super::dockerfile::{self, Base};
 use super::{Release, VERSION};
+use crate::architecture::Architecture;
 use crate::run::is_installed;
 
 /// What Debian's images leave out.

@@ -4,8 +4,8 @@ use std::fs;
 
 use anyhow::{Context, Result};
 
-use super::architecture::Architecture;
 use super::{Release, VERSION, packages};
+use crate::architecture::Architecture;
 
 /// krew requires the name of the plugin.
 const MANIFEST: &str = "holdfast.yaml";

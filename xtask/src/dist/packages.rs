@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::architecture::Architecture;
 use super::{Release, VERSION};
+use crate::architecture::Architecture;
 use crate::run::Step;
 use crate::tasks::image::PROGRAMS;
 use crate::tasks::tools;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 
 use super::Release;
-use super::architecture::Architecture;
+use crate::architecture::Architecture;
 use crate::run::{Step, is_installed};
 use crate::tasks::image::{Build, HOST_PROGRAMS, PROGRAMS};
 
@@ -58,10 +58,9 @@ fn compile(release: &Release<'_>, architecture: Architecture, first: &[&str], la
     arguments.extend(last);
     let mut step = Step::cargo(release.workspace, &format!("cargo {}", arguments.join(" ")), &arguments);
     if !architecture.is_host() {
-        let variable = target.replace('-', "_");
-        step = step
-            .env(&format!("CC_{variable}"), &compiler)
-            .env(&format!("CARGO_TARGET_{}_LINKER", variable.to_uppercase()), &compiler);
+        for (variable, value) in architecture.cross_variables() {
+            step = step.env(&variable, value);
+        }
     }
     step.run()?;
     Ok(directory.join(release.how.subdirectory()))

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum as _;
 
-use super::architecture::Architecture;
 use super::{CHECKSUMS, VERSION, directory_of_files, image, packages, verify_checksums};
+use crate::architecture::Architecture;
 use crate::directory::create_empty_directory;
 use crate::offline::path_with_programs;
 use crate::run::Step;

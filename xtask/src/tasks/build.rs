@@ -26,11 +26,15 @@ pub fn programs_and_tests(workspace: &Workspace) -> Result<()> {
 /// Builds the selection, and returns all that it consists of.
 pub fn artifacts(workspace: &Workspace, selection: &[&str]) -> Result<Vec<Artifact>> {
     let arguments = [&["build", "--quiet", "--frozen", "--message-format=json"], selection].concat();
-    let messages = Step::cargo(workspace, "list what is compiled", &arguments).output()?;
+    Ok(artifacts_in(&Step::cargo(workspace, "list what is compiled", &arguments).output()?))
+}
+
+/// Reads the messages that cargo prints as JSON.
+pub fn artifacts_in(messages: &str) -> Vec<Artifact> {
     let artifact = |line: &str| {
         let message: Value = serde_json::from_str(line).ok()?;
         let last_file = message["filenames"].as_array()?.last()?.as_str()?.into();
         Some(Artifact { name: message["target"]["name"].as_str()?.to_owned(), last_file })
     };
-    Ok(messages.lines().filter_map(artifact).collect())
+    messages.lines().filter_map(artifact).collect()
 }

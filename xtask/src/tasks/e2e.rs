@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 
+use crate::tasks::arm64;
 use crate::tasks::backup_tools;
 use crate::tasks::cluster::{Cluster, Options};
 use crate::tasks::console;
@@ -22,8 +23,9 @@ const BACKUP: &str = "backup";
 /// Further lanes that need the image of `postgres`.
 const SALVAGE: &str = "salvage";
 const MIGRATE: &str = "migrate";
-/// The lane on emulators with other kernels.
+/// The lanes on emulators.
 const KERNELS: &str = "kernels";
+const ARM64: &str = "arm64";
 /// The lane that needs Prometheus.
 const MONITORING: &str = "monitoring";
 /// The lane that needs Chromium.
@@ -42,7 +44,7 @@ type LoadDist = fn(&Workspace) -> Result<(String, PathBuf)>;
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Lane to run, such as `smoke`; can be repeated (default: all but `conformance` and `kernels`)
+    /// Lane to run, such as `smoke`; can be repeated (default: all but `conformance`, `kernels` and `arm64`)
     #[arg(long)]
     lane: Vec<String>,
     /// Use the debug programs of `cargo xtask test`: they are slower, but already built
@@ -66,9 +68,9 @@ pub struct Images {
 
 pub fn run(workspace: &Workspace, options: &Options, arguments: &Arguments, load_dist: LoadDist) -> Result<()> {
     let lanes: Vec<&str> = arguments.lane.iter().map(String::as_str).collect();
-    if lanes.contains(&KERNELS) {
-        ensure!(lanes.len() == 1, "the lane `{KERNELS}` must run alone: it needs no cluster");
-        return kernels::run(workspace);
+    if let Some(&lane) = lanes.iter().find(|lane| [KERNELS, ARM64].contains(lane)) {
+        ensure!(lanes.len() == 1, "the lane `{lane}` must run alone: it needs no cluster");
+        return if lane == KERNELS { kernels::run(workspace) } else { arm64::run(workspace) };
     }
     let cluster = Cluster::find(workspace, options)?.with_workers_min(workers_needed(&lanes));
     let how = if arguments.tested { Build::Tested } else { Build::Shipped };

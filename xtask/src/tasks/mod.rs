@@ -1,6 +1,7 @@
 //! The tasks, one file each. `run` does the work, and returns an error that names the step that failed.
 
 pub mod alerts;
+pub mod arm64;
 pub mod aws_clients;
 pub mod backup_tools;
 pub mod bench;
@@ -14,6 +15,7 @@ pub mod etcd_clients;
 pub mod features;
 pub mod file_system_suites;
 pub mod fix;
+pub mod guest;
 pub mod image;
 pub mod kernels;
 pub mod lanes;

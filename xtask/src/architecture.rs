@@ -41,7 +41,14 @@ impl Architecture {
         format!("{}-linux-gnu-{name}", self.processor())
     }
 
-    fn processor(self) -> &'static str {
+    /// What cargo needs besides `--target`.
+    pub fn cross_variables(self) -> [(String, String); 2] {
+        let target = self.target().replace('-', "_");
+        [format!("CC_{target}"), format!("CARGO_TARGET_{}_LINKER", target.to_uppercase())]
+            .map(|variable| (variable, self.tool("gcc")))
+    }
+
+    pub fn processor(self) -> &'static str {
         match self {
             Architecture::Amd64 => "x86_64",
             Architecture::Arm64 => "aarch64",

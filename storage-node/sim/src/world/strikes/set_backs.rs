@@ -90,7 +90,12 @@ impl World {
     /// Whether the image lacks a replica that is one of two voters, or is about to be. The other one has no quorum then.
     fn erases_one_of_two(&self, number: usize, kept: &Kept) -> bool {
         let replicas = self.hosts[number].replica_reports();
-        replicas.iter().any(|replica| replica.voters <= 2 && !kept.replicas.contains(&replica.replica))
+        // A joint change needs a quorum of the former voters too.
+        let is_one_of_two = |replica: &ReplicaReport| {
+            let former_voters = replica.outgoing.iter().filter(|member| member.role == Role::Voter).count();
+            replica.voters <= 2 || former_voters == 2
+        };
+        replicas.iter().any(|replica| is_one_of_two(replica) && !kept.replicas.contains(&replica.replica))
     }
 
     /// Whether every shard that shares a group with this one can prove that the image is outdated.

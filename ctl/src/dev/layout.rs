@@ -242,7 +242,8 @@ mod tests {
 
     #[test]
     fn a_copy_of_a_cluster_uses_its_own_disks() {
-        let [original, copy] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
+        let original = tempfile::tempdir().expect("a temporary directory");
+        let copy = tempfile::tempdir().expect("a temporary directory");
         ClusterFile::plan(original.path(), 1).expect("a plan").store(copy.path()).expect("the file is written");
         let file = ClusterFile::load(copy.path()).expect("the file is valid");
         assert_eq!(file.nodes[0].devices(), [copy.path().canonicalize().expect("it exists").join("node-0/disk")]);

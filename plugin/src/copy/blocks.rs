@@ -47,9 +47,8 @@ pub fn copy_device(source: &Path, target: &Path, is_last: bool, reporter: &mut R
 /// Larger sectors refuse the application's short writes, and a partition table counts in sectors.
 fn check_sectors(source: &File, target: &File) -> Result<()> {
     // A regular file has no sectors.
-    let (Ok(source_bytes), Ok(target_bytes)) = (ioctl_blksszget(source), ioctl_blksszget(target)) else {
-        return Ok(());
-    };
+    let Ok(source_bytes) = ioctl_blksszget(source) else { return Ok(()) };
+    let Ok(target_bytes) = ioctl_blksszget(target) else { return Ok(()) };
     let mut signature = [0; 2];
     source.read_exact_at(&mut signature, PARTITION_SIGNATURE_AT).context("read the source")?;
     ensure!(

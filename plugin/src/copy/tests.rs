@@ -177,8 +177,9 @@ impl Drop for LoopDevice {
 #[test]
 fn a_device_is_not_copied_to_sectors_that_its_application_cannot_use_needs_fuse() {
     let directory = tempfile::tempdir().unwrap();
-    let [small, other_small, large] = [("a", "512"), ("b", "512"), ("c", "4096")]
-        .map(|(name, sector_bytes)| LoopDevice::new(&directory, name, sector_bytes));
+    let small = LoopDevice::new(&directory, "a", "512");
+    let other_small = LoopDevice::new(&directory, "b", "512");
+    let large = LoopDevice::new(&directory, "c", "4096");
     let is_refused = |source: &LoopDevice, target: &LoopDevice| {
         let arguments = Arguments { source: source.0.clone(), target: target.0.clone(), last: true, root_group: None };
         let Err(error) = copy(&arguments, &mut Reporter::new(|_| {})) else { return false };

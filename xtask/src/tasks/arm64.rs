@@ -28,7 +28,8 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     let device_tests = cross_build(workspace)?;
     let guest = Guest::new(workspace, RELEASE, Arm64)?;
     let root = install_root(workspace, guest.directory())?;
-    let [outward, homeward] = ["outward.tar", "homeward.tar"].map(|name| guest.directory().join(name));
+    let outward = guest.directory().join("outward.tar");
+    let homeward = guest.directory().join("homeward.tar");
     continue_disk(workspace, None, &outward)?;
     let commands = format!(
         "PATH='{programs}':$PATH

@@ -84,7 +84,9 @@ impl<'a> Guest<'a> {
     /// Runs commands of bash until one fails. `root` is the directory of this host that the guest has as `/`.
     pub fn run(&self, root: &Path, commands: &str) -> Result<()> {
         let workspace = self.workspace;
-        let [initial, script, log] = ["initial.cpio", "run", "log"].map(|name| self.directory.join(name));
+        let initial = self.directory.join("initial.cpio");
+        let script = self.directory.join("run");
+        let log = self.directory.join("log");
         self.pack(&self.init(root, &script)?, &initial)?;
         fs::write(self.directory.join("commands"), commands).context("write the commands of the guest")?;
         fs::write(&script, self.script()).context("write the script of the guest")?;

@@ -213,7 +213,8 @@ fn start_with_nearly_full_followers(replicas: u8) -> (Cluster, Host) {
 /// Heartbeats overtake the writes on the leader's link, so it proposes more than its followers have space for.
 fn fill_the_followers_over_a_slow_link(replicas: u8) {
     let (mut cluster, mut host) = start_with_nearly_full_followers(replicas);
-    let (volume, leader) = (cluster.volume, cluster.leader().unwrap());
+    let volume = cluster.volume;
+    let leader = cluster.leader().unwrap();
     cluster.slow_link = Some(SlowLink { node: leader, delay: Duration::ZERO, per_kib: Duration::from_micros(50) });
     host.write_for(&mut cluster, 4);
     host.depth = 0;

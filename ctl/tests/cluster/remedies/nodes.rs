@@ -173,12 +173,13 @@ fn a_slow_replica_catches_up_and_is_moved_to_another_node() {
     let _node = cluster.spawn_node("node-2", cluster.take_over_node("node-2"), &fault);
     let workload = Workload::start_with(4 << 20, 1, &socket, Model::new(256), 1);
     let lag = cluster.advice_for(Reason::ReplicaBehind, "explain volume v", "wait");
-    let slowness = cluster.advice_for(Reason::NodeSlow, "explain cluster", "add a node");
+    // The slow replica needs half a minute for the writes of each further second.
     let outcome = workload.stop();
     assert_eq!(outcome.end, End::Stopped);
     cluster.wait_remedied([lag]);
 
     let workload = Workload::start_with(64 << 10, 1, &socket, outcome.model, 2);
+    let slowness = cluster.advice_for(Reason::NodeSlow, "explain cluster", "add a node");
     run(&cluster, "node add node-3");
     run(&cluster, slowness.command("node remove"));
     cluster.wait_volume("v", "the replica has moved", |volume| !volume["replicas"].to_string().contains("node-2"));

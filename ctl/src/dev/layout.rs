@@ -171,22 +171,15 @@ impl ClusterFile {
     pub fn plan(dir: &Path, nodes: usize) -> Result<ClusterFile> {
         let cluster =
             ClusterId::from_bytes(random_id()?).context("the system returned an all-zero random identifier")?;
-        // All listeners stay open until every port is chosen, so that no port is chosen twice.
-        let mut reserved = Vec::new();
-        let mut free_port = || -> Result<String> {
-            let listener = TcpListener::bind((address(cluster), 0)).context("no free port on loopback")?;
-            let address = listener.local_addr()?.to_string();
-            reserved.push(listener);
-            Ok(address)
-        };
+        let mut ports = FreePorts::new(cluster, &[]);
         let mut entries = Vec::with_capacity(nodes);
         for number in 0..nodes {
             let name = format!("node-{number}");
             entries.push(NodeEntry {
                 id: NodeId::from_bytes(random_id()?).context("the system returned an all-zero random identifier")?,
                 pid: 0,
-                endpoint: free_port()?,
-                api: free_port()?,
+                endpoint: ports.choose()?,
+                api: ports.choose()?,
                 dir: dir.join(&name),
                 disks: one_disk(),
                 name,
@@ -201,14 +194,13 @@ impl ClusterFile {
         let label = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         let fits = !name.is_empty() && name.len() <= 63 && name.bytes().all(label);
         ensure!(fits, "the node name {name:?} must be 1 to 63 lower-case letters, digits and hyphens");
-        let address = address(self.cluster);
-        let listeners = [TcpListener::bind((address, 0))?, TcpListener::bind((address, 0))?];
+        let mut ports = FreePorts::new(self.cluster, &self.nodes);
         Ok(NodeEntry {
             name: name.to_owned(),
             id: NodeId::from_bytes(random_id()?).context("the system returned an all-zero random identifier")?,
             pid: 0,
-            endpoint: listeners[0].local_addr()?.to_string(),
-            api: listeners[1].local_addr()?.to_string(),
+            endpoint: ports.choose()?,
+            api: ports.choose()?,
             dir: dir.join(name),
             disks: one_disk(),
         })
@@ -224,9 +216,46 @@ impl ClusterFile {
     }
 }
 
+/// Chooses the addresses of new nodes.
+struct FreePorts<'a> {
+    cluster: ClusterId,
+    /// The ports of those that are stopped are free too, but they need them again.
+    nodes: &'a [NodeEntry],
+    /// They stay open, so that no port is chosen twice.
+    listeners: Vec<TcpListener>,
+}
+
+impl FreePorts<'_> {
+    fn new(cluster: ClusterId, nodes: &[NodeEntry]) -> FreePorts<'_> {
+        FreePorts { cluster, nodes, listeners: Vec::new() }
+    }
+
+    fn choose(&mut self) -> Result<String> {
+        loop {
+            let listener = TcpListener::bind((address(self.cluster), 0)).context("no free port on loopback")?;
+            let chosen = listener.local_addr()?.to_string();
+            self.listeners.push(listener);
+            if self.nodes.iter().all(|node| node.endpoint != chosen && node.api != chosen) {
+                return Ok(chosen);
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_node_gets_no_port_of_a_stopped_node() {
+        // The kernel chooses among some thousand ports, so that about one in forty would be taken.
+        let file = ClusterFile::plan(Path::new("cluster"), 100).expect("a plan");
+        let taken: Vec<&String> = file.nodes.iter().flat_map(|node| [&node.endpoint, &node.api]).collect();
+        for _ in 0..500 {
+            let node = file.plan_node(Path::new("cluster"), "new").expect("a plan");
+            assert!(!taken.contains(&&node.endpoint) && !taken.contains(&&node.api));
+        }
+    }
 
     #[test]
     fn the_end_of_the_bootstrap_is_stored_under_its_released_name() {

@@ -109,6 +109,21 @@ fn a_node_without_a_quorum_connects_to_a_peer_that_has_moved() {
 }
 
 #[test]
+fn a_stopped_node_is_unreachable_although_another_node_answers_at_its_address() {
+    let cluster = Cluster::start_with_disks("512MiB", &[], &[]);
+    let mut stopped_arguments = cluster.take_over_node("node-2");
+    let mut arguments = cluster.take_over_node("node-1");
+    option(&mut arguments, "--api").clone_from(option(&mut stopped_arguments, "--api"));
+    let _process = cluster.spawn_node("node-1", arguments, &[]);
+    let node_list = wait_for("node-1 is connected", || {
+        let nodes: Value = serde_json::from_slice(&cluster.run(&["node", "list", "--json"]).stdout).ok()?;
+        (nodes[1]["connected"] == true).then_some(nodes)
+    });
+    assert_eq!(node_list[2]["connected"], false, "{node_list:#}");
+    cluster.must(&["node", "replace", "node-2"]);
+}
+
+#[test]
 fn a_removed_node_is_forgotten() {
     let cluster = Cluster::start_with_disks("512MiB", &["--nodes", "4"], &[]);
     let mut names = names_by_identifier(&cluster);

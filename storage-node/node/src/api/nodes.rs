@@ -37,7 +37,8 @@ pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, S
     }
     for (number, answer) in probes {
         let view = &mut nodes[number];
-        match answer.await.ok().flatten() {
+        // Another node may have got the address of one that does not run.
+        match answer.await.ok().flatten().filter(|probe| probe.node_id == view.node_id) {
             Some(probe) if probe.disk_state() == v1::DiskState::Formatted => view.connected = true,
             Some(probe) => view.reasons.push(no_disk(view, probe)),
             None => {
@@ -128,7 +129,7 @@ async fn ask_for_status(services: &Services, nodes: &mut [v1::ClusterNode]) -> B
     let (mut hashes, mut with_catalogue) = (BTreeMap::new(), BTreeSet::new());
     let mut slow_node_ids = BTreeSet::new();
     for (node, task) in nodes.iter_mut().zip(asked) {
-        let Some(status) = task.await.ok().flatten() else { continue };
+        let Some(status) = task.await.ok().flatten().filter(|status| status.node_id == node.node_id) else { continue };
         let is_whole = |disk: &v1::DiskStatus| disk.health.is_none_or(|health| health.log_following_groups == 0);
         if status.metadata.is_some() && status.disks.iter().all(is_whole) {
             with_catalogue.insert(node.node_id.clone());

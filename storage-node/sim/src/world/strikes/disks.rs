@@ -190,9 +190,6 @@ impl World {
         // The others still know the former disk as full.
         let is_known_as_full = self.may_be_known_as_full(&self.hosts[number]);
         self.hosts[number].lost_full_disk |= is_known_as_full;
-        if self.hosts[number].lacks_space() {
-            self.hosts[number].space_since = Some(self.now);
-        }
         if self.hosts[number].had_clock_ahead() {
             self.marks.insert("a disk replaced after its clock was ahead");
         }

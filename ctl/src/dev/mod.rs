@@ -2,6 +2,7 @@
 
 pub mod bootstrap;
 pub mod control;
+mod environment;
 pub mod layout;
 mod servers;
 pub mod supervisor;
@@ -36,6 +37,7 @@ pub fn directory(cluster: ClusterOptions) -> Result<PathBuf> {
 }
 
 async fn up(options: DevUp) -> Result<()> {
+    environment::check()?;
     let services: Vec<Kind> = Kind::ALL.into_iter().filter(|kind| options.serve.contains(kind)).collect();
     if services.contains(&Kind::Share) {
         holdfast_share_pool::check_user()?;

@@ -9,7 +9,7 @@ use std::process::Output;
 use holdfast_reasons::Reason;
 use serde_json::Value;
 
-use crate::harness::{Cluster, holdfast, wait_for};
+use crate::harness::{Cluster, holdfast, temporary_directory, wait_for};
 use crate::rot::dev;
 
 /// Checks that a command failed with a message that contains `expected`.
@@ -26,6 +26,16 @@ pub fn refused_without_deletion(output: &Output, expected: &str) {
     refused(output, expected);
     let printed = String::from_utf8_lossy(&output.stderr);
     assert!(!printed.contains("delete"), "{printed}");
+}
+
+#[test]
+fn an_environment_that_storage_nodes_would_refuse_starts_no_cluster() {
+    let directory = temporary_directory();
+    for (variable, value) in [("HOLDFAST_NETWORK_THREADS", "many"), ("HOLDFAST_NO_HUGE_PAGES", "perhaps")] {
+        let output = holdfast().args(["dev", "up", "--dir"]).arg(directory.path()).env(variable, value).output();
+        refused(&output.expect("holdfast runs"), &format!("{variable} has the invalid value \"{value}\""));
+    }
+    assert_eq!(fs::read_dir(directory.path()).expect("it exists").count(), 0);
 }
 
 #[test]

@@ -1,0 +1,26 @@
+//! Checks the environment that the storage nodes inherit from `dev up`. With an invalid value, they would exit again and again.
+
+use anyhow::{Result, bail};
+use clap::error::{ContextKind, ContextValue};
+use clap::{Arg, CommandFactory as _};
+
+use crate::args::Arguments;
+
+const VERB: &str = "storage-node";
+
+pub fn check() -> Result<()> {
+    let mut command = Arguments::command();
+    // Values are parsed before required options are missed.
+    let Err(error) = command.try_get_matches_from_mut(["holdfast", VERB]) else { return Ok(()) };
+    let (Some(ContextValue::String(option)), Some(value)) =
+        (error.get(ContextKind::InvalidArg), error.get(ContextKind::InvalidValue))
+    else {
+        return Ok(());
+    };
+    let mut options = command.find_subcommand(VERB).into_iter().flat_map(clap::Command::get_arguments);
+    let variable = options.find(|known| known.to_string() == *option).and_then(Arg::get_env).unwrap_or_default();
+    bail!(
+        "the variable {} has the invalid value \"{value}\": unset it, or see {option} in `holdfast {VERB} --help`",
+        variable.display()
+    )
+}

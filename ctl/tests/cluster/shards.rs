@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::harness::{Cluster, holdfast, signal, temporary_directory, wait_for};
 use crate::model::Model;
+use crate::nbd::{self, WRITE};
 use crate::rot::{dev, disk};
 use crate::workload::{End, Workload, verify};
 
@@ -53,6 +54,25 @@ fn finish(cluster: &Cluster, volume: &str, workload: Workload) {
     let mut outcome = workload.stop();
     assert_eq!(outcome.end, End::Stopped);
     verify(&cluster.nbd_socket(volume), &mut outcome.model);
+}
+
+#[test]
+fn a_shard_that_fills_up_is_named_with_its_volumes() {
+    const MIB: u32 = 1 << 20;
+    let cluster = Cluster::start_with_disks("512MiB", &["--nodes", "1", "--shards", "2"], &[]);
+    cluster.must(&["volume", "create", "large", "--size", "84Mi", "--replicas", "1"]);
+    let (mut sender, mut receiver) = nbd::connect(&cluster.attach("large", "local", &[])).expect("the agent listens");
+    for number in 0..84 {
+        sender.send(WRITE, 0, number, number * u64::from(MIB), MIB, &vec![7; MIB as usize]).expect("the agent reads");
+        assert_eq!(receiver.reply().expect("a reply").error, 0);
+    }
+    let disk = cluster.volume("large")["replicas"][0]["disk"].as_str().expect("text").to_owned();
+    let explanation = wait_for("the shard is reported", || {
+        let printed = String::from_utf8_lossy(&cluster.run(&["explain", "cluster"]).stdout).into_owned();
+        printed.contains("% full").then_some(printed)
+    });
+    assert!(explanation.contains(&format!("disk {disk:.8} of {NODE} is ")), "{explanation}");
+    assert!(explanation.contains("its volumes are large"), "{explanation}");
 }
 
 #[test]

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use holdfast_reasons::Reason;
 use holdfast_storage_node_shard::{RepairReport, ShardReport, Stall, VolumeReport};
+use holdfast_types::id::DiskId;
 use holdfast_types::units::format_age;
 use holdfast_types::units::format_size_down;
 use holdfast_wire_api::v1;
 
-use super::convert;
+use super::{convert, quorum};
 use crate::config::Config;
 
 const SLOT_BYTES: u64 = 64 << 10;
@@ -94,16 +95,23 @@ pub(super) fn disk_reasons(disk: &str, health: &v1::DiskHealth) -> Vec<v1::Reaso
     reasons
 }
 
+/// A disk in words, for the messages of this module. The first digits of the identifier are those in the name of its
+/// StorageDisk object.
+pub(super) fn disk_name(node: &str, disk: DiskId, disk_count: usize) -> String {
+    if disk_count > 1 { format!("disk {:.8} of {node}", disk.to_string()) } else { format!("the disk of {node}") }
+}
+
 /// `subject`: the disk, or a volume with a replica on it.
-pub(super) fn stalled(config: &Config, stall: Stall, subject: String) -> v1::Reason {
-    let (node, duration, limit) = (&config.name, format_age(stall.duration), format_age(config.stalled_after));
+pub(super) fn stalled(config: &Config, disk: &str, stall: Stall, subject: String) -> v1::Reason {
+    let duration = format_age(stall.duration);
+    let limit = format_age(config.stalled_after);
     let (cause, action) = if stall.lacks_space {
         ("the storage below it is full", "free space in the file system or thin pool below the disk")
     } else {
         ("it does not answer", CHECK_DEVICE)
     };
     let message = format!(
-        "the disk of {node} has been stalled for {duration}: {cause}; after {limit} its replicas move, if another disk \
+        "{disk} has been stalled for {duration}: {cause}; after {limit} its replicas move, if another disk \
          has space and the other replicas are a quorum"
     );
     convert::reason(Reason::DiskStalled, message, action, subject)
@@ -120,9 +128,9 @@ pub(super) fn slow(node: &str) -> v1::Reason {
 }
 
 /// Why writes take seconds, whether or not other disks are faster.
-pub(super) fn slow_flushes(node: &str, report: &ShardReport) -> Option<v1::Reason> {
+pub(super) fn slow_flushes(node: &str, disk: &str, report: &ShardReport) -> Option<v1::Reason> {
     let seconds = report.slow_flush?.as_secs_f64();
-    let message = format!("the disk of {node} needs {seconds:.1} s for a flush, and each write waits for one");
+    let message = format!("{disk} needs {seconds:.1} s for a flush, and each write waits for one");
     Some(v1::Reason { message, ..slow(node) })
 }
 
@@ -153,7 +161,7 @@ const FREE_SPACE: &str = "delete snapshots or volumes that are not needed, run f
                           plan";
 
 /// Warns before a disk is full, and while it is. `until_full`: time until the disk is full at the present rate.
-pub(super) fn space(node: &str, report: &ShardReport, until_full: Option<Duration>) -> Option<v1::Reason> {
+pub(super) fn space(disk: &str, report: &ShardReport, until_full: Option<Duration>) -> Option<v1::Reason> {
     let usage = &report.usage;
     let taken = usage.data_used + usage.data_reserved;
     let left = usage.data_total.saturating_sub(taken);
@@ -164,20 +172,26 @@ pub(super) fn space(node: &str, report: &ShardReport, until_full: Option<Duratio
     let left = format_size_down(left);
     let total = format_size_down(usage.data_total);
     let (code, message) = if is_full {
-        let message =
-            format!("the disk of {node} is full, {left} of {total} are left: writes that need space wait or fail");
+        let message = format!("{disk} is full, {left} of {total} are left: writes that need space wait or fail");
         (Reason::DiskFull, message)
     } else if let Some(until) = soon {
         let until = format_age(Duration::from_nanos(nanos(until)));
-        let message =
-            format!("the disk of {node} is {percent} % full, and will be full in {until} at the present rate");
+        let message = format!("{disk} is {percent} % full, and will be full in {until} at the present rate");
         (Reason::DiskFilling, message)
     } else if percent >= FILLING_PERCENT {
-        (Reason::DiskFilling, format!("the disk of {node} is {percent} % full, {left} of {total} are left"))
+        (Reason::DiskFilling, format!("{disk} is {percent} % full, {left} of {total} are left"))
     } else {
         return None;
     };
     Some(convert::reason(code, message, FREE_SPACE, format!("disk/{}", report.disk)))
+}
+
+/// Says which volumes of a node with several disks can free the space of this one.
+pub(super) fn with_volumes(mut reason: v1::Reason, report: &ShardReport) -> v1::Reason {
+    if let Some(names) = quorum::first_names(report.volumes.iter().map(|volume| volume.name.to_string())) {
+        reason.message += &format!("; its volumes are {names}");
+    }
+    reason
 }
 
 /// The same limit as the disk's own, which keeps a reserve for operations that free space
@@ -211,7 +225,7 @@ pub(super) fn lacks_space(
 }
 
 /// Why the replicas on a disk that was rolled back do not count yet, or did not count for a time.
-pub(super) fn set_back(node: &str, report: &ShardReport) -> v1::Reason {
+pub(super) fn set_back(disk: &str, report: &ShardReport) -> v1::Reason {
     let (replica_count, following) = (report.log_damage.groups, report.log_damage.following.len());
     let (state, action) = match report.log_damage.whole_ago {
         Some(ago) if following == 0 => {
@@ -220,7 +234,7 @@ pub(super) fn set_back(node: &str, report: &ShardReport) -> v1::Reason {
         _ => (format!("{following} of {replica_count} do not vote until they have caught up"), START_OTHERS),
     };
     let message = format!(
-        "the disk of {node} was rolled back to an older state: other nodes remember more of it than it has; its \
+        "{disk} was rolled back to an older state: other nodes remember more of it than it has; its \
          replicas are rebuilt, {state}"
     );
     convert::reason(Reason::DiskSetBack, message, action, format!("disk/{}", report.disk))

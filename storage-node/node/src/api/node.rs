@@ -200,11 +200,10 @@ impl Node for Services {
                 epoch: latest.map_or(volume.epoch, |attachment| attachment.epoch).0,
                 attached_to: latest.map(|attachment| attachment.holder.to_string()).unwrap_or_default(),
                 attachments: volume.attachments.iter().map(convert::attachment).collect(),
-                stopped: replica
-                    .stopped
-                    .as_ref()
-                    .map(|reason| stopped(reason))
-                    .or_else(|| Some(health::stalled(&self.config, (*stall)?, format!("volume/{}", volume.name)))),
+                stopped: replica.stopped.as_ref().map(|reason| stopped(reason)).or_else(|| {
+                    let disk = format!("the disk of {}", self.config.name);
+                    Some(health::stalled(&self.config, &disk, (*stall)?, format!("volume/{}", volume.name)))
+                }),
                 outdated_node_id: replica.outdated.map(|node| node.to_string()).unwrap_or_default(),
                 lagging_replica_ids: volume.lagging.iter().map(ToString::to_string).collect(),
                 repair: Some(health::repair(&volume.repair)),
@@ -412,19 +411,24 @@ fn disk_status(report: &ShardReport) -> v1::DiskStatus {
 /// The problems of a disk that is in use.
 fn disk_problems(services: &Services, disk: &v1::DiskStatus, report: &ShardReport) -> Vec<v1::Reason> {
     let name = &services.config.name;
+    let disk_count = services.control.disk_count;
+    let disk_name = &health::disk_name(name, report.disk, disk_count);
     let mut reasons =
         disk.health.iter().flat_map(|found| health::disk_reasons(&disk.disk_id, found)).collect::<Vec<_>>();
-    reasons.extend(report.stall.map(|stall| health::stalled(&services.config, stall, format!("disk/{}", report.disk))));
+    reasons.extend(
+        report.stall.map(|stall| health::stalled(&services.config, disk_name, stall, format!("disk/{}", report.disk))),
+    );
     if report.set_back.is_some() {
         // Its replicas have to catch up as those of a damaged log do, but for another reason: replace the reason.
         let of_log = [Reason::LogDamaged, Reason::LogRepaired].map(Reason::code);
         reasons.retain(|reason| !of_log.contains(&reason.code.as_str()));
-        reasons.push(health::set_back(name, report));
+        reasons.push(health::set_back(disk_name, report));
     }
     reasons.extend(doubts::reasons(report));
-    reasons.extend(health::space(name, report, services.until_full(report.disk)));
-    reasons.extend(promises::reasons(name, report));
-    reasons.extend(health::slow_flushes(name, report));
+    let space = health::space(disk_name, report, services.until_full(report.disk));
+    reasons.extend(space.map(|reason| if disk_count > 1 { health::with_volumes(reason, report) } else { reason }));
+    reasons.extend(promises::reasons(disk_name, report));
+    reasons.extend(health::slow_flushes(name, disk_name, report));
     reasons.extend(health::lost_blocks(name, report));
     reasons.extend(report.damaged.iter().map(|(group, _, reason)| {
         let message = format!("this disk's replica of {group} is damaged: {reason}");

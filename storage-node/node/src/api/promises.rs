@@ -11,15 +11,15 @@ use super::health::FILLING_PERCENT;
 const ADD_SPARE: &str = "delete volumes that are not needed, add storage nodes, grow the disk and restart its storage \
                          node, or give up the promises with: holdfast cluster set --overcommit 101";
 
-pub(super) fn reasons(node: &str, report: &ShardReport) -> Vec<v1::Reason> {
+pub(super) fn reasons(disk: &str, report: &ShardReport) -> Vec<v1::Reason> {
     let held_back = report.volumes.iter().filter(|volume| volume.lacks_spare);
-    held_back.map(|volume| lacks_spare(node, volume)).chain(filling(node, report)).collect()
+    held_back.map(|volume| lacks_spare(disk, volume)).chain(filling(disk, report)).collect()
 }
 
-fn lacks_spare(node: &str, volume: &VolumeReport) -> v1::Reason {
+fn lacks_spare(disk: &str, volume: &VolumeReport) -> v1::Reason {
     let name = &volume.name;
     let cause = format!(
-        "volume {name} with its snapshots takes more than its size, and the rest of the disk of {node} is promised to \
+        "volume {name} with its snapshots takes more than its size, and the rest of {disk} is promised to \
          other volumes"
     );
     let subject = format!("volume/{name}");
@@ -31,13 +31,13 @@ fn lacks_spare(node: &str, volume: &VolumeReport) -> v1::Reason {
     convert::reason(Reason::NoSpace, format!("writes wait or fail: {cause}"), &action, subject)
 }
 
-fn filling(node: &str, report: &ShardReport) -> Option<v1::Reason> {
+fn filling(disk: &str, report: &ShardReport) -> Option<v1::Reason> {
     let usage = report.usage.promises.filter(|usage| usage.excess_bytes > 0)?;
     if usage.excess_bytes * 100 / (usage.excess_bytes + usage.spare_bytes) < FILLING_PERCENT {
         return None;
     }
     let message = format!(
-        "on the disk of {node}, snapshots take {} beyond the sizes of their volumes, and {} are left for that",
+        "on {disk}, snapshots take {} beyond the sizes of their volumes, and {} are left for that",
         format_size_down(usage.excess_bytes),
         format_size_down(usage.spare_bytes)
     );

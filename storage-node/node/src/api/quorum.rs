@@ -118,9 +118,15 @@ pub(super) fn absent(nodes: &[v1::ClusterNode]) -> BTreeSet<NodeId> {
 
 /// The first of the groups in words; `None` if there are none.
 pub(super) fn name_groups(catalogue: &Catalogue, groups: &[VolumeId]) -> Option<String> {
-    let mut names: Vec<String> = groups.iter().take(NAMED_MAX).map(|group| catalogue.volume_label(*group)).collect();
-    if groups.len() > NAMED_MAX {
-        names.push(format!("and {} more", groups.len() - NAMED_MAX));
+    first_names(groups.iter().map(|group| catalogue.volume_label(*group)))
+}
+
+/// The first of the names, and the number of the others; `None` if there are none.
+pub(super) fn first_names(all: impl ExactSizeIterator<Item = String>) -> Option<String> {
+    let count = all.len();
+    let mut names: Vec<String> = all.take(NAMED_MAX).collect();
+    if count > NAMED_MAX {
+        names.push(format!("and {} more", count - NAMED_MAX));
     }
     (!names.is_empty()).then(|| names.join(", "))
 }

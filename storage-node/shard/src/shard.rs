@@ -110,8 +110,8 @@ pub struct Shard {
     /// Never change.
     pub(crate) options: ShardOptions,
     /// Replicas of volumes on this disk. Added at the start or when the store has created one; removed when its deletion
-    /// begins.
-    pub(crate) volumes: BTreeMap<GroupId, VolumeGroup>,
+    /// begins. They are boxed, because a third of the places in a map are empty.
+    pub(crate) volumes: BTreeMap<GroupId, Box<VolumeGroup>>,
     /// The replica of the metadata group, if this disk has one. Added and removed like those of volumes.
     pub(crate) metadata: Option<MetadataGroup>,
     /// Instructions of the metadata plane that this node is carrying out.
@@ -260,7 +260,10 @@ impl Shard {
         self.core.assert_invariants();
         self.deadlines.assert_invariants();
         assert!(self.metadata.as_ref().is_none_or(|metadata| metadata.group().is_metadata()));
-        debug_assert_eq!(self.core.waiting_bytes, self.volumes.values().map(VolumeGroup::waiting_bytes).sum::<usize>());
+        debug_assert_eq!(
+            self.core.waiting_bytes,
+            self.volumes.values().map(|volume| volume.waiting_bytes()).sum::<usize>()
+        );
     }
 
     fn on_event(&mut self, event: Event) {

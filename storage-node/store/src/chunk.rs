@@ -211,8 +211,9 @@ pub struct Chunks {
     limits: Limits,
     /// No two operations of this module have the same identifier.
     ids: OpIds,
-    /// All groups of the disk, also those whose creation or deletion is not durable yet.
-    groups: BTreeMap<GroupId, Group>,
+    /// All groups of the disk, also those whose creation or deletion is not durable yet. They are boxed, because a
+    /// third of the places in a map are empty.
+    groups: BTreeMap<GroupId, Box<Group>>,
     /// Unused entries of the group table, with the last generation written to each. A creation takes one, and a durable
     /// deletion returns it.
     entries: BTreeMap<u32, u64>,

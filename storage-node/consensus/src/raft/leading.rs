@@ -47,7 +47,8 @@ pub(crate) struct Leading {
     /// True once the entry at `first` is committed and durable here: this replica then serves requests. Never reset.
     pub(crate) serving: bool,
     /// Every other member of the configuration in force; changes when a configuration is appended.
-    pub(crate) peers: BTreeMap<ReplicaId, Progress>,
+    /// They are boxed, because the smallest map has eleven places.
+    pub(crate) peers: BTreeMap<ReplicaId, Box<Progress>>,
     /// Number of the newest round. Appends of a round are sent after all requests that asked for it, so an answer
     /// confirms that this replica still led when those requests arrived.
     round: u64,

@@ -68,7 +68,7 @@ impl Membership {
         // A leader that is removed keeps leading until its removal is committed: until then it needs answers, and the
         // promises made to it must be kept.
         let leader = leader.and_then(|leader| Some((leader, *self.directory.get(&leader)?)));
-        self.non_members.extend(leader);
+        self.non_members.extend(leader.filter(|(leader, _)| !configuration.is_member(*leader)));
         self.non_members.retain(|non_member, _| !configuration.is_member(*non_member));
         let members = configuration.members.iter().chain(&configuration.outgoing);
         self.directory = members.map(|member| (member.replica, member.node)).collect();

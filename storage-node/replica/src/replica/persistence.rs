@@ -75,10 +75,11 @@ impl PersistQueue {
             hard_state,
             bytes_since_hard_state: 0,
             newest: 0,
-            waiting: VecDeque::new(),
+            // An idle group never needs more, and the first growth would make room for four.
+            waiting: VecDeque::with_capacity(1),
             in_flight: VecDeque::new(),
             persisted: PersistSequence(0),
-            messages: VecDeque::new(),
+            messages: VecDeque::with_capacity(1),
             proposed_blocks: 0,
             restart_log,
             truncating: None,

@@ -35,7 +35,10 @@ macro_rules! with_replica {
 pub(super) use with_replica;
 
 /// The metadata group is the last one.
-pub(super) fn all_groups(volumes: &BTreeMap<GroupId, VolumeGroup>, metadata: Option<&MetadataGroup>) -> Vec<GroupId> {
+pub(super) fn all_groups(
+    volumes: &BTreeMap<GroupId, Box<VolumeGroup>>,
+    metadata: Option<&MetadataGroup>,
+) -> Vec<GroupId> {
     volumes.keys().copied().chain(metadata.map(MetadataGroup::group)).collect()
 }
 
@@ -72,7 +75,7 @@ impl Shard {
             let volume = Volume::decode_state(&state).map_err(|error| unreadable(error.to_string()))?;
             let replica = Replica::restore(recovered, VolumeStateMachine { volume }, options, reads, now)?;
             replica.reserve_recovered_footprint(&mut self.core.store);
-            self.volumes.insert(group, VolumeGroup::new(replica));
+            self.volumes.insert(group, Box::new(VolumeGroup::new(replica)));
         }
         // A replica that discarded its log for a rebuild is not whole either.
         if damaged || self.status(group).is_some_and(|status| !status.may_vote) {

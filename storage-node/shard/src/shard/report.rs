@@ -178,9 +178,13 @@ impl Shard {
             }
         };
         if requested.is_empty() {
-            return self.volumes.values().map(report).collect();
+            return self.volumes.values().map(|group| report(group)).collect();
         }
-        requested.iter().filter_map(|volume| self.volumes.get(&GroupId::first(*volume))).map(report).collect()
+        requested
+            .iter()
+            .filter_map(|volume| self.volumes.get(&GroupId::first(*volume)))
+            .map(|group| report(group))
+            .collect()
     }
 }
 

@@ -90,7 +90,7 @@ impl Chunks {
         created.begin_commit();
         // Until the header is durable, the group has no state that a second commit would have to free.
         created.header.state = StateHome::Inline(Bytes::new());
-        self.groups.insert(group, created);
+        self.groups.insert(group, Box::new(created));
         self.hold(group, header.counts.map_or(0, Counts::blocks));
         self.update_sharing(header.family);
         self.commits.push_back(Commit::new(Kind::Create, header, jobs, self.next_read));
@@ -101,7 +101,7 @@ impl Chunks {
     /// Updates which eras the groups of a family may share.
     pub(super) fn update_sharing(&mut self, family: Family) {
         let mut groups: Vec<&mut Group> =
-            self.groups.values_mut().filter(|group| group.header.family == family).collect();
+            self.groups.values_mut().filter(|group| group.header.family == family).map(Box::as_mut).collect();
         let base = groups.iter().map(|group| group.header.base_era).max().unwrap_or(0);
         if groups.len() > 1 {
             groups.iter_mut().for_each(|group| group.cloned_to = group.cloned_to.max(base));

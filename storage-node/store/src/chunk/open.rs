@@ -48,10 +48,11 @@ impl Chunks {
         // The whole table is cleared before the region is valid, because headers of an earlier format would be found
         // again.
         let end = layout.offset(BlockNumber(layout.slots_start));
+        let zeroes = AlignedBuffer::zeroed(TABLE_CHUNK_BYTES as usize);
         let mut offset = region.start;
         while offset < end {
             let length = TABLE_CHUNK_BYTES.min(end - offset);
-            device.write_at(offset, &AlignedBuffer::zeroed(length as usize))?;
+            device.write_at(offset, &zeroes[..length as usize])?;
             offset += length;
         }
         device.flush()?;
@@ -157,7 +158,7 @@ impl Chunks {
             map_hash: header.counts.filter(|_| header.is_of_one_index()).map(|counts| counts.hash),
             damage: None,
         };
-        self.groups.insert(header.group, group);
+        self.groups.insert(header.group, Box::new(group));
         self.hold(checkpointed.group, held_blocks);
         self.update_sharing(family);
         Ok(checkpointed)
@@ -191,7 +192,7 @@ impl Chunks {
         };
         let mut group = Group::new(header);
         group.damaged = true;
-        self.groups.insert(checkpointed.group, group);
+        self.groups.insert(checkpointed.group, Box::new(group));
         checkpointed
     }
 
@@ -251,7 +252,7 @@ impl Chunks {
         }
         let (older, counts) = self.began_with(header);
         let relatives = self.groups.values().filter(|group| shares && group.header.family == header.family);
-        let marked = relatives.flat_map(Group::maps).collect();
+        let marked = relatives.flat_map(|group| group.maps()).collect();
         let mut maps =
             Maps { family: header.family, marked, older, era: 0, counts: Some(counts), whole: true, held_blocks: 0 };
         for snapshot in &mut *snapshots {

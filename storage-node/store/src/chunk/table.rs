@@ -84,8 +84,10 @@ impl Table {
         let (start, end) =
             (layout.offset(BlockNumber(1)), layout.offset(BlockNumber(1 + 2 * u64::from(layout.groups_max))));
         let mut entry = 0;
+        // One buffer serves all reads, because many long buffers make a storage node turn on huge pages.
+        let mut buffer = AlignedBuffer::zeroed(CHUNK_BYTES as usize);
         for offset in (start..end).step_by(CHUNK_BYTES as usize) {
-            let blocks = read_blocks(device, offset, CHUNK_BYTES.min(end - offset) as usize);
+            let blocks = read_blocks(device, offset, &mut buffer[..CHUNK_BYTES.min(end - offset) as usize]);
             for copies in blocks.chunks_exact(2) {
                 table.add(layout, entry, copies);
                 entry += 1;
@@ -238,9 +240,12 @@ impl Repairs {
 }
 
 /// Reads block by block if the blocks cannot be read together. `None`: the block cannot be read.
-fn read_blocks(device: &dyn Device, offset: u64, length: usize) -> Vec<Option<Vec<u8>>> {
-    if let Ok(blocks) = read(device, offset, length) {
-        return blocks.chunks_exact(BLOCK_BYTES).map(|block| Some(block.to_vec())).collect();
+fn read_blocks(device: &dyn Device, offset: u64, buffer: &mut [u8]) -> Vec<Option<Vec<u8>>> {
+    if device.read_at(offset, buffer).is_ok() {
+        return buffer.chunks_exact(BLOCK_BYTES).map(|block| Some(block.to_vec())).collect();
     }
-    (0..length).step_by(BLOCK_BYTES).map(|within| read(device, offset + within as u64, BLOCK_BYTES).ok()).collect()
+    (0..buffer.len())
+        .step_by(BLOCK_BYTES)
+        .map(|within| read(device, offset + within as u64, BLOCK_BYTES).ok())
+        .collect()
 }

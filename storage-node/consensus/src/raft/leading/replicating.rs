@@ -104,7 +104,7 @@ impl<C: Command> Raft<C> {
         for replica in others {
             // A suspicion is reported once, which may have been before the election.
             let reachable = !liveness.is_suspected(replica) || bugs::SUSPECTED_PEER_REACHABLE.is_planted();
-            leading.peers.entry(replica).or_insert_with(|| Progress::new(next, reachable));
+            leading.peers.entry(replica).or_insert_with(|| Box::new(Progress::new(next, reachable)));
         }
     }
 

@@ -15,8 +15,7 @@ mod world;
 
 use anyhow::Result;
 
-use self::world::World;
-pub use self::world::run_plugin;
+pub use self::world::{World, run_plugin};
 use crate::environment::Environment;
 use crate::lanes::Cases;
 use crate::objects::WORK;

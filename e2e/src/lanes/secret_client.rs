@@ -1,12 +1,14 @@
 //! [`SecretClient`]: a pod that uses a service with nothing but a Secret.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use holdfast_e2e::command::{kubectl, run as command};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::PostParams;
 use serde_json::json;
 
-use crate::environment::{Environment, STEP_TIMEOUT};
+use crate::environment::{Environment, ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::objects;
 use crate::wait::{Seen, until};
 
@@ -28,6 +30,10 @@ impl SecretClient<'_> {
     }
 
     pub async fn run(&self, words: &[&str]) -> Result<String> {
+        self.run_within(words, STEP_TIMEOUT).await
+    }
+
+    async fn run_within(&self, words: &[&str], limit: Duration) -> Result<String> {
         let exec = [
             "exec",
             "--namespace",
@@ -39,7 +45,7 @@ impl SecretClient<'_> {
             "--secret",
             "/volume",
         ];
-        Ok(command("kubectl", &[&exec[..], words].concat(), STEP_TIMEOUT).await?.trim().to_owned())
+        Ok(command("kubectl", &[&exec[..], words].concat(), limit).await?.trim().to_owned())
     }
 
     /// The pod has to start, and Kubernetes needs a moment to route a new Service.
@@ -55,7 +61,7 @@ impl SecretClient<'_> {
             faults.await?;
             kubectl(&["exec", "--namespace", self.environment.namespace, self.pod, "--", "touch", END_FILE]).await
         };
-        println!("{}", tokio::try_join!(self.run(&["check", END_FILE]), faults)?.0);
+        println!("{}", tokio::try_join!(self.run_within(&["check", END_FILE], ROLLOUT_TIMEOUT), faults)?.0);
         Ok(())
     }
 }

@@ -1,8 +1,11 @@
 //! An installation of the last release is upgraded as docs/operations/upgrade.md describes it, while pods write to volumes
-//! and verify them. No request may fail, and no pod may restart. Snapshots and data from before the upgrade are read
-//! after it. The longest pause of each writer is printed, but not asserted.
+//! and a share and verify them. No request may fail, and no pod may restart. Other [`services`] are in use too. Snapshots and
+//! data from before the upgrade are read after it. The longest pause of each writer is printed, but not asserted.
 //!
-//! Before that, an upgrade whose image is missing is rolled back. Afterwards the same build is installed again, and an update that skips a version is requested. Neither may change a pod.
+//! Before that, an upgrade whose image is missing is rolled back. Afterwards the same build is installed again, and an update
+//! that skips a version is requested. Neither may change a pod.
+
+mod services;
 
 use std::collections::BTreeMap;
 
@@ -17,14 +20,19 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
+use self::services::Services;
 use crate::environment::{Environment, RELEASE, ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::lanes::{Cases, faults, snapshots};
-use crate::objects::{CLUSTER, Mode, SYSTEM};
+use crate::objects::{CLUSTER, Mode, SYSTEM, WORK};
 use crate::wait::{Seen, until};
 
 /// Claims whose writers run during the upgrade.
-const IN_USE: [(&str, Mode); 3] =
-    [("upgrade-ext4", Mode::Ext4), ("upgrade-xfs", Mode::Xfs), ("upgrade-block", Mode::Block)];
+const IN_USE: [(&str, Mode); 4] = [
+    ("upgrade-ext4", Mode::Ext4),
+    ("upgrade-xfs", Mode::Xfs),
+    ("upgrade-block", Mode::Block),
+    ("upgrade-share", Mode::Share),
+];
 /// A claim that no pod uses during the upgrade.
 const IDLE: (&str, Mode) = ("upgrade-idle", Mode::Ext4);
 /// A claim with the content of a snapshot of the former version.
@@ -36,7 +44,8 @@ const TOO_NEW: &str = "holdfast:99.0.0";
 
 pub async fn run(cases: &Cases<'_>) {
     let environment = cases.environment;
-    if !cases.case("upgrade begins with the release", async || begin(environment).await).await {
+    let services = &Services::new(environment);
+    if !cases.case("upgrade begins with the release", async || begin(environment, services).await).await {
         return;
     }
     if !cases.case("upgrade rolled back", async || rolled_back(environment).await).await {
@@ -45,17 +54,26 @@ pub async fn run(cases: &Cases<'_>) {
     let mut snapshot = Value::Null;
     let upgraded = async || {
         snapshot = snapshots::taken(environment, IN_USE[0].0).await?;
-        upgraded(environment).await
+        services.check_during(upgraded(environment)).await?;
+        // The volumes claim nearly all space, and the later cases make copies of some.
+        change(environment, json!({"overcommitPercent": 200})).await
     };
     if !cases.case("upgrade under load", upgraded).await {
         return;
     }
     cases.case("upgrade to the same build", async || repeated(environment).await).await;
     cases.case("upgrade that skips versions", async || too_new(environment).await).await;
-    cases.case("upgrade ends", async || end(environment, &snapshot).await).await;
+    cases.case("upgrade keeps the bucket", async || services.check_bucket().await).await;
+    cases.case("upgrade keeps the mirror", async || services.check_mirror().await).await;
+    let end_all = async || {
+        end(&environment.beside_others(WORK), &snapshot).await?;
+        services.end().await?;
+        change(environment, json!({"overcommitPercent": 100})).await
+    };
+    cases.case("upgrade ends", end_all).await;
 }
 
-async fn begin(environment: &Environment<'_>) -> Result<()> {
+async fn begin(environment: &Environment<'_>, services: &Services<'_>) -> Result<()> {
     if environment.is_installed().await? {
         println!("uninstalling the present version first");
         environment.uninstall().await?;
@@ -63,6 +81,7 @@ async fn begin(environment: &Environment<'_>) -> Result<()> {
     let (chart, image) = (&environment.run.released_chart, &environment.run.released_image);
     let chart = chart.as_deref().context("the lane needs --released-chart")?;
     environment.install_chart(chart, image.as_deref().context("the lane needs --released-image")?).await?;
+    services.begin().await?;
     for (claim, mode) in IN_USE.into_iter().chain([IDLE]) {
         environment.create_claim(claim, mode, "512Mi").await?;
         environment.start_writer(claim, mode, None).await?;

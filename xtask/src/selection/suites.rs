@@ -76,7 +76,7 @@ pub const SUITES: &[Suite] = &[
     suite("file-systems", Tests(TestGroup::Compiled("needs_suites")), 90, 120),
     suite("client-crates", ClientCrates, 60, 180),
     suite("sanity", Lane, 150, 0),
-    suite("upgrade", Lane, 720, 720),
+    suite("upgrade", Lane, 1500, 720),
     suite("failover", Lane, 1200, 0),
     suite("recovery", Lane, 300, 0),
     suite("snapshots", Lane, 600, 0),

@@ -4,6 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use holdfast_crds::{Keyspace, S3Store, VolumeMirror};
 use holdfast_e2e::command::{kubectl, run as command};
+use holdfast_e2e::progress::now_ms;
 use kube::api::Api;
 use serde_json::{Value, json};
 
@@ -25,7 +26,7 @@ const KEYSPACE: &str = "config";
 const S3_STORE: &str = "mirrored";
 
 pub async fn run(cases: &Cases<'_>) {
-    let world = &World::new(cases.environment.clone(), STORE);
+    let world = &world(cases.environment.clone());
     let of_claims = async {
         cases.case("mirrors are taken over by force", async || lose(world).await).await
             && cases.case("mirrors create their claims, and are handed back", async || hand_back(world).await).await
@@ -38,7 +39,12 @@ pub async fn run(cases: &Cases<'_>) {
     }
 }
 
-async fn begin(world: &World<'_>) -> Result<()> {
+pub fn world(environment: Environment<'_>) -> World<'_> {
+    World::new(environment, STORE)
+}
+
+/// This cluster becomes the primary of a claim with a file, and of a keyspace with a key.
+pub async fn begin(world: &World<'_>) -> Result<()> {
     let environment = &world.environment;
     let data = async {
         environment.create_claim("data", Mode::Ext4, "64Mi").await?;
@@ -58,7 +64,20 @@ async fn begin(world: &World<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn lose(world: &World<'_>) -> Result<()> {
+/// Waits until the second site has a point that is later than this call.
+pub async fn wait_for_standby(world: &World<'_>) -> Result<()> {
+    let called_at = now_ms();
+    until("the standby has a new point", STEP_TIMEOUT, async || {
+        at_second_site(world, &["sync"]).await?;
+        let status = at_second_site(world, &["status"]).await?;
+        let is_new = status["pointUnixMs"].as_u64() > Some(called_at);
+        Ok(if is_new { Seen::Done(()) } else { Seen::Not(status.to_string()) })
+    })
+    .await
+}
+
+/// The second site takes over by force, and this cluster becomes its standby.
+pub async fn lose(world: &World<'_>) -> Result<()> {
     let environment = &world.environment;
     set(world, json!({ "role": "Standby" }), "MembersInUse").await?;
     set(world, json!({ "role": "Primary" }), "Mirroring").await?;
@@ -74,7 +93,7 @@ async fn lose(world: &World<'_>) -> Result<()> {
 }
 
 /// The claims are deleted with what had diverged, so the data can only come from the second site.
-async fn hand_back(world: &World<'_>) -> Result<()> {
+pub async fn hand_back(world: &World<'_>) -> Result<()> {
     let environment = &world.environment;
     for snapshot in world.field(MIRROR, ".status.kept[*].snapshot").await?.split_whitespace() {
         let (volume, name) = snapshot.split_once('@').context("VOLUME@SNAPSHOT")?;
@@ -146,7 +165,7 @@ async fn wait_for_bucket(environment: &Environment<'_>) -> Result<()> {
     .await
 }
 
-async fn end(world: &World<'_>) -> Result<()> {
+pub async fn end(world: &World<'_>) -> Result<()> {
     let environment = &world.environment;
     world.delete(&["pod/data", "pod/data-try", "pod/config", MIRROR, "pvc/data", "keyspace/config"]).await?;
     command("kubectl", &["delete", "pod", STORE, "--namespace", SYSTEM], STEP_TIMEOUT).await?;
@@ -198,7 +217,8 @@ async fn create_keyspace(environment: &Environment<'_>) -> Result<Value> {
     services::apply(&environment.work::<Keyspace>(), KEYSPACE, &keyspace_spec(), "Serving").await
 }
 
-fn client<'a>(environment: &'a Environment<'a>) -> SecretClient<'a> {
+/// The client of the keyspace.
+pub fn client<'a>(environment: &'a Environment<'a>) -> SecretClient<'a> {
     SecretClient { environment, pod: KEYSPACE, verb: "etcd" }
 }
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::directory_store;
 use super::objects::apply;
 use super::world::{World, run_plugin};
-use crate::environment::{Environment, STEP_TIMEOUT};
+use crate::environment::{Environment, ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::lanes::idle_pods::{in_pod, start_pod};
 use crate::lanes::secret_client::SecretClient;
 use crate::lanes::{Cases, services};
@@ -64,10 +64,10 @@ pub async fn begin(world: &World<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the second site has a point that is later than this call.
+/// Waits until the second site has a point that is later than this call. The primary makes one every five minutes.
 pub async fn wait_for_standby(world: &World<'_>) -> Result<()> {
     let called_at = now_ms();
-    until("the standby has a new point", STEP_TIMEOUT, async || {
+    until("the standby has a new point", ROLLOUT_TIMEOUT, async || {
         at_second_site(world, &["sync"]).await?;
         let status = at_second_site(world, &["status"]).await?;
         let is_new = status["pointUnixMs"].as_u64() > Some(called_at);

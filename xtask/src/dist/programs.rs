@@ -19,26 +19,32 @@ pub struct Programs {
 
 pub fn build(release: &Release<'_>, architecture: Architecture) -> Result<Programs> {
     let mut arguments = vec!["build"];
-    match release.how {
-        Build::Shipped | Build::Optimised => arguments.extend(PROGRAMS.iter().flat_map(|(package, _)| ["-p", package])),
-        // As for the tests, so that what they have compiled is used.
-        Build::Tested => arguments.extend(["--workspace", "--all-targets"]),
-    }
+    arguments.extend(PROGRAMS.iter().flat_map(|(package, _)| ["-p", package]));
     let directory = compile(release, architecture, &arguments, &[])?;
     let image = PROGRAMS.iter().map(|(_, name)| strip(release, architecture, "image", &directory.join(name)));
     let image = image.collect::<Result<_>>()?;
     // With glibc as part of the program: it runs on every Linux, with the C library of all tests and measurements.
     let mut alone = Vec::new();
+    let flags = static_flags(release, architecture)?;
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     for (package, name) in HOST_PROGRAMS {
-        compile(
-            release,
-            architecture,
-            &["rustc", "-p", package, "--bin", name],
-            &["--", "-Ctarget-feature=+crt-static"],
-        )?;
+        compile(release, architecture, &["rustc", "-p", package, "--bin", name], &[&["--"], &flags[..]].concat())?;
         alone.push(strip(release, architecture, "static", &directory.join(name))?);
     }
     Ok(Programs { image, alone })
+}
+
+/// The flags of rustc that link glibc into a program.
+fn static_flags(release: &Release<'_>, architecture: Architecture) -> Result<Vec<String>> {
+    let mut flags = vec!["-Ctarget-feature=+crt-static".to_owned()];
+    if architecture == Architecture::Arm64 {
+        // There glibc reaches only the first 32 KiB of the global offset table, and `holdfast` has a longer one. The lld of
+        // the toolchain orders the table by the inputs, and `-lc` puts glibc before the crates.
+        let libraries = release.step("find lld", "rustc", &["--print", "target-libdir"]).output()?;
+        let linkers = format!("-Clink-arg=-B{}/../bin/gcc-ld", libraries.trim());
+        flags.extend(["-Clink-arg=-fuse-ld=lld".to_owned(), linkers, "-lc".to_owned()]);
+    }
+    Ok(flags)
 }
 
 /// Runs cargo with these first and last arguments. Returns the directory of the programs.

@@ -47,6 +47,11 @@ pub fn plan(cluster: &ValidCluster, observed: &Observed) -> Scale {
     let Observed { replicas: current, claims, node_ids, .. } = observed;
     let retired = catalogue.map(Catalogue::retired).unwrap_or_default();
     let is_retired = |name: &str| node_ids.get(name).is_some_and(|id| retired.contains(id));
+    // If the Secret with the identifiers was lost, only the disk still shows whose claim it is.
+    let has_retired_disk = |claim: &str| {
+        let disk = claims.get(claim).and_then(|claim| observed.disks.get(claim.disk.as_ref()?));
+        disk.and_then(|disk| disk.kept.as_ref()).is_some_and(|kept| retired.contains(&kept.node))
+    };
     let state = |name: &str| catalogue.and_then(|catalogue| catalogue.state_of(name));
     // Until the metadata plane answers, existing claims show which members store data: the StatefulSet may be older.
     let stores_data = |group: &str, ordinal: i32| match catalogue {
@@ -95,7 +100,9 @@ pub fn plan(cluster: &ValidCluster, observed: &Observed) -> Scale {
             let pod = layout.pod(group, ordinal);
             let claim = layout.claim(group, ordinal);
             let may_go = || safety::may(Change::DeleteDisk { member: &pod }, cluster, observed).is_ok();
-            if claims.contains_key(&claim) && may_go() {
+            // The claim of a new member with the same name may be created before its pod.
+            let is_of_successor = ordinal < replicas && !is_retired(&pod) && !has_retired_disk(&claim);
+            if claims.contains_key(&claim) && !is_of_successor && may_go() {
                 plan.claims.push(claim);
                 // A new member with that name would use the old claim, so it has to wait until the claim is deleted.
                 count = count.min(ordinal.max(now.min(replicas)));
@@ -247,9 +254,11 @@ mod tests {
         fresh.node_ids.insert(name(2), id(9));
         let former = catalogue(&[Active, Active, Removed]);
         assert_eq!(answered(fresh.clone(), former.clone()).replicas["main"], 3);
+        fresh.claims.insert("disk-main-main-2".to_owned(), Claim::default());
+        let claiming = answered(fresh.clone(), former.clone());
+        assert_eq!((claiming.replicas["main"], claiming.claims.len()), (3, 0), "the new claim precedes its pod");
         fresh.replicas.insert("main".to_owned(), 3);
         fresh.pods.insert(name(2), Pod::default());
-        fresh.claims.insert("disk-main-main-2".to_owned(), Claim::default());
         let joining = answered(fresh, former);
         assert_eq!((joining.replicas["main"], joining.claims.len()), (3, 0), "the claim of the new one is kept");
     }

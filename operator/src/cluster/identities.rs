@@ -40,9 +40,7 @@ pub fn decide(
     // or the disk of the storage node, has a newer one. The metadata plane may need this storage node before it can
     // answer. Then the disk decides if the storage node itself reports that it cannot use it.
     let is_outdated = |member: &String, id: &NodeId| {
-        let claim = observed.claims.get(&layout.claim_of(member));
-        let disk = claim.and_then(|claim| observed.disks.get(claim.disk.as_ref()?));
-        let of_disk = disk.and_then(|disk| disk.kept.as_ref()).map(|kept| kept.node);
+        let of_disk = observed.node_of_claim(&layout.claim_of(member));
         let is_another = |other: &NodeId| other != id && !retired.contains(other);
         let Some(known) = catalogue else {
             let is_refused = matches!(observed.reported.get(member), Some(Reported::Unusable { .. }));

@@ -80,6 +80,12 @@ pub enum Demand {
 }
 
 impl Observed {
+    /// The storage node for which the disk of this claim is kept.
+    pub fn node_of_claim(&self, claim: &str) -> Option<NodeId> {
+        let disk = self.disks.get(self.claims.get(claim)?.disk.as_ref()?)?;
+        Some(disk.kept.as_ref()?.node)
+    }
+
     /// The component of a pool has the name of the pool. While the catalogue is unknown, servers neither start nor stop.
     pub fn demand(&self, pool: &str) -> Demand {
         let has_servers = self.has_pods_of(pool);

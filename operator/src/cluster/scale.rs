@@ -48,10 +48,7 @@ pub fn plan(cluster: &ValidCluster, observed: &Observed) -> Scale {
     let retired = catalogue.map(Catalogue::retired).unwrap_or_default();
     let is_retired = |name: &str| node_ids.get(name).is_some_and(|id| retired.contains(id));
     // If the Secret with the identifiers was lost, only the disk still shows whose claim it is.
-    let has_retired_disk = |claim: &str| {
-        let disk = claims.get(claim).and_then(|claim| observed.disks.get(claim.disk.as_ref()?));
-        disk.and_then(|disk| disk.kept.as_ref()).is_some_and(|kept| retired.contains(&kept.node))
-    };
+    let has_retired_disk = |claim: &str| observed.node_of_claim(claim).is_some_and(|id| retired.contains(&id));
     let state = |name: &str| catalogue.and_then(|catalogue| catalogue.state_of(name));
     // Until the metadata plane answers, existing claims show which members store data: the StatefulSet may be older.
     let stores_data = |group: &str, ordinal: i32| match catalogue {

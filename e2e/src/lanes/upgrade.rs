@@ -16,7 +16,7 @@ use holdfast_e2e::progress::now_ms;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
@@ -56,7 +56,7 @@ pub async fn run(cases: &Cases<'_>) {
         snapshot = snapshots::taken(environment, IN_USE[0].0).await?;
         services.check_during(upgraded(environment)).await?;
         // The volumes claim nearly all space, and the later cases make copies of some.
-        change(environment, json!({"overcommitPercent": 200})).await
+        environment.patch_cluster(json!({"overcommitPercent": 200})).await
     };
     if !cases.case("upgrade under load", upgraded).await {
         return;
@@ -68,7 +68,7 @@ pub async fn run(cases: &Cases<'_>) {
     let end_all = async || {
         end(&environment.beside_others(WORK), &snapshot).await?;
         services.end().await?;
-        change(environment, json!({"overcommitPercent": 100})).await
+        environment.patch_cluster(json!({"overcommitPercent": 100})).await
     };
     cases.case("upgrade ends", end_all).await;
 }
@@ -162,7 +162,7 @@ async fn repeated(environment: &Environment<'_>) -> Result<()> {
 async fn too_new(environment: &Environment<'_>) -> Result<()> {
     let before = objects(environment).await?;
     let clusters: Api<StorageCluster> = environment.system();
-    change(environment, json!({"image": TOO_NEW})).await?;
+    environment.patch_cluster(json!({"image": TOO_NEW})).await?;
     until("the operator refuses the image", STEP_TIMEOUT, async || {
         let conditions = clusters.get(CLUSTER).await?.status.unwrap_or_default().conditions;
         let refused = conditions.iter().any(|c| c.type_ == "Stalled" && c.reason == "UnsupportedVersion");
@@ -173,7 +173,7 @@ async fn too_new(environment: &Environment<'_>) -> Result<()> {
         environment.written(claim, FURTHER).await?;
     }
     unchanged(environment, &before).await?;
-    change(environment, json!({"image": null})).await?;
+    environment.patch_cluster(json!({"image": null})).await?;
     reconciled(environment).await?;
     unchanged(environment, &before).await
 }
@@ -182,16 +182,10 @@ async fn too_new(environment: &Environment<'_>) -> Result<()> {
 /// then changed, too.
 async fn reconciled(environment: &Environment<'_>) -> Result<()> {
     for waits in [false, true] {
-        change(environment, json!({"update": {"requireHealthyVolumes": waits}})).await?;
+        environment.patch_cluster(json!({"update": {"requireHealthyVolumes": waits}})).await?;
         environment.cluster_ready().await?;
     }
     Ok(())
-}
-
-async fn change(environment: &Environment<'_>, spec: Value) -> Result<()> {
-    let clusters: Api<StorageCluster> = environment.system();
-    let patch = Patch::Merge(json!({"spec": spec}));
-    Ok(clusters.patch(CLUSTER, &PatchParams::default(), &patch).await.map(drop)?)
 }
 
 /// Every pod with the number of its restarts, and every workload and definition with its generation.

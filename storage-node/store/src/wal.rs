@@ -40,7 +40,7 @@ use self::payload::PayloadWrites;
 pub(crate) use self::recovery::{GroupBase, Inspection, RecoveredLog, Slots, Stretch, inspect};
 use self::scrub::Scrub;
 use crate::bugs;
-use crate::device::{BLOCK_BYTES, Device, Region};
+use crate::device::{BLOCK_BYTES, Device, Region, write_zeroes};
 use crate::group::{
     APPEND_BYTES_MAX, Append, AppendError, HARD_STATE_BYTES_MAX, HEADER_BYTES_MAX, OpenError, PAYLOAD_BYTES_MAX,
     RECORDS_MAX, StoreEvent,
@@ -148,16 +148,9 @@ enum Stage {
 impl Wal {
     /// Fills the segments with zeroes, so that no write at run time changes the metadata of a file below the disk.
     pub(crate) fn format(device: &dyn Device, superblock: &Superblock) -> std::io::Result<()> {
-        const STRIDE: usize = 1 << 20;
-        let zeroes = AlignedBuffer::zeroed(STRIDE);
-        let mut offset = superblock.wal.start;
-        while offset < superblock.wal.end {
-            let length = (superblock.wal.end - offset).min(STRIDE as u64);
-            device.write_at(offset, &zeroes[..length as usize])?;
-            offset += length;
-        }
+        write_zeroes(device, superblock.wal)?;
         for mark in MARKS {
-            device.write_at(mark, &zeroes[..BLOCK_BYTES])?;
+            device.write_at(mark, &AlignedBuffer::zeroed(BLOCK_BYTES))?;
         }
         device.flush()
     }

@@ -22,12 +22,9 @@ use crate::chunk::page::{FAN_OUT_BITS, Leaf, Page, PageId, PageRef, Root, SlotEn
 use crate::chunk::snapshot_table::{Snapshot, decode_table};
 use crate::chunk::table::{InForce, Table};
 use crate::chunk::{CheckpointedGroup, Chunks, Group, Limits};
-use crate::device::{BLOCK_BYTES, Device, Region};
+use crate::device::{BLOCK_BYTES, Device, Region, write_zeroes};
 use crate::group::{Damage, GroupState, OpenError};
 use crate::ops::{AlignedBuffer, OpIds};
-
-/// Bytes per write while the table is cleared.
-const TABLE_CHUNK_BYTES: u64 = 1 << 20;
 
 /// Why a group is damaged.
 type Reason = String;
@@ -48,13 +45,7 @@ impl Chunks {
         // The whole table is cleared before the region is valid, because headers of an earlier format would be found
         // again.
         let end = layout.offset(BlockNumber(layout.slots_start));
-        let zeroes = AlignedBuffer::zeroed(TABLE_CHUNK_BYTES as usize);
-        let mut offset = region.start;
-        while offset < end {
-            let length = TABLE_CHUNK_BYTES.min(end - offset);
-            device.write_at(offset, &zeroes[..length as usize])?;
-            offset += length;
-        }
+        write_zeroes(device, Region { start: region.start, end })?;
         device.flush()?;
         for block_number in layout.header_blocks() {
             device.write_at(layout.offset(block_number), &AlignedBuffer::padded(&layout.encode()))?;

@@ -120,6 +120,8 @@ fn a_stopped_node_is_unreachable_although_another_node_answers_at_its_address() 
         (nodes[1]["connected"] == true).then_some(nodes)
     });
     assert_eq!(node_list[2]["connected"], false, "{node_list:#}");
+    cluster.must(&["volume", "create", "v", "--size", "1Mi", "--replicas", "2"]);
+    assert_eq!(cluster.volume("v")["health"], "healthy");
     cluster.must(&["node", "replace", "node-2"]);
 }
 

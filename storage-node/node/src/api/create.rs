@@ -11,14 +11,14 @@ use holdfast_storage_node_metadata::spec::{
     LABELS_BYTES_MAX, Name, Policy, SpecError, VolumeSpec, WrappedKey, check_labels,
 };
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, NewOrigin, NewVolume};
-use holdfast_types::id::ReplicaId;
+use holdfast_types::id::{NodeId, ReplicaId};
 use holdfast_wire_api::refusal::refuse;
 use holdfast_wire_api::v1;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::services::{POLL_INTERVAL, Services, new_replica_id, new_volume_id};
-use super::{convert, lookup, origin, policy, replicas};
+use super::{convert, lookup, nodes, origin, policy};
 
 /// How long a request waits at most until the volume is ready.
 const READY_WITHIN: Duration = Duration::from_secs(30);
@@ -202,7 +202,7 @@ async fn prefer_running(
         drop(catalogue);
         let silent_before = silent.len();
         for (id, node) in &planned {
-            if *id != services.node && !silent.contains(id) && !answers(services, &node.api_address).await? {
+            if *id != services.node && !silent.contains(id) && !serves(services, *id, &node.api_address).await {
                 silent.insert(*id);
             }
         }
@@ -215,8 +215,6 @@ async fn prefer_running(
     }
 }
 
-async fn answers(services: &Services, address: &str) -> Result<bool, Status> {
-    // No volume has this identifier, so the answer costs the node next to nothing.
-    let request = v1::ListReplicasRequest { volume_ids: vec![new_volume_id()?.to_string()], ..Default::default() };
-    Ok(replicas::ask_node(services, address, request).await.is_some())
+async fn serves(services: &Services, node: NodeId, address: &str) -> bool {
+    nodes::probe(services, node, address).await.is_some_and(|probe| probe.disk_state() == v1::DiskState::Formatted)
 }

@@ -119,7 +119,8 @@ async fn find(services: &Services, catalogue: &Catalogue, requested: &str) -> Re
     let mut others: Vec<DiskId> = in_use(node).filter(|disk| *disk != first).collect();
     let count = others.len();
     if let Some(known) = catalogue.nodes().get(&node).filter(|_| count > 0) {
-        let devices = nodes::status(services.tls(), known.api_address.clone()).await.unwrap_or_default().devices;
+        let status = nodes::status(services.tls(), node.to_string(), known.api_address.clone()).await;
+        let devices = status.unwrap_or_default().devices;
         let path = |disk: DiskId| devices.iter().find(|device| device.disk_id == disk.to_string()).map(|it| &it.path);
         others.retain(|disk| path(first).is_some() && path(*disk) == path(first));
     }

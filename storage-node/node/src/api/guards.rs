@@ -17,9 +17,9 @@ use super::{nodes, replicas};
 
 /// Refuses to declare a disk lost while its node serves from it.
 pub(super) async fn must_not_serve(services: &Services, catalogue: &Catalogue, disk: DiskId) -> Result<(), Status> {
-    let node = catalogue.disks().get(&disk).and_then(|known| catalogue.nodes().get(&known.node));
-    let Some(node) = node else { return Ok(()) };
-    if !nodes::serves_from(services.tls(), node.api_address.clone(), disk).await {
+    let Some(known) = catalogue.disks().get(&disk) else { return Ok(()) };
+    let Some(node) = catalogue.nodes().get(&known.node) else { return Ok(()) };
+    if !nodes::serves_from(services.tls(), known.node, node.api_address.clone(), disk).await {
         return Ok(());
     }
     let message = format!(

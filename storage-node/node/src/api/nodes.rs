@@ -29,16 +29,13 @@ pub(super) async fn list(services: &Services) -> Result<v1::ListNodesResponse, S
         view.connected = *id == services.node || peer.is_some_and(|(connected, suspected)| *connected && !suspected);
         view.metadata_leader = *id == services.node;
         if !view.connected && node.state != NodeState::Removed {
-            let (silent_peers, address) = (services.silent_peers.clone(), node.api_address.clone());
-            let [call, check] = [(); 2].map(|()| probe(services.tls(), address.clone()));
-            probes.push((nodes.len(), tokio::spawn(async move { silent_peers.ask(&address, call, check).await })));
+            probes.push((nodes.len(), tokio::spawn(probe(services, *id, &node.api_address))));
         }
         nodes.push(view);
     }
     for (number, answer) in probes {
         let view = &mut nodes[number];
-        // Another node may have got the address of one that does not run.
-        match answer.await.ok().flatten().filter(|probe| probe.node_id == view.node_id) {
+        match answer.await.ok().flatten() {
             Some(probe) if probe.disk_state() == v1::DiskState::Formatted => view.connected = true,
             Some(probe) => view.reasons.push(no_disk(view, probe)),
             None => {
@@ -80,23 +77,35 @@ pub(super) async fn absent(services: &Services, catalogue: &Catalogue) -> Result
     Ok(catalogue.nodes().keys().copied().filter(|node| !is_present(node)).collect())
 }
 
-/// Asks a node for its own state, also if it is not connected. `None` if it does not answer in time.
-pub(super) async fn probe(tls: TlsConfigs, address: String) -> Option<v1::ProbeResponse> {
+/// Asks a node for its own state, also if it is not connected. `None` if it does not answer in time, or if another node
+/// has got its address. A node that was silent the last time is waited for only briefly.
+pub(super) fn probe(
+    services: &Services,
+    node: NodeId,
+    address: &str,
+) -> impl Future<Output = Option<v1::ProbeResponse>> + use<> {
+    let (silent_peers, address) = (services.silent_peers.clone(), address.to_owned());
+    let [call, check] = [(); 2].map(|()| probe_address(services.tls(), address.clone()));
+    async move { silent_peers.ask(&address, call, check).await.filter(|probe| probe.node_id == node.to_string()) }
+}
+
+/// Asks whichever node has this address. `None` if it does not answer in time.
+pub(super) async fn probe_address(tls: TlsConfigs, address: String) -> Option<v1::ProbeResponse> {
     let channel = channel::connect(&address, &tls, PEER_WITHIN).await.ok()?;
     let answer = tokio::time::timeout(PEER_WITHIN, NodeClient::new(channel).probe(v1::ProbeRequest {})).await;
     Some(answer.ok()?.ok()?.into_inner())
 }
 
-/// `None` if the node does not answer in time.
-pub(super) async fn status(tls: TlsConfigs, address: String) -> Option<v1::StatusResponse> {
+/// `None` if the node does not answer in time, or if another node has got its address.
+pub(super) async fn status(tls: TlsConfigs, node_id: String, address: String) -> Option<v1::StatusResponse> {
     let channel = channel::connect(&address, &tls, PEER_WITHIN).await.ok()?;
     let answer = tokio::time::timeout(PEER_WITHIN, NodeClient::new(channel).status(v1::StatusRequest {})).await;
-    Some(answer.ok()?.ok()?.into_inner())
+    Some(answer.ok()?.ok()?.into_inner()).filter(|status| status.node_id == node_id)
 }
 
 /// Whether a node answers that it uses this disk.
-pub(super) async fn serves_from(tls: TlsConfigs, address: String, disk: DiskId) -> bool {
-    let mut disks = status(tls, address).await.unwrap_or_default().disks.into_iter();
+pub(super) async fn serves_from(tls: TlsConfigs, node: NodeId, address: String, disk: DiskId) -> bool {
+    let mut disks = status(tls, node.to_string(), address).await.unwrap_or_default().disks.into_iter();
     disks.any(|found| found.disk_id == disk.to_string() && found.state() == v1::DiskState::Formatted)
 }
 
@@ -118,18 +127,19 @@ fn no_disk(node: &v1::ClusterNode, probe: v1::ProbeResponse) -> v1::Reason {
 async fn ask_for_status(services: &Services, nodes: &mut [v1::ClusterNode]) -> BTreeSet<String> {
     let mut asked = Vec::new();
     for node in nodes.iter() {
-        let (address, tls, connected) = (node.api_address.clone(), services.tls(), node.connected);
+        let answer = status(services.tls(), node.node_id.clone(), node.api_address.clone());
+        let connected = node.connected;
         asked.push(tokio::spawn(async move {
             if !connected {
                 return None;
             }
-            status(tls, address).await
+            answer.await
         }));
     }
     let (mut hashes, mut with_catalogue) = (BTreeMap::new(), BTreeSet::new());
     let mut slow_node_ids = BTreeSet::new();
     for (node, task) in nodes.iter_mut().zip(asked) {
-        let Some(status) = task.await.ok().flatten().filter(|status| status.node_id == node.node_id) else { continue };
+        let Some(status) = task.await.ok().flatten() else { continue };
         let is_whole = |disk: &v1::DiskStatus| disk.health.is_none_or(|health| health.log_following_groups == 0);
         if status.metadata.is_some() && status.disks.iter().all(is_whole) {
             with_catalogue.insert(node.node_id.clone());

@@ -154,7 +154,8 @@ async fn disks_of_device(services: &Services, catalogue: &Catalogue, address: &s
     let of_node = catalogue.disks().iter().filter(|(_, other)| other.node == node && !other.state.is_gone());
     let mut disks: Vec<DiskId> = of_node.map(|(id, _)| *id).collect();
     if disks.len() > 1 {
-        let devices = nodes::status(services.tls(), address.to_owned()).await.unwrap_or_default().devices;
+        let status = nodes::status(services.tls(), node.to_string(), address.to_owned()).await;
+        let devices = status.unwrap_or_default().devices;
         let path = |disk: DiskId| devices.iter().find(|device| device.disk_id == disk.to_string()).map(|it| &it.path);
         disks.retain(|other| path(*other) == path(disk));
     }
@@ -193,7 +194,7 @@ async fn must_not_be_copy(
     // A node that has moved is not connected before it is registered, and must not wait for its former host.
     if services.links().await.get(&node).is_none_or(|link| link.connected)
         && let Ok(Some(former)) =
-            tokio::time::timeout(FORMER_WITHIN, nodes::probe(services.tls(), known.api_address.clone())).await
+            tokio::time::timeout(FORMER_WITHIN, nodes::probe_address(services.tls(), known.api_address.clone())).await
         && former.node_id == request.node_id
         // The same process may answer at both addresses.
         && (&former.peer_address, &former.api_address) != addresses
@@ -255,7 +256,7 @@ async fn retire_successors(
         return Ok(());
     }
     // The registration may be a late request of a process that has ended since: ask the node which disks it has now.
-    if !nodes::serves_from(services.tls(), address, disk).await {
+    if !nodes::serves_from(services.tls(), node, address, disk).await {
         return Ok(());
     }
     if known.state == DiskState::Removing {

@@ -76,13 +76,14 @@ async fn ask_at(
 }
 
 /// `None` if the node does not answer in time.
-pub(super) async fn ask_node(
+async fn ask_node(
     services: &Services,
     address: &str,
     request: v1::ListReplicasRequest,
 ) -> Option<Vec<v1::LocalReplica>> {
     let ask = async { NodeClient::new(services.peer(address).await?).list_replicas(request).await };
     let ask = async { tokio::time::timeout(PEER_WITHIN, ask).await.ok()?.ok() };
-    let answer = services.silent_peers.ask(address, ask, nodes::probe(services.tls(), address.to_owned())).await?;
+    let answer =
+        services.silent_peers.ask(address, ask, nodes::probe_address(services.tls(), address.to_owned())).await?;
     Some(answer.into_inner().replicas)
 }

@@ -4,14 +4,17 @@ use anyhow::{Result, bail};
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, CommandFactory as _};
 
+use super::supervisor::shards_option;
 use crate::args::Arguments;
 
 const VERB: &str = "storage-node";
 
-pub fn check() -> Result<()> {
+/// With `shards`, the nodes get that option, and do not read its variable.
+pub fn check(shards: Option<u8>) -> Result<()> {
     let mut command = Arguments::command();
+    let words = ["holdfast".to_owned(), VERB.to_owned()].into_iter().chain(shards.map(shards_option));
     // Values are parsed before required options are missed.
-    let Err(error) = command.try_get_matches_from_mut(["holdfast", VERB]) else { return Ok(()) };
+    let Err(error) = command.try_get_matches_from_mut(words) else { return Ok(()) };
     let (Some(ContextValue::String(option)), Some(value)) =
         (error.get(ContextKind::InvalidArg), error.get(ContextKind::InvalidValue))
     else {

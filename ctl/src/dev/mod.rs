@@ -37,7 +37,7 @@ pub fn directory(cluster: ClusterOptions) -> Result<PathBuf> {
 }
 
 async fn up(options: DevUp) -> Result<()> {
-    environment::check()?;
+    environment::check(options.shards)?;
     let services: Vec<Kind> = Kind::ALL.into_iter().filter(|kind| options.serve.contains(kind)).collect();
     if services.contains(&Kind::Share) {
         holdfast_share_pool::check_user()?;

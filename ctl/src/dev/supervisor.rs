@@ -310,7 +310,7 @@ fn spawn(options: &Options, file: &ClusterFile, name: &str) -> Result<Child> {
             command.args(["--seed", &other.api]);
         }
     }
-    command.args(options.shards.map(|shards| format!("--shards={shards}")));
+    command.args(options.shards.map(shards_option));
     if let Some(fault) = &options.device_fault {
         command.args(["--device-fault", fault]);
     }
@@ -320,4 +320,8 @@ fn spawn(options: &Options, file: &ClusterFile, name: &str) -> Result<Child> {
     // stops the nodes in order.
     command.process_group(0);
     command.spawn().with_context(|| format!("start {name}"))
+}
+
+pub fn shards_option(shards: u8) -> String {
+    format!("--shards={shards}")
 }

@@ -39,6 +39,12 @@ fn an_environment_that_storage_nodes_would_refuse_starts_no_cluster() {
 }
 
 #[test]
+fn the_option_for_shards_overrides_an_invalid_variable() {
+    let cluster = Cluster::start_in(temporary_directory(), &["--shards", "1"], &[("HOLDFAST_SHARDS", "many")]);
+    cluster.must(&["volume", "create", "v", "--size", "1Mi"]);
+}
+
+#[test]
 fn invalid_volumes_are_refused() {
     let cluster = Cluster::start(&[]);
     cluster.must(&["volume", "create", "v", "--size", "64Mi"]);

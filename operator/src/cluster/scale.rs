@@ -119,7 +119,7 @@ mod tests {
     use holdfast_types::id::NodeId;
 
     use super::*;
-    use crate::cluster::observed::{Claim, Pod};
+    use crate::cluster::observed::{Claim, Disk, Kept, Pod};
     use crate::cluster::validate::tests::three;
 
     fn id(i: usize) -> NodeId {
@@ -258,5 +258,20 @@ mod tests {
         fresh.pods.insert(name(2), Pod::default());
         let joining = answered(fresh, former);
         assert_eq!((joining.replicas["main"], joining.claims.len()), (3, 0), "the claim of the new one is kept");
+    }
+
+    #[test]
+    fn the_claim_of_a_removed_member_is_recognised_by_its_disk_if_its_identifier_was_lost() {
+        let deleted_claims = |node_of_disk: NodeId| {
+            let mut observed = observed(2, &[], 2);
+            observed.node_ids.insert(name(2), id(9));
+            let claim = Claim { disk: Some("disk".to_owned()), ..Claim::default() };
+            observed.claims.insert("disk-main-main-2".to_owned(), claim);
+            let kept = Kept { node: node_of_disk, policy: "Delete".to_owned(), resumed: None };
+            observed.disks.insert("disk".to_owned(), Disk { kept: Some(kept), ..Disk::default() });
+            answered(observed, catalogue(&[Active, Active, Removed])).claims
+        };
+        assert_eq!(deleted_claims(id(2)), ["disk-main-main-2"]);
+        assert!(deleted_claims(id(9)).is_empty(), "the disk of its successor is kept");
     }
 }

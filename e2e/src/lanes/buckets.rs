@@ -17,8 +17,8 @@ use crate::lanes::services::{apply, delete_pod_of, wait_for_reason};
 use crate::objects::SYSTEM;
 use crate::wait::{Seen, until};
 
-const STORE: &str = "default";
-const CLAIM: &str = "uploads";
+pub const STORE: &str = "default";
+pub const CLAIM: &str = "uploads";
 const OTHER: &str = "other";
 
 pub async fn run(cases: &Cases<'_>) {
@@ -32,8 +32,13 @@ pub async fn run(cases: &Cases<'_>) {
 
 async fn begin(environment: &Environment<'_>) -> Result<()> {
     apply(&environment.work::<BucketClaim>(), CLAIM, &json!({}), "WaitingForStore").await?;
+    create_with_object(environment, &json!({ "quota": "100Mi" })).await
+}
+
+/// Creates the store, the BucketClaim with this spec and the pod of its client, which stores one object.
+pub async fn create_with_object(environment: &Environment<'_>, claim_spec: &Value) -> Result<()> {
     apply(&stores(environment), STORE, &json!({ "size": "256Mi", "deletionPolicy": "Delete" }), "Serving").await?;
-    apply(&environment.work::<BucketClaim>(), CLAIM, &json!({ "quota": "100Mi" }), "Serving").await?;
+    apply(&environment.work::<BucketClaim>(), CLAIM, claim_spec, "Serving").await?;
     client(environment, CLAIM).start("uploads-s3").await?;
     client(environment, CLAIM).succeeds(&["put", "colour", "blue"]).await.map(drop)
 }
@@ -114,6 +119,6 @@ fn stores(environment: &Environment<'_>) -> Api<S3Store> {
     Api::all(environment.client.clone())
 }
 
-fn client<'a>(environment: &'a Environment<'a>, pod: &'a str) -> SecretClient<'a> {
+pub fn client<'a>(environment: &'a Environment<'a>, pod: &'a str) -> SecretClient<'a> {
     SecretClient { environment, pod, verb: "bucket" }
 }

@@ -64,16 +64,24 @@ pub async fn begin(world: &World<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the second site has a point that is later than this call. The primary makes one every five minutes.
+/// Waits until the second site has a point that is later than this call. Meanwhile the primary has a short interval.
 pub async fn wait_for_standby(world: &World<'_>) -> Result<()> {
     let called_at = now_ms();
+    set_interval(world, Some("10s")).await?;
     until("the standby has a new point", ROLLOUT_TIMEOUT, async || {
         at_second_site(world, &["sync"]).await?;
         let status = at_second_site(world, &["status"]).await?;
         let is_new = status["pointUnixMs"].as_u64() > Some(called_at);
         Ok(if is_new { Seen::Done(()) } else { Seen::Not(status.to_string()) })
     })
-    .await
+    .await?;
+    set_interval(world, None).await
+}
+
+async fn set_interval(world: &World<'_>, interval: Option<&str>) -> Result<()> {
+    let patch = json!({ "spec": { "interval": interval } }).to_string();
+    let namespace = world.environment.namespace;
+    kubectl(&["patch", MIRROR, "--namespace", namespace, "--type=merge", "--patch", &patch]).await.map(drop)
 }
 
 /// The second site takes over by force, and this cluster becomes its standby.

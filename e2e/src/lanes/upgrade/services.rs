@@ -2,21 +2,16 @@
 //! the lane `mirrors`. Its standby has the new version from the start, because a standby is upgraded first.
 
 use anyhow::{Result, ensure};
-use holdfast_crds::{BucketClaim, S3Store};
 use holdfast_e2e::command::{kubectl, run as command};
-use kube::Api;
 use serde_json::json;
 
 use crate::environment::{Environment, ROLLOUT_TIMEOUT};
 use crate::lanes::backup::{World, mirrors};
+use crate::lanes::buckets::{self, CLAIM, STORE};
 use crate::lanes::secret_client::SecretClient;
-use crate::lanes::services::apply;
 
 /// A namespace of its own, because a mirror has all claims of its namespace.
 const NAMESPACE: &str = "holdfast-e2e-upgrade";
-const STORE: &str = "default";
-/// The name of the BucketClaim, and of the pod of its client.
-const BUCKET: &str = "uploads";
 
 pub struct Services<'a> {
     world: World<'a>,
@@ -29,16 +24,9 @@ impl<'a> Services<'a> {
 
     pub async fn begin(&self) -> Result<()> {
         kubectl(&["create", "namespace", NAMESPACE]).await?;
-        tokio::try_join!(mirrors::begin(&self.world), self.create_bucket()).map(drop)
-    }
-
-    async fn create_bucket(&self) -> Result<()> {
-        let environment = &self.world.environment;
-        let stores: Api<S3Store> = Api::all(environment.client.clone());
-        apply(&stores, STORE, &json!({ "size": "256Mi", "deletionPolicy": "Delete" }), "Serving").await?;
-        apply(&environment.work::<BucketClaim>(), BUCKET, &json!({ "deletionPolicy": "Delete" }), "Serving").await?;
-        self.bucket_client().start("uploads-s3").await?;
-        self.bucket_client().succeeds(&["put", "colour", "blue"]).await.map(drop)
+        let claim_spec = json!({ "deletionPolicy": "Delete" });
+        let bucket = buckets::create_with_object(&self.world.environment, &claim_spec);
+        tokio::try_join!(mirrors::begin(&self.world), bucket).map(drop)
     }
 
     /// Runs the clients of the keyspace and of the bucket, which check their answers.
@@ -65,7 +53,7 @@ impl<'a> Services<'a> {
 
     /// The other volumes must have been deleted.
     pub async fn end(&self) -> Result<()> {
-        self.world.delete(&["pod,bucketclaim", BUCKET]).await?;
+        self.world.delete(&["pod,bucketclaim", CLAIM]).await?;
         command("kubectl", &["delete", "s3store", STORE], ROLLOUT_TIMEOUT).await?;
         mirrors::end(&self.world).await?;
         command("kubectl", &["delete", "namespace", NAMESPACE], ROLLOUT_TIMEOUT).await.map(drop)
@@ -76,6 +64,6 @@ impl<'a> Services<'a> {
     }
 
     fn bucket_client(&self) -> SecretClient<'_> {
-        SecretClient { environment: &self.world.environment, pod: BUCKET, verb: "bucket" }
+        buckets::client(&self.world.environment, CLAIM)
     }
 }

@@ -115,9 +115,9 @@ fn a_stopped_node_is_unreachable_although_another_node_answers_at_its_address() 
     let mut arguments = cluster.take_over_node("node-1");
     option(&mut arguments, "--api").clone_from(option(&mut stopped_arguments, "--api"));
     let _process = cluster.spawn_node("node-1", arguments, &[]);
-    let node_list = wait_for("node-1 is connected", || {
+    let node_list = wait_for("node-1 is connected, and registered with that address", || {
         let nodes: Value = serde_json::from_slice(&cluster.run(&["node", "list", "--json"]).stdout).ok()?;
-        (nodes[1]["connected"] == true).then_some(nodes)
+        (nodes[1]["connected"] == true && nodes[1]["api"] == nodes[2]["api"]).then_some(nodes)
     });
     assert_eq!(node_list[2]["connected"], false, "{node_list:#}");
     cluster.must(&["volume", "create", "v", "--size", "1Mi", "--replicas", "2"]);

@@ -35,17 +35,17 @@ pub struct Environment<'a> {
     pub namespace: &'static str,
     /// Whether other cases have volumes at the same time.
     is_beside_others: bool,
-    /// Loop devices that existed before the lanes; see [`leftovers::devices_before`].
-    devices_before: BTreeSet<String>,
+    /// Volumes of other clusters on this host; see [`leftovers::foreign_volumes`].
+    foreign_volumes: BTreeSet<String>,
 }
 
 impl<'a> Environment<'a> {
     pub async fn new(run: &'a Run) -> Result<Environment<'a>> {
         let client = Client::try_default().await.context("no cluster: set KUBECONFIG")?;
         let mut environment =
-            Environment { run, client, namespace: WORK, is_beside_others: false, devices_before: BTreeSet::new() };
+            Environment { run, client, namespace: WORK, is_beside_others: false, foreign_volumes: BTreeSet::new() };
         if let Some(node) = environment.workers().await?.first() {
-            environment.devices_before = leftovers::devices_before(node).await?;
+            environment.foreign_volumes = leftovers::foreign_volumes(node).await?;
         }
         Ok(environment)
     }
@@ -228,7 +228,7 @@ impl<'a> Environment<'a> {
                 return Ok(Seen::Not(format!("the Volume {}", volume.name_any())));
             }
             for node in &workers {
-                let left = leftovers::of_volumes(node, &self.devices_before).await?;
+                let left = leftovers::of_volumes(node, &self.foreign_volumes).await?;
                 if !left.is_empty() {
                     return Ok(Seen::Not(format!("{node}: {}", left.join(", "))));
                 }

@@ -13,20 +13,25 @@ find /var/lib/kubelet/plugins/csi.holdfast.dev/volumes -name '*.json' 2>/dev/nul
 /// mounted anywhere. All nodes on this host see the same loop devices.
 const DEVICES: &str = "losetup --list --noheadings --output BACK-FILE | grep -E '/holdfast-[0-9a-f-]{36}-'; true";
 
-/// Returns the loop devices that existed before the lanes. They belong to an earlier cluster that was deleted while
-/// pods used its volumes. Only a reboot of the host or `losetup --detach` removes them.
-pub async fn devices_before(node: &str) -> Result<BTreeSet<String>> {
-    let found: BTreeSet<String> = on_node(node, DEVICES).await?.lines().map(str::to_owned).collect();
-    for device in &found {
-        println!("ignoring a loop device of an earlier cluster: {device}");
+/// Returns the volumes that have a loop device before the lanes begin. They belong to another cluster on this host, such as
+/// that of the soak, or to an earlier one that was deleted while pods used its volumes.
+pub async fn foreign_volumes(node: &str) -> Result<BTreeSet<String>> {
+    let devices = on_node(node, DEVICES).await?;
+    for device in devices.lines() {
+        println!("ignoring a loop device of another cluster: {device}");
     }
-    Ok(found)
+    Ok(devices.lines().map(|device| volume_of(device).to_owned()).collect())
 }
 
-/// Returns the mounts, records and loop devices of volumes on a node, without the devices that existed before.
-pub async fn of_volumes(node: &str, devices_before: &BTreeSet<String>) -> Result<Vec<String>> {
+/// Returns the mounts, records and loop devices of volumes on a node, without the devices of foreign volumes.
+pub async fn of_volumes(node: &str, foreign_volumes: &BTreeSet<String>) -> Result<Vec<String>> {
     let found = on_node(node, ON_THE_NODE).await?;
     let devices = on_node(node, DEVICES).await?;
-    let ours = devices.lines().filter(|device| !devices_before.contains(*device));
+    let ours = devices.lines().filter(|device| !foreign_volumes.contains(volume_of(device)));
     Ok(found.lines().chain(ours).map(str::to_owned).collect())
+}
+
+/// The name of a device's file without its last part, the epoch, which changes whenever the volume is attached.
+fn volume_of(file: &str) -> &str {
+    file.rsplit_once('-').map_or(file, |(volume, _)| volume)
 }

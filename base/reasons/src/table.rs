@@ -149,7 +149,7 @@ reasons! {
     CannotShrink "CannotShrink" {
         [Cluster("Stalled")]
             "a storage node cannot leave, because its replicas have no other place"
-            => "raise `members.replicas` again, or add space";
+            => "raise `members.replicas` again, or add space. The last one leaves, also if another one is lost";
         [Refusal] "a volume cannot become smaller" => "create a smaller volume and copy the data";
     }
     UnsupportedVersion "UnsupportedVersion" {

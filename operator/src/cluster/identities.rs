@@ -4,6 +4,9 @@
 //! is dropped only after the metadata plane has removed the storage node permanently and neither pod nor claim is
 //! left. Until then it is kept, even if the spec does not include the storage node at the moment. If an identifier is
 //! missing, it is looked up in all places that may have it before a new one is generated.
+//!
+//! A StatefulSet cannot drop a pod while it keeps later ones. So a desired storage node in that place gets a new
+//! identifier as soon as it is removed, and joins when its disk is empty.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +16,7 @@ use holdfast_types::id::NodeId;
 use super::bootstrap::Reported;
 use super::certificates::{CertificateError, mint};
 use super::observed::{Catalogue, Disk, Observed};
-use super::validate::ValidCluster;
+use super::validate::{Group, ValidCluster};
 use crate::bugs;
 
 /// Returns the identifiers by name. `stored`: those in the Secret. Storage nodes whose identifier cannot be determined
@@ -32,9 +35,11 @@ pub fn decide(
     let is_left =
         |member: &String| observed.pods.contains_key(member) || observed.claims.contains_key(&layout.claim_of(member));
     let is_desired = observed.members(cluster);
+    let keeping_their_pods = members_before_last(cluster, catalogue);
     let ended = |member: &String, id: &NodeId| {
         let is_unknown = || catalogue.is_some_and(|known| !known.knows(*id)) && !is_desired.contains(member);
-        !is_left(member) && (retired.contains(id) || is_unknown())
+        let is_renewed = retired.contains(id) && keeping_their_pods.contains(member);
+        is_renewed || (!is_left(member) && (retired.contains(id) || is_unknown()))
     };
     // After Kubernetes was restored from an old backup, the identifier in the Secret may be outdated: the catalogue,
     // or the disk of the storage node, has a newer one. The metadata plane may need this storage node before it can
@@ -80,6 +85,18 @@ pub fn decide(
         }
     }
     Ok(ids)
+}
+
+/// The desired members whose group has a later one in the catalogue.
+fn members_before_last(cluster: &ValidCluster, catalogue: Option<&Catalogue>) -> BTreeSet<String> {
+    let layout = &cluster.layout;
+    let of_group = |group: &Group| {
+        let names = catalogue.into_iter().flat_map(Catalogue::ids).map(|(name, _)| name);
+        let last = names.filter_map(|name| layout.ordinal(&group.name, &layout.claim_of(&name))).max();
+        let ordinals = 0..last.unwrap_or(0).min(group.replicas);
+        ordinals.map(|ordinal| layout.pod(&group.name, ordinal)).collect::<Vec<_>>()
+    };
+    cluster.groups.iter().flat_map(of_group).collect()
 }
 
 #[cfg(test)]

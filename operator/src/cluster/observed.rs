@@ -86,6 +86,15 @@ impl Observed {
         Some(disk.kept.as_ref()?.node)
     }
 
+    /// Whether the process of this member still has an identifier that was removed permanently. A restart does not change
+    /// that, because its certificate is kept with its disk.
+    pub fn runs_as_removed(&self, member: &str) -> bool {
+        let Some(Reported::Empty { node_id } | Reported::Formatted { node_id, .. }) = self.reported.get(member) else {
+            return false;
+        };
+        self.known().is_some_and(|known| node_id.parse().is_ok_and(|id| known.retired().contains(&id)))
+    }
+
     /// The component of a pool has the name of the pool. While the catalogue is unknown, servers neither start nor stop.
     pub fn demand(&self, pool: &str) -> Demand {
         let has_servers = self.has_pods_of(pool);

@@ -303,6 +303,8 @@ impl Plan {
     fn bootstrap_or_join(&mut self, cluster: &ValidCluster, observed: &Observed) {
         let mut step = self.bootstrap.clone();
         if let Step::Join { names } = &mut step {
+            // It would format its disk for an identifier that cannot register.
+            names.retain(|member| !observed.runs_as_removed(member));
             names.retain(|member| match safety::may(Change::JoinEmpty { member }, cluster, observed) {
                 Ok(()) => true,
                 Err(why) => {

@@ -252,7 +252,13 @@ fn missing(cluster: &ValidCluster, observed: &Observed, catalogue: &Catalogue) -
         match catalogue.node(&name) {
             Some(node) if node.connected => {}
             known => {
-                let what = if known.is_some() { "is not connected" } else { "is not registered yet" };
+                let what = match (known, catalogue.state_of(&name)) {
+                    (Some(_), _) => "is not connected",
+                    (None, Some(_)) => {
+                        "was removed permanently, and joins as a new storage node once its disk is replaced or emptied"
+                    }
+                    (None, None) => "is not registered yet",
+                };
                 let why = waits(observed, &name).or_else(|| match observed.reported.get(&name) {
                     Some(Reported::Nothing { why } | Reported::Unusable { why }) => Some(why.clone()),
                     _ => None,

@@ -90,7 +90,8 @@ pub fn to_mark(cluster: &ValidCluster, observed: &Observed) -> Vec<Action> {
         let Some(member) = cluster.layout.pod_of(&disk.claim) else { continue };
         let has_it = observed.claims.get(&disk.claim).and_then(|claim| claim.disk.as_ref()) == Some(name);
         // An empty disk need not be kept.
-        let is_used = matches!(observed.reported.get(member), Some(Reported::Formatted { .. }));
+        let is_formatted = matches!(observed.reported.get(member), Some(Reported::Formatted { .. }));
+        let is_used = is_formatted && !observed.runs_as_removed(member);
         match (&disk.kept, observed.node_ids.get(member)) {
             // The claim was created again, but the PersistentVolume still refers to the deleted one.
             (Some(_), _) if has_it && disk.released => {

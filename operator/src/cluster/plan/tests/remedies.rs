@@ -5,6 +5,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::run;
 use super::world::{World, WrongDisk};
+use crate::cluster::bootstrap::Reported;
+use crate::cluster::plan::{Action, plan};
 use crate::cluster::projection;
 use crate::cluster::status::status;
 use crate::conditions::Conditions;
@@ -80,6 +82,28 @@ fn half_of_the_storage_nodes_are_started_again() {
     advice_for(Reason::TooManyGone, world, "start them");
     world.run_kubernetes();
     assert_remedied(world);
+}
+
+#[test]
+fn a_removed_storage_node_that_is_not_the_last_joins_again_with_an_empty_disk() {
+    let world = &mut world_with_volume();
+    run_all(world, "ask 4; run-until-idle");
+    world.remove_by_hand("main-main-0");
+    advice_for(Reason::MembersMissing, world, "once its disk is replaced or emptied");
+    world.wipe("main-main-0");
+    assert_remedied(world);
+}
+
+#[test]
+fn a_process_with_a_removed_identifier_formats_no_disk() {
+    let world = &mut world_with_volume();
+    run_all(world, "ask 4; run-until-idle");
+    let node_id = world.seen.node_ids["main-main-0"].to_string();
+    world.remove_by_hand("main-main-0");
+    world.reconcile();
+    world.seen.reported.insert("main-main-0".to_owned(), Reported::Empty { node_id });
+    let actions = plan(&world.cluster, &world.settings, &world.seen, world.now).actions;
+    assert!(!actions.iter().any(|action| matches!(action, Action::Bootstrap(_))), "{actions:?}");
 }
 
 #[test]

@@ -331,6 +331,13 @@ impl World {
         })
     }
 
+    /// `holdfast node remove`, which completes before the operator can cancel it.
+    pub fn remove_by_hand(&mut self, pod: &str) {
+        self.storage.set_node_state(pod, v1::NodeState::Removing);
+        (0..20).for_each(|_| self.run_storage());
+        assert_eq!(self.answer().unwrap().state_of(pod), Some(v1::NodeState::Removed));
+    }
+
     pub fn create_volume(&mut self, name: &str) {
         self.storage.create_volume(name, &self.present());
     }

@@ -129,7 +129,7 @@ pub fn open(cluster: ClusterOptions) -> Result<Cluster> {
         (None, Some(pki)) if !cluster.api.is_empty() => Cluster::at(cluster.api, &pki),
         _ => bail!(
             "no cluster given: add --cluster DIR, the directory given to `dev up`, or --cluster-api ADDRESS with \
-             --cluster-pki DIR"
+             --cluster-pki DIR; for a cluster on Kubernetes, put kubectl before the command"
         ),
     }
 }

@@ -8,6 +8,7 @@ use holdfast_wire_api::v1::DiskLife;
 
 use crate::args::{ClusterOptions, Format, Node};
 use crate::client::{Cluster, block_on, open};
+use crate::output::print_error;
 use crate::{dev, disk, show};
 
 /// Time for a new node to format its disk and register.
@@ -85,6 +86,7 @@ async fn replace(cluster: &Cluster, name: &str, format: Format) -> Result<()> {
     );
     for disk in node.disks.iter().filter(|disk| matches!(disk.life(), DiskLife::Active | DiskLife::Removing)) {
         disk::set_life(cluster, &disk.disk_id, DiskLife::Lost).await?;
+        print_error(&format!("disk {} is declared lost; {name} can join again with an empty disk", disk.disk_id));
     }
     let nodes = show::list_nodes(cluster).await?.nodes;
     let node = nodes

@@ -57,6 +57,7 @@ pub async fn run(client: Client, arguments: Arguments) -> Result<()> {
     // An interrupted run leaves its pods.
     pods.delete_collection(&DeleteParams::default(), &ListParams::default().labels(PREFLIGHT)).await?;
 
+    eprintln!("Starting a pod on each of {} nodes. To pull the image may take some minutes.", nodes.len());
     let inspections = nodes.iter().map(|node| inspect(&pods, pod_for(node, &image, &arguments), arguments.timeout));
     let all_facts: Vec<_> = futures::stream::iter(inspections).buffered(NODES_AT_ONCE).collect().await;
     let name_width = nodes.iter().map(|node| node.name_any().len()).max().unwrap_or_default().max("NODE".len());

@@ -243,6 +243,9 @@ pub struct RestoreAll {
     /// Also restore claims whose last backup is more than 35 days older than the newest one; they were probably deleted
     #[arg(long, requires = "all")]
     pub include_old: bool,
+    /// Leave this claim out; can be repeated. `kubectl holdfast` adds those that exist
+    #[arg(long, requires = "all", value_name = "CLAIM")]
+    pub except: Vec<String>,
     /// StorageClass of the new claims (default: that of each original)
     #[arg(long, requires = "all", value_name = "NAME")]
     pub storage_class: Option<String>,

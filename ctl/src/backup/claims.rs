@@ -43,6 +43,9 @@ pub async fn run(store: &BackupStore, options: &RestoreAll) -> Result<()> {
     let (chosen, warnings) = choose(&all, options.include_old);
     warnings.iter().for_each(|warning| eprintln!("holdfast: warning: {namespace}/{warning}"));
     ensure!(!chosen.is_empty(), "no backup of namespace {namespace:?} can be restored completely");
+    let (excepted, chosen): (Vec<_>, Vec<_>) =
+        chosen.into_iter().partition(|candidate| options.except.contains(&candidate.claim.name));
+    excepted.iter().for_each(|candidate| eprintln!("{namespace}/{}: left as it is", candidate.claim.name));
     for Candidate { id, summary, claim, .. } in &chosen {
         eprintln!("{namespace}/{}: backup {id} of {}", claim.name, time(summary.snapshot_unix_ms));
     }

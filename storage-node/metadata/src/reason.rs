@@ -200,9 +200,10 @@ pub fn explain_nodes(catalogue: &Catalogue) -> Vec<Explanation> {
                 | Shortfall::HasReplica
                 | Shortfall::HasFormerReplica => (Reason::NoSpace, "add nodes"),
                 Shortfall::NoDisk => (Reason::NoDisk, "add a disk to the node"),
-                Shortfall::DiskFailed => {
-                    (Reason::DiskFailed, "give the node a new disk; keep the failed one until all volumes are healthy")
-                }
+                Shortfall::DiskFailed => (
+                    Reason::DiskFailed,
+                    "give the node a new disk; keep the former one, if it exists, until all volumes are healthy",
+                ),
                 Shortfall::TooLittleSpace { .. } | Shortfall::TooLittleRoom { .. } => {
                     (Reason::NoSpace, "add disks, or delete volumes")
                 }

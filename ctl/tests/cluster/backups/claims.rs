@@ -79,4 +79,6 @@ async fn the_cluster_of_a_backup_is_listed_and_must_be_chosen_to_restore_a_names
     let chosen = store.run(None, &[&all[..], &["--from-cluster", "prod"]].concat());
     let objects = String::from_utf8_lossy(&chosen.stdout);
     assert!(objects.contains(&production) && !objects.contains(&staging), "{chosen:?}");
+    let excepted = store.run(None, &[&all[..], &["--from-cluster", "prod", "--except", "data"]].concat());
+    assert!(String::from_utf8_lossy(&excepted.stdout).contains(r#""items": []"#), "{excepted:?}");
 }

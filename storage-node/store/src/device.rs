@@ -11,8 +11,6 @@ pub mod scratch;
 
 use std::io;
 
-use crate::ops::AlignedBuffer;
-
 /// Alignment of every offset, length and buffer in memory.
 pub const BLOCK_BYTES: usize = 4096;
 /// A disk writes a sector atomically: a torn write is torn between two sectors, never within one.
@@ -35,17 +33,6 @@ pub trait Device: Send + Sync {
         self.write_at(offset, data)?;
         self.flush().map_err(failed_flush)
     }
-}
-
-/// Overwrites a region with zeroes, and does not flush them.
-pub(crate) fn write_zeroes(device: &dyn Device, region: Region) -> io::Result<()> {
-    const WRITE_BYTES_MAX: usize = 1 << 20;
-    let zeroes = AlignedBuffer::zeroed(WRITE_BYTES_MAX);
-    for offset in (region.start..region.end).step_by(WRITE_BYTES_MAX) {
-        let length = (region.end - offset).min(WRITE_BYTES_MAX as u64);
-        device.write_at(offset, &zeroes[..length as usize])?;
-    }
-    Ok(())
 }
 
 /// The error of a durable write whose flush failed. It never has a kind that [`is_out_of_space`] accepts: the write was not

@@ -11,7 +11,7 @@ use std::{fmt, io, slice};
 
 use bytes::Bytes;
 
-use crate::device::{BLOCK_BYTES, Device};
+use crate::device::{BLOCK_BYTES, Device, Region};
 
 /// Identifies an operation in flight on one disk; never reused while the store is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -294,6 +294,17 @@ impl fmt::Debug for WriteBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "WriteBytes({} bytes)", self.0.len())
     }
+}
+
+/// Overwrites a region with zeroes, and does not flush them.
+pub(crate) fn write_zeroes(device: &dyn Device, region: Region) -> io::Result<()> {
+    const WRITE_BYTES_MAX: usize = 1 << 20;
+    let zeroes = AlignedBuffer::zeroed(WRITE_BYTES_MAX);
+    for offset in (region.start..region.end).step_by(WRITE_BYTES_MAX) {
+        let length = (region.end - offset).min(WRITE_BYTES_MAX as u64);
+        device.write_at(offset, &zeroes[..length as usize])?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

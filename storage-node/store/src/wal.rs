@@ -40,12 +40,12 @@ use self::payload::PayloadWrites;
 pub(crate) use self::recovery::{GroupBase, Inspection, RecoveredLog, Slots, Stretch, inspect};
 use self::scrub::Scrub;
 use crate::bugs;
-use crate::device::{BLOCK_BYTES, Device, Region, write_zeroes};
+use crate::device::{BLOCK_BYTES, Device, Region};
 use crate::group::{
     APPEND_BYTES_MAX, Append, AppendError, HARD_STATE_BYTES_MAX, HEADER_BYTES_MAX, OpenError, PAYLOAD_BYTES_MAX,
     RECORDS_MAX, StoreEvent,
 };
-use crate::ops::{AlignedBuffer, DeviceError, DeviceOp, OpId, OpIds};
+use crate::ops::{AlignedBuffer, DeviceError, DeviceOp, OpId, OpIds, write_zeroes};
 use crate::superblock::{MARKS, Superblock};
 
 /// A batch is closed before it grows beyond this, or beyond half a segment. This limits the latency of the next batch.

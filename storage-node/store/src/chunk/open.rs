@@ -22,9 +22,9 @@ use crate::chunk::page::{FAN_OUT_BITS, Leaf, Page, PageId, PageRef, Root, SlotEn
 use crate::chunk::snapshot_table::{Snapshot, decode_table};
 use crate::chunk::table::{InForce, Table};
 use crate::chunk::{CheckpointedGroup, Chunks, Group, Limits};
-use crate::device::{BLOCK_BYTES, Device, Region, write_zeroes};
+use crate::device::{BLOCK_BYTES, Device, Region};
 use crate::group::{Damage, GroupState, OpenError};
-use crate::ops::{AlignedBuffer, OpIds};
+use crate::ops::{AlignedBuffer, OpIds, write_zeroes};
 
 /// Why a group is damaged.
 type Reason = String;

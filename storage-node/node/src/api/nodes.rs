@@ -84,7 +84,8 @@ pub(super) fn probe(
     node: NodeId,
     address: &str,
 ) -> impl Future<Output = Option<v1::ProbeResponse>> + use<> {
-    let (silent_peers, address) = (services.silent_peers.clone(), address.to_owned());
+    let silent_peers = services.silent_peers.clone();
+    let address = address.to_owned();
     let [call, check] = [(); 2].map(|()| probe_address(services.tls(), address.clone()));
     async move { silent_peers.ask(&address, call, check).await.filter(|probe| probe.node_id == node.to_string()) }
 }

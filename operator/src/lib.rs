@@ -23,6 +23,7 @@ mod backup;
 mod backup_store;
 pub mod bugs;
 mod claims;
+mod client;
 mod cluster;
 mod conditions;
 mod context;
@@ -77,7 +78,8 @@ pub use crate::settings::Settings;
 pub async fn run(settings: Settings, termination: impl Future<Output = ()>) -> anyhow::Result<()> {
     let namespace = settings.namespace.clone();
     let pod_name = settings.pod_name.clone();
-    let client = kube::Client::try_default().await.context("configure the Kubernetes client")?;
+    let config = kube::Config::infer().await.context("configure the Kubernetes client")?;
+    let client = client::create(config).context("create the Kubernetes client")?;
     let (triggers, receivers) = subscription::channel();
     let context = Arc::new(Context::new(client.clone(), settings, triggers));
     let http = context.settings.http;

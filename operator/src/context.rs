@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use futures::FutureExt as _;
 use holdfast_crds::names::condition;
 use holdfast_crds::{
     BackupStore, BucketClaim, ClusterRef, KeyProvider, StorageCluster, Volume, VolumeBackup, VolumeBackupSchedule,
@@ -32,6 +34,7 @@ use crate::settings::Settings;
 
 /// Field manager of everything that it applies.
 pub const FIELD_MANAGER: &str = "holdfast-operator";
+const CACHE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub struct Context {
     /// Start of this process. Outages are counted from here at the earliest, because the process did not observe
@@ -186,7 +189,8 @@ impl Context {
     /// Then no volume is left that a finalizer could wait for.
     pub async fn has_no_cluster(&self) -> bool {
         let Some(clusters) = self.clusters.get() else { return false };
-        clusters.is_empty() && clusters.wait_until_ready().await.is_ok() && clusters.is_empty()
+        wait_until_filled(clusters).await;
+        clusters.is_empty()
     }
 
     pub fn store(&self, name: &str) -> Option<Arc<BackupStore>> {
@@ -220,6 +224,19 @@ impl Context {
 /// All objects of a cache; none before this process leads.
 pub fn cached<K: Lookup<DynamicType = ()> + Clone>(cache: &OnceLock<Store<K>>) -> Vec<Arc<K>> {
     cache.get().map(Store::state).unwrap_or_default()
+}
+
+/// Whether a cache has received the first list of its objects.
+#[expect(clippy::disallowed_methods, reason = "it is polled once, so nothing waits to be woken")]
+pub fn is_filled<K: Lookup<DynamicType = ()> + Clone>(cache: &Store<K>) -> bool {
+    matches!(cache.wait_until_ready().now_or_never(), Some(Ok(())))
+}
+
+/// Polls, because [`Store::wait_until_ready`] wakes only the task that has polled it last, which is the cache's controller.
+pub async fn wait_until_filled<K: Lookup<DynamicType = ()> + Clone>(cache: &Store<K>) {
+    while !is_filled(cache) {
+        tokio::time::sleep(CACHE_POLL_INTERVAL).await;
+    }
 }
 
 /// The type of the event about a changed condition. `None`: progress, and what another condition reports at the same

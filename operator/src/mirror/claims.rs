@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::FutureExt as _;
 use holdfast_backup_mirror::{Claim, Names};
 use holdfast_backup_site::Candidate;
 use holdfast_crds::names::{APART, CREATED_BY_MIRROR, CSI_DRIVER, GROUP, LABEL_TABLE_STORE};
@@ -19,7 +18,7 @@ use kube::runtime::reflector::ObjectRef;
 use super::plan;
 use crate::backup::source::{Sources, not_ready};
 use crate::claims::{bound_disk, is_ending, is_ephemeral, select};
-use crate::context::{Context, cached};
+use crate::context::{Context, cached, is_filled};
 
 /// For each member. A record of the journal has them once for each point.
 const ANNOTATION_BYTES_MAX: usize = 1024;
@@ -58,7 +57,7 @@ pub async fn is_awaited(context: &Context, claim: Option<(String, String)>) -> R
 
 /// Those of the cache. While that is not filled, those of the namespace from the API server.
 async fn known_mirrors(context: &Context, namespace: &str) -> kube::Result<Vec<Arc<VolumeMirror>>> {
-    if context.mirrors.get().is_none_or(|mirrors| matches!(mirrors.wait_until_ready().now_or_never(), Some(Ok(())))) {
+    if context.mirrors.get().is_none_or(is_filled) {
         return Ok(cached(&context.mirrors));
     }
     match Api::<VolumeMirror>::namespaced(context.client.clone(), namespace).list(&ListParams::default()).await {

@@ -23,7 +23,7 @@ use crate::backup::source::{Sources, not_ready};
 use crate::backup_store::access;
 use crate::cluster::observe;
 use crate::conditions::Conditions;
-use crate::context::{Context, MirrorMemory, cached};
+use crate::context::{Context, MirrorMemory, cached, wait_until_filled};
 use crate::kind::Kind as _;
 use crate::reconciler::{self, Outcome, RETRY_INTERVAL, Reconciler, Shutdown};
 
@@ -131,7 +131,8 @@ fn memory(context: &Context, mirror: &VolumeMirror) -> MirrorMemory {
 async fn site<'a>(context: &'a Context, mirror: &'a VolumeMirror, selector: Selector) -> Result<Site<'a>, Obstacle> {
     // With an empty cache, a member that is no longer selected would not be found.
     if let Some((volumes, stores)) = context.volumes.get().zip(context.stores.get()) {
-        _ = futures::join!(volumes.wait_until_ready(), stores.wait_until_ready());
+        wait_until_filled(volumes).await;
+        wait_until_filled(stores).await;
     }
     let cluster = match context.store(&mirror.spec.store) {
         Some(store) => access::cluster_of(context, &store),
@@ -184,4 +185,55 @@ fn delay(
     let age = committed.map(|point| Duration::from_millis(point.age_ms(context.now().as_millisecond().unsigned_abs())));
     let until_due = plan::interval(mirror).ok().zip(age).map(|(interval, age)| interval.saturating_sub(age));
     until_due.unwrap_or(RETRY_INTERVAL).min(RETRY_INTERVAL)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::OnceLock;
+
+    use futures::FutureExt as _;
+    use holdfast_testkit_kubernetes::api_server::ApiServer;
+    use kube::runtime::reflector::{self, Store};
+    use serde_json::json;
+
+    use super::*;
+    use crate::cluster::build::tests::settings;
+    use crate::cluster::subscription;
+    use crate::kind::Kind;
+
+    /// Returns a function that fills the cache, after it has waited for that as its controller does.
+    #[expect(clippy::disallowed_methods, reason = "controllers call it")]
+    fn unfilled<K: Kind>(place: &OnceLock<Store<K>>) -> impl FnOnce() + use<K> {
+        let (cache, mut writer) = reflector::store();
+        place.get_or_init(|| cache.clone());
+        move || {
+            assert!(cache.wait_until_ready().now_or_never().is_none());
+            writer.apply_watcher_event(&watcher::Event::InitDone);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reconcile_that_begins_before_the_caches_are_filled_waits_for_them_and_then_ends() {
+        for is_deleted in [false, true] {
+            let server = ApiServer::default();
+            let metadata = json!({ "namespace": "shop", "name": "db", "uid": "1", "finalizers": [MIRROR_FINALIZER] });
+            server.put("volumemirrors", json!({ "metadata": metadata, "spec": { "store": "s3", "role": "Primary" } }));
+            if is_deleted {
+                server.delete("volumemirrors", "shop/db");
+            }
+            let mirror: VolumeMirror = serde_json::from_value(server.get("volumemirrors", "shop/db").unwrap()).unwrap();
+            let context = Arc::new(Context::new(server.client(), settings(), subscription::channel().0));
+            let fill_volumes = unfilled(&context.volumes);
+            let fill_stores = unfilled(&context.stores);
+            let fill_clusters = unfilled(&context.clusters);
+            let mut task =
+                tokio::spawn(async move { reconciler::reconcile(&MirrorReconciler, &context, &mirror).await });
+            let mut end = async || tokio::time::timeout(RETRY_INTERVAL, &mut task).await;
+            end().await.expect_err("it waits for the caches");
+            fill_volumes();
+            fill_stores();
+            fill_clusters();
+            end().await.expect("it continues").unwrap().unwrap();
+        }
+    }
 }

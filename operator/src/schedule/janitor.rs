@@ -14,7 +14,7 @@ use kube::api::{Api, DeleteParams};
 use super::restore_test::{self, Tests};
 use crate::apply;
 use crate::backup::snapshot;
-use crate::context::{Context, cached};
+use crate::context::{Context, cached, wait_until_filled};
 
 /// It reads only caches unless there is something to delete.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 pub async fn run(context: &Context, tests: &Tests) -> Infallible {
     // With an empty cache, no snapshot would be needed.
     if let Some(backups) = context.backups.get() {
-        _ = backups.wait_until_ready().await;
+        wait_until_filled(backups).await;
     }
     loop {
         tokio::time::sleep(INTERVAL).await;

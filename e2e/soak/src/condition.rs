@@ -25,4 +25,9 @@ pub trait Condition {
     fn end(&mut self, _world: &mut World) -> Result<()> {
         Ok(())
     }
+
+    /// Does what must wait until all conditions of the episode have ended.
+    fn clean_up(&mut self, _world: &mut World) -> Result<()> {
+        Ok(())
+    }
 }

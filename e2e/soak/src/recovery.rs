@@ -17,6 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub fn run(world: &mut World, conditions: &mut [Box<dyn Condition>]) -> Result<()> {
     poll(world, "the advice ends the conditions", |world| follow_advice(world, conditions))?;
     conditions.iter_mut().try_for_each(|condition| condition.end(world))?;
+    conditions.iter_mut().try_for_each(|condition| condition.clean_up(world))?;
     wait_for_health(world)
 }
 

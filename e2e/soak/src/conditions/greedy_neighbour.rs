@@ -23,9 +23,14 @@ struct GreedyNeighbour {
 }
 
 impl Condition for GreedyNeighbour {
-    fn end(&mut self, world: &mut World) -> Result<()> {
+    fn end(&mut self, _: &mut World) -> Result<()> {
         // A writer that has failed does not listen any more.
         let _ = self.stop.send(());
+        Ok(())
+    }
+
+    /// On a thin link, the last burst alone would take longer than an episode.
+    fn clean_up(&mut self, world: &mut World) -> Result<()> {
         self.writer.take().expect("a condition ends once").join().expect("the writer does not panic")?;
         world.delete_neighbour(VOLUME)
     }

@@ -176,7 +176,8 @@ impl World {
         context.shared().running.insert(cluster.clone(), running);
         let (clusters, mut writer) = reflector::store();
         let object = serde_json::from_value(self.get("storageclusters/main")).unwrap();
-        writer.apply_watcher_event(&watcher::Event::Apply(object));
+        writer.apply_watcher_event(&watcher::Event::InitApply(object));
+        writer.apply_watcher_event(&watcher::Event::InitDone);
         context.clusters.get_or_init(|| clusters);
         let context = &Arc::new(context);
         let never = || std::future::pending().boxed().shared();

@@ -6,7 +6,7 @@ use holdfast_crds::StorageNode;
 use holdfast_crds::names::{HOST_SERVES, LABEL_CLUSTER, LABEL_GROUP, LABEL_WITHOUT_DISK, condition};
 use holdfast_service_names::Kind;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod as KubePod};
+use k8s_openapi::api::core::v1::{ContainerStatus, Node, PersistentVolume, PersistentVolumeClaim, Pod as KubePod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt as _;
@@ -210,6 +210,23 @@ fn restarted(template: Option<&ObjectMeta>) -> Option<String> {
     template?.annotations.as_ref()?.get(RESTARTED_ANNOTATION).cloned()
 }
 
+/// Until a failed container is restarted, the kubelet may report it as waiting or as terminated.
+fn why_not_running(container: &ContainerStatus) -> Option<String> {
+    let state = container.state.as_ref()?;
+    let problem = if let Some(waiting) = &state.waiting {
+        let ended = container.last_state.as_ref().and_then(|state| state.terminated.as_ref());
+        let reason = waiting.reason.clone().unwrap_or_default();
+        // The message with which the process ended explains more than the back-off before its restart.
+        let why = ended.and_then(|ended| ended.message.clone()).or_else(|| waiting.message.clone()).unwrap_or_default();
+        format!("is waiting: {reason} {why}")
+    } else {
+        let ended = state.terminated.as_ref().filter(|ended| ended.exit_code != 0)?;
+        let why = ended.message.as_deref().or(ended.reason.as_deref()).unwrap_or_default();
+        format!("has ended with exit code {}: {why}", ended.exit_code)
+    };
+    Some(format!("its container {} {}", container.name, problem.trim_end()))
+}
+
 fn read(pod: &KubePod) -> Pod {
     let status = pod.status.clone().unwrap_or_default();
     let condition = |kind: &str| status.conditions.iter().flatten().find(|condition| condition.type_ == kind);
@@ -217,14 +234,7 @@ fn read(pod: &KubePod) -> Pod {
         || status.init_container_statuses.iter().flatten().chain(status.container_statuses.iter().flatten());
     let ready = condition("Ready").is_some_and(|condition| condition.status == "True");
     let restarts: i32 = containers().map(|container| container.restart_count).sum();
-    let waiting = containers().find_map(|container| {
-        let waiting = container.state.as_ref()?.waiting.as_ref()?;
-        let ended = container.last_state.as_ref().and_then(|state| state.terminated.as_ref());
-        let reason = waiting.reason.clone().unwrap_or_default();
-        // The message with which the process ended explains more than the back-off before its restart.
-        let why = ended.and_then(|ended| ended.message.clone()).or_else(|| waiting.message.clone()).unwrap_or_default();
-        Some(format!("its container {} is waiting: {reason} {why}", container.name).trim_end().to_owned())
-    });
+    let waiting = containers().find_map(why_not_running);
     let unscheduled = condition("PodScheduled").filter(|condition| condition.status == "False");
     let waits = match (ready, unscheduled, waiting) {
         (true, _, _) => String::new(),
@@ -337,6 +347,28 @@ mod tests {
     use crate::cluster::build::tests::settings;
     use crate::cluster::subscription;
     use crate::cluster::validate::tests::three;
+
+    fn pod_with(status: serde_json::Value) -> Pod {
+        read(&serde_json::from_value(json!({ "status": status })).unwrap())
+    }
+
+    #[test]
+    fn the_error_of_a_container_is_reported_in_both_states_before_its_restart() {
+        let failed = json!({ "terminated": { "exitCode": 1, "message": "No space left on device\n" } });
+        let backs_off = json!({ "waiting": { "reason": "CrashLoopBackOff", "message": "back-off 10s" } });
+        let completed = json!({ "name": "check", "state": { "terminated": { "exitCode": 0, "message": "fit" } } });
+        for (state, expected) in [
+            (&backs_off, "its container node is waiting: CrashLoopBackOff No space left on device"),
+            (&failed, "its container node has ended with exit code 1: No space left on device"),
+        ] {
+            let container = json!({ "name": "node", "state": state, "lastState": failed });
+            let pod = pod_with(json!({ "initContainerStatuses": [completed], "containerStatuses": [container] }));
+            assert_eq!(pod.waits, expected);
+        }
+        let killed = json!({ "name": "node", "state": { "terminated": { "exitCode": 137, "reason": "OOMKilled" } } });
+        let pod = pod_with(json!({ "containerStatuses": [killed] }));
+        assert_eq!(pod.waits, "its container node has ended with exit code 137: OOMKilled");
+    }
 
     #[tokio::test]
     async fn an_agent_on_a_kubernetes_node_that_is_down_is_not_waited_for() {

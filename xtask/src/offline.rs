@@ -2,7 +2,8 @@
 //! container registry, and the Kubernetes programs that checks and tests use.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
@@ -51,6 +52,13 @@ impl Offline {
     }
 }
 
+/// Returns a `kind` that was built for any version of Kubernetes. Each can delete the clusters of the others.
+pub fn any_kind(cache: &Path) -> Option<PathBuf> {
+    let directories = fs::read_dir(cache).ok()?.flatten();
+    let programs = directories.filter(|directory| directory.file_name().to_string_lossy().starts_with("bin-"));
+    programs.map(|directory| directory.path().join("kind")).find(|kind| kind.is_file())
+}
+
 /// Installs what kind needs and starts the docker daemon, if necessary.
 pub fn prepare_host(workspace: &Workspace) -> Result<()> {
     offline_script(workspace, "prepare this host for kind", "prepare-host").run()
@@ -86,4 +94,21 @@ pub fn path_with_programs(workspace: &Workspace) -> OsString {
         path.push(programs);
     }
     path
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kind_is_found_among_the_programs_of_another_version() {
+        let cache = tempfile::tempdir().unwrap();
+        for directory in ["bin-1.34.0-a", "bin-1.37.1-b"] {
+            fs::create_dir(cache.path().join(directory)).unwrap();
+        }
+        assert_eq!(any_kind(cache.path()), None);
+        let kind = cache.path().join("bin-1.37.1-b/kind");
+        fs::write(&kind, "").unwrap();
+        assert_eq!(any_kind(cache.path()), Some(kind));
+    }
 }

@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum as _;
 
-use crate::offline::{Offline, prepare_host};
+use crate::offline::{Offline, any_kind, prepare_host};
 use crate::run::{Step, is_installed, not_root};
 use crate::tasks::image;
 use crate::workspace::Workspace;
@@ -164,18 +164,18 @@ impl<'a> Cluster<'a> {
 
     /// Deletes the cluster if it exists.
     pub fn down(&self) -> Result<()> {
-        if let Some(offline) = &self.offline {
+        let mut kind = PathBuf::from("kind");
+        if self.offline.is_some() {
             // Without kind, no cluster was created with it.
-            if !offline.programs.join("kind").exists() {
-                return Ok(());
-            }
+            let Some(built) = any_kind(&self.workspace.cache) else { return Ok(()) };
+            kind = built;
             // The containers of a cluster remain when the docker daemon ends, and nothing restarts the daemon after a
             // reboot of the host.
             prepare_host(self.workspace)?;
         }
         let mut arguments = self.kind_arguments(&["delete", "cluster"]);
         arguments.extend(["--kubeconfig".into(), self.kubeconfig.clone().into()]);
-        self.step("delete the cluster", "kind", &arguments).run()
+        self.step("delete the cluster", kind, &arguments).run()
     }
 
     /// Runs a program with access to the cluster.

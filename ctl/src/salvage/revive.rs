@@ -19,6 +19,7 @@ use crate::show;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Kubernetes delays the restart of a container by up to five minutes.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(360);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub async fn run(cluster: &Cluster, named: &str, format: Format) -> Result<()> {
@@ -42,11 +43,19 @@ pub async fn run(cluster: &Cluster, named: &str, format: Format) -> Result<()> {
         ensure!(asked_at.elapsed() < RESTART_TIMEOUT, "{node} has not started again; start it, or see its log");
         sleep(POLL_INTERVAL).await;
     };
-    ensure!(
-        is_given_up(&nodes, disk) || !is_given_up(&known_nodes(cluster).await, disk),
-        "{node} has restarted, but disk {disk} is declared lost by now; for what to do, run: holdfast explain node {node}"
-    );
-    if !after.disks.iter().any(|found| found.disk_id == *disk && found.state() == v1::DiskState::Formatted) {
+    // The parts of a device with shards are revived together.
+    let is_revived =
+        |part: &&str| !serves_from(&before, part) && serves_from(&after, part) && !is_given_up(&nodes, part);
+    let revived: Vec<&str> = before.disks.iter().map(|part| part.disk_id.as_str()).filter(is_revived).collect();
+    let nodes_after = wait_for_registration(cluster, node, &revived).await;
+    for part in revived.into_iter().chain([disk.as_str()]) {
+        ensure!(
+            is_given_up(&nodes, part) || !is_given_up(&nodes_after, part),
+            "{node} has restarted, but disk {part} is declared lost by now; for what to do, run: holdfast explain node \
+             {node}"
+        );
+    }
+    if !serves_from(&after, disk) {
         let reason = after.reasons.into_iter().find(|reason| reason.code == Reason::DiskFailed.code());
         bail!(
             "the disk stays out of use: {}; remove the cause and try again, or stop {node} and use: holdfast disk export \
@@ -61,9 +70,38 @@ pub async fn run(cluster: &Cluster, named: &str, format: Format) -> Result<()> {
     print_result(format, &message, &json!({ "node": node, "disk": disk }))
 }
 
+fn serves_from(node: &v1::StatusResponse, disk: &str) -> bool {
+    node.disks.iter().any(|found| found.disk_id == disk && found.state() == v1::DiskState::Formatted)
+}
+
+/// Returns the nodes once the catalogue has each disk in service again or has given it up, or warns that this is still open.
+/// Until then, a report of the failure from before the restart can take effect and declare a disk lost.
+async fn wait_for_registration(cluster: &Cluster, node: &str, disks: &[&str]) -> Vec<v1::ClusterNode> {
+    let deadline = Instant::now() + REGISTRATION_TIMEOUT;
+    loop {
+        let nodes = known_nodes(cluster).await;
+        if disks.iter().all(|disk| has_capacity(&nodes, disk) || is_given_up(&nodes, disk)) {
+            return nodes;
+        }
+        if nodes.is_empty() || Instant::now() >= deadline {
+            print_error(&format!(
+                "warning: the metadata plane has not taken the disk back yet; check with: holdfast explain node {node}"
+            ));
+            return nodes;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Empty while the metadata plane has no leader.
 async fn known_nodes(cluster: &Cluster) -> Vec<v1::ClusterNode> {
     show::list_nodes(cluster).await.map(|listed| listed.nodes).unwrap_or_default()
+}
+
+/// The catalogue records a failed disk without capacity.
+fn has_capacity(nodes: &[v1::ClusterNode], disk: &str) -> bool {
+    let mut known = nodes.iter().flat_map(|node| &node.disks);
+    known.any(|known| known.disk_id == disk && known.capacity_bytes > 0)
 }
 
 fn is_given_up(nodes: &[v1::ClusterNode], disk: &str) -> bool {

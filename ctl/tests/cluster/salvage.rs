@@ -301,6 +301,30 @@ fn a_revival_fails_if_the_disk_is_declared_lost_while_its_node_restarts() {
 }
 
 #[test]
+fn a_revival_fails_if_the_disk_is_declared_lost_before_its_restarted_node_has_registered() {
+    let cluster = start(&[]);
+    run(&cluster, "volume create v --size 4Mi --replicas 1");
+    let victim = cluster.leader("v");
+    fail_disk(&cluster, &victim, &cluster.attach("v", "local", &[]));
+    dev(&cluster, "start", &victim);
+    let arguments = cluster.take_over_node(&victim);
+    let mut asked = cluster.spawn_node(&victim, arguments.clone(), &[]);
+    cluster.wait_explained(["volume", "v"], &["has failed"]);
+    std::thread::scope(|scope| {
+        let reviving = scope.spawn(|| cluster.run(&["disk", "revive", &victim]));
+        wait_for("the node stops", || asked.0.try_wait().expect("it is a child"));
+        // With an invalid zone, the node serves from its disk but cannot register.
+        let unregistered = cluster.spawn_node(&victim, arguments, &["--zone", "a b"]);
+        wait_for("it is refused", || cluster.log(&victim).contains("refused to register").then_some(()));
+        drop(unregistered);
+        run(&cluster, "volume delete v --force");
+        run(&cluster, &format!("disk replace {victim}"));
+        dev(&cluster, "start", &victim);
+        refused(&reviving.join().expect("the command runs"), "holdfast explain node");
+    });
+}
+
+#[test]
 fn a_disk_is_revived_while_the_metadata_plane_needs_it_too() {
     let cluster = start(&[]);
     run(&cluster, "volume create v --size 4Mi");

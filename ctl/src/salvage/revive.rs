@@ -98,15 +98,17 @@ async fn known_nodes(cluster: &Cluster) -> Vec<v1::ClusterNode> {
     show::list_nodes(cluster).await.map(|listed| listed.nodes).unwrap_or_default()
 }
 
+fn known_disk<'a>(nodes: &'a [v1::ClusterNode], disk: &str) -> Option<&'a v1::ClusterDisk> {
+    nodes.iter().flat_map(|node| &node.disks).find(|known| known.disk_id == disk)
+}
+
 /// The catalogue records a failed disk without capacity.
 fn has_capacity(nodes: &[v1::ClusterNode], disk: &str) -> bool {
-    let mut known = nodes.iter().flat_map(|node| &node.disks);
-    known.any(|known| known.disk_id == disk && known.capacity_bytes > 0)
+    known_disk(nodes, disk).is_some_and(|known| known.capacity_bytes > 0)
 }
 
 fn is_given_up(nodes: &[v1::ClusterNode], disk: &str) -> bool {
-    let mut known = nodes.iter().flat_map(|node| &node.disks);
-    known.any(|known| known.disk_id == disk && matches!(known.life(), v1::DiskLife::Lost | v1::DiskLife::Removed))
+    known_disk(nodes, disk).is_some_and(|known| matches!(known.life(), v1::DiskLife::Lost | v1::DiskLife::Removed))
 }
 
 /// The address and the status of the node that has this name, or a disk with this identifier.

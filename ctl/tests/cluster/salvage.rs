@@ -276,13 +276,19 @@ fn the_failed_disk_of_a_single_replica_is_kept_and_revived() {
     wait_for("no problem is left", || run(&cluster, "explain cluster").contains("no problems").then_some(()));
 }
 
+/// Creates the volume `v`. Returns the node of its replica, which runs again with the failed disk.
+fn fail_disk_of_single_replica(cluster: &Cluster) -> String {
+    run(cluster, "volume create v --size 4Mi --replicas 1");
+    let victim = cluster.leader("v");
+    fail_disk(cluster, &victim, &cluster.attach("v", "local", &[]));
+    dev(cluster, "start", &victim);
+    victim
+}
+
 #[test]
 fn a_revival_fails_if_the_disk_is_declared_lost_while_its_node_restarts() {
     let cluster = start(&[]);
-    run(&cluster, "volume create v --size 4Mi --replicas 1");
-    let victim = cluster.leader("v");
-    fail_disk(&cluster, &victim, &cluster.attach("v", "local", &[]));
-    dev(&cluster, "start", &victim);
+    let victim = fail_disk_of_single_replica(&cluster);
     let mut asked = cluster.spawn_node(&victim, cluster.take_over_node(&victim), &[]);
     cluster.wait_explained(["node", &victim], &["do not erase the disk"]);
     std::thread::scope(|scope| {
@@ -303,10 +309,7 @@ fn a_revival_fails_if_the_disk_is_declared_lost_while_its_node_restarts() {
 #[test]
 fn a_revival_fails_if_the_disk_is_declared_lost_before_its_restarted_node_has_registered() {
     let cluster = start(&[]);
-    run(&cluster, "volume create v --size 4Mi --replicas 1");
-    let victim = cluster.leader("v");
-    fail_disk(&cluster, &victim, &cluster.attach("v", "local", &[]));
-    dev(&cluster, "start", &victim);
+    let victim = fail_disk_of_single_replica(&cluster);
     let arguments = cluster.take_over_node(&victim);
     let mut asked = cluster.spawn_node(&victim, arguments.clone(), &[]);
     cluster.wait_explained(["volume", "v"], &["has failed"]);
